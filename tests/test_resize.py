@@ -92,6 +92,8 @@ def test_one_shard_on_three_nodes_grows_to_six_of_each_and_back(make_cluster, re
             switch(cluster, node, NEW)
             assert node is founders[-1] or "upgrade all nodes first" in ask(node, "shard", "resize", 2).stderr
         wait_for_current_format(cluster)
+        # The clients' transactions then span shards. In the other run, the resize keeps their keys together.
+        assert ask(first, "family", "add", "--spread", "account:", "queue:").returncode == 0
     with Clients(founders, keys) as clients:
         added = [cluster.add().spawn() for _ in range(3)]
         cluster.wait_until_ok()
@@ -210,6 +212,8 @@ def test_an_export_during_a_resize_is_one_moment_of_all_shards(make_cluster, mak
     clients = [node.client(socket_timeout=60) for node in cluster.nodes]
     fill(first, 2000)
     clients[0].mset(dict.fromkeys(ACCOUNTS, 0))
+    # Otherwise a resize would put the accounts on one shard.
+    assert ask(first, "family", "add", "--spread", "account:", "step:").returncode == 0
     exports, overlapped = [], set()
 
     def export_during_resize(shards):

@@ -141,6 +141,8 @@ features! {
         BatchCommit,
         /// The cluster map holds the format that the cluster began with.
         FirstFormat,
+        /// Rules place the keys of a prefix apart from the others of their slots.
+        Families,
     }
 }
 

@@ -313,6 +313,21 @@ impl<'a, T: Default, L: Layout<'a, T>> Layout<'a, T> for Appended<L> {
     }
 }
 
+/// A last field that has no bytes while it has its default, so that older versions get the record that they know.
+pub struct Omitted<L = Plain>(PhantomData<L>);
+
+impl<'a, T: Default + PartialEq, L: Layout<'a, T>> Layout<'a, T> for Omitted<L> {
+    fn put(value: &T, out: &mut Vec<u8>) {
+        if *value != T::default() {
+            L::put(value, out);
+        }
+    }
+
+    fn read(fields: &mut Fields<'a>, name: &'static str) -> Decoded<T> {
+        Appended::<L>::read(fields, name)
+    }
+}
+
 /// A length u32, then the value. Further bytes within that length are of a later version, and are ignored.
 pub struct Record<L = Plain>(PhantomData<L>);
 

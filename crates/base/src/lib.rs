@@ -4,6 +4,7 @@
 //! [`spare`] memory of the process.
 
 mod double;
+mod family;
 pub mod field;
 mod format;
 mod id;
@@ -15,9 +16,11 @@ mod slot;
 mod slot_map;
 pub mod spare;
 mod time;
+pub mod usage;
 pub mod varint;
 
 pub use double::DoubleText;
+pub use family::{FAMILIES_MAX, KeyFilter, Prefix};
 pub use format::{Feature, Format};
 pub use id::{ClusterId, Db, DbOutOfRange, Incarnation, NodeId, ReplicaId, ShardId};
 pub use lineage::Lineage;

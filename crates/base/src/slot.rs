@@ -36,7 +36,13 @@ impl Slot {
     ///
     /// Source: Redis Cluster specification, "Key distribution model" and "Hash tags".
     pub fn of_key(key: &[u8]) -> Slot {
-        Slot(crc16(hash_tag(key)) % Slot::COUNT as u16)
+        Slot::of_name(hash_tag(key))
+    }
+
+    /// The slot of what [`hash_tag`] has returned.
+    #[inline]
+    pub(crate) fn of_name(name: &[u8]) -> Slot {
+        Slot(crc16(name) % Slot::COUNT as u16)
     }
 
     /// The owner in [`SlotMap::even`](crate::SlotMap::even). Slots move, so routing asks a map instead.
@@ -54,7 +60,8 @@ impl Slot {
     }
 }
 
-fn hash_tag(key: &[u8]) -> &[u8] {
+/// The part of a key that decides its slot and its family: its hash tag, or all of it.
+pub(crate) fn hash_tag(key: &[u8]) -> &[u8] {
     if !may_have_tag(key) {
         return key;
     }

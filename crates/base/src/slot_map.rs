@@ -1,12 +1,22 @@
-//! Which shard owns each slot.
+//! Which shard owns each key.
 //!
-//! Each slot has an epoch, the number of times that it has moved. Two maps merge slot by slot, and the higher epoch wins, so
-//! knowledge about owners can arrive from any source in any order.
+//! A key's owner follows from its slot and its family. The map has a *plane*, an owner for each slot, for each family that has
+//! ever moved apart from other keys, and a default plane for the rest. A key uses the plane of its longest prefix. See ADR 40.
+//!
+//! Each slot of a plane has an epoch, the number of times that it has moved. Two maps merge slot by slot, and the higher epoch wins,
+//! so knowledge about owners can arrive from any source in any order. A map that lacks a family's plane answers with the plane
+//! that the family's keys use there, which is what was true before the two parted.
 
+mod plane;
+
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
-use crate::{ShardId, Slot, varint};
+use plane::Plane;
+
+use crate::slot::hash_tag;
+use crate::{FAMILIES_MAX, KeyFilter, Prefix, ShardId, Slot, varint};
 
 /// Consecutive slots, at least one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,28 +94,40 @@ impl fmt::Display for SlotRange {
 const END: u16 = 16384;
 const _: () = assert!(END as usize == Slot::COUNT);
 
-/// A lookup starts at the run in which its block of this many slots starts.
-const BLOCK_SLOTS: usize = 64;
+/// The first number of an encoded map in which slots have moved, without and with families.
+const MOVED: u16 = 1;
+const WITH_FAMILIES: u16 = 3;
 
-/// Slots with the same owner and epoch. They start where the previous run ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Run {
-    /// The number after the last slot.
-    end: u16,
-    owner: ShardId,
-    epoch: u32,
-}
-
-/// The owner of each slot. Clones share their memory.
+/// The owner of each key. Clones share their memory.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SlotMap(Arc<Runs>);
+pub struct SlotMap(Arc<Planes>);
 
 #[derive(PartialEq, Eq)]
-struct Runs {
+struct Planes {
     shards: u32,
     epoch: u64,
-    runs: Vec<Run>,
-    by_block: [u16; Slot::COUNT / BLOCK_SLOTS],
+    default: Plane,
+    /// Ascending by prefix.
+    families: Vec<Family>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Family {
+    prefix: Prefix,
+    /// The position of the longest family that this one is a part of.
+    parent: Option<usize>,
+    plane: Plane,
+}
+
+/// The position of the longest family of a name.
+#[inline]
+fn family_of(families: &[Family], name: &[u8]) -> Option<usize> {
+    // A prefix of the name is also a prefix of all that sorts between the two.
+    let mut at = (families.partition_point(|it| *it.prefix <= *name)).checked_sub(1)?;
+    while !name.starts_with(&families[at].prefix) {
+        at = families[at].parent?;
+    }
+    Some(at)
 }
 
 impl Default for SlotMap {
@@ -123,59 +145,79 @@ impl SlotMap {
     /// If there are no shards, or more than slots.
     pub fn even(shards: u32) -> SlotMap {
         assert!((1..=END.into()).contains(&shards), "{shards} shards");
-        SlotMap::of_runs((0..shards).map(|shard| Run {
-            end: Slot::first_of(ShardId(shard + 1), shards).map_or(END, Slot::number),
-            owner: ShardId(shard),
-            epoch: 0,
-        }))
+        SlotMap::of_planes(Plane::even(shards), [])
     }
 
-    /// The ends must ascend to [`END`].
-    fn of_runs(all: impl IntoIterator<Item = Run>) -> SlotMap {
-        let mut runs: Vec<Run> = Vec::new();
-        let (mut start, mut epoch, mut shards) = (0, 0, 0);
-        for run in all {
-            epoch += u64::from(run.end - start) * u64::from(run.epoch);
-            (start, shards) = (run.end, shards.max(run.owner.0 + 1));
-            match runs.last_mut() {
-                Some(last) if (last.owner, last.epoch) == (run.owner, run.epoch) => *last = run,
-                _ => runs.push(run),
-            }
+    /// The prefixes must ascend.
+    fn of_planes(default: Plane, planes: impl IntoIterator<Item = (Prefix, Plane)>) -> SlotMap {
+        let (mut shards, mut epoch, mut families) = (default.shards, default.epoch, Vec::new());
+        for (prefix, plane) in planes {
+            (shards, epoch) = (shards.max(plane.shards), epoch + plane.epoch);
+            let parent = family_of(&families, &prefix);
+            families.push(Family {
+                prefix,
+                parent,
+                plane,
+            });
         }
-        let mut at = 0_u16;
-        let by_block = std::array::from_fn(|block| {
-            while usize::from(runs[usize::from(at)].end) <= block * BLOCK_SLOTS {
-                at += 1;
-            }
-            at
-        });
-        SlotMap(Arc::new(Runs {
+        SlotMap(Arc::new(Planes {
             shards,
             epoch,
-            runs,
-            by_block,
+            default,
+            families,
         }))
     }
 
-    #[inline]
-    fn position(&self, slot: Slot) -> usize {
-        let mut at = usize::from(self.0.by_block[slot.index() / BLOCK_SLOTS]);
-        while self.0.runs[at].end <= slot.number() {
-            at += 1;
-        }
-        at
+    /// A map with this one's families and `more`, whose planes `change` makes from the present ones.
+    fn changed(
+        &self,
+        more: impl Iterator<Item = Prefix>,
+        change: impl Fn(&Prefix, &Plane) -> Plane,
+    ) -> SlotMap {
+        let all: BTreeSet<Prefix> = self.families().chain(more).collect();
+        let planes = all.into_iter().filter(|prefix| !prefix.is_empty());
+        SlotMap::of_planes(
+            change(&Prefix::EMPTY, &self.0.default),
+            planes.map(|prefix| (prefix, change(&prefix, self.plane(&prefix)))),
+        )
     }
 
-    /// The shard that owns the slot.
+    #[inline]
+    fn plane(&self, name: &[u8]) -> &Plane {
+        family_of(&self.0.families, name).map_or(&self.0.default, |at| &self.0.families[at].plane)
+    }
+
+    fn planes(&self) -> impl Iterator<Item = &Plane> {
+        std::iter::once(&self.0.default).chain(self.0.families.iter().map(|it| &it.plane))
+    }
+
+    /// The prefixes that have a plane, ascending.
+    pub fn families(&self) -> impl Iterator<Item = Prefix> {
+        self.0.families.iter().map(|it| it.prefix)
+    }
+
+    /// The shard that owns the slot in the default plane.
     #[inline]
     pub fn owner(&self, slot: Slot) -> ShardId {
-        self.0.runs[self.position(slot)].owner
+        self.0.default.owner(slot)
     }
 
-    /// The shard that owns the key's slot.
+    /// The shard that owns the key.
     #[inline]
     pub fn owner_of_key(&self, key: &[u8]) -> ShardId {
-        self.owner(Slot::of_key(key))
+        let name = hash_tag(key);
+        self.plane(name).owner(Slot::of_name(name))
+    }
+
+    /// The owner of the slot in each plane.
+    pub fn owners_at(&self, slot: Slot) -> impl Iterator<Item = ShardId> {
+        self.planes().map(move |plane| plane.owner(slot))
+    }
+
+    /// The shards that own anything.
+    pub fn owners(&self) -> BTreeSet<ShardId> {
+        let ranges = self.planes().flat_map(Plane::ranges);
+        ranges.map(|(_, owner)| owner).collect()
     }
 
     /// The highest owner's number plus one. Lower shards may own nothing, and a cluster may have further ones that own nothing.
@@ -184,142 +226,166 @@ impl SlotMap {
         self.0.shards
     }
 
-    /// The sum of the slots' epochs: 0 until a slot has moved, and higher after each move.
+    /// The sum of all epochs: 0 until a slot has moved, and higher after each move.
     #[inline]
     pub fn epoch(&self) -> u64 {
         self.0.epoch
     }
 
-    /// All ranges with their owners, ascending. Neighbours have different owners.
+    /// All ranges of the default plane with their owners, ascending. Neighbours have different owners.
     pub fn ranges(&self) -> impl Iterator<Item = (SlotRange, ShardId)> {
-        let mut start = 0;
-        let of_owner = self.0.runs.chunk_by(|one, other| one.owner == other.owner);
-        of_owner.map(move |runs| {
-            let Run { end, owner, .. } = runs[runs.len() - 1];
-            let first = Slot::new(std::mem::replace(&mut start, end));
-            let last = Slot::new(end - 1);
-            (SlotRange { first, last }, owner)
+        self.0.default.ranges()
+    }
+
+    /// The same for the keys that have this prefix and no longer family.
+    pub fn ranges_in<'m>(
+        &'m self,
+        family: &Prefix,
+    ) -> impl Iterator<Item = (SlotRange, ShardId)> + use<'m> {
+        self.plane(family).ranges()
+    }
+
+    /// The ranges of one shard in the default plane, ascending.
+    pub fn ranges_of(&self, shard: ShardId) -> impl Iterator<Item = SlotRange> {
+        self.0.default.ranges_of(shard)
+    }
+
+    /// The longest range around the slot in which no plane changes its owner.
+    pub fn range_at(&self, slot: Slot) -> SlotRange {
+        let ranges = self.planes().map(|plane| plane.range_at(slot));
+        ranges.fold(SlotRange::ALL, |all, it| SlotRange {
+            first: all.first.max(it.first),
+            last: all.last.min(it.last),
         })
     }
 
-    /// The ranges of one shard, ascending.
-    pub fn ranges_of(&self, shard: ShardId) -> impl Iterator<Item = SlotRange> {
-        self.ranges()
-            .filter_map(move |(range, owner)| (owner == shard).then_some(range))
+    /// The first slots of `range` in which the shard owns any of these keys, in one of their planes.
+    pub fn first_owned(
+        &self,
+        shard: ShardId,
+        range: SlotRange,
+        keys: &KeyFilter,
+    ) -> Option<SlotRange> {
+        let inner = self.0.families.iter().filter(|it| keys.covers(&it.prefix));
+        let planes = std::iter::once(self.plane(&keys.prefix())).chain(inner.map(|it| &it.plane));
+        let owned = planes.flat_map(|plane| plane.ranges_of(shard));
+        owned.filter_map(|it| it.intersection(range)).min()
     }
 
-    /// The one of the [`SlotMap::ranges`] that contains the slot.
-    pub fn range_at(&self, slot: Slot) -> SlotRange {
-        let (before, after) = self.0.runs.split_at(self.position(slot));
-        let is_same = |run: &&Run| run.owner == after[0].owner;
-        let start = before.iter().rfind(|run| !is_same(run));
-        let end = after.iter().take_while(is_same).last();
-        SlotRange {
-            first: Slot::new(start.map_or(0, |run| run.end)),
-            last: Slot::new(end.map_or(END, |run| run.end) - 1),
+    /// Whether the shard owns all of these keys in `range`.
+    pub fn owns_all(&self, shard: ShardId, range: SlotRange, keys: &KeyFilter) -> bool {
+        let mut families = self.families().chain([keys.prefix()]);
+        families.all(|family| {
+            let mut owned = self.plane(&family).ranges_of(shard);
+            !keys.covers(&family) || owned.any(|it| it.intersection(range) == Some(range))
+        })
+    }
+
+    /// Appends what one shard owns: its ranges of the default plane; then, for each family in which they differ from those of its
+    /// parent, the number of slots, the prefix, and the ranges. Maps that agree about the shard give the same bytes.
+    pub fn encode_share(&self, shard: ShardId, out: &mut Vec<u8>) {
+        self.ranges_of(shard).for_each(|range| range.encode(out));
+        for family in &self.0.families {
+            let parent = (family.parent).map_or(&self.0.default, |at| &self.0.families[at].plane);
+            if !family.plane.ranges_of(shard).eq(parent.ranges_of(shard)) {
+                varint::put(out, END.into());
+                varint::put_bytes(out, &family.prefix);
+                (family.plane.ranges_of(shard)).for_each(|range| range.encode(out));
+            }
         }
     }
 
-    /// The map after these slots have moved to `shard`, which raises the epoch of each by one.
+    /// The map after all keys of these slots have moved to `shard`.
     #[must_use]
     pub fn with_owner(&self, range: SlotRange, shard: ShardId) -> SlotMap {
-        SlotMap::of_runs(
-            self.split_at(range)
-                .map(|(run, is_inside)| match is_inside {
-                    true => Run {
-                        owner: shard,
-                        epoch: run.epoch.saturating_add(1),
-                        ..run
-                    },
-                    false => run,
-                }),
-        )
+        self.with_owner_of(range, &KeyFilter::ALL, shard)
     }
 
-    /// The runs, split where `range` starts and ends, each with whether it lies inside.
-    fn split_at(&self, range: SlotRange) -> impl Iterator<Item = (Run, bool)> {
-        let (first, end) = (range.first.number(), range.last.number() + 1);
-        let parts = self.0.runs.iter().flat_map(move |run| {
-            let until = |end: u16| Run {
-                end: run.end.min(end),
-                ..*run
-            };
-            [(until(first), false), (until(end), true), (*run, false)]
-        });
-        let mut start = 0;
-        parts.filter(move |(part, _)| {
-            let is_empty = part.end <= start;
-            start = start.max(part.end);
-            !is_empty
+    /// The map after some keys of these slots have moved to `shard`, which raises the epoch of each by one. The prefixes that the
+    /// filter names get planes.
+    #[must_use]
+    pub fn with_owner_of(&self, range: SlotRange, keys: &KeyFilter, shard: ShardId) -> SlotMap {
+        self.changed(keys.prefixes(), |family, plane| match keys.covers(family) {
+            true => plane.with_owner(range, shard),
+            false => plane.clone(),
         })
     }
 
-    /// As [`SlotMap::merged`], but only for the slots of `range`.
+    /// As [`SlotMap::merged`], but only for these keys in the slots of `range`.
     #[must_use]
-    pub fn merged_within(&self, range: SlotRange, other: &SlotMap) -> SlotMap {
-        let parts = other.split_at(range).map(|(run, is_inside)| Run {
-            epoch: if is_inside { run.epoch } else { 0 },
-            ..run
-        });
-        self.merged(&SlotMap::of_runs(parts))
+    pub fn merged_within(&self, range: SlotRange, keys: &KeyFilter, other: &SlotMap) -> SlotMap {
+        let more = other.families().chain(keys.prefixes());
+        self.changed(more, |family, plane| match keys.covers(family) {
+            true => plane.merged_within(range, other.plane(family)),
+            false => plane.clone(),
+        })
     }
 
-    /// For each slot the owner with the higher epoch; this map's if they are equal.
+    /// For each family and slot the owner with the higher epoch; this map's if they are equal.
     #[must_use]
     pub fn merged(&self, other: &SlotMap) -> SlotMap {
-        let (mut own, mut others) = (&self.0.runs[..], &other.0.runs[..]);
-        SlotMap::of_runs(std::iter::from_fn(|| {
-            let (one, other) = (*own.first()?, *others.first()?);
-            let end = one.end.min(other.end);
-            own = &own[usize::from(one.end == end)..];
-            others = &others[usize::from(other.end == end)..];
-            let newer = if other.epoch > one.epoch { other } else { one };
-            Some(Run { end, ..newer })
-        }))
+        self.changed(other.families(), |family, plane| {
+            plane.merged(other.plane(family))
+        })
     }
 
     /// Appends varints: twice the number of shards for an [even](SlotMap::even) map; otherwise 1, and for each run of slots
-    /// with the same owner and epoch its length, owner and epoch.
+    /// with the same owner and epoch its length, owner and epoch. With families (format 3): 3, the runs of the default plane, the
+    /// number of families, and for each its prefix behind its length, and its runs.
     pub fn encode(&self, out: &mut Vec<u8>) {
         // Only `even` makes maps in which nothing has moved.
         if self.epoch() == 0 {
             return varint::put(out, 2 * u64::from(self.shards()));
         }
-        out.push(1);
-        let mut start = 0;
-        for run in &self.0.runs {
-            let length = run.end - std::mem::replace(&mut start, run.end);
-            for number in [length.into(), run.owner.0, run.epoch] {
-                varint::put(out, number.into());
-            }
+        let families = &self.0.families;
+        let form = if families.is_empty() {
+            MOVED
+        } else {
+            WITH_FAMILIES
+        };
+        varint::put(out, form.into());
+        self.0.default.encode(out);
+        if form == WITH_FAMILIES {
+            varint::put(out, families.len() as u64);
+        }
+        for family in families {
+            varint::put_bytes(out, &family.prefix);
+            family.plane.encode(out);
         }
     }
 
     /// Takes one from the front.
     pub fn decode(bytes: &mut &[u8]) -> Option<SlotMap> {
         let form: u16 = number(bytes)?;
-        if form != 1 {
+        if form != MOVED && form != WITH_FAMILIES {
             let is_valid = form.is_multiple_of(2) && (1..=END).contains(&(form / 2));
             return is_valid.then(|| SlotMap::even((form / 2).into()));
         }
-        let (mut runs, mut end) = (Vec::new(), 0_u16);
-        while end < END {
-            end += number(bytes).filter(|length| (1..=END - end).contains(length))?;
-            runs.push(Run {
-                end,
-                owner: ShardId(number(bytes).filter(|owner| *owner < u32::from(END))?),
-                epoch: number(bytes)?,
-            });
+        let default = Plane::decode(bytes)?;
+        let count = match form {
+            MOVED => 0,
+            _ => number(bytes).filter(|count| (1..=FAMILIES_MAX).contains(count))?,
+        };
+        let (mut planes, mut last) = (Vec::new(), Prefix::EMPTY);
+        for _ in 0..count {
+            last = Prefix::take(bytes).filter(|prefix| *prefix > last)?;
+            planes.push((last, Plane::decode(bytes)?));
         }
-        Some(SlotMap::of_runs(runs)).filter(|map| map.epoch() > 0)
+        Some(SlotMap::of_planes(default, planes)).filter(|map| map.epoch() > 0)
     }
 }
 
 impl fmt::Debug for SlotMap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "epoch {}:", self.epoch())?;
-        self.ranges()
-            .try_for_each(|(range, owner)| write!(f, " {range}={}", owner.0))
+        for family in std::iter::once(Prefix::EMPTY).chain(self.families()) {
+            if !family.is_empty() {
+                write!(f, "; {family:?}")?;
+            }
+            (self.ranges_in(&family))
+                .try_for_each(|(range, owner)| write!(f, " {range}={}", owner.0))?;
+        }
+        Ok(())
     }
 }
 
@@ -382,7 +448,7 @@ mod tests {
                 [older.merged(&map), map.merged(older)],
                 [map.clone(), map.clone()]
             );
-            let partly = older.merged_within(range, &map);
+            let partly = older.merged_within(range, &KeyFilter::ALL, &map);
             assert!(SlotRange::ALL.slots().all(|slot| {
                 partly.owner(slot)
                     == if range.contains(slot) {
@@ -393,6 +459,64 @@ mod tests {
             }));
             maps.push(map);
         }
+    }
+
+    #[test]
+    fn families_move_apart_and_their_maps_merge_in_any_order() {
+        let names = ["", "a", "ab", "abc", "ad", "b"];
+        let keys: Vec<String> = (0..600)
+            .map(|n| match n % 7 {
+                6 => format!("b{{ab{n}}}"),
+                at => format!("{}{n}", names[at]),
+            })
+            .collect();
+        let (mut rng, mut maps) = (Rng::new(3), vec![SlotMap::even(2)]);
+        let mut table: Vec<_> = keys
+            .iter()
+            .map(|key| maps[0].owner_of_key(key.as_bytes()))
+            .collect();
+        for _ in 0..60 {
+            let before = &maps[maps.len() - 1];
+            let [family, new] = [(); 2].map(|()| Prefix::new(rng.pick(&names).as_bytes()).unwrap());
+            let filter = KeyFilter::new(family, before.families().chain([new]));
+            let first = u16::try_from(rng.below(12_000)).unwrap();
+            let range = SlotRange::new(first, first + 4000).unwrap();
+            let to = ShardId(u32::try_from(rng.below(4)).unwrap());
+            let map = before.with_owner_of(range, &filter, to);
+            for (key, owner) in keys.iter().map(String::as_bytes).zip(&mut table) {
+                if filter.contains(key) && range.contains(Slot::of_key(key)) {
+                    *owner = to;
+                }
+                assert_eq!(map.owner_of_key(key), *owner);
+            }
+            assert!(map.epoch() > before.epoch() && map.owns_all(to, range, &filter));
+            assert_eq!(through_bytes(&map), map);
+            let older = rng.pick(&maps);
+            assert_eq!(
+                [older.merged(&map), map.merged(older)],
+                [map.clone(), map.clone()]
+            );
+            assert!(
+                older
+                    .merged_within(range, &filter, &map)
+                    .owns_all(to, range, &filter)
+            );
+            maps.push(map);
+        }
+    }
+
+    #[test]
+    fn a_share_does_not_depend_on_the_families_that_a_map_knows() {
+        let share = |map: &SlotMap, shard| {
+            let mut bytes = Vec::new();
+            map.encode_share(ShardId(shard), &mut bytes);
+            bytes
+        };
+        let (even, family) = (SlotMap::even(3), Prefix::new(b"a").unwrap());
+        let range = even.range_at(Slot::new(0));
+        let moved = even.with_owner_of(range, &KeyFilter::new(family, []), ShardId(1));
+        let is_same = [0, 1, 2].map(|shard| share(&even, shard) == share(&moved, shard));
+        assert_eq!(is_same, [false, false, true]);
     }
 
     #[test]

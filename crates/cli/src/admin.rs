@@ -6,6 +6,7 @@
 //!
 //! - `wish`: repeating a wish. `status`: what a status says. `table`: how it is shown. `interrupt`: Ctrl-C.
 
+mod family;
 mod health;
 pub(crate) mod interrupt;
 mod replicas;
@@ -22,6 +23,7 @@ use resp::Value;
 
 use crate::connection_args::ConnectionArgs;
 use crate::control::{self, Control, Target};
+pub use family::{FamilyArgs, family};
 pub use health::health;
 pub use replicas::{ReplicasArgs, replicas};
 pub use verify::verify;

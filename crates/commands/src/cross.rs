@@ -39,7 +39,7 @@ pub use ops::{SOURCE, decode, decode_appending};
 pub use outcome::{Halt, Outcome};
 pub use owner::{EXPECT, belief, is_batched};
 pub use replies::STRETCH;
-pub use scan::Scan;
+pub use scan::{SCAN_PART, Scan};
 pub use work::Work;
 
 use crate::split::{self, Gather, Part, Route, Split};
@@ -59,6 +59,7 @@ pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
 fn internal() -> impl Iterator<Item = &'static Command> {
     [&GUARD, &step::STEP, &SOURCE, &mark::MARK, &EXPECT]
         .into_iter()
+        .chain([&SCAN_PART])
         .chain(batch::COMMANDS)
         .chain(commit::COMMANDS)
         .chain(handover::COMMANDS)

@@ -1,6 +1,10 @@
 //! Internal commands of a resize (format 2). Each has one argument, whose numbers are varints.
 
-use base::{Feature, SlotRange, varint};
+use std::collections::BTreeMap;
+
+use base::layout::{Layout, List, Plain};
+use base::usage::StemSizes;
+use base::{Feature, Prefix, SlotRange, varint};
 use keyspace::{Holder, ShardLimit, ShardState};
 
 use crate::argument::{Outcome, SYNTAX, owned};
@@ -14,6 +18,9 @@ const VISITS: usize = 8192;
 /// concerns the shards beyond the limit, and otherwise 0.
 pub static LIMIT: Command = internal(480, "shard-limit", -1, writes!(limit));
 /// Takes a slot. Returns the memory in use, and then the sizes of some slots from that one on, at least one.
+///
+/// From format 3 on, a [`List`] of prefixes may follow. The reply is then a pair: those sizes, and the [`StemSizes`] of the same
+/// slots. A key counts for one of these prefixes if that is longer than its stem.
 pub static SIZES: Command = internal(
     481,
     "slot-sizes",
@@ -43,24 +50,41 @@ fn limit(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'st
         .chain((locks.decisions.values()).flat_map(|decision| decision.shards.iter().copied()));
     let is_clear = match own.0 < limit.shards {
         true => involved.all(|shard| shard.0 < limit.shards),
-        false => involved.next().is_none() && state.slots.map().ranges_of(own).next().is_none(),
+        false => involved.next().is_none() && !state.slots.map().owners().contains(&own),
     };
     Ok(Reply::Integer(is_clear.into()))
 }
 
 fn sizes(state: &ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
     let first = varint::take(&mut { *args.get(1)? }).ok()?.try_into().ok()?;
-    let (mut out, mut visited) = (Vec::new(), 0);
+    let known: Option<BTreeMap<Prefix, ()>> = match args.get(2) {
+        Some(bytes) => {
+            let prefixes: Vec<Prefix> = <List>::decode(bytes, "prefixes").ok()?;
+            Some(prefixes.into_iter().map(|prefix| (prefix, ())).collect())
+        }
+        None => None,
+    };
+    let (mut out, mut visited, mut stems) = (Vec::new(), 0, StemSizes::default());
     varint::put(&mut out, state.memory_used() as u64);
     for slot in SlotRange::new(first, SlotRange::ALL.last.number())?.slots() {
-        let (bytes, visits) = state.slot_bytes(slot);
+        let (bytes, visits) = state.slot_bytes(slot, |key, bytes| {
+            if let Some(known) = &known {
+                let family = Prefix::start_of(key).longest_in(known).map(|(it, ())| *it);
+                // One starts with the other, so the longer one is the greater.
+                let stem = Prefix::stem_of(key).max(family.unwrap_or_default());
+                stems.add(stem, bytes as u64);
+            }
+        });
         varint::put(&mut out, bytes as u64);
         visited += visits;
         if visited >= VISITS {
             break;
         }
     }
-    Some(owned(out))
+    Some(match known {
+        Some(_) => Reply::Array(vec![owned(out), owned(Plain::encode(&stems))]),
+        None => owned(out),
+    })
 }
 
 #[cfg(test)]

@@ -174,7 +174,7 @@ pub(crate) fn page<'k>(next: u64, found: Vec<Reply<'k>>) -> Reply<'k> {
     Reply::Array(vec![next, Reply::Array(found)])
 }
 
-fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+pub(crate) fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let cursor = cursor(args[1])?;
     let options = Options::parse(&args[2..], None, state.format())?;
     // The walk also passes expired keys, which it does not show.

@@ -7,9 +7,9 @@
 //!
 //! A SCAN goes through the shards one after another. Its cursor is a slot and a part of a hash, all
 //! shards of a cluster hash with the same seed, and shards own ranges of slots: so the cursor alone
-//! tells the shard, on any node and whoever leads, and a walk meets each key that is there throughout.
+//! tells the shards, on any node and whoever leads, and a walk meets each key that is there throughout.
 
-use base::{ShardId, Slot, SlotMap, SlotRange};
+use base::{ShardId, SlotMap, SlotRange};
 use keyspace::Keyspace;
 
 use crate::scan::parse_cursor;
@@ -114,9 +114,8 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> 
             let mut keys = spec.key_positions(args);
             let first = keys.next().map_or(ShardId(0), shard_of);
             if keys.all(|position| shard_of(position) == first) {
-                let stays = |(_, pattern)| {
-                    slot_of_pattern(pattern).is_some_and(|slot| slots.owner(slot) == first)
-                };
+                let stays =
+                    |(_, pattern)| has_fixed_tag(pattern) && slots.owner_of_key(pattern) == first;
                 return if spec.split == Split::ByPattern && !sort::patterns(args).all(stays) {
                     Route::Refused(PATTERNS)
                 } else {
@@ -131,12 +130,12 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> 
     }
 }
 
-/// The slot of all keys that a pattern leads to, whatever takes the place of the `*`; none if they may differ.
-pub(crate) fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
-    let before = pattern.split(|byte| *byte == b'*').next()?;
-    let opened = before.iter().position(|byte| *byte == b'{')?;
-    let tag = before[opened + 1..].iter().position(|byte| *byte == b'}')?;
-    (tag > 0).then(|| Slot::of_key(before))
+/// Whether all keys that a pattern leads to have its hash tag, whatever takes the place of the `*`.
+pub(crate) fn has_fixed_tag(pattern: &[u8]) -> bool {
+    let before = pattern.iter().take_while(|byte| **byte != b'*');
+    let mut tag = before.skip_while(|byte| **byte != b'{').skip(1);
+    tag.position(|byte| *byte == b'}')
+        .is_some_and(|len| len > 0)
 }
 
 /// Splits a call whose arguments come in groups of `step`, each starting with a key.

@@ -26,7 +26,13 @@ fn digests(keyspace: &ShardState) -> Digests {
 }
 
 fn page(keyspace: &ShardState, since: Option<u64>) -> Vec<u8> {
-    let (page, next) = keyspace.page(SlotRange::ALL, since, PageCursor::default(), 1 << 30);
+    let (page, next) = keyspace.page(
+        SlotRange::ALL,
+        &base::KeyFilter::ALL,
+        since,
+        PageCursor::default(),
+        1 << 30,
+    );
     assert!(next.is_none());
     page
 }
@@ -42,7 +48,10 @@ fn moved(source: &ShardState, early: &[u8], since: u64) -> Option<Digests> {
         staged: 1,
         last: &page(source, Some(since)),
     };
-    target.accept_slots(&source.departure(SlotRange::ALL), pages)?;
+    target.accept_slots(
+        &source.departure(SlotRange::ALL, &base::KeyFilter::ALL),
+        pages,
+    )?;
     Some(digests(&target))
 }
 

@@ -11,6 +11,7 @@ use base::layout::{
     Decoded, Flag, Last, Layout, List, Optional, OrZero, Pair, Plain, Readable, Record, Repeated,
     Rest,
 };
+use base::usage::Usage;
 use base::{Db, NodeId, ShardId, layout, tagged, varint};
 use node::Position;
 use node::wire::Heard;
@@ -27,6 +28,7 @@ const BATCH: u8 = 35;
 const SETTINGS: u8 = 64;
 const CLIENTS: u8 = 66;
 const SETTINGS_CHANGE: u8 = 82;
+const USAGE: u8 = 90;
 
 /// The answer to a call of [`Pace::Task`] that is malformed, fails, or is one too many.
 pub const REFUSED: &[u8] = &[0];
@@ -47,7 +49,7 @@ pub enum Pace {
 impl Pace {
     pub(crate) fn of(message: &[u8]) -> Pace {
         match message {
-            [CLIENTS | SETTINGS | SETTINGS_CHANGE, ..] => Pace::Blocking,
+            [CLIENTS | SETTINGS | SETTINGS_CHANGE | USAGE, ..] => Pace::Blocking,
             [POSITIONS | SAVE | BATCH, ..] => Pace::Task,
             _ => Pace::Inline,
         }
@@ -98,6 +100,10 @@ pub enum Message<'m> {
     SettingsVersion,
     /// Report your `redis.password`; format 3. Answer: [`NodePassword`], once the node has joined.
     Password,
+    /// Report the requests that you have sampled; format 3. Answer: [`encode_usage`].
+    Usage,
+    /// These requests keep spanning shards on the sender: show them in your status; format 3.
+    Spanning(Usage),
 }
 
 tagged!(Message<'a>, "call", {
@@ -121,6 +127,8 @@ tagged!(Message<'a>, "call", {
     80 => SettingsVersion,
     81 => Password,
     SETTINGS_CHANGE => SettingsChange(version, changes: Repeated<Setting>),
+    USAGE => Usage,
+    91 => Spanning(usage),
 }, records: POSITIONS | SAVE);
 
 impl<'m> Message<'m> {
@@ -133,6 +141,16 @@ impl<'m> Message<'m> {
     pub fn decode(bytes: &'m [u8]) -> Option<Message<'m>> {
         Plain::decode(bytes, "call").ok()
     }
+}
+
+/// The answer to [`Message::Usage`].
+pub fn encode_usage(usage: &Usage) -> Vec<u8> {
+    Plain::encode(usage)
+}
+
+/// Reads what [`encode_usage`] wrote.
+pub fn decode_usage(bytes: &[u8]) -> Option<Usage> {
+    Plain::decode(bytes, "usage").ok()
 }
 
 /// A request or an answer of a [`crate::capture`]. These have a kind of item, and numbers, of their own; format 2.
@@ -561,6 +579,16 @@ mod tests {
             channel: b"c",
             text: b"tx",
         });
+        let mut usage = Usage::default();
+        let (stems, is_entangled) = (vec![base::Prefix::stem_of(b"a:1")], true);
+        let (requests, spanning) = (7, 8);
+        usage.add(
+            base::usage::Shape {
+                stems,
+                is_entangled,
+            },
+            base::usage::Count { requests, spanning },
+        );
         let calls = [
             Message::Publish(published.into()),
             Message::Names(TopicKind::Pattern, None),
@@ -588,6 +616,8 @@ mod tests {
             Message::SettingsVersion,
             Message::Password,
             Message::Batch(7, 8, b"commands"),
+            Message::Usage,
+            Message::Spanning(usage),
         ];
         check("calls", calls.map(|it| it.encode()), |bytes| {
             Some(Message::decode(bytes)?.encode())

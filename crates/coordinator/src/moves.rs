@@ -9,7 +9,7 @@
 //! The mover keeps nothing durable. If it dies, [`Recovery`](crate::Recovery) finishes or aborts its batch, and any node can
 //! repeat the move.
 
-use base::{Rng, ShardId, SlotRange, Timestamp};
+use base::{KeyFilter, Rng, ShardId, SlotRange, Timestamp};
 use commands::cross::handover::{
     self, ACCEPT, Batch, KEEP_SCRIPTS, LACKS_LIBRARIES, LACKS_MEMORY, LEAVE, LOCK_LOST, NONCE_MARK,
     PAGE, Pass, SCRIPTS, STAGE, SURVEY, Survey, numbers,
@@ -57,7 +57,7 @@ pub struct Moved {
     pub bytes: u64,
 }
 
-/// Moves the slots that the source still owns, and returns when it has dropped the last of them. Several nodes may do so at
+/// Moves these keys of the slots that the source still owns, and returns when it has dropped the last of them. Several nodes may do so at
 /// once. `seed` is random, and `batch_bytes` is [`BATCH_BYTES`] except in tests.
 ///
 /// # Errors
@@ -65,12 +65,14 @@ pub struct Moved {
 pub async fn move_slots(
     host: &impl Host,
     order: Move,
+    keys: &KeyFilter,
     seed: u64,
     batch_bytes: usize,
 ) -> Result<Moved, String> {
     let mut mover = Mover {
         host,
         order,
+        keys,
         batch_bytes: batch_bytes.max(1),
         rng: Rng::new(seed),
         epoch: 0,
@@ -89,7 +91,11 @@ pub async fn move_slots(
             Reply::Error(text) => text.strip_prefix("ERR ").unwrap_or(text),
             _ => "a shard has aborted the transaction",
         };
-        format!("slots {range} have not moved from shard {from} to shard {to} yet: {reason}")
+        let of = match keys.prefix() {
+            family if family.is_empty() => String::new(),
+            family => format!(" of {family:?}"),
+        };
+        format!("slots {range}{of} have not moved from shard {from} to shard {to} yet: {reason}")
     })
 }
 
@@ -104,6 +110,7 @@ enum Failure {
 struct Mover<'h, H> {
     host: &'h H,
     order: Move,
+    keys: &'h KeyFilter,
     batch_bytes: usize,
     rng: Rng,
     /// The target's epoch.
@@ -126,7 +133,9 @@ impl<H: Host> Mover<'_, H> {
         } = self.order;
         let (mut moved, mut has_scripts) = (Moved::default(), false);
         loop {
-            let source = survey(self.host, from, range, self.batch_bytes).await;
+            let mut argument = handover::survey_argument(range, self.batch_bytes);
+            self.keys.encode(&mut argument);
+            let source = ask_survey(self.host, from, &argument).await;
             let source = source.map_err(Failure::Reply)?;
             let outcome = match (source.leaving.first(), source.batch) {
                 // Another mover's, or one that recovery has yet to end.
@@ -183,8 +192,8 @@ impl<H: Host> Mover<'_, H> {
         let target = survey(self.host, to, range, 0).await;
         let target = target.map_err(Failure::Reply)?;
         self.epoch = target.epoch;
-        let mut owned = source.slots.ranges_of(from);
-        let is_emptied = owned.all(|owned| owned.intersection(range) == Some(owned));
+        let after = source.slots.with_owner_of(range, self.keys, to);
+        let is_emptied = !after.owners().contains(&from);
         let args = [&target.scripts[..], &[is_emptied.into()]];
         match self.ask(from, &SCRIPTS, &args).await? {
             Reply::Bulk(scripts) if scripts.is_empty() => Ok(()),
@@ -248,7 +257,7 @@ impl<H: Host> Mover<'_, H> {
         (last, departure): End,
     ) -> Result<Option<(Timestamp, u64)>, Failure> {
         let (to, counts) = (batch.id.home, numbers([early, self.staged]));
-        let args = [&batch.encode()[..], &counts, &last, &departure];
+        let args = [&self.name(batch)[..], &counts, &last, &departure];
         let reply = match self.ask(to, &ACCEPT, &args).await {
             Err(Failure::Refused(Refusal::Uncertain)) => {
                 let id = protocol::ids_argument([batch.id]);
@@ -277,7 +286,7 @@ impl<H: Host> Mover<'_, H> {
         timeout_ms: u64,
         since: Option<u64>,
     ) -> Result<End, Failure> {
-        let args = [&batch.encode()[..], &numbers([timeout_ms])];
+        let args = [&self.name(batch)[..], &numbers([timeout_ms])];
         let reply = self.ask(batch.from, &LEAVE, &args).await?;
         match Outcome::of(&LEAVE, reply) {
             Outcome::Yes(..) => {}
@@ -301,7 +310,7 @@ impl<H: Host> Mover<'_, H> {
         };
         let mut cursor = PageCursor::default().encode();
         loop {
-            let args = [&batch.encode()[..], &pass.encode(), &cursor];
+            let args = [&self.name(batch)[..], &pass.encode(), &cursor];
             let mut reply = self.ask(batch.from, &PAGE, &args).await?;
             let Reply::Array(parts) = &mut reply else {
                 return Err(Failure::Reply(reply));
@@ -320,7 +329,7 @@ impl<H: Host> Mover<'_, H> {
     }
 
     async fn stage(&mut self, batch: Batch, page: &[u8]) -> Result<(), Failure> {
-        let args = [&batch.encode()[..], &numbers([self.staged]), page];
+        let args = [&self.name(batch)[..], &numbers([self.staged]), page];
         match self.ask(batch.id.home, &STAGE, &args).await? {
             Reply::Ok => self.staged += 1,
             reply => return Err(Failure::Reply(reply)),
@@ -349,6 +358,13 @@ impl<H: Host> Mover<'_, H> {
         Err(Failure::Locked(None))
     }
 
+    /// The argument that names a batch and its keys.
+    fn name(&self, batch: Batch) -> Vec<u8> {
+        let mut out = batch.encode();
+        self.keys.encode(&mut out);
+        out
+    }
+
     /// Runs an internal command. `args` lacks its name.
     async fn ask(
         &self,
@@ -371,8 +387,15 @@ pub(crate) async fn survey(
     range: SlotRange,
     batch_bytes: usize,
 ) -> Result<Survey, Reply<'static>> {
-    let argument = handover::survey_argument(range, batch_bytes);
-    let reply = call(host, shard, &SURVEY, &[&argument]).await;
+    ask_survey(host, shard, &handover::survey_argument(range, batch_bytes)).await
+}
+
+async fn ask_survey(
+    host: &impl Host,
+    shard: ShardId,
+    argument: &[u8],
+) -> Result<Survey, Reply<'static>> {
+    let reply = call(host, shard, &SURVEY, &[argument]).await;
     let survey = Survey::of(&reply).ok_or(reply)?;
     host.adopt_slots(&survey.slots);
     Ok(survey)

@@ -5,7 +5,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use base::{ShardId, Slot, varint};
+use base::layout::{Layout, List, Plain};
+use base::usage::StemSizes;
+use base::{KeyFilter, Prefix, ShardId, Slot, varint};
 use commands::libraries::ADVANCE;
 use commands::resize::{LIMIT, SIZES};
 use commands::{Command, Reply};
@@ -19,13 +21,13 @@ use crate::moves::{Move, move_slots};
 /// The pause after a task has failed.
 pub const RETRY: Duration = Duration::from_millis(200);
 
-/// `settings` are the newest that this node knows, and `seed` is random. Slots move in batches of `batch_bytes`.
+/// A move takes `keys`. `settings` are the newest that this node knows, and `seed` is random. Slots move in batches of `batch_bytes`.
 ///
 /// # Errors
 /// Why the task has to be tried again.
 pub async fn run_task(
     host: &impl Host,
-    task: ResizeTask,
+    (task, keys): (ResizeTask, &KeyFilter),
     settings: &Settings,
     seed: u64,
     batch_bytes: usize,
@@ -44,7 +46,9 @@ pub async fn run_task(
                 to,
                 range,
             };
-            move_slots(host, wanted, seed, batch_bytes).await.map(drop)
+            move_slots(host, wanted, keys, seed, batch_bytes)
+                .await
+                .map(drop)
         }
         ResizeWork::Retire { keep } => {
             // In this order: while a leaving shard holds a transaction, its home may yet record a decision about it.
@@ -88,21 +92,44 @@ async fn copy_shared_state(
     }
 }
 
-/// The estimated memory of each slot, from the shards below `shards`.
+/// The estimated memory of each slot, from the shards below `shards`. With `families`, which needs format 3, also that of each
+/// stem and of each of these prefixes.
 ///
 /// # Errors
 /// A shard did not answer.
-pub async fn slot_sizes(host: &impl Host, shards: u32) -> Result<Vec<u64>, String> {
-    let mut sums = vec![0_u64; Slot::COUNT];
+pub async fn measure(
+    host: &impl Host,
+    shards: u32,
+    families: Option<&[Prefix]>,
+) -> Result<(Vec<u64>, StemSizes), String> {
+    let (mut sums, mut all_stems) = (vec![0_u64; Slot::COUNT], StemSizes::default());
+    let families = families.map(|all| <List>::encode(&all.to_vec()));
     for shard in (0..shards).map(ShardId) {
         let (mut sizes, mut used) = (Vec::with_capacity(Slot::COUNT), 0);
+        let mut stems = StemSizes::default();
         while sizes.len() < Slot::COUNT {
-            let before = sizes.len();
-            if let Reply::Bulk(page) = ask(host, shard, &SIZES, &varints([before as u64])).await? {
+            let (before, mut parts) = (sizes.len(), Vec::new());
+            let first = varints([before as u64]);
+            let args: Vec<&[u8]> = [&first]
+                .into_iter()
+                .chain(&families)
+                .map(|it| &it[..])
+                .collect();
+            match refused(shard, call(host, shard, &SIZES, &args).await)? {
+                Reply::Array(pair) => parts = pair,
+                page => parts.push(page),
+            }
+            if let Some(Reply::Bulk(page)) = parts.first() {
                 let mut bytes = &page[..];
                 let mut numbers = std::iter::from_fn(|| varint::take(&mut bytes).ok());
                 used = numbers.next().unwrap_or(0);
                 sizes.extend(numbers);
+            }
+            if let Some(Reply::Bulk(page)) = parts.get(1) {
+                let page: StemSizes = Plain::decode(page, "stems")
+                    .map_err(|error| format!("shard {} sent malformed sizes: {error}", shard.0))?;
+                page.stems()
+                    .for_each(|(stem, bytes)| stems.add(stem, bytes));
             }
             if sizes.len() == before {
                 return Err(format!("shard {} sent no sizes", shard.0));
@@ -110,12 +137,17 @@ pub async fn slot_sizes(host: &impl Host, shards: u32) -> Result<Vec<u64>, Strin
         }
         // Samples miss rare large values, so they only divide the shard's true size.
         let sampled: u128 = sizes.iter().copied().map(u128::from).sum();
+        let share = |size: u64| {
+            u64::try_from(u128::from(size) * u128::from(used) / sampled.max(1)).unwrap_or(used)
+        };
         for (sum, size) in sums.iter_mut().zip(sizes) {
-            let share = u128::from(size) * u128::from(used) / sampled.max(1);
-            *sum = sum.saturating_add(u64::try_from(share).unwrap_or(used));
+            *sum = sum.saturating_add(share(size));
         }
+        stems
+            .stems()
+            .for_each(|(stem, size)| all_stems.add(stem, share(size)));
     }
-    Ok(sums)
+    Ok((sums, all_stems))
 }
 
 async fn ask(
@@ -124,7 +156,11 @@ async fn ask(
     command: &Command,
     argument: &[u8],
 ) -> Result<Reply<'static>, String> {
-    match call(host, shard, command, &[argument]).await {
+    refused(shard, call(host, shard, command, &[argument]).await)
+}
+
+fn refused(shard: ShardId, reply: Reply<'static>) -> Result<Reply<'static>, String> {
+    match reply {
         Reply::Error(text) => Err(format!("shard {} answered {text}", shard.0)),
         reply => Ok(reply),
     }

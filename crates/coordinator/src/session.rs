@@ -52,6 +52,14 @@ impl Session {
         }
     }
 
+    /// Visits the watched keys, and those of the commands that are queued since MULTI.
+    pub fn for_each_key_of_exec(&self, mut visit: impl FnMut(&[u8])) {
+        commands::transaction::watched(self.watch.keys.bytes()).for_each(|(_, _, key)| visit(key));
+        self.transaction
+            .iter()
+            .for_each(|it| it.for_each_key(&mut visit));
+    }
+
     /// `RESET`.
     pub fn reset(&mut self, users: &Users) {
         (self.db, self.stale, self.no_touch) = (Db::default(), false, false);

@@ -121,6 +121,15 @@ impl Transaction {
         })
     }
 
+    /// Visits the keys of the data commands.
+    pub(crate) fn for_each_key(&self, mut visit: impl FnMut(&[u8])) {
+        let (mut queued, mut args) = (&self.commands[..], Vec::new());
+        while let Ok((command, _)) = commands::log::decode(&mut queued, &mut args) {
+            (command.spec.key_positions(&args)).for_each(|key| visit(args[key]));
+            args.clear();
+        }
+    }
+
     fn reserve(&mut self, args: &[&[u8]]) -> Result<(), Reply<'static>> {
         if self.len >= QUEUED_MAX || self.size_bytes() + size_bytes(args) > COMMAND_BYTES {
             return Err(QUEUE_FULL);

@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use base::{Clock, Format, Rng, ShardId, Slot, SlotMap, Timestamp};
+use base::{Clock, Format, KeyFilter, Prefix, Rng, ShardId, Slot, SlotMap, Timestamp};
 use commands::cross::{self, Guard};
 use commands::{Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
@@ -36,6 +36,8 @@ struct Cluster {
     moves: Cell<u64>,
     /// The slot map of the node that moves slots.
     truth: RefCell<SlotMap>,
+    /// The prefixes that move apart from other keys.
+    families: &'static [&'static str],
 }
 
 struct Node<'c> {
@@ -69,6 +71,16 @@ impl Cluster {
             rng: RefCell::new(Rng::new(seed)),
             moves: Cell::new(0),
             truth: RefCell::default(),
+            families: &[],
+        }
+    }
+
+    /// Every other seed has nested families.
+    fn of_any_kind(seed: u64) -> Cluster {
+        let families: &[&str] = &["", "", "k", "k1", "k10", "k2", "l"];
+        Cluster {
+            families: if seed % 2 == 1 { families } else { &[] },
+            ..Cluster::new(seed)
         }
     }
 
@@ -80,7 +92,17 @@ impl Cluster {
     fn move_some(&self) {
         let slots = self.truth.borrow().clone();
         let slot = Slot::new(u16::try_from(self.below(16384)).unwrap());
-        let (mut range, from) = (slots.range_at(slot), slots.owner(slot));
+        let family =
+            (!self.families.is_empty()).then(|| *self.rng.borrow_mut().pick(self.families));
+        let family = Prefix::new(family.unwrap_or("").as_bytes()).unwrap();
+        let keys = KeyFilter::new(family, slots.families());
+        let place = |slots: &SlotMap| {
+            slots
+                .ranges_in(&family)
+                .find(|it| it.0.contains(slot))
+                .unwrap()
+        };
+        let (mut range, from) = place(&slots);
         let to = ShardId(u32::try_from(self.below(2) * self.below(SHARDS.into())).unwrap());
         if to != ShardId(0) && self.below(2) == 0 {
             range.first = slot;
@@ -99,9 +121,9 @@ impl Cluster {
             range,
         };
         // It fails while the client holds locks.
-        let moved = from != to && finish(move_slots(&mover, order, number, 100)).is_ok();
+        let moved = from != to && finish(move_slots(&mover, order, &keys, number, 100)).is_ok();
         self.moves.set(number);
-        assert!(!moved || self.truth.borrow().owner(slot) == to);
+        assert!(!moved || place(&self.truth.borrow()).1 == to);
         let shards = self.shards.borrow();
         for keyspace in &*shards {
             mover.adopt_slots(keyspace.slots.map());
@@ -206,7 +228,11 @@ impl Replicas for Node<'_> {
     }
 
     fn format(&self) -> Format {
-        Format::V2
+        if self.cluster.families.is_empty() {
+            Format::V2
+        } else {
+            Format::V3
+        }
     }
 
     fn leads(&self, _: ShardId) -> bool {
@@ -273,7 +299,11 @@ fn random_calls(rng: &mut Rng) -> Vec<String> {
     const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     let [a, b] = [(); 2].map(|()| format!("k{}", rng.below(12)));
     let version = rng.below(1000);
-    let calls = match rng.below(26) {
+    let calls = match rng.below(27) {
+        26 => format!(
+            "eval redis.call('incr',ARGV[1])~local~c,r='0',{{}}~repeat~local~p=redis.call('scan',c,'count',2)~c=p[1]~\
+            for~_,k~in~ipairs(p[2])~do~r[#r+1]=k~end~until~c=='0'~return~r 0 {a}"
+        ),
         0..=5 => format!("incr {a}"),
         6..=8 => format!("get {a}"),
         9 => format!("mset {a} 1 {b} 2"),
@@ -303,8 +333,12 @@ fn random_calls(rng: &mut Rng) -> Vec<String> {
 #[test]
 fn pipelines_get_the_replies_of_one_keyspace() {
     let mut counts = BTreeSet::new();
-    for seed in 0..30 {
-        let (cluster, single, mut rng) = (Cluster::new(seed), Cluster::new(seed), Rng::new(seed));
+    for seed in 0..60 {
+        let (cluster, single, mut rng) = (
+            Cluster::of_any_kind(seed),
+            Cluster::new(seed),
+            Rng::new(seed),
+        );
         let model = Node {
             cluster: &single,
             slots: &single.truth,
@@ -357,8 +391,8 @@ fn sorted(mut reply: Reply<'static>) -> Reply<'static> {
 
 #[test]
 fn a_scan_returns_each_key_once() {
-    for seed in 0..10 {
-        let (cluster, known) = (Cluster::new(seed), RefCell::default());
+    for seed in 0..20 {
+        let (cluster, known) = (Cluster::of_any_kind(seed), RefCell::default());
         let node = Node {
             cluster: &cluster,
             slots: &known,
@@ -408,6 +442,7 @@ fn an_emptied_shard_leaves_its_scripts_to_the_target() {
                 to,
                 range,
             },
+            &KeyFilter::ALL,
             1,
             100,
         ))
@@ -442,7 +477,7 @@ fn a_move_waits_for_memory_and_leaves_its_slots_in_use() {
             to: ShardId(1),
             range: base::SlotRange::ALL,
         };
-        finish(move_slots(&node, order, 1, BATCH_BYTES))
+        finish(move_slots(&node, order, &KeyFilter::ALL, 1, BATCH_BYTES))
     };
     node.call("setrange key 99999 x");
     let reason = move_with(1 << 20).unwrap_err();

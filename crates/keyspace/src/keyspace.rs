@@ -276,6 +276,12 @@ impl Keyspace {
         (slot.index() as u64) << CURSOR_HASH_BITS
     }
 
+    /// The last SCAN cursor from which a walk visits that key. It is the same on all shards.
+    pub fn cursor_of(&self, key: &[u8]) -> u64 {
+        let place = self.hasher.place(key);
+        Keyspace::cursor_at(place.slot) | place.hash >> (u64::BITS - CURSOR_HASH_BITS)
+    }
+
     /// The slot in which a SCAN cursor goes on; `None` for one that no walk gives.
     pub const fn slot_of_cursor(cursor: u64) -> Option<Slot> {
         let slot = cursor >> CURSOR_HASH_BITS;

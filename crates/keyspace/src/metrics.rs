@@ -73,6 +73,8 @@ pub struct Metrics {
     misses: AtomicU64,
     /// The calls of the scripts that this replica ran for its clients.
     pub script_calls: Arc<Mutex<ScriptCalls>>,
+    /// Samples of the keys that those scripts used.
+    pub script_keys: Arc<base::usage::ShapeSampler>,
     /// Whether this replica answers the clients of the entries that it applies. Their reads count only there.
     pub answers_clients: bool,
     /// How many keys were evicted since the state was made or loaded.

@@ -10,17 +10,20 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::{Db, ShardId, Slot, SlotMap, SlotRange, Timestamp, varint};
+use base::{Db, KeyFilter, ShardId, Slot, SlotMap, SlotRange, Timestamp, varint};
 
 use pages::Decoded;
 pub use pages::PageCursor;
 
 use crate::ShardState;
+use crate::tables::entry::Item;
 use crate::versions::History;
 
 /// The size of a slot with more keys is estimated from this many.
 const SAMPLE_KEYS: usize = 4096;
-/// The same for the plan of a resize. A table's entries are in the order of their hashes, so its first ones are a random sample.
+/// A batch ends after about this many keys that stay, because each step of its move walks over them.
+const PASSED_KEYS: usize = 32_768;
+/// The size of a slot is estimated from this many keys for the plan of a resize. A table's entries are in the order of their hashes, so its first ones are a random sample.
 const SAMPLE_ENTRIES: usize = 64;
 
 /// The pages of one attempt to move slots here. Part of the state.
@@ -75,6 +78,8 @@ pub struct Departure {
     history: History,
     /// The source's slot map before the move.
     slots: SlotMap,
+    /// The keys of the slots that move.
+    pub keys: KeyFilter,
 }
 
 impl Departure {
@@ -86,6 +91,7 @@ impl Departure {
         varint::put(&mut out, self.libraries);
         self.history.encode(&mut out);
         self.slots.encode(&mut out);
+        self.keys.encode(&mut out);
         out
     }
 
@@ -98,6 +104,7 @@ impl Departure {
             libraries: varint::take(bytes).ok()?,
             history: History::decode(bytes)?,
             slots: SlotMap::decode(bytes)?,
+            keys: KeyFilter::decode(bytes)?,
         })
     }
 }
@@ -116,19 +123,31 @@ pub struct Pages<'p> {
 }
 
 impl ShardState {
-    /// The longest start of `range` with at most `limit_bytes` of data, but at least one slot; and about how much data that is.
-    pub fn batch_of(&self, range: SlotRange, limit_bytes: usize) -> (SlotRange, usize) {
-        let (mut batch, mut total) = (range, 0);
+    /// The longest start of `range` with at most `limit_bytes` of these keys, but at least one slot; and about how much data that is.
+    pub fn batch_of(
+        &self,
+        range: SlotRange,
+        keys: &KeyFilter,
+        limit_bytes: usize,
+    ) -> (SlotRange, usize) {
+        let (mut batch, mut total, mut passed) = (range, 0, 0);
         let databases: Vec<_> = self.databases.iter().filter(|db| db.len() > 0).collect();
         for slot in range.slots() {
             let tables = databases.iter().filter_map(|db| db.slot(slot));
             let sizes = tables.map(|slot| {
                 let (len, sample) = (slot.table.len(), slot.table.iter().take(SAMPLE_KEYS));
-                let bytes: usize = sample.map(|item| item.occupied().data_bytes()).sum();
+                let (mut bytes, mut staying) = (0, 0);
+                for item in sample {
+                    match keys.contains(item.occupied().key()) {
+                        true => bytes += item.occupied().data_bytes(),
+                        false => staying += 1,
+                    }
+                }
+                passed += staying * len / len.clamp(1, SAMPLE_KEYS);
                 bytes.saturating_mul(len) / len.clamp(1, SAMPLE_KEYS)
             });
             let bytes: usize = sizes.sum();
-            if total + bytes > limit_bytes && slot > range.first {
+            if (total + bytes > limit_bytes || passed > PASSED_KEYS) && slot > range.first {
                 break;
             }
             (batch.last, total) = (slot, total + bytes);
@@ -146,7 +165,7 @@ impl ShardState {
     }
 
     /// What the target of a move of these slots needs beside the keys.
-    pub fn departure(&self, range: SlotRange) -> Departure {
+    pub fn departure(&self, range: SlotRange, keys: &KeyFilter) -> Departure {
         Departure {
             range,
             time: self.stamp,
@@ -155,6 +174,7 @@ impl ShardState {
                 .max((!self.scripts.libraries().is_empty()).into()),
             history: self.versions.history(range),
             slots: self.slots.map().clone(),
+            keys: keys.clone(),
         }
     }
 
@@ -166,8 +186,8 @@ impl ShardState {
             return None;
         }
         let mut staged = staging.records.into_iter().skip(1).take(pages.staged);
-        let early = Decoded::of(self, range, staged.by_ref().take(pages.early))?;
-        let last = Decoded::of(self, range, staged.chain([pages.last.into()]))?;
+        let early = Decoded::of(self, departure, staged.by_ref().take(pages.early))?;
+        let last = Decoded::of(self, departure, staged.chain([pages.last.into()]))?;
         let mut kept: BTreeSet<(Db, u64)> = last.kept.into_iter().collect();
         let mut items = early.items;
         items.retain(|(db, item)| kept.remove(&(*db, pages::identity(self, item.occupied()))));
@@ -184,13 +204,14 @@ impl ShardState {
                 state.insert_moved(db, item);
             }
         });
-        let moved = departure.slots.with_owner(range, self.slots.shard());
-        self.change_owners(self.slots.map().merged_within(range, &moved));
+        let keys = &departure.keys;
+        let moved = (departure.slots).with_owner_of(range, keys, self.slots.shard());
+        self.change_owners(self.slots.map().merged_within(range, keys, &moved));
         Some(count)
     }
 
-    /// Gives slots away: removes their keys without any notification. Blocked clients look at their keys again.
-    pub fn drop_slots(&mut self, range: SlotRange, to: ShardId) {
+    /// Gives these keys of some slots away: removes them without any notification. Blocked clients look at their keys again.
+    pub fn drop_slots(&mut self, range: SlotRange, keys: &KeyFilter, to: ShardId) {
         let hasher = self.hasher;
         for db in Db::all() {
             let tables = self.database(db).slots_from(range.first.index());
@@ -199,14 +220,19 @@ impl ShardState {
                 .take_while(|slot| *slot <= range.last)
                 .collect::<Vec<_>>()
             {
-                for item in self.database_mut(db).remove_slot(hasher, slot) {
+                let database = self.database_mut(db);
+                let items: Vec<Item> = match keys.is_all() {
+                    true => database.remove_slot(hasher, slot).collect(),
+                    false => database.remove_some(hasher, slot, |key| keys.contains(key)),
+                };
+                for item in items {
                     self.keep_or_drop(db, item);
                 }
             }
         }
         self.versions.note_departure();
         self.events.touch_all();
-        self.change_owners(self.slots.map().with_owner(range, to));
+        self.change_owners(self.slots.map().with_owner_of(range, keys, to));
     }
 
     fn change_owners(&mut self, slots: SlotMap) {
@@ -215,13 +241,20 @@ impl ShardState {
         self.slots.set_map(slots);
     }
 
-    /// The estimated memory of a slot in all databases, and the number of entries that were looked at.
-    pub fn slot_bytes(&self, slot: Slot) -> (usize, usize) {
+    /// The estimated memory of a slot in all databases, and the number of entries that were looked at. `visit` gets the key of
+    /// each, with the memory that it stands for.
+    pub fn slot_bytes(&self, slot: Slot, mut visit: impl FnMut(&[u8], usize)) -> (usize, usize) {
         let tables = Db::all().filter_map(|db| Some(&self.database(db).slot(slot)?.table));
         tables.fold((0, 0), |(bytes, visited), table| {
-            let sample = table.iter().take(SAMPLE_ENTRIES);
-            let sampled: usize = sample.map(|item| item.occupied().memory_bytes()).sum();
-            let count = table.len().min(SAMPLE_ENTRIES);
+            let (count, mut sampled) = (table.len().min(SAMPLE_ENTRIES), 0);
+            for item in table.iter().take(SAMPLE_ENTRIES) {
+                let bytes = item.occupied().memory_bytes();
+                visit(
+                    item.occupied().key(),
+                    (bytes * table.len() + table.bytes()) / count,
+                );
+                sampled += bytes;
+            }
             let entries = sampled * table.len() / count.max(1);
             (bytes + entries + table.bytes(), visited + count)
         })

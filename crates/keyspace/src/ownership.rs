@@ -28,7 +28,7 @@ impl Default for SlotOwnership {
 
 impl SlotOwnership {
     fn new(shard: ShardId, map: SlotMap) -> SlotOwnership {
-        let is_whole = map.ranges().all(|(_, owner)| owner == shard);
+        let is_whole = map.owners().into_iter().eq([shard]);
         SlotOwnership {
             has_moved: map.epoch() > 0 || shard.0 >= map.shards(),
             shard,
@@ -80,10 +80,10 @@ impl SlotOwnership {
         self.has_moved && !self.is_whole
     }
 
-    /// Whether the slot belongs here.
+    /// Whether all keys of the slot belong here.
     #[inline]
     pub fn owns(&self, slot: Slot) -> bool {
-        self.map.owner(slot) == self.shard
+        self.map.owners_at(slot).all(|owner| owner == self.shard)
     }
 
     /// Records the number of a move. False if a later one has been here.

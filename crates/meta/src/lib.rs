@@ -5,11 +5,13 @@
 //! - [`Membership`] is what a shard itself says of its replicas; the map only hints at it.
 //! - [`plan`] is the balancer.
 //! - [`Resizing`] is the state of a change of the number of shards, and [`plan_resize`] its planner.
+//! - [`Rules`] say which key families stay together.
 //! - [`NodeStatus`] is what nodes tell each other about once a second.
 
 mod apply;
 mod change;
 mod cluster_map;
+mod families;
 mod map_encoding;
 mod membership;
 mod plan;
@@ -23,13 +25,14 @@ pub use cluster_map::{
     ClusterMap, FindNodeError, Founder, NODES_MAX, NodeEntry, NodeState, Placement, REMOVED_MAX,
     REPLICAS_MAX, SHARDS_MAX, Settings, wanted_voters,
 };
+pub use families::{Choice, Rule, RuleChange, Rules, Workload};
 pub use membership::{Member, Membership, Role};
 pub use plan::new_shards::place_new_shards;
 pub use plan::{
     Move, Observed, ObservedShard, PlanConfig, Step, plan, shards_awaiting, shards_without_memory,
 };
 pub use resize::{
-    AddedShard, Next, Resize, ResizeChange, ResizePlan, Resizing, SlotMove, Task, Wait, Work,
-    plan_resize,
+    AddedShard, Group, Layout, Next, Resize, ResizeChange, ResizePlan, Resizing, SlotMove, Task,
+    Wait, Work, plan_resize,
 };
 pub use status::{NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};

@@ -8,22 +8,29 @@
 //!
 //! Equip, Move and Retire are [`Task`]s: work in the logs of the shards, recorded here before it begins and repeated by
 //! whoever leads shard 0 until it is done. Another Start begins the steps again, but never cancels a move.
-//! `planner` chooses the moves, and `next` the next step.
+//! `layout` and `planner` choose the moves, and `next` the next step.
+//! A change of the [`Rules`] of key families is a resize too, to the same number of shards.
 //!
 //! Invariants:
 //! - Shard ids are 0..N. Only the last shards are removed, and only when they own no slot.
 //! - A shard id may be used again. Its replica ids, terms and log indexes are then above those of the earlier shard.
 
 mod encoding;
+mod layout;
 mod next;
 mod planner;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use base::{Feature, NodeId, ReplicaId, ShardId, Slot, SlotRange};
+use base::{
+    FAMILIES_MAX, Feature, KeyFilter, NodeId, Prefix, ReplicaId, ShardId, Slot, SlotMap, SlotRange,
+};
 
-use crate::{ClusterMap, Member, Membership, NodeState, Placement, Rejected, Role, SHARDS_MAX};
+use crate::{
+    ClusterMap, Member, Membership, NodeState, Placement, Rejected, Role, Rules, SHARDS_MAX,
+};
+pub use layout::{Group, Layout};
 pub use next::{Next, Wait};
 pub use planner::{ResizePlan, plan_resize};
 
@@ -45,6 +52,8 @@ pub struct Resizing {
     pub added: BTreeMap<ShardId, AddedShard>,
     /// The resize in progress.
     pub current: Option<Resize>,
+    /// Where key families are, or will be at the end of that resize.
+    pub rules: Rules,
 }
 
 /// The initial state of a shard that a resize has added.
@@ -67,7 +76,7 @@ pub struct AddedShard {
 pub struct Resize {
     /// The number of shards at its end.
     pub shards: u32,
-    /// The number of slots that it moves in all.
+    /// The number of slots that it moves in all, without those of families.
     pub slots: u32,
     /// Their estimated size.
     pub bytes: u64,
@@ -81,6 +90,8 @@ pub struct Resize {
     pub is_retired: bool,
     /// Why the last attempt at the task failed; empty if none did.
     pub failure: String,
+    /// The keys that the move in progress takes. A later Start may add families, but the move must end as it began.
+    pub moving_keys: KeyFilter,
 }
 
 /// A range of slots that changes its owner.
@@ -96,6 +107,8 @@ pub struct SlotMove {
     pub to: ShardId,
     /// The estimated size of the slots.
     pub bytes: u64,
+    /// The family whose keys move, without those of longer ones; empty for the keys without a family.
+    pub family: Prefix,
 }
 
 /// Work in the logs of the shards.
@@ -130,12 +143,15 @@ pub enum ResizeChange {
     Start {
         /// The number of shards at its end.
         shards: u32,
-        /// Planned for [`ClusterMap::future_owners`].
+        /// Planned for [`ClusterMap::future_slots`].
         moves: Vec<SlotMove>,
+        /// The rules from now on.
+        rules: Rules,
     },
     /// Adds empty shards, each with voters on these nodes.
     AddShards(Vec<Vec<NodeId>>),
-    /// Begins a task. A move must be the front of the first remaining one, whose rest then comes last.
+    /// Begins a task. A move must be the front of the first remaining one, whose rest then comes last, unless it is of a
+    /// family that is kept together.
     Begin(Work),
     /// The last attempt at the task failed, for this reason.
     Fail(String),
@@ -156,6 +172,15 @@ impl SlotMove {
     /// The number of slots.
     pub fn slots(&self) -> u32 {
         u32::from(self.last.number() - self.first.number()) + 1
+    }
+
+    /// The same, but 0 for a family, whose keys are only a part of each slot.
+    pub fn whole_slots(&self) -> u32 {
+        if self.family.is_empty() {
+            self.slots()
+        } else {
+            0
+        }
     }
 
     /// The slots.
@@ -195,7 +220,7 @@ impl Resize {
         let left = self.remaining.iter().copied().chain(self.moving());
         left.fold((self.slots, self.bytes), |(slots, bytes), it| {
             (
-                slots.saturating_sub(it.slots()),
+                slots.saturating_sub(it.whole_slots()),
                 bytes.saturating_sub(it.bytes),
             )
         })
@@ -221,16 +246,20 @@ impl ClusterMap {
         (0..count.max(self.slots.shards())).map(ShardId)
     }
 
-    /// The owner of each slot once the move in progress is done.
+    /// The slot map once the move in progress is done.
+    pub fn future_slots(&self) -> SlotMap {
+        let moving = self
+            .resize()
+            .and_then(|it| Some((it.moving()?, &it.moving_keys)));
+        moving.map_or_else(
+            || self.slots.clone(),
+            |(moving, keys)| self.slots.with_owner_of(moving.range(), keys, moving.to),
+        )
+    }
+
+    /// The owner of each slot then, for the keys without a family.
     pub fn future_owners(&self) -> Vec<ShardId> {
-        let mut owners = Vec::with_capacity(Slot::COUNT);
-        for (range, owner) in self.slots.ranges() {
-            owners.resize(range.last.index() + 1, owner);
-        }
-        if let Some(moving) = self.resize().and_then(Resize::moving) {
-            owners[moving.indexes()].fill(moving.to);
-        }
-        owners
+        layout::owners_in(&self.future_slots(), &Prefix::EMPTY)
     }
 
     /// Applies a change that was made for that version of [`Resizing`]. A late or repeated one has no effect.
@@ -253,8 +282,13 @@ impl ClusterMap {
 
     /// `None` if the change does not fit the map, which is then partly changed.
     fn change_resize(&mut self, change: &ResizeChange) -> Option<()> {
-        if let ResizeChange::Start { shards, moves } = change {
-            return self.start_resize(*shards, moves);
+        if let ResizeChange::Start {
+            shards,
+            moves,
+            rules,
+        } = change
+        {
+            return self.start_resize(*shards, moves, rules);
         }
         let mut resize = self.resizing.current.take()?;
         let is_idle = resize.task.is_none();
@@ -272,7 +306,8 @@ impl ClusterMap {
                     Work::Equip => resize.is_equipped = true,
                     Work::Retire { .. } => resize.is_retired = true,
                     Work::Move(moved) => {
-                        self.slots = self.slots.with_owner(moved.range(), moved.to);
+                        let keys = std::mem::take(&mut resize.moving_keys);
+                        self.slots = self.slots.with_owner_of(moved.range(), &keys, moved.to);
                         self.resizing.routed_at = self.epoch + 1;
                     }
                 }
@@ -290,23 +325,34 @@ impl ClusterMap {
         Some(())
     }
 
-    fn start_resize(&mut self, shards: u32, moves: &[SlotMove]) -> Option<()> {
+    fn start_resize(&mut self, shards: u32, moves: &[SlotMove], rules: &Rules) -> Option<()> {
         require(self.format().has(Feature::Resize) && (1..=SHARDS_MAX).contains(&shards))?;
-        let mut owners = self.future_owners();
-        for it in moves {
-            let slots = &mut owners[it.indexes()];
-            require(it.from != it.to && slots.iter().all(|owner| *owner == it.from))?;
-            slots.fill(it.to);
+        require(self.format().has(Feature::Families) || *rules == Rules::default())?;
+        let (slots, mut families) = (self.future_slots(), self.families_under(rules));
+        require(families.len().max(rules.iter().count()) <= FAMILIES_MAX)?;
+        families.insert(Prefix::EMPTY);
+        require(moves.iter().all(|it| families.contains(&it.family)))?;
+        for family in families {
+            let mut owners = layout::owners_in(&slots, &family);
+            for it in moves.iter().filter(|it| it.family == family) {
+                let slots = &mut owners[it.indexes()];
+                require(it.from != it.to && slots.iter().all(|owner| *owner == it.from))?;
+                slots.fill(it.to);
+            }
+            require(owners.iter().all(|owner| owner.0 < shards))?;
         }
-        require(owners.iter().all(|owner| owner.0 < shards))?;
+        self.resizing.rules = rules.clone();
         let before = self.resizing.current.take();
         let moving = before.as_ref().and_then(Resize::moving);
         let all = || moves.iter().chain(&moving);
         self.resizing.current = Some(Resize {
             shards,
-            slots: all().map(SlotMove::slots).fold(0, u32::saturating_add),
+            slots: all()
+                .map(SlotMove::whole_slots)
+                .fold(0, u32::saturating_add),
             bytes: all().map(|it| it.bytes).fold(0, u64::saturating_add),
             remaining: moves.to_vec(),
+            moving_keys: (before.as_ref()).map_or(KeyFilter::ALL, |it| it.moving_keys.clone()),
             // The next Equip undoes what a dropped Retire has done.
             task: moving.and(before).and_then(|before| before.task),
             is_equipped: false,
@@ -354,12 +400,18 @@ impl ClusterMap {
                 let whole = resize.remaining.first_mut()?;
                 require(resize.is_equipped && part.to.0 < self.shards && part.last <= whole.last)?;
                 require((part.first, part.from, part.to) == (whole.first, whole.from, whole.to))?;
+                require(part.family == whole.family)?;
+                let rules = &self.resizing.rules;
+                resize.moving_keys = KeyFilter::new(part.family, self.families_under(rules));
                 if part.last == whole.last {
                     resize.remaining.remove(0);
                 } else {
                     whole.first = Slot::new(part.last.number() + 1);
                     whole.bytes = whole.bytes.saturating_sub(part.bytes);
-                    resize.remaining.rotate_left(1);
+                    // A family's requests span shards until all of it has moved.
+                    if rules.group_of(&part.family).is_none() {
+                        resize.remaining.rotate_left(1);
+                    }
                 }
             }
             Work::Retire { keep } => require(keep == resize.shards && resize.remaining.is_empty())?,

@@ -37,6 +37,7 @@ fn slot_move() -> SlotMove {
         from: ShardId(0x33),
         to: ShardId(0x34),
         bytes: 0x35,
+        family: base::Prefix::EMPTY,
     }
 }
 
@@ -62,6 +63,7 @@ fn changes() {
         ResizeChange::Start {
             shards: 0x15,
             moves: vec![slot_move()],
+            rules: meta::Rules::default(),
         },
         ResizeChange::AddShards(vec![vec![node, NodeId(0x16)], Vec::new()]),
         ResizeChange::Begin(Work::Equip),
@@ -114,9 +116,11 @@ fn maps() {
         floor: (0x47, 0x48),
         added: [(ShardId(0x49), added.clone()), (ShardId(0x4a), added)].into(),
         current: None,
+        rules: meta::Rules::default(),
     };
     let mut resizing = resized.clone();
     resizing.resizing.current = Some(Resize {
+        moving_keys: base::KeyFilter::ALL,
         shards: 0x51,
         slots: 0x52,
         bytes: 0x53,
@@ -196,5 +200,42 @@ fn statuses() {
     let encode = |status: NodeStatus| written(|out| status.encode(out));
     check("statuses", [status, busy].map(encode), |bytes| {
         Some(encode(NodeStatus::decode_front(bytes).ok()?.0))
+    });
+}
+
+#[test]
+fn families() {
+    let [a, ab] = [&b"a"[..], b"ab"].map(|it| base::Prefix::new(it).unwrap());
+    let rules = (meta::Rules::default().changed(&meta::RuleChange::Together(vec![a])))
+        .changed(&meta::RuleChange::Spread(vec![ab]));
+    let mut map = ClusterMap::founding(ClusterId(0x13), &[founder(0x11, 3)], 2, 1, 0x14);
+    let layout = map.plan_layout(2, &rules, &[], &meta::Workload::default());
+    let (shards, moves) = (2, layout.moves);
+    let begin = ResizeChange::Begin(Work::Move(moves[0]));
+    let start = ResizeChange::Start {
+        shards,
+        moves,
+        rules,
+    };
+    let (mut changes, mut maps) = (Vec::new(), Vec::new());
+    for change in [
+        start,
+        ResizeChange::Begin(Work::Equip),
+        ResizeChange::End,
+        begin,
+        ResizeChange::End,
+    ] {
+        let version = map.resizing.version;
+        let change = Change::Resize { version, change };
+        map.apply(&change).unwrap();
+        changes.push(written(|out| change.encode(out)));
+        maps.push(written(|out| map.encode(out)));
+    }
+    let pinned = changes.into_iter().step_by(3).chain(maps.split_off(3));
+    check("families", pinned, |bytes| {
+        let change = Change::decode(bytes).map(|it| written(|out| it.encode(out)));
+        change
+            .or_else(|_| ClusterMap::decode(bytes).map(|it| written(|out| it.encode(out))))
+            .ok()
     });
 }

@@ -5,6 +5,7 @@
 mod balance;
 mod changes;
 mod encoding;
+mod families;
 mod layouts;
 #[path = "../../base/tests/pins/mod.rs"]
 mod pins;

@@ -117,10 +117,10 @@ fn a_split_of_one_shard_gives_one_range_each_and_a_huge_slot_stays_alone() {
 }
 
 /// A map, and the nodes that are down.
-struct Cluster(ClusterMap, Vec<NodeId>);
+pub(crate) struct Cluster(pub(crate) ClusterMap, Vec<NodeId>);
 
 impl Cluster {
-    fn new(nodes: u64, shards: u32, formats: u32) -> Cluster {
+    pub(crate) fn new(nodes: u64, shards: u32, formats: u32) -> Cluster {
         let founder = |node| Founder {
             node: NodeId(node),
             incarnation: Incarnation(1),
@@ -167,7 +167,7 @@ impl Cluster {
     }
 
     /// Also checks that the change and the map survive their encoding, and that a repeated change has no effect.
-    fn apply(&mut self, change: ResizeChange) -> Result<(), Rejected> {
+    pub(crate) fn apply(&mut self, change: ResizeChange) -> Result<(), Rejected> {
         let version = self.0.resizing.version;
         let (change, mut bytes) = (Change::Resize { version, change }, Vec::new());
         change.encode(&mut bytes);
@@ -182,11 +182,15 @@ impl Cluster {
 
     fn start(&mut self, shards: u32) -> Result<(), Rejected> {
         let moves = plan_resize(&self.0.future_owners(), &[], shards).moves;
-        self.apply(ResizeChange::Start { shards, moves })
+        self.apply(ResizeChange::Start {
+            shards,
+            moves,
+            rules: meta::Rules::default(),
+        })
     }
 
     /// False when the resize is over.
-    fn step(&mut self) -> bool {
+    pub(crate) fn step(&mut self) -> bool {
         let change = match self.next(&self.observed()) {
             None => return false,
             Some(Next::Change(change)) => change,
@@ -201,7 +205,7 @@ impl Cluster {
         true
     }
 
-    fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         assert!((0..5000).any(|_| !self.step()), "{:?}", self.0.resize());
     }
 }
@@ -263,7 +267,11 @@ fn no_node_holds_much_more_during_a_resize_than_before_or_after_it() {
         let moves = plan_resize(&cluster.0.future_owners(), &slot_bytes, shards).moves;
         let mut all = vec![held(&cluster.0)];
         cluster
-            .apply(ResizeChange::Start { shards, moves })
+            .apply(ResizeChange::Start {
+                shards,
+                moves,
+                rules: meta::Rules::default(),
+            })
             .unwrap();
         while cluster.step() {
             all.push(held(&cluster.0));
@@ -317,7 +325,11 @@ fn steps_out_of_order_are_rejected() {
     let (shards, moves) = (1, Vec::new());
     assert!(
         cluster
-            .apply(ResizeChange::Start { shards, moves })
+            .apply(ResizeChange::Start {
+                shards,
+                moves,
+                rules: meta::Rules::default()
+            })
             .is_err()
     );
     cluster.start(1).unwrap();

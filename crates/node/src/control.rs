@@ -309,6 +309,7 @@ impl Control {
             ControlInput::ChangeDone { ticket, outcome } => {
                 self.change_done(ticket, outcome, actions);
             }
+            ControlInput::Spanning(usage) => self.resizer.spanning.note(&usage, now),
             ControlInput::TaskDone { number, outcome } => self.task_done(number, outcome),
             ControlInput::Admin { ticket, command } => {
                 self.admin(ticket, command, now, actions);

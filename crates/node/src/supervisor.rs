@@ -57,6 +57,8 @@ pub struct ClusterView {
     pub members: usize,
     /// The task of a resize that this node is to run, and to answer with [`ControlInput::TaskDone`].
     pub resize_task: Option<Task>,
+    /// The keys that it takes, if it is a move.
+    pub moving_keys: base::KeyFilter,
 }
 
 /// Work for the driver, which completes each before it asks for the next.
@@ -170,6 +172,7 @@ Holds::default()
                 voters: 0,
                 members: 0,
                 resize_task: None,
+                moving_keys: base::KeyFilter::ALL,
             },
             disk,
             dir,
@@ -251,6 +254,9 @@ Holds::default()
         self.view.is_caught_up = self.control.is_caught_up();
         self.view.members = self.control.map().map_or(0, |map| map.nodes.len());
         self.view.resize_task = self.control.resize_task();
+        if let Some(resize) = self.control.map().and_then(|map| map.resize()) {
+            self.view.moving_keys.clone_from(&resize.moving_keys);
+        }
         self.actions.extend(actions);
         &self.actions
     }

@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use cli::admin::{NodeArgs, NodeToAsk, ReplicasArgs, ShardArgs, StatusArgs};
+use cli::admin::{FamilyArgs, NodeArgs, NodeToAsk, ReplicasArgs, ShardArgs, StatusArgs};
 use cli::bench::BenchArgs;
 use cli::export::ExportArgs;
 use cli::import::ImportArgs;
@@ -43,6 +43,8 @@ pub(crate) enum Command {
     Node(NodeArgs),
     /// Move a shard's replica, or transfer its leadership
     Shard(ShardArgs),
+    /// List, add or remove the rules that keep keys with a prefix on one shard
+    Family(FamilyArgs),
     /// Change the replication factor, and wait until every shard has it
     Replicas(ReplicasArgs),
     /// Import or follow a Redis or Valkey server, or import its RDB or AOF files

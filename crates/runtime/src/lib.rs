@@ -70,3 +70,4 @@ pub use store::{Config, ReadGuard, Store};
 /// The newest formats that this version reads, as nodes tell each other: one number for all that replicas must
 /// understand alike. The map of the cluster has those that are in use.
 pub const FORMATS: u32 = base::Format::LATEST.number() as u32;
+pub use meta::{RuleChange, Workload};

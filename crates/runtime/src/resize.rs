@@ -2,12 +2,14 @@
 
 use std::rc::Rc;
 
+use base::usage::{StemSizes, Usage};
+use base::{Feature, Prefix};
 use coordinator::Replicas;
 use coordinator::moves::BATCH_BYTES;
-use coordinator::resize::{RETRY, run_task, slot_sizes};
+use coordinator::resize::{RETRY, measure, run_task};
 use node::ControlInput;
 
-use crate::Core;
+use crate::{Core, Store};
 
 /// Runs the tasks of resizes while this node leads shard 0, until the node stops.
 pub async fn run_resizes(core: Rc<Core>) {
@@ -20,11 +22,15 @@ pub async fn run_resizes(core: Rc<Core>) {
     let (mut view, mut done) = (helm.view(), None);
     loop {
         let due = view.wait_for(|view| view.resize_task.is_some_and(|task| Some(task) != done));
-        let Some(task) = due.await.ok().and_then(|view| view.resize_task) else {
+        let due = due
+            .await
+            .ok()
+            .map(|it| (it.resize_task, it.moving_keys.clone()));
+        let Some((Some(task), keys)) = due else {
             return;
         };
         let (settings, seed) = (core.store().settings(), core.random());
-        let outcome = run_task(&*core, task, &settings, seed, BATCH_BYTES).await;
+        let outcome = run_task(&*core, (task, &keys), &settings, seed, BATCH_BYTES).await;
         done = outcome.is_ok().then_some(task);
         let number = task.number;
         helm.tell(ControlInput::TaskDone { number, outcome });
@@ -35,15 +41,28 @@ pub async fn run_resizes(core: Rc<Core>) {
 }
 
 impl Core {
-    /// The estimated size of each slot's data.
+    /// The estimated size of each slot's data, and from format 3 on that of each stem, of each family, and of these prefixes.
     ///
     /// # Errors
     /// An error for the client, with its code.
-    pub async fn slot_sizes(&self) -> Result<Vec<u64>, String> {
-        slot_sizes(self, self.slot_map().shards())
-            .await
-            .map_err(|why| {
-                format!("CLUSTERDOWN cannot measure the slots: {why}; nothing was changed")
-            })
+    pub async fn measure(&self, prefixes: &[Prefix]) -> Result<(Vec<u64>, StemSizes), String> {
+        let slots = self.slot_map();
+        let families: Vec<_> = slots.families().chain(prefixes.iter().copied()).collect();
+        let families = self
+            .format()
+            .has(Feature::Families)
+            .then_some(&families[..]);
+        (measure(self, slots.shards(), families).await).map_err(|why| {
+            format!("CLUSTERDOWN cannot measure the slots: {why}; nothing was changed")
+        })
+    }
+}
+
+impl Store {
+    /// Has the status show for a while that these requests keep spanning shards.
+    pub fn note_spanning(&self, usage: Usage) {
+        if let Some(helm) = self.traffic.helm.get() {
+            helm.tell(ControlInput::Spanning(usage));
+        }
     }
 }

@@ -72,6 +72,8 @@ pub struct KeyspaceMetrics {
     pub script_bytes: (usize, usize),
     /// See [`keyspace::Metrics::script_calls`].
     pub script_calls: Arc<std::sync::Mutex<keyspace::ScriptCalls>>,
+    /// See [`keyspace::Metrics::script_keys`].
+    pub script_keys: Arc<base::usage::ShapeSampler>,
     /// Whether a snapshot is being written.
     pub snapshot_running: bool,
     /// The number of transactions that hold or await locks.
@@ -102,6 +104,7 @@ impl KeyspaceMetrics {
             libraries: keyspace.scripts.libraries().len(),
             script_bytes: keyspace.scripts.sizes(),
             script_calls: Arc::clone(&keyspace.metrics.script_calls),
+            script_keys: Arc::clone(&keyspace.metrics.script_keys),
             snapshot_running: keyspace.snapshot_running(),
             lock_holders: keyspace.locks.holders().len(),
             decision_records: keyspace.locks.decisions.len(),

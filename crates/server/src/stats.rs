@@ -8,6 +8,7 @@ pub(crate) mod metrics;
 mod rate;
 pub(crate) mod redacted;
 pub(crate) mod slowlog;
+pub(crate) mod workload;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -38,6 +39,7 @@ pub(crate) struct Stats {
     input_bytes: AtomicU64,
     output_bytes: AtomicU64,
     errors: Mutex<ErrorCounts>,
+    pub(crate) samplers: workload::Samplers,
 }
 
 impl Stats {

@@ -320,6 +320,13 @@ pub enum Fault {
         /// The new number.
         shards: u32,
     },
+    /// An operator changes the rules of key families.
+    Families {
+        /// What becomes of them.
+        change: RuleKind,
+        /// The prefixes.
+        prefixes: Vec<String>,
+    },
     /// An operator has a node drained, and undrained later.
     Drain {
         /// The node.
@@ -386,6 +393,7 @@ impl Fault {
             | Fault::Lead { .. }
             | Fault::Move { .. }
             | Fault::Resize { .. }
+            | Fault::Families { .. }
             | Fault::Configure { .. }
             | Fault::Call { .. }
             | Fault::Join { .. }
@@ -406,4 +414,15 @@ impl Fault {
             } | Fault::Remove { .. }
         )
     }
+}
+
+/// See [`meta::RuleChange`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum RuleKind {
+    /// The prefixes form a group.
+    Together,
+    /// They are spread.
+    Spread,
+    /// They lose their rules.
+    Remove,
 }

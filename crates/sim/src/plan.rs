@@ -168,7 +168,7 @@ impl Plan {
     /// Whether slots may move.
     pub fn resizes(&self) -> bool {
         let mut faults = self.faults.iter();
-        faults.any(|(_, fault)| matches!(fault, Fault::Resize { .. }))
+        faults.any(|(_, fault)| matches!(fault, Fault::Resize { .. } | Fault::Families { .. }))
     }
 
     /// The oldest format that the cluster may use in this run.
@@ -243,6 +243,7 @@ impl Plan {
             plan.faults.extend(faults::slow_steps(&plan));
             if has_resizes {
                 plan.faults.extend(resizes::of(&plan));
+                plan.faults.extend(resizes::rule_changes(&plan));
             }
             plan.faults.sort_by_key(|(at, _)| *at);
             plan.work = workload::generate(&plan);

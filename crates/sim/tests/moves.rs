@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sim::fault::{Death, Fault, Machines, ProtocolStep, StepCrash, Victim};
+use sim::fault::{Death, Fault, Machines, ProtocolStep, RuleKind, StepCrash, Victim};
 use sim::plan::{Plan, Storage};
 use sim::run::run;
 use sim::world::Report;
@@ -68,5 +68,36 @@ fn a_crash_at_each_step_of_a_move_is_survived() {
         let report = holds(seed, 1, faults, at);
         let has_crashed = report.crashed_at.iter().any(|(at, _)| *at == step);
         assert!(has_crashed, "nobody crashed at {step:?}");
+    }
+}
+
+#[test]
+fn families_are_joined_divided_and_spread_again_while_movers_crash() {
+    let changes = [
+        (RuleKind::Together, ["tx:", "a"]),
+        (RuleKind::Spread, ["tx:list:", "tx:Q"]),
+        (RuleKind::Together, ["tx:list:1", "b"]),
+        (RuleKind::Remove, ["tx:", "b"]),
+    ];
+    for ((step, _), seed) in ProtocolStep::OF_MOVES.into_iter().zip(1..) {
+        let (mut faults, mut at) = (Vec::new(), 4 * SECOND);
+        for (number, (change, prefixes)) in changes.into_iter().enumerate() {
+            let prefixes = prefixes.map(str::to_owned).into();
+            let crash = StepCrash {
+                step,
+                answered: number % 2 == 0,
+                delay: Duration::ZERO,
+                victim: [Victim::Coordinator, Victim::Leader][number / 2],
+                death: Death::Kill,
+                down: SECOND / 4,
+            };
+            faults.extend([
+                (at, Fault::Families { change, prefixes }),
+                (at, Fault::CrashAtStep(crash)),
+            ]);
+            at += 4 * SECOND;
+        }
+        let report = holds(seed, 3, faults, at);
+        assert!(report.handovers >= 4, "seed {seed}: {report:?}");
     }
 }

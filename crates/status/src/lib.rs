@@ -21,6 +21,7 @@ pub struct Status {
     pub shards: Vec<Shard>,
     pub resize: Option<Resize>,
     pub suggested_shards: Option<usize>,
+    pub spanning: Vec<Spanning>,
 }
 
 impl Status {
@@ -143,6 +144,14 @@ pub struct Resize {
     pub bytes_moved: u64,
     pub step: String,
     pub waiting: Option<String>,
+}
+
+/// Prefixes whose requests keep spanning shards.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Spanning {
+    pub prefixes: Vec<String>,
+    /// The command that puts them on one shard.
+    pub command: String,
 }
 
 /// The reply to `PICCOLO VERIFY`; see `docs/consistency.md`.

@@ -1,5 +1,6 @@
 //! `piccolo shard resize`: requests a resize until the cluster has accepted it, then follows it in the status.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::thread;
 use std::time::Duration;
@@ -27,23 +28,10 @@ pub(super) fn resize(
     dry_run: bool,
     out: &mut dyn Write,
 ) -> Result<Ended> {
-    let (mut asker, count) = (Asker::new(node)?, shards.to_string());
+    let count = shards.to_string();
     let mut words = vec!["SHARD", "RESIZE", &count];
     words.extend(dry_run.then_some("DRYRUN"));
-    let mut plan: Value = ask(&asker, &words, false)?;
-    let is_needless = plan["done"] == true;
-    if !dry_run && !is_needless {
-        interrupt::say(CONTINUES.to_owned())?;
-        note(&summary(&plan));
-        asker.learn_others();
-        let mut answer = plan.clone();
-        while answer["accepted"] != true && answer["done"] != true {
-            thread::sleep(INTERVAL);
-            answer = ask(&asker, &words, true)?;
-        }
-        follow(&asker, shards, number(&answer["epoch"]))?;
-        (plan["accepted"], plan["done"]) = (true.into(), true.into());
-    }
+    let (plan, is_needless) = run(node, &words, dry_run)?;
     if node.json {
         writeln!(out, "{plan}")?;
     } else if is_needless {
@@ -57,7 +45,36 @@ pub(super) fn resize(
     Ok(Ended::Well)
 }
 
-fn ask<T: DeserializeOwned>(asker: &Asker, words: &[&str], has_answered: bool) -> Result<T> {
+/// Sends a request that starts a resize, and waits for its end. Returns the plan, and whether there was nothing to do.
+pub(super) fn run(node: &NodeToAsk, words: &[&str], dry_run: bool) -> Result<(Value, bool)> {
+    let mut asker = Asker::new(node)?;
+    let mut plan: Value = ask(&asker, words, false)?;
+    let is_needless = plan["done"] == true;
+    if !dry_run && !is_needless {
+        interrupt::say(CONTINUES.to_owned())?;
+        note(&summary(&plan));
+        too_large(&plan).for_each(|line| note(&line));
+        asker.learn_others();
+        let mut answer = plan.clone();
+        while answer["accepted"] != true && answer["done"] != true {
+            thread::sleep(INTERVAL);
+            answer = ask(&asker, words, true)?;
+        }
+        follow(
+            &asker,
+            number(&answer["shards"]).try_into()?,
+            number(&answer["epoch"]),
+        )?;
+        (plan["accepted"], plan["done"]) = (true.into(), true.into());
+    }
+    Ok((plan, is_needless))
+}
+
+pub(super) fn ask<T: DeserializeOwned>(
+    asker: &Asker,
+    words: &[&str],
+    has_answered: bool,
+) -> Result<T> {
     let mut failures = 0;
     loop {
         match asker.ask_any(words) {
@@ -138,8 +155,14 @@ pub(super) fn slot_ranges(ranges: &[[u16; 2]]) -> String {
 }
 
 fn summary(plan: &Value) -> String {
+    let moved = list(&plan["moves"]).filter_map(|it| it["family"].as_str());
+    let families = match moved.collect::<BTreeSet<_>>().len() {
+        0 => String::new(),
+        1 => " and 1 family".to_owned(),
+        count => format!(" and {count} families"),
+    };
     format!(
-        "from {} to {}: {} slots with about {} move",
+        "from {} to {}: {} slots{families} with about {} move",
         number(&plan["shards_before"]),
         counted(number(&plan["shards"])),
         thousands(number(&plan["slots"])),
@@ -147,13 +170,31 @@ fn summary(plan: &Value) -> String {
     )
 }
 
-fn write_plan(plan: &Value, out: &mut dyn Write) -> Result<()> {
+fn too_large(plan: &Value) -> impl Iterator<Item = String> {
+    list(&plan["too_large"]).map(|it| {
+        format!(
+            "keys that start with {} are used together, but their {} are more than one shard's share, so they are \
+             spread; `piccolo family add` overrides that",
+            it["prefix"],
+            size(number(&it["bytes"]))
+        )
+    })
+}
+
+pub(super) fn write_plan(plan: &Value, out: &mut dyn Write) -> Result<()> {
     let bytes = |value: &Value| value.as_u64().map_or_else(|| "-".to_owned(), size);
     writeln!(out, "{}\n", summary(plan))?;
+    if super::family::write_families(plan, out)? {
+        writeln!(out)?;
+    }
+    too_large(plan).try_for_each(|line| writeln!(out, "{line}\n"))?;
     let mut moves = Table::new(&["slots", "from shard", "to shard", "data"]);
     for it in list(&plan["moves"]) {
         let (from, to) = (it["from"].to_string(), it["to"].to_string());
-        let slots = range(number(&it["first"]), number(&it["last"]));
+        let mut slots = range(number(&it["first"]), number(&it["last"]));
+        if let Some(family) = it["family"].as_str() {
+            slots = format!("{slots} of {family}");
+        }
         moves.add(vec![slots, from, to, bytes(&it["bytes"])]);
     }
     moves.write(out)?;
@@ -194,11 +235,11 @@ fn counted(shards: u64) -> String {
     format!("{shards} shard{}", if shards == 1 { "" } else { "s" })
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-fn number(value: &Value) -> u64 {
+pub(super) fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
 }
 

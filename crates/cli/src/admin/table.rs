@@ -58,6 +58,13 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     if let Some(resize) = status_line(status) {
         writeln!(out, "  {resize}")?;
     }
+    for it in &status.spanning {
+        let (prefixes, command) = (it.prefixes.join(" "), &it.command);
+        writeln!(
+            out,
+            "  requests on {prefixes} keep spanning shards, which is slow; to fix that, run: {command}"
+        )?;
+    }
     if !status.nodes.is_empty() {
         writeln!(out)?;
         let mut nodes = Table::new(&[

@@ -203,8 +203,8 @@ fn decided(state: &ShardState, id: TransactionId) -> Option<Standing> {
 
 fn absent(state: &ShardState) -> Standing {
     // A shard that a resize has removed and added again knows nothing of the earlier one.
-    let mut owned = state.slots.map().ranges_of(state.slots.shard());
-    Standing::Absent(owned.next().map(|_| state.locks.generation()))
+    let owns_any = state.slots.map().owners().contains(&state.slots.shard());
+    Standing::Absent(owns_any.then(|| state.locks.generation()))
 }
 
 fn seal(state: &mut ShardState, id: TransactionId) -> Standing {

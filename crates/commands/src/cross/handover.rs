@@ -11,10 +11,13 @@
 //!
 //! [`COMMIT`] then makes the source drop the slots, and [`protocol`] also aborts and recovers a move. The
 //! arguments of a command are given in their order; numbers are varints, and an id starts its argument.
+//!
+//! From format 3 on, a [`KeyFilter`] may follow a [`Batch`] or a [`survey_argument`]. Only its keys move then, but the lock
+//! covers all keys of the slots.
 
 use std::collections::BTreeSet;
 
-use base::{Db, ShardId, Slot, SlotMap, SlotRange, varint};
+use base::{Db, Feature, KeyFilter, ShardId, Slot, SlotMap, SlotRange, varint};
 use keyspace::{
     Claim, Decision, Departure, Digest, Holder, PageCursor, Pages, ShardState, TransactionId,
 };
@@ -96,15 +99,15 @@ pub(super) static DROP: Command = internal(
     "slots-drop",
     2,
     Handler::Write(|state, args, _| match Batch::decode(args[1]) {
-        Some(batch) => {
-            state.drop_slots(batch.range, batch.id.home);
+        Some((batch, keys)) => {
+            state.drop_slots(batch.range, &keys, batch.id.home);
             Reply::Ok
         }
         None => MALFORMED,
     }),
 )
 .costing(|args, state, _| {
-    Batch::decode(args[1]).map_or(0, |batch| state.keys_in(batch.range) * FREED_KEY)
+    Batch::decode(args[1]).map_or(0, |(batch, _)| state.keys_in(batch.range) * FREED_KEY)
 });
 /// Takes a [`Survey::scripts`] and a byte. Returns the loaded scripts that this lacks, and unless the byte is 0 also those that
 /// came with a call: for each a byte that is 1 if it is loaded, its digest, and its text behind its length.
@@ -154,19 +157,23 @@ impl Batch {
         out
     }
 
-    fn decode(mut bytes: &[u8]) -> Option<Batch> {
+    fn decode(mut bytes: &[u8]) -> Option<(Batch, KeyFilter)> {
         let bytes = &mut bytes;
-        Some(Batch {
+        let batch = Batch {
             // No slot map can name a higher owner.
             id: TransactionId::decode(bytes).filter(|id| (id.home.0 as usize) < Slot::COUNT)?,
             number: number(bytes)?,
             from: ShardId(number(bytes)?.try_into().ok()?),
             range: SlotRange::decode(bytes)?,
-        })
+        };
+        Some((batch, KeyFilter::decode(bytes)?))
     }
 
     /// Whether it may change this shard, which is its source or its target.
-    fn admit(self, state: &mut ShardState) -> Result<(), Reply<'static>> {
+    fn admit(self, state: &mut ShardState, keys: &KeyFilter) -> Result<(), Reply<'static>> {
+        if !keys.is_all() && state.format().lacks(Feature::Families) {
+            return Err(Reply::refusal("TRYAGAIN the shard still uses format 2"));
+        }
         may_enter(state, self.id).map_err(Outcome::reply)?;
         if !state.slots.note_move(self.number) {
             return Err(SUPERSEDED);
@@ -175,11 +182,25 @@ impl Batch {
         if state.imports.expiry_held_until() > state.stamp() {
             return Err(IMPORTING);
         }
-        let owned = first_owned(state, self.range);
-        match owned == (state.slots.shard() != self.id.home).then_some(self.range) {
-            true => Ok(()),
-            false => Err(NOT_OWNER),
+        let (slots, shard) = (state.slots.map(), state.slots.shard());
+        let fits = match shard == self.id.home {
+            true => slots.first_owned(shard, self.range, keys).is_none(),
+            false => slots.owns_all(shard, self.range, keys),
+        };
+        fits.then_some(()).ok_or(NOT_OWNER)
+    }
+
+    /// A transaction at the target that has a lock on one of the keys. Those on the target's own keys of the slots do not matter.
+    fn blocker(self, state: &ShardState, keys: &KeyFilter) -> Option<TransactionId> {
+        if keys.is_all() {
+            return state.locks.blocker_of_slots(self.range);
         }
+        let arrives = |key: &[u8]| keys.contains(key) && self.range.contains(Slot::of_key(key));
+        let mut holders = state.locks.holders();
+        let holder = holders.find(|it| it.claim.locks().any(|(key, _)| key.is_none_or(arrives)));
+        let mut leaving = state.locks.leaving();
+        let moving = leaving.find_map(|(slots, id)| slots.intersection(self.range).map(|_| id));
+        holder.map(|holder| holder.id).or(moving)
     }
 }
 
@@ -196,9 +217,11 @@ fn size(bytes: &mut &[u8]) -> Option<usize> {
     number(bytes)?.try_into().ok()
 }
 
-fn first_owned(state: &ShardState, range: SlotRange) -> Option<SlotRange> {
-    let mut owned = state.slots.map().ranges_of(state.slots.shard());
-    owned.find_map(|owned| owned.intersection(range))
+/// The keys that a move takes from this shard, while it holds or awaits its lock here.
+pub(super) fn leaving_keys(state: &ShardState, id: TransactionId) -> Option<KeyFilter> {
+    let (mut staged, mut args) = (&state.locks.holder(id)?.staged[..], Vec::new());
+    super::decode(&mut staged, &mut args)?;
+    Some(Batch::decode(args.get(1)?)?.1)
 }
 
 /// The argument of [`SURVEY`]: the range, and the limit of a batch.
@@ -230,8 +253,10 @@ fn survey(state: &ShardState, mut bytes: &[u8]) -> Option<Reply<'static>> {
     let (range, limit) = (SlotRange::decode(&mut bytes)?, size(&mut bytes)?);
     let mut head = numbers([state.changes(), state.locks.epoch]);
     state.slots.map().encode(&mut head);
-    if let Some(owned) = first_owned(state, range).filter(|_| limit > 0) {
-        let (batch, bytes) = state.batch_of(owned, limit);
+    let keys = KeyFilter::decode(bytes)?;
+    let owned = (state.slots.map()).first_owned(state.slots.shard(), range, &keys);
+    if let Some(owned) = owned.filter(|_| limit > 0) {
+        let (batch, bytes) = state.batch_of(owned, &keys, limit);
         head.extend(survey_argument(batch, bytes));
     }
     let leaving = state.locks.leaving();
@@ -272,12 +297,12 @@ impl Survey {
 }
 
 fn leave(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
-    let (batch, timeout_ms) = (Batch::decode(args[1])?, number(&mut { args[2] })?);
+    let ((batch, keys), timeout_ms) = (Batch::decode(args[1])?, number(&mut { args[2] })?);
     let (id, since) = (batch.id, state.stamp());
     if id.home == state.slots.shard() {
         return None;
     }
-    if let Err(refusal) = batch.admit(state) {
+    if let Err(refusal) = batch.admit(state, &keys) {
         return Some(refusal);
     }
     let mut staged = Vec::new();
@@ -319,30 +344,41 @@ impl Pass {
 }
 
 fn page(state: &ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
-    let (Batch { id, range, .. }, pass) = (Batch::decode(args[1])?, &mut { args[2] });
+    let ((Batch { id, range, .. }, keys), pass) = (Batch::decode(args[1])?, &mut { args[2] });
     let (page_bytes, is_locked, since) = (size(pass)?, number(pass)? != 0, number(pass));
     if is_locked && !state.locks.is_granted(id) {
         return Some(LOCK_LOST);
     }
     // Another attempt may have been ahead in the queue.
-    if first_owned(state, range) != Some(range) {
+    if !(state.slots.map()).owns_all(state.slots.shard(), range, &keys) {
         return Some(NOT_OWNER);
     }
-    let (page, next) = state.page(range, since, PageCursor::decode(args[3])?, page_bytes);
+    let (page, next) = state.page(
+        range,
+        &keys,
+        since,
+        PageCursor::decode(args[3])?,
+        page_bytes,
+    );
     let mut parts = vec![Reply::Bulk(page.into())];
     match next {
         Some(next) => parts.push(owned(next.encode())),
-        None => parts.extend([Reply::Null, owned(state.departure(range).encode())]),
+        None => parts.extend([Reply::Null, owned(state.departure(range, &keys).encode())]),
     }
     Some(Reply::Array(parts))
 }
 
 /// `maxmemory` does not count: a move adds nothing to the cluster, and may be the way out of a full one.
-fn admit_page(state: &mut ShardState, batch: Batch, page: &[u8]) -> Result<(), Reply<'static>> {
+fn admit_page(
+    state: &mut ShardState,
+    batch: Batch,
+    keys: &KeyFilter,
+    page: &[u8],
+) -> Result<(), Reply<'static>> {
     if batch.id.home != state.slots.shard() {
         return Err(MALFORMED);
     }
-    batch.admit(state)?;
+    batch.admit(state, keys)?;
     let free = (state.memory_headroom()).saturating_sub(LEAST_HEADROOM_BYTES);
     match page.len() > SMALL_PAGE_BYTES.max(free / 2) {
         true => Err(LACKS_MEMORY),
@@ -351,8 +387,8 @@ fn admit_page(state: &mut ShardState, batch: Batch, page: &[u8]) -> Result<(), R
 }
 
 fn stage(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
-    let (batch, number) = (Batch::decode(args[1])?, size(&mut { args[2] })?);
-    Some(match admit_page(state, batch, args[3]) {
+    let ((batch, keys), number) = (Batch::decode(args[1])?, size(&mut { args[2] })?);
+    Some(match admit_page(state, batch, &keys, args[3]) {
         Err(refusal) => refusal,
         Ok(()) if state.staging.stage(batch.id.nonce, number, args[3]) => Reply::Ok,
         Ok(()) => INCOMPLETE,
@@ -360,18 +396,19 @@ fn stage(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
 }
 
 fn accept(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
-    let (batch, counts) = (Batch::decode(args[1])?, &mut { args[2] });
+    let ((batch, keys), counts) = (Batch::decode(args[1])?, &mut { args[2] });
     let pages = Pages {
         nonce: batch.id.nonce,
         early: size(counts)?,
         staged: size(counts)?,
         last: args[3],
     };
-    let departure = Departure::decode(args[4]).filter(|it| it.range == batch.range)?;
-    if let Err(refusal) = admit_page(state, batch, pages.last) {
+    let departure =
+        Departure::decode(args[4]).filter(|it| it.range == batch.range && it.keys == keys)?;
+    if let Err(refusal) = admit_page(state, batch, &keys, pages.last) {
         return Some(refusal);
     }
-    if let Some(blocker) = state.locks.blocker_of_slots(batch.range) {
+    if let Some(blocker) = batch.blocker(state, &keys) {
         return Some(Halt::Locked(blocker).reply());
     }
     if state.scripts.generation() < departure.libraries {

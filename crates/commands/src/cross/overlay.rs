@@ -286,6 +286,10 @@ impl<'k> Overlay<'k> {
                 keys,
                 elements(read(scratch, command, args, context)),
             )),
+            (Role::ScanKeys, Reply::Array(page)) if command.id == super::SCAN_PART.id => {
+                let all = [args, &[b"COUNT", b"1000000000"]].concat();
+                super::scan::overlaid(page, read(scratch, command, &all, context), is_visible)
+            }
             (Role::ScanKeys, Reply::Array(mut page)) => {
                 // The copies come with the last page of their range of slots.
                 let slot = parse_cursor(args[1]).and_then(Keyspace::slot_of_cursor);

@@ -7,8 +7,9 @@
 use base::{Feature, ShardId, Slot, SlotMap, SlotRange, varint};
 use keyspace::{Keyspace, ShardState, TransactionId};
 
-use super::Halt;
 use super::protocol::number;
+use super::scan::SCAN_PART;
+use super::{Halt, handover};
 use crate::blocking::{READY, READY_IN_GROUP, TAKE, Wait};
 use crate::import::IMPORT;
 use crate::scan::parse_cursor;
@@ -25,19 +26,35 @@ pub static EXPECT: Command = internal(
     Handler::Read(|state, args, _| contradict(state, args[1]).unwrap_or(Reply::Ok)),
 );
 
-/// What a map says about one shard: the map's number of shards as a varint, then the shard's ranges.
+/// What a map says about one shard: the map's number of shards as a varint, then [`SlotMap::encode_share`].
 pub fn belief(slots: &SlotMap, shard: ShardId) -> Vec<u8> {
     let mut out = Vec::new();
     varint::put(&mut out, slots.shards().into());
-    slots
-        .ranges_of(shard)
-        .for_each(|range| range.encode(&mut out));
+    slots.encode_share(shard, &mut out);
     out
 }
 
-/// Whether the shard owns exactly the ranges of a [`belief`].
+/// Whether the shard owns exactly the keys of a [`belief`].
 pub(super) fn is_true(state: &ShardState, belief: &[u8]) -> bool {
-    ranges_in(belief).eq(state.slots.map().ranges_of(state.slots.shard()))
+    agrees(state.slots.map(), state.slots.shard(), belief)
+}
+
+fn agrees(slots: &SlotMap, shard: ShardId, mut belief: &[u8]) -> bool {
+    let mut share = Vec::new();
+    slots.encode_share(shard, &mut share);
+    number(&mut belief);
+    share == belief
+}
+
+/// Whether a belief has a move behind it that this shard, its source, has not committed yet.
+fn is_ahead(state: &ShardState, belief: &[u8], (range, id): (SlotRange, TransactionId)) -> bool {
+    match handover::leaving_keys(state, id).filter(|keys| !keys.is_all()) {
+        Some(keys) => {
+            let after = state.slots.map().with_owner_of(range, &keys, id.home);
+            agrees(&after, state.slots.shard(), belief)
+        }
+        None => !ranges_in(belief).any(|it| it.intersection(range) == Some(range)),
+    }
 }
 
 fn ranges_in(mut belief: &[u8]) -> impl Iterator<Item = SlotRange> {
@@ -48,7 +65,6 @@ fn ranges_in(mut belief: &[u8]) -> impl Iterator<Item = SlotRange> {
 /// The halt of a request that relies on a wrong [`belief`].
 pub(super) fn contradict(state: &ShardState, belief: &[u8]) -> Option<Reply<'static>> {
     let (shards, mut leaving) = (number(&mut { belief })?, state.locks.leaving());
-    let is_believed = |slots| ranges_in(belief).any(|it| it.intersection(slots) == Some(slots));
     let awaited = match is_true(state, belief) {
         // The target may own the slots already. If the request goes there too, the target's own check finds that out.
         // A transaction whose home has been emptied since may have committed there.
@@ -61,7 +77,7 @@ pub(super) fn contradict(state: &ShardState, belief: &[u8]) -> Option<Reply<'sta
         }
         // The coordinator may have learnt of this very move from its target. Otherwise it is behind, and waiting would not
         // help: the next batch has its lock by the time that the request comes again.
-        false => match leaving.find(|(slots, _)| !is_believed(*slots)) {
+        false => match leaving.find(|leaving| is_ahead(state, belief, *leaving)) {
             Some((_, id)) => id,
             None => return Some(Halt::Moved(state.slots.map().clone()).reply()),
         },
@@ -69,38 +85,51 @@ pub(super) fn contradict(state: &ShardState, belief: &[u8]) -> Option<Reply<'sta
     Some(Halt::Locked(awaited).reply())
 }
 
-/// Whether a slot that the call names passes `test`. A call of SCAN names that of its cursor.
-fn names_slot(command: &Command, args: &[&[u8]], test: &mut dyn FnMut(Slot) -> bool) -> bool {
+/// What a call uses.
+#[derive(Clone, Copy)]
+enum Named<'a> {
+    Key(&'a [u8]),
+    /// The slot of a SCAN's cursor.
+    Slot(Slot),
+}
+
+/// Whether anything that the call names passes `test`.
+fn names(command: &Command, args: &[&[u8]], test: &mut dyn FnMut(Named<'_>) -> bool) -> bool {
     if command.id == EXEC.id {
         let (mut queued, mut call) = (args[2], Vec::new());
         while let Ok((command, _)) = log::decode_listed(&mut queued, &mut call) {
-            if names_slot(command, &call, test) {
+            if names(command, &call, test) {
                 return true;
             }
         }
-        transaction::watched(args[1]).any(|(_, _, key)| test(Slot::of_key(key)))
+        transaction::watched(args[1]).any(|(_, _, key)| test(Named::Key(key)))
     } else if command.id == TAKE.id {
         let ready = (args[1] == READY.spec.name.as_bytes()).then_some(&READY);
         let taken = by_name(args[1]).or(ready);
         let taken = taken.filter(|taken| taken.spec.check(&args[1..]).is_ok());
-        taken.is_some_and(|taken| names_slot(taken, &args[1..], test))
+        taken.is_some_and(|taken| names(taken, &args[1..], test))
     } else if [READY.id, READY_IN_GROUP.id].contains(&command.id) {
         let keys = Wait::of(command, args).map_or(0..0, |wait| wait.keys);
-        args[keys].iter().any(|key| test(Slot::of_key(key)))
+        args[keys].iter().any(|key| test(Named::Key(key)))
     } else if command.spec.split == Split::ByCursor {
         let slot = parse_cursor(args[1]).and_then(Keyspace::slot_of_cursor);
-        slot.is_some_and(test)
+        slot.map(Named::Slot).is_some_and(test)
     } else {
         // Eviction skips keys that are absent or locked.
         command.id != eviction::EVICT.id
-            && (command.spec.key_positions(args)).any(|key| test(Slot::of_key(args[key])))
+            && (command.spec.key_positions(args)).any(|key| test(Named::Key(args[key])))
     }
 }
 
-/// Whether the call names a slot of another shard.
+/// Whether the call names a key of another shard.
 #[inline]
 pub(super) fn is_misrouted(state: &ShardState, command: &Command, args: &[&[u8]]) -> bool {
-    state.slots.checks_owners() && names_slot(command, args, &mut |slot| !state.slots.owns(slot))
+    state.slots.checks_owners()
+        && names(command, args, &mut |named| match named {
+            Named::Key(key) => !state.slots.is_for(key),
+            // A part of a scan follows an `EXPECT`.
+            Named::Slot(slot) => command.id != SCAN_PART.id && !state.slots.owns(slot),
+        })
 }
 
 /// The move that has locked a slot of the call. Its target may serve that slot already, so this stops even commands that
@@ -111,7 +140,12 @@ pub(super) fn leaving(
     args: &[&[u8]],
 ) -> Option<TransactionId> {
     let mut leaving = state.locks.leaving();
-    let named = leaving.find(|(range, _)| names_slot(command, args, &mut |it| range.contains(it)));
+    let named = leaving.find(|(range, _)| {
+        names(command, args, &mut |named| match named {
+            Named::Key(key) => range.contains(Slot::of_key(key)),
+            Named::Slot(slot) => range.contains(slot),
+        })
+    });
     named.map(|(_, id)| id)
 }
 

@@ -416,9 +416,10 @@ impl Speculation<'_> {
         if command.spec.split == Split::ByCursor {
             let mut scan = Scan::new(args);
             loop {
-                let (shard, args) = scan.call(self.slots);
-                let page = self.call_at(shard, command, db, &args)?;
-                if let Some(reply) = scan.take(page, self.slots) {
+                let (shards, command, args) = scan.call(self.slots);
+                let pages = (shards.into_iter()).map(|it| self.call_at(it, command, db, &args));
+                let pages = pages.collect::<Result<_, _>>()?;
+                if let Some(reply) = scan.take(pages, self.slots) {
                     return Ok(reply);
                 }
             }

@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 
 use base::lock;
+use base::usage::Sample;
 use keyspace::{CallCounts, ScriptCalls};
 
 use crate::Reply;
@@ -17,6 +18,8 @@ pub(super) struct Counts {
     current: Option<(&'static str, bool)>,
     /// The index into `errors` of the last call's error.
     last_error: Option<usize>,
+    /// The keys so far, if the script is one of those that are sampled.
+    pub(super) sample: Option<Box<Sample>>,
 }
 
 impl Counts {
@@ -24,6 +27,12 @@ impl Counts {
     #[inline]
     pub(super) fn begin(&mut self, name: &'static str) {
         self.current = Some((name, false));
+    }
+
+    /// Whether no call has ended yet.
+    #[inline]
+    pub(super) fn is_first(&self) -> bool {
+        self.commands.is_empty()
     }
 
     /// The current call has passed all checks.

@@ -336,11 +336,29 @@ impl<'k> Running<'k> {
 
     /// Adds the calls to the statistics, unless another replica answers the client. `reply` is the script's.
     pub(super) fn report_calls(&mut self, reply: &Reply<'_>) {
-        let counts = std::mem::take(&mut self.counts);
+        let mut counts = std::mem::take(&mut self.counts);
+        if let Some(sample) = counts.sample.take().filter(|_| self.halt.is_none()) {
+            self.state().metrics.script_keys.record(*sample);
+        }
         if let Some(trace) = self.trace {
             counts.report(reply, &trace.counts);
         } else if matches!(self.access, Access::Read(_)) || self.state().metrics.answers_clients {
             super::observer::finished(counts, reply, self.state());
+        }
+    }
+
+    /// Notes the keys of a call, if this replica answers the client and samples the script.
+    #[inline]
+    fn sample_keys(&mut self, spec: &Spec, args: &[&[u8]]) {
+        let (state, answers) = match &self.access {
+            Access::Write(state) => (&**state, state.metrics.answers_clients),
+            Access::Read(state) | Access::Remote(state, _) => (*state, true),
+        };
+        if answers && self.counts.is_first() && state.metrics.script_keys.is_due() {
+            self.counts.sample = Some(Box::default());
+        }
+        if let Some(sample) = &mut self.counts.sample {
+            (spec.key_positions(args)).for_each(|key| sample.add(args[key], state.slots.map()));
         }
     }
 
@@ -392,6 +410,7 @@ impl<'k> Running<'k> {
         if let Some(watched) = self.watched.as_mut().filter(|_| command.handler.is_write()) {
             watched.note_write();
         }
+        self.sample_keys(spec, args);
         if let Access::Remote(..) = self.access {
             self.note_call(args);
             return self.run_remote(command, args, steps);
@@ -494,9 +513,7 @@ impl<'k> Running<'k> {
             );
         }
         // Where a pattern leads is certain only with a tag before its `*`.
-        let stays = |pattern: &[u8]| {
-            split::slot_of_pattern(pattern).is_some() && state.slots.is_for(pattern)
-        };
+        let stays = |pattern: &[u8]| split::has_fixed_tag(pattern) && state.slots.is_for(pattern);
         let leads_away = spec.split == Split::ByPattern
             && !sort::patterns(args).all(|(_, pattern)| stays(pattern));
         match !leads_away && spec.key_positions(args).all(|key| state.slots.is_for(args[key])) {

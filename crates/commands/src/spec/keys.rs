@@ -52,6 +52,20 @@ pub enum Find {
     Unknown,
 }
 
+impl super::Spec {
+    /// Whether some call of it names more than one key.
+    #[inline]
+    pub fn may_have_several_keys(&self) -> bool {
+        !matches!(
+            self.keys,
+            [] | [KeySpec {
+                find: Find::Range { last: 0, .. },
+                ..
+            }]
+        )
+    }
+}
+
 impl KeySpec {
     /// One key at that index.
     pub const fn one(index: u16, flags: KeyFlags) -> KeySpec {

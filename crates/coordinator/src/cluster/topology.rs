@@ -52,6 +52,8 @@ pub struct Topology {
     pub(super) spans: Vec<Span>,
     /// What this node answers for, or did when it could last serve.
     pub(super) share: Share,
+    /// The shards that own only keys of families. The primary of slot 0 answers for them.
+    unlisted: BTreeSet<ShardId>,
 }
 
 impl Topology {
@@ -65,6 +67,7 @@ impl Topology {
                 own: 0,
                 spans: Vec::new(),
                 share: Share::default(),
+                unlisted: BTreeSet::new(),
             })
         })
     }
@@ -100,7 +103,9 @@ impl Topology {
             own: nodes.partition_point(|it| it.node < own.node),
             spans,
             share: self.share.clone(),
+            unlisted: map.owners(),
         };
+        next.unlisted.retain(|shard| !primaries.contains_key(shard));
         if next.is_up() {
             let assigned = next.primaries().flat_map(|primary| {
                 let ranges = next.scope_of(primary).0.into_iter();
@@ -139,7 +144,9 @@ impl Topology {
     /// The shards that this node answers for: its own, or as a replica those of its primary.
     pub fn own_shards(&self) -> BTreeSet<ShardId> {
         let spans = self.spans_of(self.own().primary);
-        spans.map(|span| span.shard).collect()
+        let is_first = (self.spans.first()).is_some_and(|it| it.primary == self.own().primary);
+        let unlisted = self.unlisted.iter().copied().filter(|_| is_first);
+        spans.map(|span| span.shard).chain(unlisted).collect()
     }
 
     /// Whether the slot is in one of these, or was when this node could last serve.

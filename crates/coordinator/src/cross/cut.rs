@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use base::{Rng, ShardId, Slot, SlotRange, Timestamp};
+use base::{Prefix, Rng, ShardId, Slot, Timestamp};
 use commands::Reply;
 use commands::cross::Outcome;
 use commands::cross::mark::{MARK, Mark};
@@ -149,11 +149,16 @@ impl Cut {
         self.is_whole(after) && before.iter().zip(after).all(stood_still)
     }
 
-    /// Whether the shards own all slots.
+    /// Whether the shards own all slots, in every family.
     fn is_whole(&self, marks: &[Mark]) -> bool {
-        let marks = self.shards.iter().zip(marks);
-        let ranges = marks.flat_map(|(shard, mark)| mark.slots.ranges_of(*shard));
-        ranges.map(SlotRange::count).sum::<usize>() == Slot::COUNT
+        let families = marks.iter().flat_map(|mark| mark.slots.families());
+        let families: BTreeSet<Prefix> = families.chain([Prefix::EMPTY]).collect();
+        families.iter().all(|family| {
+            let owned = self.shards.iter().zip(marks).flat_map(|(shard, mark)| {
+                (mark.slots.ranges_in(family)).filter(move |(_, owner)| owner == shard)
+            });
+            owned.map(|(range, _)| range.count()).sum::<usize>() == Slot::COUNT
+        })
     }
 
     async fn marks(&self, host: &impl Host) -> Result<Vec<Mark>, Refusal> {
@@ -227,9 +232,8 @@ impl Cut {
 
 /// The owners of slots as far as this node knows them, and shard 0, which has the settings and libraries.
 fn shards_of_store(host: &impl Host) -> Vec<ShardId> {
-    let routing = host.routing();
-    let owners = routing.ranges().map(|(_, owner)| owner);
-    let shards: BTreeSet<ShardId> = owners.chain([META]).collect();
+    let mut shards = host.routing().owners();
+    shards.insert(META);
     shards.into_iter().collect()
 }
 

@@ -2,9 +2,9 @@
 //! imports, and reads of `READONLY` connections.
 
 use base::{Db, ShardId};
-use commands::cross::{self, EXPECT, Halt, Scan};
+use commands::cross::{self, EXPECT, Halt, SCAN_PART, Scan};
 use commands::split::{Gather, Route, Split};
-use commands::{Reply, Role};
+use commands::{Command, Reply, Role};
 use shard::{Commands, Refusal};
 
 use super::{Call, Context, unlocked};
@@ -46,7 +46,7 @@ pub(super) async fn run<H: Host>(
         let (mut replies, mut halts, mut refusal) = (Vec::new(), Vec::new(), None);
         let sending = &*context;
         let sent = parts.into_iter().map(async |part| {
-            let outcome = send_part(sending, call, part.shard, &part.args).await;
+            let outcome = send_part(sending, (call.command, call.db), part.shard, &part.args).await;
             (part.shard, part.places, outcome)
         });
         let mut outcomes = join_all(sent).await;
@@ -105,20 +105,22 @@ pub(super) async fn run<H: Host>(
 /// Returns the reply, or the halt of the command or of the checks before it.
 async fn send_part<H: Host>(
     context: &Context<'_, H>,
-    call: &Call<'_>,
+    (command, db): (&'static Command, Db),
     shard: ShardId,
     args: &[&[u8]],
 ) -> Result<Result<Reply<'static>, Halt>, Refusal> {
-    let spec = &call.command.spec;
+    let spec = &command.spec;
     let add = |commands: &mut Commands| {
-        if cross::needs_all_slots(spec) && spec.split != Split::ByCursor {
+        if cross::needs_all_slots(spec) && spec.split != Split::ByCursor
+            || command.id == SCAN_PART.id
+        {
             let belief = cross::belief(&context.slots, shard);
             commands.push(&EXPECT, Db::default(), &[b"expect", &belief]);
         }
-        commands.push_at_once(call.command, call.db, args);
+        commands.push_at_once(command, db, args);
         context.attach(commands, shard);
     };
-    let is_read = !call.command.handler.is_write();
+    let is_read = !command.handler.is_write();
     let replies = if is_read && cross::spans_keyspace(spec) && !context.client().stale {
         unlocked::read(context.host, shard, &[], add).await?
     } else {
@@ -129,24 +131,36 @@ async fn send_part<H: Host>(
     Ok(Halt::or_last(replies))
 }
 
-/// A shard checks that it owns the slot of the cursor, and stops where its range ends.
+/// A shard checks that it owns the slot of the cursor, and stops where its range ends. Several owners of one slot check all
+/// that the coordinator believes about them.
 async fn scan<H: Host>(
     context: &mut Context<'_, H>,
     call: &Call<'_>,
 ) -> Result<Reply<'static>, Refusal> {
     let (mut scan, mut halts) = (Scan::new(&call.args), 0);
     while halts < HALTS_MAX {
-        let (shard, args) = scan.call(&context.slots);
-        match send_part(context, call, shard, &args).await? {
-            Err(halt) => {
-                context.follow(shard, &halt).await?;
-                halts += 1;
+        let ((shards, command, args), sending) = (scan.call(&context.slots), &*context);
+        let sent = shards.into_iter().map(async |shard| {
+            (
+                shard,
+                send_part(sending, (command, call.db), shard, &args).await,
+            )
+        });
+        let mut outcomes = join_all(sent).await;
+        outcomes.sort_by_key(|(shard, _)| *shard);
+        let (mut pages, parts) = (Vec::new(), outcomes.len());
+        for (shard, outcome) in outcomes {
+            match outcome {
+                Ok(Ok(page)) => pages.push(page),
+                Ok(Err(halt)) => drop(context.follow(shard, &halt).await?),
+                Err(_) if context.has_lost_shards() => break,
+                Err(refusal) => return Err(refusal),
             }
-            Ok(page) => {
-                if let Some(reply) = scan.take(page, &context.slots) {
-                    return Ok(reply);
-                }
-            }
+        }
+        if pages.len() < parts {
+            halts += 1;
+        } else if let Some(reply) = scan.take(pages, &context.slots) {
+            return Ok(reply);
         }
     }
     Err(Refusal::Busy)

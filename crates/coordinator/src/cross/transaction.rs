@@ -182,7 +182,15 @@ impl<'t> Transaction<'t> {
             context.survey(self.claims.keys().copied()).await;
         }
         let mut plan = Plan::new(id.nonce, self.watched, &context.slots, locked_at);
-        plan.build(context, self.calls).await?;
+        let built = plan.build(context, self.calls).await;
+        // A read of all keys needs these locks anyway. Without them, each batch of a move would send it back to its start.
+        if matches!(built, Err(Failure::Halted(_))) && plan.work.values().any(|it| it.reads_all) {
+            for shard in (0..plan.slots.shards()).map(ShardId) {
+                let claim = self.claims.entry(shard).or_default();
+                claim.add(None, Mode::Shared);
+            }
+        }
+        built?;
         let only_reads = !plan.has_writes() && locked_at.is_none();
         // Speculation has fixed the time, so all commands need their keys validated for it.
         if only_reads || plan.time.is_some() {

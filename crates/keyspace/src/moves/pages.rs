@@ -14,7 +14,7 @@
 use std::ops::Deref;
 
 use base::field::take;
-use base::{Db, Slot, SlotRange, varint};
+use base::{Db, KeyFilter, Slot, SlotRange, varint};
 
 use crate::memory::access::Access;
 use crate::snapshot::encoding::{
@@ -26,7 +26,7 @@ use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
 use crate::types::object::Object;
 use crate::types::value::Kind;
-use crate::{Keyspace, ShardState};
+use crate::{Departure, Keyspace, ShardState};
 
 const WHOLE: u8 = 0;
 const OPEN_RUN: u8 = 1;
@@ -176,6 +176,7 @@ impl ShardState {
     pub fn page(
         &self,
         range: SlotRange,
+        keys: &KeyFilter,
         since: Option<u64>,
         cursor: PageCursor,
         limit_bytes: usize,
@@ -198,7 +199,8 @@ impl ShardState {
                     0
                 };
                 let mut previous = None;
-                for (_, item) in table.table.range(self.hasher, low, u64::MAX) {
+                let items = table.table.range(self.hasher, low, u64::MAX);
+                for (_, item) in items.filter(|(_, item)| keys.contains(item.key())) {
                     let hash = self.hasher.hash(item.key());
                     let same = previous.filter(|(other, _)| *other == hash);
                     let rank = same.map_or(0, |(_, rank)| rank + 1);
@@ -224,10 +226,10 @@ pub(super) fn identity(keyspace: &Keyspace, entry: Entry<'_>) -> u64 {
 }
 
 impl Decoded {
-    /// `None` if the pages are malformed, or have keys of other slots.
+    /// `None` if the pages are malformed, or have keys that the move does not take.
     pub(super) fn of(
         keyspace: &Keyspace,
-        range: SlotRange,
+        departure: &Departure,
         pages: impl Iterator<Item = impl Deref<Target = [u8]>>,
     ) -> Option<Decoded> {
         let (mut decoded, mut open) = (Decoded::default(), None::<Open>);
@@ -251,7 +253,10 @@ impl Decoded {
             }
         }
         decoded.has_gaps |= open.is_some();
-        let is_inside = |(_, item): &(Db, Item)| range.contains(Slot::of_key(item.key()));
+        let is_inside = |(_, item): &(Db, Item)| {
+            departure.range.contains(Slot::of_key(item.key()))
+                && departure.keys.contains(item.key())
+        };
         decoded.items.iter().all(is_inside).then_some(decoded)
     }
 

@@ -35,7 +35,7 @@ fn restored(keyspace: &mut ShardState) -> ShardState {
 fn pass(source: &ShardState, range: SlotRange, since: Option<u64>) -> Vec<Vec<u8>> {
     let (mut pages, mut cursor) = (Vec::new(), Some(PageCursor::default()));
     while let Some(from) = cursor {
-        let (page, next) = source.page(range, since, from, 300);
+        let (page, next) = source.page(range, &base::KeyFilter::ALL, since, from, 300);
         pages.push(page);
         cursor = next;
     }
@@ -60,12 +60,12 @@ fn accept(
         staged: early.len() + late.len(),
         last: &last,
     };
-    target.accept_slots(&source.departure(range), pages)
+    target.accept_slots(&source.departure(range, &base::KeyFilter::ALL), pages)
 }
 
 fn move_slots(source: &mut ShardState, target: &mut ShardState, range: SlotRange) {
     accept(source, target, range, &[], None).unwrap();
-    source.drop_slots(range, target.slots.shard());
+    source.drop_slots(range, &base::KeyFilter::ALL, target.slots.shard());
     source.check();
     target.check();
 }
@@ -180,7 +180,13 @@ fn a_batch_has_at_least_one_slot_and_stays_within_its_limit() {
     let (mut source, _) = pair();
     source.set(db(), b"foo", &[0; 5000], Expiry::Clear);
     let slot = Slot::of_key(b"foo").number();
-    let from = |first| source.batch_of(SlotRange::new(first, 16383).unwrap(), 1000);
+    let from = |first| {
+        source.batch_of(
+            SlotRange::new(first, 16383).unwrap(),
+            &base::KeyFilter::ALL,
+            1000,
+        )
+    };
     assert_eq!(from(0), (SlotRange::new(0, slot - 1).unwrap(), 0));
     assert_eq!(
         from(slot),
@@ -198,11 +204,13 @@ fn the_slots_add_up_to_about_the_memory_in_use() {
         keyspace.set(db, key.as_bytes(), &[0; 200], Expiry::Clear);
     }
     let slots = base::SlotRange::ALL.slots();
-    let bytes: usize = slots.map(|slot| keyspace.slot_bytes(slot).0).sum();
+    let bytes: usize = slots
+        .map(|slot| keyspace.slot_bytes(slot, |_, _| {}).0)
+        .sum();
     let used = keyspace.memory_used();
     assert!(bytes.abs_diff(used) < used / 10, "{bytes} of {used}");
     assert_eq!(
-        keyspace.slot_bytes(Slot::of_key(b"0")).1,
+        keyspace.slot_bytes(Slot::of_key(b"0"), |_, _| {}).1,
         2 * SAMPLE_ENTRIES
     );
 }

@@ -334,6 +334,26 @@ impl Database {
         table.into_items()
     }
 
+    /// Takes out the keys of a slot that pass `test`.
+    pub(crate) fn remove_some(
+        &mut self,
+        hasher: Hasher,
+        slot: Slot,
+        test: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Item> {
+        let items = self.slot(slot).into_iter().flat_map(|it| it.table.iter());
+        let keys = items
+            .map(|item| item.occupied().key())
+            .filter(|key| test(key));
+        let keys: Vec<Vec<u8>> = keys.map(<[u8]>::to_vec).collect();
+        let remove = |key: Vec<u8>| {
+            let place = Place::new(slot, hasher.hash(&key));
+            let spot = self.find(hasher, place, &key).ok()?;
+            Some(self.remove(hasher, place, spot))
+        };
+        keys.into_iter().filter_map(remove).collect()
+    }
+
     /// Takes out a whole slot.
     fn take_slot(&mut self, slot: Slot) -> SlotTable {
         if self.slot(slot).is_none_or(|slot| slot.table.len() == 0) {

@@ -8,7 +8,7 @@ use crate::{ClusterMap, Observed, PlanConfig, Role};
 
 /// A move has about this size, unless one slot is larger. A new target waits for its end.
 const MOVE_BYTES: u64 = 8 << 20;
-/// The same in slots.
+/// The same in slots, except for a family, which may have next to nothing in each.
 const MOVE_SLOTS: u64 = 1024;
 /// A smaller part is not worth its two changes of the map.
 const LEAST_MOVE_BYTES: u64 = 1 << 20;
@@ -113,7 +113,12 @@ fn front(whole: SlotMove, largest_bytes: u64) -> SlotMove {
     let all = u64::from(whole.slots());
     let in_step = all * MOVE_BYTES / largest_bytes.max(1);
     let least = all * LEAST_MOVE_BYTES / whole.bytes.max(1);
-    let slots = in_step.max(least).clamp(1, all.min(MOVE_SLOTS));
+    let most = if whole.family.is_empty() {
+        MOVE_SLOTS
+    } else {
+        all
+    };
+    let slots = in_step.max(least).clamp(1, all.min(most));
     let more = u16::try_from(slots - 1).expect("there are 16384 slots");
     SlotMove {
         last: Slot::new(whole.first.number() + more),

@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use base::{ShardId, Slot};
+use base::{Prefix, ShardId, Slot};
 
 use super::SlotMove;
 
@@ -31,24 +31,35 @@ pub struct ResizePlan {
 /// # Panics
 /// If `shards` is 0, or `owners` does not have all slots.
 pub fn plan_resize(owners: &[ShardId], bytes: &[u64], shards: u32) -> ResizePlan {
-    assert!(shards > 0 && owners.len() == Slot::COUNT);
-    let weights = (0..Slot::COUNT).map(|slot| size(bytes, slot).cast_signed() + SLOT_BYTES);
-    let mut layout = Layout::new(owners, weights.collect(), shards);
-    let before = layout.spread();
-    let (freed, takers) = layout.free_excess();
-    layout.deal(freed, takers);
-    let is_complete = owners.iter().all(|owner| owner.0 < shards);
-    if is_complete && before - layout.spread() <= layout.level / 10 {
-        layout.owners = owners.to_vec();
-    }
+    let after = plan_beside(owners, bytes, &vec![0; shards as usize]);
     ResizePlan {
-        moves: moves_between(owners, &layout.owners, bytes),
-        owners: layout.owners,
+        moves: moves_between(Prefix::EMPTY, owners, &after, bytes),
+        owners: after,
     }
 }
 
+/// The owners of [`plan_resize`] for shards that hold these bytes of other keys already.
+pub(super) fn plan_beside(owners: &[ShardId], bytes: &[u64], fixed: &[u64]) -> Vec<ShardId> {
+    assert!(!fixed.is_empty() && owners.len() == Slot::COUNT);
+    let weights = (0..Slot::COUNT).map(|slot| size(bytes, slot).cast_signed() + SLOT_BYTES);
+    let mut layout = Division::new(owners, weights.collect(), fixed);
+    let before = layout.spread();
+    let (freed, takers) = layout.free_excess();
+    layout.deal(freed, takers);
+    let is_complete = owners.iter().all(|owner| (owner.0 as usize) < fixed.len());
+    if is_complete && before - layout.spread() <= layout.level / 10 {
+        layout.owners = owners.to_vec();
+    }
+    layout.owners
+}
+
 /// The ranges whose owners differ.
-fn moves_between(before: &[ShardId], after: &[ShardId], bytes: &[u64]) -> Vec<SlotMove> {
+pub(super) fn moves_between(
+    family: Prefix,
+    before: &[ShardId],
+    after: &[ShardId],
+    bytes: &[u64],
+) -> Vec<SlotMove> {
     let mut moves: Vec<SlotMove> = Vec::new();
     for (number, (&from, &to)) in (0..).zip(before.iter().zip(after)) {
         let (slot, bytes) = (Slot::new(number), size(bytes, number.into()));
@@ -63,6 +74,7 @@ fn moves_between(before: &[ShardId], after: &[ShardId], bytes: &[u64]) -> Vec<Sl
                 from,
                 to,
                 bytes,
+                family,
             }),
         }
     }
@@ -73,7 +85,7 @@ fn size(bytes: &[u64], slot: usize) -> u64 {
     bytes.get(slot).map_or(0, |it| (*it).min(SLOT_BYTES_MAX))
 }
 
-struct Layout {
+struct Division {
     owners: Vec<ShardId>,
     /// By slot, at most `level`.
     weights: Vec<i64>,
@@ -85,27 +97,34 @@ struct Layout {
     heavy: i64,
 }
 
-impl Layout {
-    fn new(owners: &[ShardId], mut weights: Vec<i64>, shards: u32) -> Layout {
+impl Division {
+    fn new(owners: &[ShardId], mut weights: Vec<i64>, fixed: &[u64]) -> Division {
         // A slot that is larger than a shard should be fills one, and the others share the rest.
         let mut sorted = weights.clone();
         sorted.sort_unstable_by_key(|weight| Reverse(*weight));
-        let (mut rest, mut sharers) = (weights.iter().sum::<i64>(), i64::from(shards));
+        let (mut rest, mut sharers) = (
+            weights.iter().sum::<i64>(),
+            fixed.len().cast_signed() as i64,
+        );
         for weight in &sorted {
             if *weight <= rest / sharers {
                 break;
             }
             (rest, sharers) = (rest - weight, sharers - 1);
         }
-        let level = rest / sharers;
-        let mut loads = vec![0; shards as usize];
+        // Likewise, what a shard holds beyond the level does not raise it. Each round stays at or above the exact level.
+        let fixed = (0..fixed.len()).map(|shard| size(fixed, shard).cast_signed());
+        let level = (0..32).fold(i64::MAX, |level, _| {
+            (rest + fixed.clone().map(|it| it.min(level)).sum::<i64>()) / sharers
+        });
+        let mut loads: Vec<i64> = fixed.map(|it| it.min(level)).collect();
         for (weight, owner) in weights.iter_mut().zip(owners) {
             *weight = level.min(*weight);
             if let Some(load) = loads.get_mut(owner.0 as usize) {
                 *load += *weight;
             }
         }
-        Layout {
+        Division {
             owners: owners.to_vec(),
             heavy: (level / 20).max(4 * sorted[Slot::COUNT / 2]),
             weights,

@@ -10,7 +10,7 @@
 //! | `ShardMove` | `shard`, `from`, `to`, `step`: what is under way, for people |
 //! | `ShardLead` | `shard`, `leader`, `leader_name`, `wanted` |
 //! | `Replicas` | `replicas`, `voters`: per shard with the present nodes, `remaining_shards` |
-//! | `Resize` | see `resize/request.rs` |
+//! | `Resize`, `Families` | see `resize/request.rs` |
 //! | `Verify` | `after`: the log indexes to ask again with; `shards`: the finished checks |
 //!
 //! A refusal begins with a code word: `ERR` (it is wrong as it is), `CLUSTERDOWN` or `TRYAGAIN` (it may be
@@ -19,7 +19,9 @@
 use std::time::Duration;
 
 use base::{NodeId, ShardId};
-use meta::{Change, ClusterMap, FindNodeError, Move, NodeState, Role, wanted_voters};
+use meta::{
+    Change, ClusterMap, FindNodeError, Move, NodeState, Role, RuleChange, Workload, wanted_voters,
+};
 use serde_json::{Value, json};
 use shard::Ticket;
 
@@ -27,6 +29,7 @@ use super::Control;
 use super::action::{Action, ShardOrder};
 use super::balance::Purpose;
 use super::message::Message;
+use super::resize::{Goal, list_families};
 
 /// So long an answer of the leader is waited for.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
@@ -53,6 +56,19 @@ pub enum AdminCommand {
         dry_run: bool,
         /// The size of each slot; missing ones count as empty.
         slot_bytes: Vec<u64>,
+        /// The samples from which it chooses key families; empty before format 3.
+        workload: Workload,
+    },
+    /// The rules of key families change, which is a resize to the same number of shards; format 3.
+    Families {
+        /// Without one, the answer lists the rules.
+        change: Option<RuleChange>,
+        /// Only answer with the plan.
+        dry_run: bool,
+        /// As for [`AdminCommand::Resize`].
+        slot_bytes: Vec<u64>,
+        /// The samples by which the families are dealt over the shards.
+        workload: Workload,
     },
     /// A node, by name or id, gives its replicas away and leaves the cluster for ever.
     NodeRemove(String),
@@ -174,7 +190,21 @@ impl Control {
                 shards,
                 dry_run,
                 slot_bytes,
-            } => self.request_resize(&map, shards, dry_run, slot_bytes)?,
+                workload,
+            } => {
+                self.request_resize(&map, Goal::Shards(shards), dry_run, (slot_bytes, workload))?
+            }
+            AdminCommand::Families {
+                change,
+                dry_run,
+                slot_bytes,
+                workload,
+            } => match change {
+                Some(change) => {
+                    self.request_resize(&map, Goal::Rules(change), dry_run, (slot_bytes, workload))?
+                }
+                None => list_families(&map, &slot_bytes, &workload),
+            },
             AdminCommand::NodeRemove(wanted) => match map.find_node(&wanted) {
                 Ok(node) => self.remove_node(&map, node, now, actions)?,
                 Err(error) => self.removed_node(&map, &wanted, &error)?,

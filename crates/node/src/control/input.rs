@@ -75,6 +75,8 @@ pub enum ControlInput {
     },
     /// Some time has passed: about a heartbeat, at most a second.
     Tick,
+    /// These requests keep spanning shards on some node.
+    Spanning(base::usage::Usage),
     /// The replica of shard 0 on this node has applied this map. Told before a status in which that
     /// replica leads and has members.
     Map(ClusterMap),

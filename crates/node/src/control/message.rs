@@ -131,7 +131,8 @@ tagged!(AdminCommand, "command", {
     4 => ShardMove { shard, from: Name, to: Name },
     5 => ShardLead { shard, node: Name },
     6 => Replicas(replicas),
-    14 => Resize { shards, dry_run, slot_bytes: Record<Readable> },
+    14 => Resize { shards, dry_run, slot_bytes: Record<Readable>, workload: base::layout::Omitted },
+    90 => Families { dry_run, slot_bytes: Record<Readable>, workload, change: Optional },
 }, local: Status | Verify);
 
 layout!(Introduction { local: Record<Introduced>, is_founder, hosts: List<Name>, agreed: OrZero, shape: Optional },

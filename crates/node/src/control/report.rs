@@ -35,6 +35,9 @@ impl Control {
             nodes: self.report_nodes(),
             shards,
             resize: map.and_then(|map| self.report_resize(map)),
+            spanning: map.map_or_else(Vec::new, |map| {
+                self.resizer.spanning.report(&map.resizing.rules, self.now)
+            }),
             suggested_shards: map.and_then(|map| self.suggested_shards(map)),
         }
     }

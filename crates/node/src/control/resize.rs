@@ -3,14 +3,17 @@
 //! All that must survive is in the map, so any leader of shard 0 continues where the last one stopped.
 
 mod request;
+mod spanning;
 
 use std::time::Duration;
 
 use base::{Feature, ShardId};
 use meta::{
-    Change, ClusterMap, Next, NodeState, Observed, PlanConfig, Resize, ResizeChange, Task, Wait,
-    Work, plan_resize,
+    Change, Choice, ClusterMap, Next, NodeState, Observed, PlanConfig, Resize, ResizeChange,
+    RuleChange, Rules, Task, Wait, Work, Workload,
 };
+
+pub(super) use request::list_families;
 
 use super::Control;
 use super::action::Action;
@@ -29,12 +32,55 @@ pub(super) struct Resizer {
     proposed: Option<(u64, Duration)>,
     /// The next step may follow from any status.
     pub(super) awaits_statuses: bool,
+    pub(super) spanning: spanning::Spanning,
+}
+
+/// What an operator asks for.
+#[derive(Debug)]
+pub(super) enum Goal {
+    Shards(u32),
+    Rules(RuleChange),
+}
+
+impl Goal {
+    /// `target` is that of the map's resize.
+    fn is_accepted(&self, target: Option<u32>, rules: &Rules) -> bool {
+        match self {
+            Goal::Shards(shards) => target == Some(*shards),
+            Goal::Rules(change) => rules.changed(change) == *rules,
+        }
+    }
+
+    /// The number of shards and the rules that it leads to.
+    fn choose(&self, map: &ClusterMap, workload: &Workload) -> (u32, Choice) {
+        let present = &map.resizing.rules;
+        let (shards, rules) = match self {
+            Goal::Rules(change) => (target_of(map), present.changed(change)),
+            Goal::Shards(shards) => {
+                if *shards > 1 && map.format().has(Feature::Families) {
+                    let choice = present.observe(workload, *shards);
+                    if request::fits(map, &choice.rules) {
+                        return (*shards, choice);
+                    }
+                }
+                (*shards, present.clone())
+            }
+        };
+        let too_large = Vec::new();
+        (shards, Choice { rules, too_large })
+    }
+}
+
+/// The number of shards once the present resize, if any, has ended.
+fn target_of(map: &ClusterMap) -> u32 {
+    map.resize().map_or(map.shards, |resize| resize.shards)
 }
 
 #[derive(Debug)]
 struct Request {
-    shards: u32,
+    goal: Goal,
     slot_bytes: Vec<u64>,
+    workload: Workload,
     until: Duration,
     /// The term of shard 0 in which this node took it.
     term: Option<u64>,
@@ -42,8 +88,14 @@ struct Request {
 
 impl Request {
     /// `target` is that of the map's resize. After a change of term, another leader may have run this request and later ones.
-    fn is_over(&self, now: Duration, term: Option<u64>, target: Option<u32>) -> bool {
-        now >= self.until || term != self.term || target == Some(self.shards)
+    fn is_over(
+        &self,
+        now: Duration,
+        term: Option<u64>,
+        target: Option<u32>,
+        rules: &Rules,
+    ) -> bool {
+        now >= self.until || term != self.term || self.goal.is_accepted(target, rules)
     }
 }
 
@@ -81,7 +133,7 @@ impl Control {
         let term = self.meta_term();
         self.resizer
             .request
-            .take_if(|it| it.is_over(now, term, target));
+            .take_if(|it| it.is_over(now, term, target, &map.resizing.rules));
         self.resizer.awaits_statuses = false;
         // Of several steps for one version, only the first would take effect.
         let is_pending = |(of, at)| of == version && now < at + super::SECOND;
@@ -114,9 +166,14 @@ impl Control {
         config: &PlanConfig,
     ) -> Option<ResizeChange> {
         if let Some(request) = &self.resizer.request {
-            let shards = request.shards;
-            let moves = plan_resize(&map.future_owners(), &request.slot_bytes, shards).moves;
-            return Some(ResizeChange::Start { shards, moves });
+            let (shards, Choice { rules, .. }) = request.goal.choose(map, &request.workload);
+            let moves =
+                (map.plan_layout(shards, &rules, &request.slot_bytes, &request.workload)).moves;
+            return Some(ResizeChange::Start {
+                shards,
+                moves,
+                rules,
+            });
         }
         let resize = map.resize()?;
         match map.next_resize_step(observed, config)? {
@@ -216,14 +273,15 @@ mod tests {
     #[test]
     fn a_leader_that_returns_does_not_repeat_its_old_request() {
         let request = Request {
-            shards: 5,
+            goal: Goal::Shards(5),
+            workload: Workload::default(),
             slot_bytes: Vec::new(),
             until: Duration::from_secs(15),
             term: Some(3),
         };
-        let now = Duration::from_secs(4);
-        assert!(!request.is_over(now, Some(3), Some(2)));
-        assert!(request.is_over(now, Some(3), Some(5)));
-        assert!(request.is_over(now, Some(5), None));
+        let (now, rules) = (Duration::from_secs(4), &Rules::default());
+        assert!(!request.is_over(now, Some(3), Some(2), rules));
+        assert!(request.is_over(now, Some(3), Some(5), rules));
+        assert!(request.is_over(now, Some(5), None, rules));
     }
 }

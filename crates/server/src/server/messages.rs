@@ -1,6 +1,6 @@
 //! Answers the [messages](coordinator::message) of other nodes.
 
-use base::{Clock, lock};
+use base::{Clock, Feature, lock};
 use coordinator::message::{self, Message};
 use runtime::SystemClock;
 
@@ -45,6 +45,11 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
         Message::SettingsVersion => {
             return message::encode_version(shared.store().current_settings_version());
         }
+        Message::Usage => {
+            shared.metrics.collect_samples();
+            return message::encode_usage(&shared.metrics.usage.all());
+        }
+        Message::Spanning(usage) => shared.store().note_spanning(usage),
         Message::Announce(announcement) => shared.sentinel.discovery().receive(announcement),
         Message::Settings(encoded) => {
             if let Ok(settings) = keyspace::Settings::decode(encoded) {
@@ -81,7 +86,16 @@ pub(crate) fn repeat(shared: &Shared) {
     let now = shared.now();
     let pause = shared.pause.change(now, |pauses| pauses.repeat(now));
     let monitor = shared.monitors.tick().then_some(Message::Monitor);
-    for message in pause.map(Message::Pause).into_iter().chain(monitor) {
+    shared.metrics.collect_samples();
+    let has_families = shared.store().format().has(Feature::Families);
+    let spanning = shared.metrics.usage.tick().filter(|_| has_families);
+    let spanning = spanning.inspect(|usage| shared.store().note_spanning(usage.clone()));
+    let messages = [
+        pause.map(Message::Pause),
+        monitor,
+        spanning.map(Message::Spanning),
+    ];
+    for message in messages.into_iter().flatten() {
         drop(shared.store().broadcast(&message.encode()));
     }
 }

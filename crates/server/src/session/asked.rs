@@ -113,12 +113,40 @@ impl Asked {
 
 async fn administer(server: &CoreServer, mut request: AdminCommand) -> Result<String, String> {
     let store = server.core.store();
+    let (prefixes, slot_bytes, workload) = match &mut request {
+        AdminCommand::Resize {
+            slot_bytes,
+            workload,
+            ..
+        } => (&[][..], slot_bytes, workload),
+        AdminCommand::Families {
+            change,
+            slot_bytes,
+            workload,
+            ..
+        } => (
+            change
+                .as_ref()
+                .map_or(&[][..], runtime::RuleChange::prefixes),
+            slot_bytes,
+            workload,
+        ),
+        _ => return (server.shared.links.admin)(request).await,
+    };
     // Otherwise the request is refused.
-    if let AdminCommand::Resize { slot_bytes, .. } = &mut request
-        && store.shards() > 0
-        && store.format().has(Feature::Resize)
-    {
-        *slot_bytes = Box::pin(server.core.slot_sizes()).await?;
+    if store.shards() > 0 && store.format().has(Feature::Resize) {
+        (*slot_bytes, workload.sizes) = Box::pin(server.core.measure(prefixes)).await?;
+    }
+    if store.format().has(Feature::Families) {
+        server.shared.metrics.collect_samples();
+        workload.usage = server.shared.metrics.usage.all();
+        let answers = store
+            .broadcast(&coordinator::message::Message::Usage.encode())
+            .await;
+        let others = answers
+            .iter()
+            .filter_map(|it| coordinator::message::decode_usage(it));
+        others.for_each(|usage| workload.usage.merge(&usage));
     }
     (server.shared.links.admin)(request).await
 }

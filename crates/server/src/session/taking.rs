@@ -220,6 +220,8 @@ impl Taking<'_> {
             silence: self.silence,
             replied: self.replied.end(),
         };
+        let slots = || self.server.core.store().slot_map();
+        (session.calls.stats.samplers).note_call(&command.spec, args, slots);
         let queued = session.state.queued();
         let mut _observing = None;
         if command.spec.categories.contains(Categories::SCRIPTING) {

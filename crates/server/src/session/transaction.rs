@@ -167,6 +167,8 @@ impl Taking<'_> {
     }
 
     pub(super) fn exec(&mut self, session: &mut Session) -> Outcome {
+        let slots = || self.server.core.store().slot_map();
+        (session.calls.stats.samplers).note_exec(&session.state, slots);
         let (mut taken, calls) = self.round.exec(&mut session.state);
         session.log_denial(true);
         match (&mut taken, calls) {

@@ -18,6 +18,7 @@ pub(crate) struct Metrics {
     pub(crate) cores: Vec<Arc<Stats>>,
     /// The calls of this node's scripts that were forwarded or ran as transactions. Keyspaces count those of the others.
     pub(crate) script_calls: Mutex<ScriptCalls>,
+    pub(crate) usage: super::workload::NodeUsage,
     /// What had been counted when `CONFIG RESETSTAT` was last called.
     at_reset: Mutex<Totals>,
     /// Of commands, of bytes that come in, and of bytes that go out.
@@ -37,6 +38,7 @@ impl Metrics {
             clients: Arc::clone(clients),
             cores: (0..store.cores()).map(|_| Arc::default()).collect(),
             script_calls: Mutex::default(),
+            usage: super::workload::NodeUsage::default(),
             at_reset: Mutex::default(),
             rates: Mutex::new([Rate::new(started); 3]),
             memory_peak: AtomicU64::new(0),
@@ -79,6 +81,12 @@ impl Metrics {
         }
         totals.add_script_calls(&lock(&self.script_calls));
         totals
+    }
+
+    /// Brings [`Metrics::usage`] up to date.
+    pub(crate) fn collect_samples(&self) {
+        let samplers = self.cores.iter().map(|core| &core.samplers);
+        self.usage.collect(samplers, &self.store);
     }
 
     /// The memory that the data takes, and the most that it was seen to take.

@@ -1,11 +1,11 @@
-//! Resizes during the other faults, with crashes at the steps of a move.
+//! Resizes and changes of key families during the other faults, with crashes at the steps of a move.
 
 use std::time::Duration;
 
 use base::Rng;
 
 use super::Plan;
-use crate::fault::{Death, Fault, ProtocolStep, StepCrash, Victim};
+use crate::fault::{Death, Fault, ProtocolStep, RuleKind, StepCrash, Victim};
 
 /// No resize goes beyond this number of shards.
 pub(super) const SHARDS_MAX: u32 = 5;
@@ -39,6 +39,44 @@ pub(super) fn of(plan: &Plan) -> Vec<(Duration, Fault)> {
             }
         }
         at += rng.millis(1_000, 8_000);
+    }
+    faults
+}
+
+/// Nested prefixes of the keys and hash tags of all workloads.
+const PREFIXES: [&str; 12] = [
+    "t",
+    "tx:",
+    "tx:list:",
+    "tx:list:1",
+    "tx:L",
+    "tx:Q",
+    "tx:S",
+    "k",
+    "key-1",
+    "queue",
+    "a",
+    "b",
+];
+
+/// In half of the seeds, a change of the rules every few seconds, also while a resize or an earlier change runs.
+pub(super) fn rule_changes(plan: &Plan) -> Vec<(Duration, Fault)> {
+    let (mut rng, mut faults) = (Rng::of(plan.seed, 140), Vec::new());
+    let mut at = plan.turmoil.0 + rng.millis(0, 1_000);
+    let has_any = rng.per_mille(500);
+    while has_any && at < plan.turmoil.1 {
+        let kinds = [
+            RuleKind::Together,
+            RuleKind::Together,
+            RuleKind::Spread,
+            RuleKind::Remove,
+        ];
+        let prefixes = (0..=rng.below(2))
+            .map(|_| (*rng.pick(&PREFIXES)).to_owned())
+            .collect();
+        let change = *rng.pick(&kinds);
+        faults.push((at, Fault::Families { change, prefixes }));
+        at += rng.millis(500, 5_000);
     }
     faults
 }

@@ -84,7 +84,7 @@ impl Port {
         let has_resized = slots.epoch() != self.routing().epoch();
         let owners: Vec<_> = (0..slots.shards())
             .map(ShardId)
-            .filter(|shard| !has_resized && slots.ranges_of(*shard).next().is_some())
+            .filter(|shard| !has_resized && slots.owners().contains(shard))
             .collect();
         self.report(move |scene| {
             scene.note(|| format!("an export ends with {outcome:?}"));

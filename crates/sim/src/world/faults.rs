@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use base::{NodeId, ShardId};
+use crate::fault::RuleKind;
+use base::{NodeId, Prefix, ShardId};
 use meta::Role;
+use meta::{RuleChange, Workload};
 use node::AdminCommand;
 
 use super::World;
@@ -137,6 +139,7 @@ impl World {
             Fault::Lead { .. }
             | Fault::Move { .. }
             | Fault::Resize { .. }
+            | Fault::Families { .. }
             | Fault::Drain { .. }
             | Fault::Replicas { .. }
             | Fault::Remove { .. } => {
@@ -387,7 +390,22 @@ impl World {
                 shards,
                 dry_run: false,
                 slot_bytes: Vec::new(),
+                workload: Workload::default(),
             }),
+            Fault::Families { change, prefixes } => {
+                let change = match change {
+                    RuleKind::Together => RuleChange::Together,
+                    RuleKind::Spread => RuleChange::Spread,
+                    RuleKind::Remove => RuleChange::Remove,
+                };
+                let prefixes = prefixes.iter().filter_map(|it| Prefix::new(it.as_bytes()));
+                Some(AdminCommand::Families {
+                    change: Some(change(prefixes.collect())),
+                    dry_run: false,
+                    slot_bytes: Vec::new(),
+                    workload: Workload::default(),
+                })
+            }
             _ if is_over => None,
             Fault::Lead { shard, machine } => name(machine).map(|node| AdminCommand::ShardLead {
                 shard: ShardId(shard % shards),

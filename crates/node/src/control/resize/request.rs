@@ -1,9 +1,11 @@
-//! An operator's request for a resize: its plan, and whether the result fits the nodes.
+//! An operator's request for a resize or for a change of the rules of key families: its plan, and whether the result fits the nodes.
 //!
 //! ```text
 //! {"done": there is nothing to do, "accepted": the map has this target, "epoch": of the map,
 //!  "shards_before", "shards", "slots", "bytes",
-//!  "moves": [{"first", "last", "from", "to", "bytes"}],
+//!  "moves": [{"first", "last", "from", "to", "bytes", "family": or null}],
+//!  "families": [{"prefixes", "observed": those of them that a resize has chosen, "placement", "shard", "bytes", "requests"}],
+//!  "too_large": [{"prefix", "bytes"}],
 //!  "layout": [{"shard", "slots": how many, "bytes"}],
 //!  "nodes": [{"id", "name", "bytes_before", "bytes_after", "limit_bytes", "disk_needed_bytes", "disk_free_bytes"}]}
 //! ```
@@ -11,14 +13,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{Feature, NodeId, ShardId};
+use base::{FAMILIES_MAX, Feature, NodeId, Prefix, ShardId};
 use keyspace::Settings;
 use meta::{
-    ClusterMap, PlanConfig, ResizePlan, SHARDS_MAX, SlotMove, place_new_shards, plan_resize,
+    Choice, ClusterMap, Layout, PlanConfig, Rules, SHARDS_MAX, SlotMove, Workload, place_new_shards,
 };
 use serde_json::{Value, json};
 
-use super::Request;
+use super::{Goal, Request, target_of};
 use crate::control::{AdminCommand, Control};
 use crate::memory::data_limit_bytes;
 
@@ -41,20 +43,24 @@ struct Forecast {
 impl Control {
     /// Refuses on the node that was asked, as a leader of format 1 could not read the request.
     pub(in crate::control) fn refuse_resize(&self, command: &AdminCommand) -> Option<String> {
-        let is_old = self.map.as_ref()?.format().lacks(Feature::Resize);
-        (is_old && matches!(command, AdminCommand::Resize { .. }))
-            .then(|| "ERR a resize needs format 2; upgrade all nodes first".to_owned())
+        let (feature, text) = match command {
+            AdminCommand::Resize { .. } => (Feature::Resize, "a resize needs format 2"),
+            AdminCommand::Families { .. } => (Feature::Families, "key families need format 3"),
+            _ => return None,
+        };
+        let is_old = self.map.as_ref()?.format().lacks(feature);
+        is_old.then(|| format!("ERR {text}; upgrade all nodes first"))
     }
 
-    /// Answers [`AdminCommand::Resize`].
+    /// Answers [`AdminCommand::Resize`], and [`AdminCommand::Families`] with a change.
     pub(in crate::control) fn request_resize(
         &mut self,
         map: &ClusterMap,
-        shards: u32,
+        goal: Goal,
         dry_run: bool,
-        slot_bytes: Vec<u64>,
+        (slot_bytes, workload): (Vec<u64>, Workload),
     ) -> Result<Value, String> {
-        if !(1..=SHARDS_MAX).contains(&shards) {
+        if matches!(goal, Goal::Shards(shards) if !(1..=SHARDS_MAX).contains(&shards)) {
             return Err(format!(
                 "ERR the number of shards must be 1 to {SHARDS_MAX}"
             ));
@@ -62,18 +68,28 @@ impl Control {
         if !self.knows_the_map() {
             return Err("TRYAGAIN shard 0 has a new leader; nothing was changed".into());
         }
-        let owners = map.future_owners();
-        let plan = plan_resize(&owners, &slot_bytes, shards);
-        let sizes = [&owners, &plan.owners].map(|owners| sizes(owners, &slot_bytes));
-        let forecasts = self.forecast(map, shards, &plan, &sizes)?;
-        let accepted = map.resize().is_some_and(|resize| resize.shards == shards);
-        let done = map.resize().is_none() && map.shards == shards && plan.moves.is_empty();
+        let (shards, Choice { rules, too_large }) = goal.choose(map, &workload);
+        if !fits(map, &rules) {
+            return Err(format!(
+                "ERR a cluster has at most {FAMILIES_MAX} families, including removed ones whose keys have moved; \
+                 use shorter prefixes; nothing was changed"
+            ));
+        }
+        let plan = map.plan_layout(shards, &rules, &slot_bytes, &workload);
+        let forecasts = self.forecast(map, shards, &plan)?;
+        let present = &map.resizing.rules;
+        let accepted = goal.is_accepted(map.resize().map(|resize| resize.shards), present);
+        let done = map.resize().is_none()
+            && rules == *present
+            && (accepted || map.shards == shards && plan.moves.is_empty());
         let name = |node: &NodeId| map.nodes.get(node).map_or("?", |entry| &entry.name);
         let misfit = |(node, it): (&NodeId, &Forecast)| it.misfit(name(node));
         if !accepted && let Some(misfit) = forecasts.iter().find_map(misfit) {
-            return Err(format!(
-                "ERR cannot resize to {shards} shards: {misfit}; nothing was changed"
-            ));
+            let what = match goal {
+                Goal::Shards(_) => format!("resize to {shards} shards"),
+                Goal::Rules(_) => "move these families".to_owned(),
+            };
+            return Err(format!("ERR cannot {what}: {misfit}; nothing was changed"));
         }
         let moves = plan.moves.iter();
         let answer = json!({
@@ -82,7 +98,7 @@ impl Control {
             "epoch": map.epoch,
             "shards_before": map.shards,
             "shards": shards,
-            "slots": moves.clone().map(SlotMove::slots).sum::<u32>(),
+            "slots": moves.clone().map(SlotMove::whole_slots).sum::<u32>(),
             "bytes": moves.clone().map(|it| it.bytes).sum::<u64>(),
             "moves": moves.map(|it| json!({
                 "first": it.first.number(),
@@ -90,8 +106,14 @@ impl Control {
                 "from": it.from.0,
                 "to": it.to.0,
                 "bytes": it.bytes,
+                "family": (!it.family.is_empty()).then(|| it.family.to_string()),
             })).collect::<Value>(),
-            "layout": sizes[1].iter().map(|(shard, (slots, bytes))| {
+            "families": families(&rules, &plan, &workload),
+            "too_large": too_large.iter().map(|(prefix, bytes)| {
+                json!({"prefix": prefix.to_string(), "bytes": bytes})
+            }).collect::<Value>(),
+            "layout": plan.bytes[1].iter().map(|(shard, bytes)| {
+                let slots = plan.owners.iter().filter(|owner| *owner == shard).count();
                 json!({"shard": shard.0, "slots": slots, "bytes": bytes})
             }).collect::<Value>(),
             "nodes": forecasts.iter().map(|(node, it)| json!({
@@ -104,10 +126,13 @@ impl Control {
                 "disk_free_bytes": it.disk_free,
             })).collect::<Value>(),
         });
-        if !dry_run {
+        // A client that waits for its rules to take effect must not undo the request of another one.
+        let only_waits = accepted && matches!(goal, Goal::Rules(_));
+        if !dry_run && !only_waits {
             self.resizer.request = (!done && !accepted).then(|| Request {
-                shards,
+                goal,
                 slot_bytes,
+                workload,
                 until: self.now + REQUEST_TIMEOUT,
                 term: self.meta_term(),
             });
@@ -120,9 +145,9 @@ impl Control {
         &self,
         map: &ClusterMap,
         shards: u32,
-        plan: &ResizePlan,
-        [before, after]: &[Sizes; 2],
+        plan: &Layout,
     ) -> Result<BTreeMap<NodeId, Forecast>, String> {
+        let [before, after] = &plan.bytes;
         let config = PlanConfig::new(self.config.down_after);
         let new = place_new_shards(map, &self.observed(self.now), &config, shards).ok_or(
             "ERR no node can take a new replica: all are draining or have full disks; nothing was changed",
@@ -133,7 +158,7 @@ impl Control {
         for (shard, nodes) in (0..).map(ShardId).zip(&holders) {
             let received = plan.moves.iter().filter(|it| it.to == shard);
             let received: u64 = received.map(|it| it.bytes).sum();
-            let bytes = |sizes: &Sizes| sizes.get(&shard).map_or(0, |(_, bytes)| *bytes);
+            let bytes = |sizes: &BTreeMap<ShardId, u64>| sizes.get(&shard).copied().unwrap_or(0);
             for node in nodes {
                 let it = all.entry(*node).or_default();
                 it.before = it.before.saturating_add(bytes(before));
@@ -181,15 +206,65 @@ impl Forecast {
     }
 }
 
-/// The slots and bytes of each shard that has any.
-type Sizes = BTreeMap<ShardId, (u32, u64)>;
+/// Whether the map can hold these rules.
+pub(super) fn fits(map: &ClusterMap, rules: &Rules) -> bool {
+    map.families_under(rules).len().max(rules.iter().count()) <= FAMILIES_MAX
+}
 
-fn sizes(owners: &[ShardId], slot_bytes: &[u64]) -> Sizes {
-    let mut sizes = Sizes::new();
-    for (slot, owner) in owners.iter().enumerate() {
-        let (slots, bytes) = sizes.entry(*owner).or_default();
-        *slots += 1;
-        *bytes = bytes.saturating_add(slot_bytes.get(slot).copied().unwrap_or(0));
+/// Answers [`AdminCommand::Families`] without a change: `families` as in a plan, but with the shard that has each group now, or
+/// null while it moves.
+pub(in crate::control) fn list_families(
+    map: &ClusterMap,
+    slot_bytes: &[u64],
+    workload: &Workload,
+) -> Value {
+    let rules = &map.resizing.rules;
+    let mut plan = map.plan_layout(target_of(map), rules, slot_bytes, workload);
+    for (number, group) in &mut plan.groups {
+        let members = rules.iter().filter(|(_, rule)| rule.group == Some(*number));
+        let ranges = members.flat_map(|(prefix, _)| map.slots.ranges_in(&prefix));
+        let owners: Vec<ShardId> = ranges.map(|(_, owner)| owner).collect();
+        group.shard = owners
+            .first()
+            .copied()
+            .filter(|first| owners.iter().all(|it| it == first));
     }
-    sizes
+    json!({"families": families(rules, &plan, workload)})
+}
+
+/// One entry for each group, and one for each prefix that is spread.
+fn families(rules: &Rules, plan: &Layout, workload: &Workload) -> Value {
+    let entry = |members: Vec<(Prefix, meta::Rule)>, placement, group: meta::Group| {
+        let observed = members.iter().filter(|(_, rule)| rule.is_observed);
+        json!({
+            "prefixes": members.iter().map(|it| it.0.to_string()).collect::<Value>(),
+            "observed": observed.map(|it| it.0.to_string()).collect::<Value>(),
+            "placement": placement,
+            "shard": group.shard.map(|shard| shard.0),
+            "bytes": group.bytes,
+            "requests": group.requests,
+        })
+    };
+    let together = plan.groups.iter().map(|(number, group)| {
+        let members = rules.iter().filter(|(_, rule)| rule.group == Some(*number));
+        entry(members.collect(), "together", *group)
+    });
+    let spread = rules.iter().filter(|(_, rule)| rule.group.is_none());
+    let spread = spread.map(|(prefix, rule)| {
+        let is_own = |stem: &Prefix| stem.starts_with(&prefix) && rules.group_of(stem).is_none();
+        let sizes = workload.sizes.stems().filter(|(stem, _)| is_own(stem));
+        let shapes = workload
+            .usage
+            .shapes()
+            .filter(|(it, _)| it.stems.iter().any(is_own));
+        let totals = meta::Group {
+            shard: None,
+            bytes: sizes.map(|(_, bytes)| bytes).fold(0, u64::saturating_add),
+            requests: shapes
+                .map(|(_, it)| it.requests)
+                .fold(0, u64::saturating_add),
+        };
+        entry(vec![(prefix, rule)], "spread", totals)
+    });
+    together.chain(spread).collect()
 }

@@ -72,6 +72,7 @@ fn all() -> Vec<Message> {
         AdminCommand::NodeDrain(node()),
         AdminCommand::Replicas(5),
         AdminCommand::Resize {
+            workload: meta::Workload::default(),
             shards: 7,
             dry_run: true,
             slot_bytes: vec![8, 9],
@@ -85,6 +86,14 @@ fn all() -> Vec<Message> {
         AdminCommand::ShardLead {
             shard,
             node: node(),
+        },
+        AdminCommand::Families {
+            change: Some(meta::RuleChange::Spread(vec![base::Prefix::stem_of(
+                b"a:1",
+            )])),
+            dry_run: true,
+            slot_bytes: vec![8],
+            workload: meta::Workload::default(),
         },
     ];
     let mut all = vec![

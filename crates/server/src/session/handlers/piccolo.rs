@@ -1,8 +1,8 @@
 //! PICCOLO: what an administrator asks of the cluster. It is carried out by the owner of the node.
 
-use base::ShardId;
+use base::{FAMILIES_MAX, Prefix, ShardId};
 use commands::{Categories, Flags, Reply, Spec, Traits};
-use runtime::AdminCommand;
+use runtime::{AdminCommand, RuleChange, Workload};
 
 use super::argument::{SYNTAX, is, refusal};
 use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
@@ -38,6 +38,20 @@ fn on_data(args: &[&[u8]]) -> Option<&'static commands::Command> {
 }
 
 const SUBCOMMANDS: &[SessionCommand] = &[
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|family",
+            arity: -3,
+            summary: "Lists or changes the rules that keep key families on one shard, as JSON.",
+            syntax: "LIST | ADD prefix [prefix ...] | SPREAD prefix [prefix ...] | REMOVE prefix [prefix ...] | DRYRUN action prefix [prefix ...]",
+            is_audited: Some(|args| args.len() > 3),
+            ..SUBCOMMAND
+        },
+        run: |session, args| match family(&args[2..]) {
+            Ok(request) => session.ask(Asked::Admin(request)),
+            Err(refusal) => refusal,
+        },
+    },
     SessionCommand {
         spec: Spec {
             name: "piccolo|health",
@@ -184,7 +198,57 @@ fn resize(shards: &[u8], dry_run: bool) -> Result<AdminCommand, Reply<'static>> 
         shards: number(shards).map_err(|_| invalid)?,
         dry_run,
         slot_bytes: Vec::new(),
+        workload: Workload::default(),
     })
+}
+
+fn family(args: &[&[u8]]) -> Result<AdminCommand, Reply<'static>> {
+    let dry_run = is(args[0], "dryrun");
+    let change = match &args[usize::from(dry_run)..] {
+        [word] if is(word, "list") && !dry_run => None,
+        [word, prefixes @ ..] if !prefixes.is_empty() => {
+            let change = match word {
+                word if is(word, "add") => RuleChange::Together,
+                word if is(word, "spread") => RuleChange::Spread,
+                word if is(word, "remove") => RuleChange::Remove,
+                _ => return Err(SYNTAX),
+            };
+            if prefixes.len() > FAMILIES_MAX {
+                return Err(refusal("ERR too many prefixes: the limit is 256"));
+            }
+            Some(change(
+                prefixes
+                    .iter()
+                    .map(|it| prefix(it))
+                    .collect::<Result<_, _>>()?,
+            ))
+        }
+        _ => return Err(SYNTAX),
+    };
+    Ok(AdminCommand::Families {
+        change,
+        dry_run,
+        slot_bytes: Vec::new(),
+        workload: Workload::default(),
+    })
+}
+
+fn prefix(arg: &[u8]) -> Result<Prefix, Reply<'static>> {
+    if arg.contains(&b'{') {
+        return Err(refusal(
+            "ERR invalid prefix: the family of a key with a {tag} follows from the tag; give the start of the tag, without braces",
+        ));
+    }
+    if arg.ends_with(b"*") {
+        return Err(refusal(
+            "ERR invalid prefix: it is not a pattern; leave out the *",
+        ));
+    }
+    let is_text =
+        str::from_utf8(arg).is_ok_and(|it| !it.is_empty() && !it.contains(char::is_control));
+    (Prefix::new(arg).filter(|_| is_text)).ok_or(refusal(
+        "ERR invalid prefix: expected 1 to 64 bytes of UTF-8 text",
+    ))
 }
 
 fn verify(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
