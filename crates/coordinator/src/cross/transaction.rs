@@ -184,7 +184,8 @@ impl<'t> Transaction<'t> {
         let mut plan = Plan::new(id.nonce, self.watched, &context.slots, locked_at);
         let built = plan.build(context, self.calls).await;
         // A read of all keys needs these locks anyway. Without them, each batch of a move would send it back to its start.
-        if matches!(built, Err(Failure::Halted(_))) && plan.work.values().any(|it| it.reads_all) {
+        let mut claims = plan.work.values().map(|it| it.claim_with(Mode::Shared));
+        if matches!(built, Err(Failure::Halted(_))) && claims.any(|it| has_all(&it)) {
             for shard in (0..plan.slots.shards()).map(ShardId) {
                 let claim = self.claims.entry(shard).or_default();
                 claim.add(None, Mode::Shared);
