@@ -32,6 +32,8 @@ pub(crate) enum What {
     Time,
     /// A coroutine pauses, with these values.
     Yield(Vec<Value>),
+    /// The host cannot answer a call yet. No script can catch this.
+    Suspend,
 }
 
 impl Error {
@@ -74,6 +76,9 @@ impl Error {
 
     /// Whether `pcall` may turn it into a value.
     pub(crate) fn can_be_caught(&self) -> bool {
-        !matches!(self.0.what, What::Memory | What::Time | What::Yield(_))
+        !matches!(
+            self.0.what,
+            What::Memory | What::Time | What::Yield(_) | What::Suspend
+        )
     }
 }

@@ -14,6 +14,12 @@ pub trait Host {
     /// The refusal, if that is the reply: prefix, space, text.
     fn call(&mut self, args: &[&[u8]], steps: &mut u64) -> Result<(), String>;
 
+    /// Whether the call that has just failed has no reply yet. The script then stops, and makes the call again when it is
+    /// [resumed](crate::Interpreter::resume).
+    fn suspends(&self) -> bool {
+        false
+    }
+
     /// The reply to the last command, as scripts see it.
     ///
     /// # Errors

@@ -111,6 +111,11 @@ pub struct Interpreter {
     interned: Interned,
 }
 
+// SAFETY: Only its `Rc`s keep it from being `Send`. It makes all of them itself, and neither its methods nor the heap that a
+// host borrows hand one out, so they move to the other thread together. An `Arc` would slow down every call of a Lua function.
+#[allow(unsafe_code)]
+unsafe impl Send for Interpreter {}
+
 impl Default for Interpreter {
     fn default() -> Interpreter {
         Interpreter::new()
@@ -149,6 +154,28 @@ impl Interpreter {
     /// The steps that the last script left unused.
     pub fn steps_left(&self) -> u64 {
         self.machine.steps_left()
+    }
+
+    /// Whether the last script has ended with [`Failure::Time`] because its host [suspended](Host::suspends) it, and can go on.
+    pub fn is_suspended(&self) -> bool {
+        self.machine.suspension.is_resumable()
+    }
+
+    /// The memory of the last script and of the compiled programs.
+    pub fn size_bytes(&self) -> usize {
+        self.machine.heap.used() + self.program_bytes
+    }
+
+    /// Goes on with the script that [is suspended](Interpreter::is_suspended), within what is left of its limits.
+    ///
+    /// # Errors
+    /// As for [`Interpreter::run`].
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn resume(&mut self, host: &mut dyn Host) -> Result<Value, Failure> {
+        let result = self.machine.resume(host);
+        result.map_err(|error| self.failure(error))
     }
 
     /// Whether a text is a script.
@@ -201,10 +228,10 @@ impl Interpreter {
         Ok(program)
     }
 
-    /// Gives back the memory of the last script if that was much. Its values are gone then.
+    /// Gives back the memory of the last script if that was much, unless it is suspended. Its values are gone then.
     pub fn rest(&mut self) {
         const MUCH: usize = 1 << 20;
-        if self.machine.heap.used() > MUCH {
+        if self.machine.heap.used() > MUCH && !self.is_suspended() {
             self.begin(COMPILING);
             self.machine.held = Vec::new();
         }
@@ -232,6 +259,7 @@ impl Interpreter {
         machine.functions.clear();
         machine.callee = None;
         machine.depth = 0;
+        machine.suspension = Default::default();
         machine.json = JsonSettings::default();
         machine.fuel = limits.steps;
         machine.budget = limits.steps;
@@ -350,7 +378,7 @@ impl Interpreter {
         let place = place.map(|(source, line)| (source.to_string(), *line));
         match error.0.what {
             What::Memory => Failure::Memory,
-            What::Time => Failure::Time,
+            What::Time | What::Suspend => Failure::Time,
             What::Value(Value::Table(table)) => {
                 let text = self.machine.heap.get_field(table, ERROR_FIELD);
                 let mut shown = Vec::new();

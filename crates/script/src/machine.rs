@@ -6,9 +6,11 @@
 mod operators;
 mod registers;
 mod steps;
+mod suspension;
 
 use std::rc::Rc;
 
+use self::suspension::Suspension;
 use crate::error::{Error, What};
 use crate::heap::Heap;
 use crate::host::Host;
@@ -74,6 +76,7 @@ pub(crate) struct Machine {
     /// The state of `math.random`.
     pub(crate) random: u64,
     pub(crate) json: library::JsonSettings,
+    pub(crate) suspension: Suspension,
 }
 
 impl Machine {
@@ -187,11 +190,15 @@ impl Machine {
     ) -> Result<Result<(), Value>, Error> {
         let (frames, depth) = (self.thread.frames.len(), self.depth);
         let (out, held, free) = (self.out.len(), self.held.len(), self.thread.free);
+        let top = self.thread.top;
         self.depth += 1;
-        self.heap.strings.owe(NESTED_CALL);
-        let called = self
-            .check_depth()
-            .and_then(|()| self.call_at(host, at, count));
+        let called = if self.suspension.is_rewinding() {
+            self.reenter(host, at, count)
+        } else {
+            self.heap.strings.owe(NESTED_CALL);
+            self.check_depth()
+                .and_then(|()| self.call_at(host, at, count))
+        };
         self.depth = depth;
         self.thread.free = free;
         match called {
@@ -201,6 +208,10 @@ impl Machine {
                 self.out.truncate(out);
                 self.held.truncate(held);
                 self.caught(error).map(Err)
+            }
+            Err(error) if matches!(error.0.what, What::Suspend) => {
+                self.set_aside(frames, top);
+                Err(error)
             }
             Err(error) => Err(error),
         }
@@ -342,12 +353,16 @@ impl Machine {
     }
 
     /// Runs the last frame and those that it returns to, down to the one of that number. An error takes them all away, but for
-    /// a pause.
+    /// a pause or a suspension.
     pub(crate) fn run_from(&mut self, host: &mut dyn Host, floor: usize) -> Result<(), Error> {
         let result = self.steps(host);
         match result {
             Ok(()) => Ok(()),
             Err(error) if matches!(error.0.what, What::Yield(_)) => Err(error),
+            Err(error) if matches!(error.0.what, What::Suspend) => {
+                self.step_back();
+                Err(error)
+            }
             Err(error) => {
                 let error = self.settle(error);
                 self.thread.frames.truncate(floor);

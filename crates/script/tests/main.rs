@@ -10,3 +10,4 @@ mod language;
 mod replay;
 mod replicas;
 mod support;
+mod suspension;

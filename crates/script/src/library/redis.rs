@@ -177,6 +177,9 @@ fn carry_out(
     }
     let mut steps = args.count as u64;
     let called = with_args(machine, args, |args| host.call(args, &mut steps));
+    if called.is_err() && host.suspends() {
+        return Err(machine.suspend());
+    }
     machine.pay(steps)?;
     match called {
         Ok(()) => host.reply(&mut machine.heap).map(Ok),

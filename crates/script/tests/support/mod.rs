@@ -8,11 +8,15 @@ pub(crate) struct Echo {
     reply: Vec<u8>,
     pub(crate) logged: Vec<String>,
     pub(crate) interrupt: Option<Interrupt>,
+    /// If present, it suspends every call once, and has whether it did so with the last.
+    pub(crate) has_suspended: Option<bool>,
 }
 
 impl Host for Echo {
     fn call(&mut self, args: &[&[u8]], steps: &mut u64) -> Result<(), String> {
+        self.has_suspended = self.has_suspended.map(|it| !it);
         match args {
+            _ if self.suspends() => Err(String::new()),
             [b"echo", text] => {
                 self.reply = text.to_vec();
                 *steps += 10;
@@ -24,6 +28,10 @@ impl Host for Echo {
 
     fn reply(&mut self, heap: &mut Heap) -> Result<Value, Error> {
         heap.string(&self.reply)
+    }
+
+    fn suspends(&self) -> bool {
+        self.has_suspended == Some(true)
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {
