@@ -57,3 +57,15 @@ def test_a_group_reader_is_woken_without_a_new_entry(node, write, expected):
         )
         writer.call(*write.split())
         assert expected in str(reader.reply())
+
+
+def test_many_workers_of_one_node_do_not_compete_for_locks(make_node):
+    node = make_node(**{"cluster.shards": SHARDS}).start()
+    client = node.client()
+    with ExitStack() as stack:
+        workers = [stack.enter_context(node.connect()) for _ in range(100)]
+        client.rpush(KEYS[1], *range(len(workers)))
+        for worker in workers:
+            worker.send(command("BRPOP", *KEYS, 0))
+        assert sorted(int(worker.reply()[1]) for worker in workers) == list(range(len(workers)))
+    assert client.info("everything")["transaction_conflicts"] == 0

@@ -6,13 +6,14 @@
 //! - `commit` decides a transaction of either kind, and `silence` keeps it away from shards that do not answer.
 //! - `each` runs commands on several shards without a transaction.
 //! - `unlocked` runs the reads that ignore locks.
-//! - `blocking` waits for keys of several shards.
+//! - `blocking` waits for keys of several shards, and `contenders` has such clients take turns.
 //! - `cut` reads all shards at one moment.
 //! - `recovery` finishes the transactions of coordinators that have died.
 
 pub(crate) mod batcher;
 pub(crate) mod blocking;
 mod commit;
+mod contenders;
 mod cut;
 mod each;
 mod pipeline;
@@ -32,6 +33,7 @@ use keyspace::TransactionId;
 use shard::{Caller, Commands, HangUp, Refusal};
 
 pub use batcher::Batcher;
+pub use contenders::Contenders;
 pub use cut::Cut;
 pub(crate) use pipeline::Pipeline;
 pub use recovery::Recovery;

@@ -16,7 +16,7 @@ use shard::{Commands, Response};
 
 use crate::calls::Endpoint;
 use crate::read_index::ReadHost;
-use crate::{Batcher, refusals};
+use crate::{Batcher, Contenders, refusals};
 
 /// The shard whose log orders cluster-wide state.
 pub(crate) const META: ShardId = ShardId(0);
@@ -127,6 +127,11 @@ pub trait Host: Timers {
 
     /// The node's calls and the leader of shard 0, if it can be called.
     fn arbiter(&self) -> Option<(&Arc<Endpoint>, NodeId)> {
+        None
+    }
+
+    /// Those of this node, if it serves several clients.
+    fn contenders(&self) -> Option<&Contenders> {
         None
     }
 

@@ -122,6 +122,10 @@ impl Host for Core {
         calls.reaches(leader).then_some((calls, leader))
     }
 
+    fn contenders(&self) -> Option<&coordinator::Contenders> {
+        Some(&self.store().contenders)
+    }
+
     fn note(&self, event: Event) {
         metrics::note_event(event);
     }

@@ -73,6 +73,7 @@ pub struct Store {
     pub(crate) answerer: OnceLock<Answerer>,
     pub(crate) files: OpenFiles,
     pub(crate) notices: Notices,
+    pub(crate) contenders: coordinator::Contenders,
     pub(crate) known: Arc<node::KnownSettings>,
     /// Why there are no shards yet, for clients.
     forming: RwLock<String>,
@@ -118,6 +119,7 @@ impl Store {
             running: OnceLock::new(),
             traffic: Traffic::default(),
             answerer: OnceLock::new(),
+            contenders: coordinator::Contenders::default(),
             files: OpenFiles::default(),
             notices: Notices::default(),
             known: Arc::default(),

@@ -2,7 +2,8 @@
 //!
 //! The command runs as a transaction that does not block, so it takes one element, from the first key that has one. While it finds
 //! nothing, a probe without effect blocks at each shard, and the first one to return starts another attempt. Probes stand in the
-//! same queues as other blocked clients, and an element wakes only the first of them.
+//! same queues as other blocked clients, and an element wakes only the first of them. The clients of a node that have the same
+//! keys make their attempts [one at a time](super::contenders).
 
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
@@ -99,7 +100,16 @@ async fn wait_at_owners<H: Host>(
                 .cloned()
                 .unwrap_or_else(|| b"0".to_vec());
         }
-        if let Some(reply) = attempt(context, command, db, &borrowed(args)).await? {
+        let contenders = client.host.contenders().filter(|_| !client.only_reads());
+        let turn = match contenders {
+            Some(contenders) => Some(contenders.turn(db, named).await),
+            None => None,
+        };
+        let found = attempt(context, command, db, &borrowed(args)).await;
+        if let Some(turn) = turn.filter(|_| found.is_err()) {
+            turn.release_all();
+        }
+        if let Some(reply) = found? {
             return Ok(Some(reply));
         }
         if keys != by_owner(named, &context.slots) {

@@ -49,6 +49,7 @@ pub(super) struct Port {
     pub(super) read_indexes: Rc<ReadIndexes>,
     batcher: Rc<Batcher>,
     pub(super) known: Arc<KnownSettings>,
+    pub(super) contenders: Rc<coordinator::Contenders>,
     /// The ticket of its blocking command, if the process ends that by an event.
     pub(super) blocking: Option<u64>,
     /// The number of its connection's multi-key work.
@@ -97,6 +98,7 @@ impl Port {
             reads: Rc::default(),
             read_indexes: Rc::default(),
             batcher: Rc::default(),
+            contenders: Rc::default(),
             known: Arc::clone(known),
             blocking: None,
             work: None,
@@ -201,6 +203,10 @@ impl Host for Port {
     fn arbiter(&self) -> Option<(&Arc<Endpoint>, NodeId)> {
         let leader = *self.node.borrow().leaders.get(&ShardId(0))?;
         self.calls.reaches(leader).then_some((&self.calls, leader))
+    }
+
+    fn contenders(&self) -> Option<&coordinator::Contenders> {
+        Some(&self.contenders)
     }
 
     fn traced_client(&self) -> Option<usize> {
