@@ -154,11 +154,11 @@ def test_evalsha_finds_a_script_that_eval_cached_on_another_shard(cluster):
         client.evalsha("0" * 40, 1, KEYS[0])
 
 
-def test_a_script_over_the_limit_of_shard_changes_has_no_effect(make_node):
-    client = make_node(**{"cluster.shards": SHARDS}).start().client(socket_timeout=200)
-    script = "redis.call('set', 'key:0', 1) for i = 1, 5000 do redis.call('exists', 'key:' .. i % 2) end"
-    with pytest.raises(redis.ResponseError, match="changes between shards more than"):
-        client.eval(script, 0)
+def test_a_script_may_change_shards_at_every_call(cluster):
+    client = cluster.nodes[0].client(socket_timeout=200)
+    client.mset({f"key:{number}": number + 1 for number in range(6000)})
+    script = "local at, n = 0, 0 while at do at, n = redis.call('getdel', 'key:' .. at), n + 1 end return n"
+    assert client.eval(script, 0) == 6001
     assert client.dbsize() == 0
 
 

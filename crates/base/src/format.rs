@@ -125,6 +125,10 @@ features! {
         ResultBudgets,
         /// A script gets a slice in the log, and can be killed.
         LongScripts,
+        /// Leaders keep the state of a long speculation between its steps, and steps run ahead or in bulk.
+        LinearSpeculation,
+        /// Intersections, differences and stored selections across shards copy only the part of a source that matters.
+        PartialCopies,
         /// Large replies to forwarded requests travel in pieces.
         LargeReplies,
         /// Nodes tell each other of a SCAN on the cluster port.

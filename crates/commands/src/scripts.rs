@@ -22,7 +22,7 @@ pub mod watch;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-pub(crate) use speculation::speculate;
+pub(crate) use speculation::{Manner, Stopped, resume, speculate};
 
 use base::Feature;
 use keyspace::{Digest, Discarded, ShardState};
@@ -30,7 +30,6 @@ use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
 
 use self::flags::ScriptFlags;
 use self::running::{Access, Caller, Limit, Running, TOO_MANY_MESSAGES};
-use self::watch::Watched;
 use crate::argument::{Outcome, integer, is, owned};
 use crate::cross::Halt;
 use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Role, Spec};
@@ -342,7 +341,10 @@ fn limits(running: &Running<'_>) -> Limits {
     /// Scripts that delete must run on a full node.
     const LEAST_HEAP_BYTES: usize = 64 << 20;
     let (keyspace, headroom) = (running.state(), running.headroom());
-    let slice = watch::slice().filter(|_| running.changes_state());
+    let slice = match running.speculated {
+        Some(speculated) => speculated.manner.steps_max(),
+        None => watch::slice().filter(|_| running.changes_state()),
+    };
     match keyspace.format() {
         format if format.lacks(Feature::ScriptLimits) => format1::SCRIPT_LIMITS,
         format => Limits {
@@ -371,47 +373,77 @@ fn interpret(
     start: impl FnOnce(&mut Interpreter, Limits, &mut dyn Host) -> Result<Value, Failure>,
 ) -> Reply<'static> {
     running.begin();
-    let function = || Some(functions::RunningFunction::new(running.state(), fcall?));
-    running.watched = Watched::begin(running.changes_state(), function);
-    INTERPRETER.with_borrow_mut(|interpreter| {
-        let Some((result, limits)) = attempt::run(interpreter, running, start) else {
-            interpreter.rest();
-            // The second attempt gives the reply.
-            return Reply::Null;
-        };
-        let is_exhausted = attempt::is_exhausted(interpreter, &result, running);
-        let interrupted = running.watched.take().filter(|_| is_exhausted).and_then(|it| it.ended());
-        if is_exhausted && limits.format.has(Feature::LongScripts) && limits.steps < running.state().limits().script_max_steps {
-            running.halt = Some(Halt::Slow);
-        }
-        let result = result.map(|value| reply::of_value(interpreter.heap(), value, running.resp3, running.state()));
-        // The reply may be all that is left of what the script removed.
-        let loses_reply = matches!(result, Ok(None)) && limits.format.has(Feature::ResultBudgets);
-        running.finish(loses_reply || interrupted.is_some() || running.limit.is_some() || matches!(result, Err(Failure::Time | Failure::Memory)));
-        if let Some(reply) = running.halt.as_ref().map(Halt::reply).or(interrupted) {
-            interpreter.rest();
-            return reply;
-        }
-        let is_clamped = limits.format.has(Feature::MemoryBudgets)
-            && limits.memory_bytes < running.state().limits().script_max_memory;
-        let reply = match (result, running.limit) {
-            (_, Some(Limit::NodeMemory)) => out_of_memory("more memory than", &name()),
-            (_, Some(Limit::Messages)) => Reply::error(format_args!(
-                "{TOO_MANY_MESSAGES}. Its writes and messages were rolled back; split the work into several calls. \
-                 script: {}",
-                name()
-            )),
-            (Ok(reply), _) => reply.unwrap_or_else(|| reply::too_large(running.state())),
-            (Err(Failure::Memory), _) if is_clamped => {
-                let need = format!("more than the {} MiB that", limits.memory_bytes >> 20);
-                out_of_memory(&need, &name())
-            }
-            (Err(failure), _) => ended(&failure, &name(), limits),
-        };
+    let function = |state: &ShardState| Some(functions::RunningFunction::new(state, fcall?));
+    if running.is_resumable() {
+        let resumable = speculation::Resumable::new(name(), function(running.state()));
+        return resumable.run(running, start);
+    }
+    running.watch(function);
+    INTERPRETER.with_borrow_mut(|interpreter| interpret_on(interpreter, running, name, start))
+}
+
+fn interpret_on(
+    interpreter: &mut Interpreter,
+    running: &mut Running<'_>,
+    name: impl FnOnce() -> String,
+    start: impl FnOnce(&mut Interpreter, Limits, &mut dyn Host) -> Result<Value, Failure>,
+) -> Reply<'static> {
+    let Some((result, limits)) = attempt::run(interpreter, running, start) else {
         interpreter.rest();
-        running.report_calls(&reply);
-        reply
-    })
+        // The second attempt gives the reply.
+        return Reply::Null;
+    };
+    let is_exhausted = attempt::is_exhausted(interpreter, &result, running);
+    let interrupted = running
+        .watched
+        .take()
+        .filter(|_| is_exhausted)
+        .and_then(|it| it.ended());
+    if is_exhausted
+        && interrupted.is_none()
+        && limits.format.has(Feature::LongScripts)
+        && limits.steps < running.state().limits().script_max_steps
+    {
+        running.halt = Some(Halt::Slow);
+    }
+    if let Some(speculated) = running.speculated {
+        speculated
+            .steps
+            .set(limits.steps.saturating_sub(interpreter.steps_left()));
+    }
+    let result = result
+        .map(|value| reply::of_value(interpreter.heap(), value, running.resp3, running.state()));
+    // The reply may be all that is left of what the script removed.
+    let loses_reply = matches!(result, Ok(None)) && limits.format.has(Feature::ResultBudgets);
+    running.finish(
+        loses_reply
+            || interrupted.is_some()
+            || running.limit.is_some()
+            || matches!(result, Err(Failure::Time | Failure::Memory)),
+    );
+    if let Some(reply) = running.halt.as_ref().map(Halt::reply).or(interrupted) {
+        interpreter.rest();
+        return reply;
+    }
+    let is_clamped = limits.format.has(Feature::MemoryBudgets)
+        && limits.memory_bytes < running.state().limits().script_max_memory;
+    let reply = match (result, running.limit) {
+        (_, Some(Limit::NodeMemory)) => out_of_memory("more memory than", &name()),
+        (_, Some(Limit::Messages)) => Reply::error(format_args!(
+            "{TOO_MANY_MESSAGES}. Its writes and messages were rolled back; split the work into several calls. \
+                 script: {}",
+            name()
+        )),
+        (Ok(reply), _) => reply.unwrap_or_else(|| reply::too_large(running.state())),
+        (Err(Failure::Memory), _) if is_clamped => {
+            let need = format!("more than the {} MiB that", limits.memory_bytes >> 20);
+            out_of_memory(&need, &name())
+        }
+        (Err(failure), _) => ended(&failure, &name(), limits),
+    };
+    interpreter.rest();
+    running.report_calls(&reply);
+    reply
 }
 
 fn out_of_memory(need: &str, name: &str) -> Reply<'static> {

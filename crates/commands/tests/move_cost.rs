@@ -1,7 +1,7 @@
 //! LMOVE between shards costs the same for short and long lists.
 
 use base::{Db, ShardId, Slot, Timestamp};
-use commands::cross::step::{Progress, STEP, Step, Stop};
+use commands::cross::step::{Mode, Progress, STEP, Step, Stop};
 use commands::{Handler, ReadContext, Reply, by_name, effort, log};
 
 use crate::in_process::InProcess;
@@ -57,7 +57,9 @@ fn cost_of_lmove(length: usize) -> Cost {
             script: &[],
             shows_calls: false,
             copies_claim_order: false,
+            copies_parts: false,
             slots: &[],
+            mode: Mode::Alone,
         };
         let (keyspace, step) = (&shards[shard.0 as usize].keyspace, step.encode());
         let (args, db) = ([&b"step"[..], &step], Db::default());

@@ -6,6 +6,8 @@
 
 #[path = "pipelines/batches.rs"]
 mod batches;
+#[path = "pipelines/speculation.rs"]
+mod speculation;
 mod support;
 
 use std::cell::{Cell, RefCell};

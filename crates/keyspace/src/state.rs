@@ -12,7 +12,7 @@ use crate::keyspace::CURSOR_HASH_BITS;
 use crate::tables::database::Database;
 use crate::{
     Decision, Entry, Eviction, Holder, Import, Imports, Keyspace, Limits, Locks, Metrics, Scripts,
-    Settings, SettingsFull, SlotOwnership, Staging, TransactionId,
+    Settings, SettingsFull, SlotOwnership, Speculations, Staging, TransactionId,
 };
 
 /// All that the entries of a shard's log are applied to.
@@ -36,6 +36,8 @@ pub struct ShardState {
     pub kept_replies: BTreeMap<TransactionId, Vec<u8>>,
     /// Not replicated.
     pub metrics: Metrics,
+    /// Not replicated.
+    pub speculations: Speculations,
     /// The last applied entry; `None` unless the replica is a voter and has applied one since it started. It is not replicated,
     /// but kept here so that one lock covers it and the data.
     pub position: Option<LogPosition>,
@@ -80,6 +82,7 @@ impl ShardState {
             slots: SlotOwnership::default(),
             staging: Staging::default(),
             metrics: Metrics::default(),
+            speculations: Speculations::default(),
             position: None,
         }
     }

@@ -38,6 +38,7 @@ impl ShardState {
             // These are not part of the state.
             kept_replies: _,
             metrics: _,
+            speculations: _,
             position: _,
         } = self;
         let Keyspace {

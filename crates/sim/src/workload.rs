@@ -26,6 +26,9 @@ const FLOOR: i64 = -10;
 /// Takes the keys from KEYS, or else from ARGV. An empty value reads.
 const LISTS_SCRIPT: &str = "local r={} for i=1,#ARGV/2 do local k,v=KEYS[i] or ARGV[2*i-1],ARGV[2*i] \
     r[i]=v=='' and redis.call('lrange',k,0,-1) or redis.call('rpush',k,v) end";
+/// Reads keys of many shards before each call, so that shards keep the script's state and it runs ahead. Each key depends on a reply.
+const DETOURS: &str = "local call,n=redis.call,0 local redis={call=function(...) local k=select(2,...) \
+    for j=1,10 do n=n+1+call(j%5==0 and 'llen' or 'exists',j%5==0 and k or 'tx:detour:'..n%16) end return call(...) end} ";
 const TRANSFER_SCRIPT: &str = "if (redis.call('get',KEYS[1]) or 0)-ARGV[1]<0+ARGV[2] then return 0 end \
     redis.call('decrby',KEYS[1],ARGV[1]) return redis.call('incrby',KEYS[2],ARGV[1])";
 /// The error of [`Via::FailingScript`].
@@ -104,6 +107,10 @@ pub enum Via {
     FailingScript,
     /// In a script that then exceeds its memory budget, which undoes its writes.
     GreedyScript,
+    /// In a script that changes shards many times.
+    LongScript,
+    /// As separate scripts.
+    ScriptPipeline,
 }
 
 /// Accounts whose total is zero.
@@ -169,7 +176,8 @@ fn lists_script(via: Via, ops: &[(u8, Option<u64>)]) -> String {
         Via::GreedyScript => (ops.len(), "return string.rep('x',2e9)".into()),
         _ => (ops.len(), "return r".into()),
     };
-    let mut text = format!("eval|{LISTS_SCRIPT} {end}|{declared}");
+    let start = if via == Via::LongScript { DETOURS } else { "" };
+    let mut text = format!("eval|{start}{LISTS_SCRIPT} {end}|{declared}");
     for (number, _) in &ops[..declared] {
         text += &format!("|{}", list(*number));
     }
@@ -220,6 +228,13 @@ impl Work {
         let bare = |_| String::new();
         match *self {
             Work::Lists(Via::Pipeline, ref ops) => ops.iter().map(list_command).collect(),
+            Work::Lists(Via::ScriptPipeline, ref ops) => {
+                let script = |op: &(u8, _)| {
+                    let (key, command) = (list(op.0), list_command(op));
+                    format!("eval|return redis.call(unpack(ARGV))|1|{key}|{command}")
+                };
+                ops.iter().map(script).collect()
+            }
             Work::Lists(Via::Multi, ref ops) => {
                 let commands: String = ops.iter().map(list_command).collect();
                 format!("multi;{commands}exec")

@@ -6,36 +6,39 @@
 
 use std::collections::BTreeMap;
 
-use base::Db;
-use keyspace::{End, Entry, Keyspace, Kind, List};
+use base::{Db, Timestamp};
+use keyspace::{End, Entry, Keyspace, Kind};
 
 use super::step::Pending;
 use crate::argument::{STRING_BYTES_MAX, owned, parse_integer};
-use crate::{Reply, Shortcut, WriteContext};
+use crate::{Reply, Shortcut};
 
 /// A smaller value is copied at once.
 pub(super) const LARGE_BYTES: usize = 32 << 10;
 /// A string is copied in pages of this size.
 const PAGE_BYTES: usize = 256;
 
-/// A large value that has not been copied.
-pub(super) struct Deferred<'k> {
-    value: Value<'k>,
+/// The changes of a large value that has not been copied.
+///
+/// It may outlive a step, and the base may then change. The replies are wrong in that case, but the transaction fails its validation.
+pub(super) struct Deferred {
+    value: Value,
     /// The database of the base that has it.
     pub(super) from: Db,
+    /// The memory that a copy would take. That of a collection shares its parts.
+    pub(super) copy_bytes: usize,
     /// The writes to repeat on a copy.
     pub(super) writes: Vec<Pending>,
 }
 
-enum Value<'k> {
-    String(Text<'k>),
+enum Value {
+    String(Text),
     /// For the head and the tail: how many of the base's elements were popped, and the pushed ones, the outermost last.
-    List(List<'k>, [(usize, Vec<Vec<u8>>); 2]),
+    List([(usize, Vec<Vec<u8>>); 2]),
     Other,
 }
 
-struct Text<'k> {
-    base: &'k [u8],
+struct Text {
     len: usize,
     /// The changed pages, by number.
     pages: BTreeMap<usize, Vec<u8>>,
@@ -46,25 +49,20 @@ pub(super) fn is_large(entry: Entry<'_>) -> bool {
     entry.data_bytes() > LARGE_BYTES && entry.kind() != Kind::Hash
 }
 
-impl<'k> Deferred<'k> {
-    pub(super) fn new(
-        base: &'k Keyspace,
-        from: Db,
-        entry: Entry<'k>,
-        context: WriteContext,
-    ) -> Deferred<'k> {
-        let list = || base.list(from, entry.key(), context.stamp).ok().flatten();
+impl Deferred {
+    pub(super) fn new(from: Db, entry: Entry<'_>) -> Deferred {
         let value = match entry.string() {
             Some(base) => Value::String(Text {
-                base,
                 len: base.len(),
                 pages: BTreeMap::new(),
             }),
-            None => list().map_or(Value::Other, |list| Value::List(list, Default::default())),
+            None if entry.kind() == Kind::List => Value::List(Default::default()),
+            None => Value::Other,
         };
         Deferred {
             value,
             from,
+            copy_bytes: entry.string().map_or(0, <[u8]>::len),
             writes: Vec::new(),
         }
     }
@@ -77,20 +75,21 @@ impl<'k> Deferred<'k> {
         }
     }
 
-    /// The memory that a copy would take. That of a collection shares its parts.
-    pub(super) fn copy_bytes(&self) -> usize {
-        match &self.value {
-            Value::String(text) => text.base.len(),
-            Value::List(..) | Value::Other => 0,
-        }
-    }
-
     /// Runs a call on the value; `None` if that takes the command's handler, as every error does.
-    pub(super) fn answer(&mut self, shortcut: Shortcut, args: &[&[u8]]) -> Option<Reply<'static>> {
+    pub(super) fn answer(
+        &mut self,
+        (base, time): (&Keyspace, Timestamp),
+        shortcut: Shortcut,
+        args: &[&[u8]],
+    ) -> Option<Reply<'static>> {
         match &mut self.value {
-            Value::String(text) => text.answer(shortcut, &args[2..]),
-            Value::List(list, ends) => {
-                let kept = list.len() - ends[0].0 - ends[1].0;
+            Value::String(text) => {
+                let base = base.entry(self.from, args[1])?.string()?;
+                text.answer(base, shortcut, &args[2..])
+            }
+            Value::List(ends) => {
+                let list = base.list(self.from, args[1], time).ok()??;
+                let kept = list.len().checked_sub(ends[0].0 + ends[1].0)?;
                 let len = kept + ends[0].1.len() + ends[1].1.len();
                 let is_tail = matches!(
                     shortcut,
@@ -121,8 +120,13 @@ impl<'k> Deferred<'k> {
     }
 }
 
-impl Text<'_> {
-    fn answer(&mut self, shortcut: Shortcut, args: &[&[u8]]) -> Option<Reply<'static>> {
+impl Text {
+    fn answer(
+        &mut self,
+        base: &[u8],
+        shortcut: Shortcut,
+        args: &[&[u8]],
+    ) -> Option<Reply<'static>> {
         let number = |arg| usize::try_from(parse_integer(arg)?).ok();
         let bit = |arg| {
             number(arg)
@@ -131,15 +135,16 @@ impl Text<'_> {
         };
         match (shortcut, args) {
             (Shortcut::StringLen, []) => {}
-            (Shortcut::Append, [tail]) => self.write(self.len, tail)?,
-            (Shortcut::SetRange, [at, bytes @ [_, ..]]) => self.write(number(at)?, bytes)?,
+            (Shortcut::Append, [tail]) => self.write(base, self.len, tail)?,
+            (Shortcut::SetRange, [at, bytes @ [_, ..]]) => self.write(base, number(at)?, bytes)?,
             (Shortcut::GetBit, [at]) => {
-                return bit(at).map(|(at, bit)| (self.byte(at) & bit != 0).into());
+                return bit(at).map(|(at, bit)| (self.byte(base, at) & bit != 0).into());
             }
             (Shortcut::SetBit, [at, value @ (b"0" | b"1")]) => {
                 let (at, bit) = bit(at)?;
-                let byte = self.byte(at);
+                let byte = self.byte(base, at);
                 self.write(
+                    base,
                     at,
                     &[if *value == b"1" {
                         byte | bit
@@ -154,14 +159,14 @@ impl Text<'_> {
         Some(self.len.into())
     }
 
-    fn byte(&self, at: usize) -> u8 {
+    fn byte(&self, base: &[u8], at: usize) -> u8 {
         match self.pages.get(&(at / PAGE_BYTES)) {
             Some(page) => page[at % PAGE_BYTES],
-            None => self.base.get(at).copied().unwrap_or(0),
+            None => base.get(at).copied().unwrap_or(0),
         }
     }
 
-    fn write(&mut self, mut at: usize, mut bytes: &[u8]) -> Option<()> {
+    fn write(&mut self, base: &[u8], mut at: usize, mut bytes: &[u8]) -> Option<()> {
         let end = at
             .checked_add(bytes.len())
             .filter(|end| *end <= STRING_BYTES_MAX)?;
@@ -169,7 +174,7 @@ impl Text<'_> {
         while !bytes.is_empty() {
             let (number, within) = (at / PAGE_BYTES, at % PAGE_BYTES);
             let page = self.pages.entry(number).or_insert_with(|| {
-                let rest = self.base.get(number * PAGE_BYTES..).unwrap_or_default();
+                let rest = base.get(number * PAGE_BYTES..).unwrap_or_default();
                 let mut page = rest[..rest.len().min(PAGE_BYTES)].to_vec();
                 page.resize(PAGE_BYTES, 0);
                 page

@@ -1,7 +1,7 @@
 //! Multi-key commands in which data flows between shards, in terms of single-shard calls.
 //!
 //! Commands that move or pop an element touch only that element. All others copy their sources to a scratch keyspace, run their
-//! usual handler there, and write back the keys that changed.
+//! usual handler there, and write back the keys that changed. Those in `partial` copy only the part of a source that matters.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,11 @@ use crate::spec::{KeyFlags, Reach, Role, Traits};
 use crate::split::Split;
 use crate::table::run_handler;
 use crate::{Command, Reply, WriteContext, by_name, growth, sort, transient};
+
+pub(super) use self::partial::SELECTED;
+
+/// Each key with its shard and database, and whether its value matters.
+type Keys = BTreeMap<(ShardId, Db, Vec<u8>), bool>;
 
 type Flow = Result<Reply<'static>, Stop>;
 
@@ -51,7 +56,10 @@ pub(super) fn run(
         Role::MoveMember => call.move_member(),
         Role::PopFirst => call.pop_first(),
         Role::ReadStreams => call.read_streams(),
-        _ => call.on_copies(),
+        _ => match call.selection() {
+            Some((source, destination)) => call.store_selection(source, destination),
+            None => call.on_copies(),
+        },
     }
 }
 
@@ -91,6 +99,9 @@ macro_rules! checked {
     };
 }
 
+// After the macro, which it uses.
+mod partial;
+
 impl Call<'_, '_> {
     fn shard_of(&self, key: &[u8]) -> ShardId {
         self.run.slots.owner_of_key(key)
@@ -116,7 +127,7 @@ impl Call<'_, '_> {
 
     fn check_memory(&self, more_bytes: usize) -> Result<(), Stop> {
         let bytes = self.scratch.data_bytes().saturating_add(more_bytes);
-        self.run.overlay.check_memory(bytes)
+        self.run.staged.overlay.check_memory(bytes)
     }
 
     /// The call on the scratch keyspace. While that is empty, this checks the arguments and gives the reply for absent keys.
@@ -231,8 +242,7 @@ impl Call<'_, '_> {
 
     fn on_copies(&mut self) -> Flow {
         let (args, spec) = (self.args, &self.command.spec);
-        // Each key, and whether its value matters.
-        let mut keys = BTreeMap::new();
+        let mut keys = Keys::new();
         for (key, flags) in spec.keys_of(args) {
             let db = self
                 .destination_db()
@@ -242,7 +252,10 @@ impl Call<'_, '_> {
                 .entry((self.shard_of(args[key]), db, args[key].to_vec()))
                 .or_default() |= !flags.contains(KeyFlags::OW);
         }
-        checked!(self.fetch(&keys)?);
+        checked!(match spec.role {
+            Role::Intersect | Role::Subtract if self.run.copies_parts => self.fetch_parts(&keys)?,
+            _ => self.fetch(&keys)?,
+        });
         if spec.split == Split::ByPattern {
             let unsorted: [&[u8]; 4] = [b"sort_ro", args[1], b"by", b"nosort"];
             let unsorted = self.on_scratch(named(b"sort_ro"), self.db, &unsorted);
@@ -341,7 +354,7 @@ impl Call<'_, '_> {
     }
 
     /// Copies keys to the scratch keyspace, shard by shard. An empty string stands in for a value that does not matter.
-    fn fetch(&mut self, keys: &BTreeMap<(ShardId, Db, Vec<u8>), bool>) -> Flow {
+    fn fetch(&mut self, keys: &Keys) -> Flow {
         for ((_, db, key), needs_value) in keys {
             let Reply::Integer(expires_at @ -1..) =
                 self.run

@@ -82,10 +82,11 @@ pub fn decode_appending<'a>(
     bytes: &mut &'a [u8],
     args: &mut Vec<&'a [u8]>,
 ) -> Option<(&'static Command, Db)> {
-    static OWN: [&Command; 10] = [
+    static OWN: [&Command; 11] = [
         &PUT,
         &CACHE,
         &PUBLISH,
+        &super::flows::SELECTED,
         &super::STRETCH,
         &crate::libraries::ADVANCE,
         &transaction::WATCH,

@@ -14,16 +14,16 @@ use crate::scan::parse_cursor;
 use crate::table::run_within;
 use crate::{Command, Handler, Reply, Role, Shortcut, WriteContext, growth, transient};
 
-/// Runs commands without changing the shard.
-pub(super) struct Overlay<'k> {
-    base: &'k ShardState,
+/// Runs commands without changing the shard. `B` borrows the shard's state, except between two steps.
+pub(super) struct Overlay<B> {
+    base: B,
     time: Timestamp,
     /// Created by the first write.
     scratch: Option<Box<ShardState>>,
     /// The keys for which only the scratch keyspace counts.
     copied: BTreeSet<(Db, Vec<u8>)>,
     /// Those of them whose value is not copied yet.
-    deferred: BTreeMap<(Db, Vec<u8>), Deferred<'k>>,
+    deferred: BTreeMap<(Db, Vec<u8>), Deferred>,
     /// The memory of the copied strings, and what the writes have added.
     bytes: usize,
     limit_bytes: usize,
@@ -31,8 +31,29 @@ pub(super) struct Overlay<'k> {
     under: Vec<Option<Db>>,
 }
 
-impl<'k> Overlay<'k> {
-    pub(super) fn new(base: &'k ShardState, time: Timestamp, limit_bytes: usize) -> Overlay<'k> {
+impl<B> Overlay<B> {
+    /// The same changes, over another base.
+    pub(super) fn over<N>(self, base: N) -> Overlay<N> {
+        Overlay {
+            base,
+            time: self.time,
+            scratch: self.scratch,
+            copied: self.copied,
+            deferred: self.deferred,
+            bytes: self.bytes,
+            limit_bytes: self.limit_bytes,
+            under: self.under,
+        }
+    }
+
+    /// The memory of the copies and changes, beside the names of their keys and the arguments of deferred writes.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.bytes + self.copied.len() * 2 * transient::ELEMENT_BYTES
+    }
+}
+
+impl<'k> Overlay<&'k ShardState> {
+    pub(super) fn new(base: &'k ShardState, time: Timestamp, limit_bytes: usize) -> Self {
         Overlay {
             base,
             time,
@@ -97,7 +118,7 @@ impl<'k> Overlay<'k> {
         let mut large = Vec::new();
         for (db, key) in keys_of(spec, db, args) {
             let key = (db, key.to_vec());
-            self.copy(&key, context)?;
+            self.copy(&key)?;
             large.extend(self.deferred.contains_key(&key).then_some(key));
         }
         if let Some(reply) = self.run_deferred(&large, command, args, context)? {
@@ -146,7 +167,7 @@ impl<'k> Overlay<'k> {
     }
 
     /// Brings a key into the scratch keyspace, unless it is there. A large value is deferred.
-    fn copy(&mut self, name: &(Db, Vec<u8>), context: WriteContext) -> Result<(), Stop> {
+    fn copy(&mut self, name: &(Db, Vec<u8>)) -> Result<(), Stop> {
         let (base, (db, key)) = (self.base, name);
         let is_new = self.copied.insert(name.clone());
         let Some(from) = self.under(*db).filter(|_| is_new) else {
@@ -160,7 +181,7 @@ impl<'k> Overlay<'k> {
                 let expiry = entry.expires_at().map_or(Expiry::Clear, Expiry::At);
                 self.scratch().set(*db, key, b"", expiry);
                 self.deferred
-                    .insert(name.clone(), Deferred::new(base, from, entry, context));
+                    .insert(name.clone(), Deferred::new(from, entry));
             }
             _ => {
                 self.bytes +=
@@ -171,12 +192,8 @@ impl<'k> Overlay<'k> {
         self.check_memory(0)
     }
 
-    fn copy_deferred(
-        &mut self,
-        (db, key): &(Db, Vec<u8>),
-        value: Deferred<'k>,
-    ) -> Result<(), Stop> {
-        self.bytes = self.bytes.saturating_sub(value.size_bytes()) + value.copy_bytes();
+    fn copy_deferred(&mut self, (db, key): &(Db, Vec<u8>), value: Deferred) -> Result<(), Stop> {
+        self.bytes = self.bytes.saturating_sub(value.size_bytes()) + value.copy_bytes;
         self.check_memory(0)?;
         let base = self.base;
         self.scratch().copy_from(base, value.from, *db, key);
@@ -202,7 +219,7 @@ impl<'k> Overlay<'k> {
             }
             Some(value) => {
                 let before = value.size_bytes();
-                let Some(reply) = value.answer(shortcut, args) else {
+                let Some(reply) = value.answer((self.base, self.time), shortcut, args) else {
                     return Ok(None);
                 };
                 self.bytes += value.size_bytes() - before;

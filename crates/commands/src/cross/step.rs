@@ -2,16 +2,26 @@
 //!
 //! The command is a function of the replies to its single-shard calls. A step answers the earlier calls from a record, executes
 //! further ones on an `Overlay` while they are for this shard, and stops at the first one for another shard. So operations go to
-//! the data, and no shard keeps anything between steps.
+//! the data, and no shard needs to keep anything between steps.
+//!
+//! That alone takes quadratic time. From format 3 on, the other [`Mode`]s make it linear, and save most round trips. See ADR 41.
+
+mod ahead;
+mod bulk;
+mod kept;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
 
 use base::{Db, ShardId, SlotMap, Timestamp, varint};
 use keyspace::{Keyspace, ShardState};
 
+pub use self::ahead::put_forecast;
+
+use self::ahead::Ahead;
 use super::overlay::Overlay;
 use super::protocol::{MALFORMED, number, time};
-use super::work::{self, Work};
+use super::work::{self, READ_BYTES, Work};
 use super::{
     Halt, Scan, belief, decode, flows, keys_of, merge, owner, parts_of, route, runs_script,
     spans_keyspace,
@@ -26,12 +36,14 @@ use crate::{
 
 /// The limit of a transaction's commands, and of the replies that one command's speculation records.
 pub const BYTES_MAX: usize = 192 << 20;
-/// What a key that was read takes beside its name.
-const READ_BYTES: usize = 64;
 
 /// The memory that a step may use for copies and new values: what the node has free, within these bounds.
 pub(crate) fn memory_limit(keyspace: &Keyspace) -> usize {
-    keyspace.free_memory().clamp(64 << 20, 1 << 30)
+    within_bounds(keyspace.free_memory())
+}
+
+fn within_bounds(free_bytes: usize) -> usize {
+    free_bytes.clamp(64 << 20, 1 << 30)
 }
 
 /// The size of the commands and replies that steps may pass on. A node holds several copies of them.
@@ -80,8 +92,65 @@ pub struct Step<'a> {
     /// The cluster has [`CopiedClaimOrder`](base::Feature::CopiedClaimOrder). A step runs between entries, where its shard
     /// does not know the format, and must make the same calls as the steps on nodes of an older version.
     pub copies_claim_order: bool,
+    /// Likewise for [`PartialCopies`](base::Feature::PartialCopies).
+    pub copies_parts: bool,
     /// The coordinator's encoded slot map, by which all steps route their calls; empty while no slot has moved.
     pub slots: &'a [u8],
+    /// Anything but [`Mode::Alone`] needs [`LinearSpeculation`](base::Feature::LinearSpeculation).
+    pub mode: Mode<'a>,
+}
+
+/// How a step runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode<'a> {
+    /// The step has all that it needs, and leaves nothing at the shard.
+    Alone,
+    /// The shard keeps its state for the next step. This one continues the state of that [`Progress::token`], or starts anew with 0.
+    /// `ops` has only the commands that the state lacks. So has `record` if `call` is empty, which continues the last command.
+    /// The reply is null if the state is gone.
+    Keep(u64),
+    /// The shard drops its state, and returns `OK`.
+    Forget,
+    /// The step answers calls for other shards from a forecast ([`put_forecast`]), and then guesses the replies to so many more.
+    /// Unless the command is a script, further commands may follow it in `call`.
+    RunAhead(u64, &'a [u8]),
+    /// `call` holds the [`Progress::guesses`] for this shard. Their results are the record, as far as they fit in so many bytes.
+    Forecast(u64),
+    /// `call` holds commands that probably stay on this shard. The reply is an array with a [`Progress`] for each, up to the first
+    /// one that does not, or that needs a step of its own. The number tells the steps of a transaction apart.
+    Bulk(u64),
+}
+
+impl<'a> Mode<'a> {
+    /// Nothing for `Alone`, as in format 2. Otherwise its number and a varint; a forecast takes the rest.
+    fn encode(self, out: &mut Vec<u8>) {
+        let (kind, number, rest) = match self {
+            Mode::Alone => return,
+            Mode::Keep(token) => (1, token, &[][..]),
+            Mode::Forget => (2, 0, &[][..]),
+            Mode::RunAhead(guesses, forecast) => (3, guesses, forecast),
+            Mode::Forecast(limit_bytes) => (4, limit_bytes, &[][..]),
+            Mode::Bulk(number) => (5, number, &[][..]),
+        };
+        out.push(kind);
+        varint::put(out, number);
+        out.extend_from_slice(rest);
+    }
+
+    fn decode(mut bytes: &'a [u8]) -> Option<Mode<'a>> {
+        let Some(kind) = bytes.split_off_first() else {
+            return Some(Mode::Alone);
+        };
+        let number = number(&mut bytes)?;
+        Some(match kind {
+            1 => Mode::Keep(number),
+            2 => Mode::Forget,
+            3 => Mode::RunAhead(number, bytes),
+            4 => Mode::Forecast(number),
+            5 => Mode::Bulk(number),
+            _ => return None,
+        })
+    }
 }
 
 /// The result of a step.
@@ -104,6 +173,14 @@ pub struct Progress {
     pub is_rolled_back: bool,
     /// The command's reply, or why there is none yet.
     pub outcome: Result<Reply<'static>, Stop>,
+    /// Names the state that the shard has kept; 0 if there is none. It and the following fields are empty in [`Mode::Alone`].
+    pub token: u64,
+    /// The number of its further calls.
+    pub calls: u64,
+    /// The calls whose replies it has guessed, in their log encoding.
+    pub guesses: BTreeMap<ShardId, Vec<u8>>,
+    /// The replies to the commands that it has finished before the one that `record` and `outcome` are about.
+    pub replies: Vec<Reply<'static>>,
 }
 
 /// Why a step ended before its command.
@@ -130,17 +207,20 @@ impl Work {
 
 impl<'a> Step<'a> {
     /// The time or 0, `not_before`, the seed and flags as varints, then the other fields behind their lengths. The flags are 1
-    /// for `shows_calls` and 2 for `copies_claim_order`.
+    /// for `shows_calls`, 2 for `copies_claim_order` and 4 for `copies_parts`. The mode comes last.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         varint::put(&mut out, self.time.map_or(0, Timestamp::millis));
         varint::put(&mut out, self.not_before.millis());
         varint::put(&mut out, self.seed);
-        let flags = u64::from(self.shows_calls) | u64::from(self.copies_claim_order) << 1;
+        let flags = u64::from(self.shows_calls)
+            | u64::from(self.copies_claim_order) << 1
+            | u64::from(self.copies_parts) << 2;
         varint::put(&mut out, flags);
         for part in [self.ops, self.call, self.record, self.script, self.slots] {
             varint::put_bytes(&mut out, part);
         }
+        self.mode.encode(&mut out);
         out
     }
 
@@ -163,6 +243,8 @@ impl<'a> Step<'a> {
             slots: part()?,
             shows_calls: flags & 1 != 0,
             copies_claim_order: flags & 2 != 0,
+            copies_parts: flags & 4 != 0,
+            mode: Mode::decode(bytes)?,
         })
     }
 
@@ -175,56 +257,61 @@ impl<'a> Step<'a> {
             [] | OWN_SLOTS => None,
             mut slots => Some(SlotMap::decode(&mut slots)?),
         };
-        let mut run = Speculation {
-            base: state,
+        let place = Place {
+            state,
             slots: slots.as_ref().unwrap_or(state.slots.map()),
-            is_misrouted: false,
-            overlay: Overlay::new(state, time, memory_limit(state)),
             time,
-            seed: self.seed,
-            pending: VecDeque::new(),
-            position: 0,
-            replayed: self.record,
-            record: Vec::new(),
-            work: BTreeMap::new(),
-            steps: 0,
-            script: self.script,
-            found_script: Vec::new(),
-            is_rolled_back: false,
-            shows_calls: self.shows_calls,
-            copies_claim_order: self.copies_claim_order,
-            trace: Vec::new(),
-            is_exempt: false,
-            bytes: (self.ops.len(), self.record.len()),
+            now: context.now,
         };
-        let (mut ops, mut args) = (self.ops, Vec::new());
-        while !ops.is_empty() {
-            let (command, db) = decode(&mut ops, &mut args)?;
-            run.defer(command, db, &args);
+        if self.mode != Mode::Alone && state.speculations.is_killed(self.seed) {
+            state.speculations.remove(self.seed);
+            return Some(scripts::watch::KILLED);
         }
-        let outcome = match decode(&mut { self.call }, &mut args) {
-            None => run.catch_up(Some(super::replies::limit(self.ops))),
-            Some((command, db)) if runs_script(&command.spec) => {
-                scripts::speculate(&mut run, command, db, &args)
+        let begin = || Speculation::new(self, place, Staged::new(place), self.record, self.script);
+        let progress = match self.mode {
+            Mode::Alone => {
+                let mut run = begin()?;
+                let outcome = match self.call {
+                    [] => run.catch_up(Some(super::replies::limit(self.ops))),
+                    mut call => run.command(&mut call)?,
+                };
+                run.finish(outcome)
             }
-            Some((command, db)) => {
-                run.is_exempt = !command.spec.flags.contains(Flags::DENYOOM);
-                run.call(command, db, &args)
+            Mode::Keep(token) => kept::run(self, place, token)?,
+            Mode::Forget => {
+                state.speculations.remove(self.seed);
+                Err(Reply::Ok)
             }
+            Mode::RunAhead(guesses, forecast) => {
+                ahead::run(begin()?, self.call, Ahead::new(guesses, forecast)?)?
+            }
+            Mode::Forecast(limit_bytes) => ahead::forecast(begin()?, self.call, limit_bytes)?,
+            Mode::Bulk(number) => return bulk::run(begin()?, self.call, number),
         };
-        if run.is_misrouted {
-            return Some(Halt::Moved(state.slots.map().clone()).reply());
-        }
-        // The transaction ends here, so that no conflict has the script run again.
-        if run.is_rolled_back && outcome.as_ref().is_ok_and(scripts::watch::is_interrupted) {
-            return outcome.ok();
-        }
-        if matches!(outcome, Err(Stop::TooLarge | Stop::NoMemory)) {
-            run.work.clear();
-            run.record.clear();
-        }
+        Some(progress.map_or_else(|reply| reply, |it| it.reply(self.mode != Mode::Alone)))
+    }
+}
+
+/// Where and when a step runs.
+#[derive(Clone, Copy)]
+struct Place<'k> {
+    state: &'k ShardState,
+    slots: &'k SlotMap,
+    /// See [`Progress::time`].
+    time: Timestamp,
+    /// See [`Progress::now`].
+    now: Timestamp,
+}
+
+/// The progress of a step, or the reply that takes its place.
+type Finished = Result<Progress, Reply<'static>>;
+
+impl Progress {
+    /// An array of a head, the record, the script, the trace and the command's reply. The head has the times, flags and outcome as
+    /// varints, and each shard with its work. If it `is_extended`, the token, calls and guesses follow as one string, then the replies.
+    fn reply(self, is_extended: bool) -> Reply<'static> {
         let mut head = Vec::new();
-        let stop = match outcome {
+        let stop = match self.outcome {
             Ok(_) => 0,
             Err(Stop::NoScript) => 1,
             Err(Stop::Diverged) => 2,
@@ -232,31 +319,35 @@ impl<'a> Step<'a> {
             Err(Stop::NoMemory) => 4,
             Err(Stop::Next(shard)) => 5 + u64::from(shard.0),
         };
-        let is_valid = run.work.iter().all(|(shard, work)| {
-            let is_settled = |(db, key): &(Db, Vec<u8>)| !state.expires_by(*db, key, context.now);
-            *shard == state.slots.shard()
-                && state.locks.is_unused(&work.claim())
-                && work.reads.keys().all(is_settled)
-        });
-        let flags = u64::from(is_valid) | u64::from(run.is_rolled_back) << 1;
-        for number in [time.millis(), context.now.millis(), flags, stop] {
+        let flags = u64::from(self.is_valid) | u64::from(self.is_rolled_back) << 1;
+        for number in [self.time.millis(), self.now.millis(), flags, stop] {
             varint::put(&mut head, number);
         }
-        for (shard, work) in &run.work {
+        for (shard, work) in &self.work {
             varint::put(&mut head, shard.0.into());
             work.encode(&mut head);
         }
-        Some(Reply::Array(vec![
+        let mut parts = vec![
             owned(head),
-            owned(run.record),
-            owned(run.found_script),
-            owned(run.trace),
-            outcome.unwrap_or(Reply::Null),
-        ]))
+            owned(self.record),
+            owned(self.script),
+            owned(self.trace),
+            self.outcome.unwrap_or(Reply::Null),
+        ];
+        if is_extended {
+            let mut tail = Vec::new();
+            varint::put(&mut tail, self.token);
+            varint::put(&mut tail, self.calls);
+            for (shard, calls) in &self.guesses {
+                varint::put(&mut tail, shard.0.into());
+                varint::put_bytes(&mut tail, calls);
+            }
+            parts.push(owned(tail));
+            parts.extend(self.replies);
+        }
+        Reply::Array(parts)
     }
-}
 
-impl Progress {
     /// Reads the reply to [`STEP`].
     ///
     /// # Errors
@@ -268,7 +359,17 @@ impl Progress {
         }
     }
 
-    fn of_parts(parts: Vec<Reply<'static>>) -> Option<Progress> {
+    fn of_parts(mut parts: Vec<Reply<'static>>) -> Option<Progress> {
+        let mut extension = parts.split_off(parts.len().min(5)).into_iter();
+        let (mut token, mut calls, mut guesses) = (0, 0, BTreeMap::new());
+        if let Some(Reply::Bulk(tail)) = extension.next() {
+            let tail = &mut &tail[..];
+            (token, calls) = (number(tail)?, number(tail)?);
+            while !tail.is_empty() {
+                let shard = ShardId(number(tail)?.try_into().ok()?);
+                guesses.insert(shard, varint::take_bytes(tail).ok()?.to_vec());
+            }
+        }
         let [
             Reply::Bulk(head),
             Reply::Bulk(record),
@@ -303,6 +404,10 @@ impl Progress {
             is_rolled_back: flags & 2 != 0,
             trace: trace.into_owned(),
             outcome,
+            token,
+            calls,
+            guesses,
+            replies: extension.collect(),
         })
     }
 }
@@ -310,6 +415,9 @@ impl Progress {
 /// The [`effort`](crate::effort) of a call of [`STEP`].
 fn effort(bytes: &[u8], state: &ShardState) -> Option<usize> {
     let (step, mut args) = (Step::decode(bytes)?, Vec::new());
+    if step.mode != Mode::Alone {
+        return Some(usize::MAX);
+    }
     let of_call = match decode(&mut { step.call }, &mut args) {
         None => 0,
         Some((command, db)) => flows::effort(command, db, &args, state),
@@ -343,19 +451,52 @@ impl Pending {
     }
 }
 
+/// The commands that a transaction has staged on this shard, and their effects.
+pub(super) struct Staged<B> {
+    pub(super) overlay: Overlay<B>,
+    /// They run only if a later call may depend on them, because writing to a collection copies a part of it.
+    pending: VecDeque<Pending>,
+    /// Their number.
+    position: usize,
+    /// Their size, as far as earlier steps have staged them.
+    size_bytes: usize,
+    /// One of them may have changed the script cache.
+    has_script_command: bool,
+}
+
+impl<'k> Staged<&'k ShardState> {
+    fn new(place: Place<'k>) -> Self {
+        Staged {
+            overlay: Overlay::new(place.state, place.time, memory_limit(place.state)),
+            pending: VecDeque::new(),
+            position: 0,
+            size_bytes: 0,
+            has_script_command: false,
+        }
+    }
+}
+
 /// One step in progress.
 pub(crate) struct Speculation<'k> {
     pub(crate) base: &'k ShardState,
     pub(crate) slots: &'k SlotMap,
     /// A call has used slots that this shard does not own.
     is_misrouted: bool,
-    pub(super) overlay: Overlay<'k>,
+    pub(super) staged: Staged<&'k ShardState>,
     pub(crate) time: Timestamp,
+    /// See [`Progress::now`].
+    now: Timestamp,
     pub(crate) seed: u64,
-    /// Staged commands run only if a later call may depend on them, because writing to a collection copies a part of it.
-    pending: VecDeque<Pending>,
-    /// The number of commands staged on this shard.
-    position: usize,
+    /// The seed for scripts and reads, which no commit repeats. It differs from `seed` only in bulk.
+    pub(crate) command_seed: u64,
+    /// Present in [`Mode::RunAhead`].
+    ahead: Option<Ahead<'k>>,
+    /// How a script runs in this step.
+    pub(crate) manner: scripts::Manner,
+    /// The script that has stopped in this step, for the next one.
+    pub(crate) stopped: Option<Box<scripts::Stopped>>,
+    /// See [`Progress::calls`].
+    calls: u64,
     /// The recorded calls that have not been repeated yet.
     replayed: &'k [u8],
     record: Vec<u8>,
@@ -371,6 +512,8 @@ pub(crate) struct Speculation<'k> {
     pub(crate) shows_calls: bool,
     /// See [`Step::copies_claim_order`].
     pub(super) copies_claim_order: bool,
+    /// See [`Step::copies_parts`].
+    pub(super) copies_parts: bool,
     /// See [`Progress::trace`].
     pub(crate) trace: Vec<u8>,
     /// The writes that are staged from now on run on a full shard too, as the command would on one shard.
@@ -379,22 +522,123 @@ pub(crate) struct Speculation<'k> {
     bytes: (usize, usize),
 }
 
-impl Speculation<'_> {
+impl<'k> Speculation<'k> {
+    /// Adds the commands of the step to those that are staged.
+    fn new(
+        step: &Step<'_>,
+        place: Place<'k>,
+        mut staged: Staged<&'k ShardState>,
+        record: &'k [u8],
+        script: &'k [u8],
+    ) -> Option<Speculation<'k>> {
+        staged.size_bytes += step.ops.len();
+        let mut run = Speculation {
+            base: place.state,
+            slots: place.slots,
+            is_misrouted: false,
+            bytes: (staged.size_bytes, record.len()),
+            staged,
+            time: place.time,
+            now: place.now,
+            seed: step.seed,
+            command_seed: step.seed,
+            ahead: None,
+            manner: scripts::Manner::Plain,
+            stopped: None,
+            calls: 0,
+            replayed: record,
+            record: Vec::new(),
+            work: BTreeMap::new(),
+            steps: 0,
+            script,
+            found_script: Vec::new(),
+            is_rolled_back: false,
+            shows_calls: step.shows_calls,
+            copies_claim_order: step.copies_claim_order,
+            copies_parts: step.copies_parts,
+            trace: Vec::new(),
+            is_exempt: false,
+        };
+        let (mut ops, mut args) = (step.ops, Vec::new());
+        while !ops.is_empty() {
+            let (command, db) = decode(&mut ops, &mut args)?;
+            run.defer(command, db, &args);
+        }
+        Some(run)
+    }
+
+    /// Takes a client's command from the front of `calls`, and runs it.
+    fn command(&mut self, calls: &mut &[u8]) -> Option<Result<Reply<'static>, Stop>> {
+        let mut args = Vec::new();
+        let (command, db) = decode(calls, &mut args)?;
+        Some(if runs_script(&command.spec) {
+            scripts::speculate(self, command, db, &args)
+        } else {
+            self.is_exempt = !command.spec.flags.contains(Flags::DENYOOM);
+            self.call(command, db, &args)
+        })
+    }
+
+    /// Takes what has been done so far.
+    fn finish(&mut self, outcome: Result<Reply<'static>, Stop>) -> Finished {
+        let state = self.base;
+        if self.is_misrouted {
+            return Err(Halt::Moved(state.slots.map().clone()).reply());
+        }
+        let outcome = match outcome {
+            // The transaction ends here, so that no conflict has the script run again.
+            Ok(reply) if self.is_interrupted(&reply) => return Err(reply),
+            outcome => outcome,
+        };
+        if matches!(outcome, Err(Stop::TooLarge | Stop::NoMemory)) {
+            self.work.clear();
+            self.record.clear();
+        }
+        let is_valid = self.work.iter().all(|(shard, work)| {
+            let is_settled = |(db, key): &(Db, Vec<u8>)| !state.expires_by(*db, key, self.now);
+            *shard == state.slots.shard()
+                && state.locks.is_unused(&work.claim())
+                && work.reads.keys().all(is_settled)
+        });
+        Ok(Progress {
+            time: self.time,
+            now: self.now,
+            work: take(&mut self.work),
+            record: take(&mut self.record),
+            script: take(&mut self.found_script),
+            trace: take(&mut self.trace),
+            is_valid,
+            is_rolled_back: self.is_rolled_back,
+            outcome,
+            token: 0,
+            calls: take(&mut self.calls),
+            guesses: BTreeMap::new(),
+            replies: Vec::new(),
+        })
+    }
+
+    fn is_interrupted(&self, reply: &Reply<'_>) -> bool {
+        self.is_rolled_back && scripts::watch::is_interrupted(reply)
+    }
+
     /// Whether no earlier step has made a call; to be asked before the first one.
     pub(crate) fn is_first(&self) -> bool {
         self.replayed.is_empty()
     }
 
-    /// Whether an earlier command of the transaction may have changed the script cache; to be asked before the first call.
+    /// Whether an earlier command of the transaction may have changed the script cache.
     pub(crate) fn follows_script_command(&self) -> bool {
-        self.pending
-            .iter()
-            .any(|pending| pending.command.spec.role == Role::ScriptCache)
+        self.staged.has_script_command
     }
 
-    /// It grows with every call that is not answered from the record.
-    pub(crate) fn recorded_bytes(&self) -> usize {
-        self.record.len()
+    /// How far the command has come in its record, with the part that this step has added.
+    pub(crate) fn record_offset(&self) -> usize {
+        self.bytes.1 - self.replayed.len() + self.record.len()
+    }
+
+    /// It grows with every call that is neither answered from the record nor follows a guess.
+    pub(crate) fn calls(&self) -> u64 {
+        self.calls
     }
 
     /// Drops all writes of the command, which has ended.
@@ -449,20 +693,24 @@ impl Speculation<'_> {
             return Ok(reply);
         }
         if shard != self.base.slots.shard() {
-            return Err(Stop::Next(shard));
+            return self.call_ahead(shard, command, db, args);
         }
         if self.depends_on_pending(command, args) {
             self.catch_up(None)?;
         }
+        let seed = match command.handler.is_write() {
+            true => self.seed,
+            false => self.command_seed,
+        };
         let meter = Meter::start();
         let reply = self.execute(
             command,
             args,
-            work::context(db, self.time, self.seed, self.position),
+            work::context(db, self.time, seed, self.staged.position),
         )?;
         if command.handler.is_write() {
             self.push(shard, command, db, args);
-            self.position += 1;
+            self.staged.position += 1;
         }
         self.note(command, args, meter.steps(), &reply)?;
         Ok(reply)
@@ -476,6 +724,10 @@ impl Speculation<'_> {
         db: Db,
         args: &[&[u8]],
     ) -> Result<(), Stop> {
+        // A forecast holds only if it has seen all writes.
+        if self.ahead.is_some() && shard != self.base.slots.shard() {
+            return self.call_at(shard, command, db, args).map(drop);
+        }
         if self.replay(command, args)?.is_none() {
             self.stage_unrecorded(shard, command, db, args);
             self.note(command, args, 0, &Reply::Ok)?;
@@ -508,9 +760,13 @@ impl Speculation<'_> {
     }
 
     fn defer(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) {
-        let context = work::context(db, self.time, self.seed, self.position);
-        self.pending.push_back(Pending::new(command, args, context));
-        self.position += 1;
+        let staged = &mut self.staged;
+        let context = work::context(db, self.time, self.seed, staged.position);
+        staged
+            .pending
+            .push_back(Pending::new(command, args, context));
+        staged.position += 1;
+        staged.has_script_command |= command.spec.role == Role::ScriptCache;
     }
 
     fn depends_on_pending(&self, command: &Command, args: &[&[u8]]) -> bool {
@@ -520,16 +776,16 @@ impl Speculation<'_> {
             spans_keyspace(&pending.command.spec) || pending.args.iter().any(is_named)
         };
         spans_keyspace(&command.spec)
-            || self.pending.len() > 64
+            || self.staged.pending.len() > 64
             || args.len() > 64
-            || self.pending.iter().any(matters)
+            || self.staged.pending.iter().any(matters)
     }
 
     /// Runs the pending writes, and the reads too if there is a limit for their replies.
     fn catch_up(&mut self, reply_limit: Option<usize>) -> Result<Reply<'static>, Stop> {
         let (mut replies, mut bytes) = (Vec::new(), 0);
         let mut memory_bytes = 0;
-        while let Some(pending) = self.pending.pop_front() {
+        while let Some(pending) = self.staged.pending.pop_front() {
             if reply_limit.is_some_and(|limit| bytes > limit) {
                 return Err(Stop::TooLarge);
             }
@@ -566,7 +822,7 @@ impl Speculation<'_> {
                 self.base.version_as_of(db, key, self.time)
             });
         }
-        self.overlay.run(command, args, context)
+        self.staged.overlay.run(command, args, context)
     }
 
     /// The recorded reply to the next call, if an earlier step made it.
@@ -583,7 +839,12 @@ impl Speculation<'_> {
             .filter(|hash| *hash == hash_of(command, args))
             .and_then(|_| number(bytes));
         self.steps += steps.ok_or(Stop::Diverged)?;
-        wire::decode(bytes).map(Some).map_err(|_| Stop::Diverged)
+        let start = *bytes;
+        let reply = wire::decode(bytes).map_err(|_| Stop::Diverged)?;
+        if let Some(ahead) = &mut self.ahead {
+            ahead.learn(command, &start[..start.len() - bytes.len()]);
+        }
+        Ok(Some(reply))
     }
 
     fn note(
@@ -602,6 +863,7 @@ impl Speculation<'_> {
         varint::put(&mut self.record, steps);
         wire::encode(reply, &mut self.record);
         self.steps += steps;
+        self.calls += u64::from(!self.ahead.as_ref().is_some_and(Ahead::is_guessing));
         match self.bytes.0.max(self.bytes.1 + self.record.len()) {
             bytes if bytes > BYTES_MAX => Err(Stop::TooLarge),
             bytes if bytes > limit => Err(Stop::NoMemory),

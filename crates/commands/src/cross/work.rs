@@ -11,6 +11,9 @@ use crate::libraries::ADVANCE;
 use crate::transaction::{self, EXEC};
 use crate::{Command, Flags, WriteContext, cost, log};
 
+/// What a key that was read takes beside its name.
+pub(super) const READ_BYTES: usize = 64;
+
 /// The commands of a transaction on one shard, and the state that they rely on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Work {
@@ -78,16 +81,21 @@ impl Work {
         self.watched.entry((db, key.to_vec())).or_insert(version);
     }
 
-    /// Adds what a step of speculation did on this shard.
-    pub fn extend(&mut self, other: Work) {
+    /// Adds what a step of speculation did on this shard. Returns the memory of the keys that had not been read before.
+    pub fn extend(&mut self, other: Work) -> usize {
         self.ops.extend(other.ops);
         self.len += other.len;
         self.has_writes |= other.has_writes;
         self.needs_room |= other.needs_room;
         self.reads_all |= other.reads_all;
+        let mut read_bytes = 0;
         for (key, version) in other.reads {
-            self.reads.entry(key).or_insert(version);
+            self.reads.entry(key).or_insert_with_key(|(_, key)| {
+                read_bytes += key.len() + READ_BYTES;
+                version
+            });
         }
+        read_bytes
     }
 
     /// The size of the commands.

@@ -173,6 +173,10 @@ impl Host for Recorder<'_, '_> {
         }
     }
 
+    fn suspends(&self) -> bool {
+        self.running.suspends()
+    }
+
     fn log(&mut self, level: u8, text: &[u8]) {
         self.running.log(level, text);
     }

@@ -561,8 +561,9 @@ fn stats_of(running: Reply<'static>, (libraries, functions): (usize, usize)) -> 
 }
 
 /// What FUNCTION STATS needs while a call has the keyspace.
+#[derive(Clone)]
 pub(super) struct RunningFunction {
-    call: Vec<Reply<'static>>,
+    call: Arc<[Reply<'static>]>,
     /// Those of libraries and of functions.
     counts: (usize, usize),
 }
@@ -591,7 +592,7 @@ impl RunningFunction {
     pub(super) fn stats(&self, elapsed: Duration) -> Reply<'static> {
         let running = Reply::Map(vec![
             field("name", self.call[1].clone()),
-            field("command", Reply::Array(self.call.clone())),
+            field("command", Reply::Array(self.call.to_vec())),
             field("duration_ms", Reply::Integer(elapsed.as_millis() as i64)),
         ]);
         stats_of(running, self.counts)

@@ -1,15 +1,14 @@
 //! A script that is running: what becomes of its commands.
 
-use std::cell::Cell;
-
 use base::{Db, Feature, Format};
 use keyspace::{Discarded, ShardState};
 use script::{Error, Heap, Host, Value};
 
 use super::counts::Counts;
 use super::flags::ScriptFlags;
+use super::functions::RunningFunction;
+use super::speculation::{Manner, Speculated};
 use super::steps::Charge;
-use super::trace::Trace;
 use super::watch::{self, Watched};
 use super::{reply, server_commands};
 use crate::argument::{STRING_BYTES_MAX, is};
@@ -67,10 +66,8 @@ pub(super) struct Running<'k> {
     pub(super) halt: Option<Halt>,
     /// The limit at which the last call ended the script.
     pub(super) limit: Option<Limit>,
-    /// In a speculation, set if the script's staged writes must be dropped.
-    pub(super) rolled_back: Option<&'k Cell<bool>>,
-    /// In a speculation, it gets the calls and their counts.
-    pub(super) trace: Option<&'k Trace>,
+    /// Present in a speculation.
+    pub(super) speculated: Option<&'k Speculated>,
     /// Set while it runs in a job.
     pub(super) watched: Option<Watched>,
     counts: Counts,
@@ -246,8 +243,7 @@ impl<'k> Running<'k> {
             is_over_allowance: false,
             halt: None,
             limit: None,
-            rolled_back: None,
-            trace: None,
+            speculated: None,
             watched: None,
             counts: Counts::default(),
         }
@@ -272,8 +268,26 @@ impl<'k> Running<'k> {
         if let Some(discarded) = discarded {
             self.discarded.get_or_insert_default().join(discarded);
         }
-        if let Some(rolled_back) = self.rolled_back {
-            rolled_back.set(is_over_budget && self.halt.is_none());
+        if let Some(speculated) = self.speculated {
+            let is_halted = self.halt.is_some();
+            speculated.is_halted.set(is_halted);
+            speculated.is_rolled_back.set(is_over_budget && !is_halted);
+        }
+    }
+
+    /// Whether it needs an interpreter of its own, which a later step resumes.
+    pub(super) fn is_resumable(&self) -> bool {
+        (self.speculated).is_some_and(|it| it.manner == Manner::Resumable)
+    }
+
+    /// Shows the script in the watch of its job, unless a slice bounds it.
+    pub(super) fn watch(&mut self, function: impl FnOnce(&ShardState) -> Option<RunningFunction>) {
+        if (self.speculated).is_some_and(|it| matches!(it.manner, Manner::Sliced(_))) {
+            return;
+        }
+        self.watched = Watched::begin(self.changes_state(), || function(self.state()));
+        if let Some(watched) = self.watched.as_mut().filter(|_| self.has_written) {
+            watched.note_write();
         }
     }
 
@@ -340,8 +354,8 @@ impl<'k> Running<'k> {
         if let Some(sample) = counts.sample.take().filter(|_| self.halt.is_none()) {
             self.state().metrics.script_keys.record(*sample);
         }
-        if let Some(trace) = self.trace {
-            counts.report(reply, &trace.counts);
+        if let Some(speculated) = self.speculated {
+            counts.report(reply, &speculated.trace.counts);
         } else if matches!(self.access, Access::Read(_)) || self.state().metrics.answers_clients {
             super::observer::finished(counts, reply, self.state());
         }
@@ -412,8 +426,13 @@ impl<'k> Running<'k> {
         }
         self.sample_keys(spec, args);
         if let Access::Remote(..) = self.access {
-            self.note_call(args);
-            return self.run_remote(command, args, steps);
+            self.has_written |= command.handler.is_write();
+            let outcome = self.run_remote(command, args, steps);
+            // Otherwise the call is made again.
+            if self.halt.is_none() {
+                self.note_call(args);
+            }
+            return outcome;
         }
         let has_room = self.flags.allow_oom || self.has_written;
         if !has_room && eviction::is_refused(self.state(), command) {
@@ -598,8 +617,8 @@ impl<'k> Running<'k> {
     #[inline]
     fn note_call(&mut self, args: &[&[u8]]) {
         self.counts.note_executed();
-        if let Some(trace) = self.trace {
-            return trace.call(self.context.db, args, NOTED_BYTES);
+        if let Some(speculated) = self.speculated {
+            return speculated.trace.call(self.context.db, args, NOTED_BYTES);
         }
         super::observer::called(args);
         if let Access::Write(state) = &mut self.access
@@ -661,7 +680,7 @@ impl Host for Running<'_> {
             Some(command) => self.run(command, args, steps),
             None => self.run_own(args, steps),
         };
-        if !self.is_over_allowance {
+        if !self.is_over_allowance && self.halt.is_none() {
             self.counts.end(outcome.as_ref().err().map(String::as_str));
         }
         match outcome {
@@ -674,6 +693,10 @@ impl Host for Running<'_> {
 
     fn reply(&mut self, heap: &mut Heap) -> Result<Value, Error> {
         reply::to_value(&self.reply, self.resp3, self.state().format(), heap)
+    }
+
+    fn suspends(&self) -> bool {
+        self.halt.is_some() && self.is_resumable()
     }
 
     fn log(&mut self, _level: u8, _text: &[u8]) {}

@@ -2,16 +2,146 @@
 
 use std::cell::Cell;
 
-use base::Db;
-use keyspace::ShardState;
+use base::{Db, ShardId, Timestamp};
+use keyspace::{ShardState, SpeculatedScript};
+use script::{Failure, Host, Interpreter, Limits, Value};
 
 use super::flags::ScriptFlags;
-use super::running::{Access, Caller, Running};
+use super::functions::RunningFunction;
+use super::running::{Access, Caller, Progress, Running};
 use super::trace::Trace;
-use super::{NOT_FOR_READS, Run, cached, check, functions, guarded, run_script, sha1, split_args};
+use super::{
+    NOT_FOR_READS, Run, cached, check, functions, guarded, interpret_on, run_script, sha1,
+    split_args,
+};
 use crate::cross::step::{Speculation, Stop};
 use crate::cross::{self, CACHE, PUBLISH};
+use crate::permission::Permission;
 use crate::{Command, Flags, Reply, Role, WriteContext};
+
+/// How a step runs a script.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Manner {
+    /// From its start, within its limits.
+    #[default]
+    Plain,
+    /// Likewise, but so that it can be resumed where it stops.
+    Resumable,
+    /// It stops after so many steps, as if its next call were for this shard.
+    Bounded(u64),
+    /// Likewise, but the steps are for all scripts of the step, and none can be killed.
+    Sliced(u64),
+}
+
+impl Manner {
+    pub(super) fn steps_max(self) -> Option<u64> {
+        match self {
+            Manner::Plain | Manner::Resumable => None,
+            Manner::Bounded(steps) | Manner::Sliced(steps) => Some(steps),
+        }
+    }
+}
+
+/// What a [`Running`] script shares with its speculation.
+#[derive(Default)]
+pub(super) struct Speculated {
+    pub(super) manner: Manner,
+    /// It gets the calls and their counts.
+    pub(super) trace: Trace,
+    /// The steps that the script has taken.
+    pub(super) steps: Cell<u64>,
+    /// It has stopped before its end.
+    pub(super) is_halted: Cell<bool>,
+    /// Its staged writes must be dropped.
+    pub(super) is_rolled_back: Cell<bool>,
+    /// Its state, if it can be resumed.
+    suspended: Cell<Option<Box<Resumable>>>,
+}
+
+/// A call of a script, between its steps.
+pub(crate) struct Stopped {
+    /// The shard of its first key.
+    first: ShardId,
+    db: Db,
+    is_read: bool,
+    is_function: bool,
+    /// Its text, unless it is a function or only reads.
+    cacheable: Option<Vec<u8>>,
+    permissions: Option<Vec<Permission>>,
+    flags: ScriptFlags,
+    /// Whether its first write may add data.
+    starts_by_adding: Option<bool>,
+    /// Where its last call begins in the record.
+    record_offset: usize,
+    trace: Trace,
+    suspended: Option<Box<Resumable>>,
+}
+
+/// A script on an interpreter of its own.
+pub(super) struct Resumable {
+    interpreter: Interpreter,
+    name: String,
+    function: Option<RunningFunction>,
+    /// While it is suspended: the state of its host, and whether that gives the replies of RESP3.
+    host: Option<(Progress, bool)>,
+}
+
+impl Resumable {
+    pub(super) fn new(name: String, function: Option<RunningFunction>) -> Box<Resumable> {
+        Box::new(Resumable {
+            interpreter: Interpreter::new(),
+            name,
+            function,
+            host: None,
+        })
+    }
+
+    /// Runs it until it ends or stops.
+    pub(super) fn run(
+        mut self: Box<Self>,
+        running: &mut Running<'_>,
+        start: impl FnOnce(&mut Interpreter, Limits, &mut dyn Host) -> Result<Value, Failure>,
+    ) -> Reply<'static> {
+        if let Some((progress, resp3)) = self.host.take() {
+            running.restore(progress);
+            running.resp3 = resp3;
+        }
+        running.watch(|_| self.function.clone());
+        let reply = interpret_on(&mut self.interpreter, running, || self.name.clone(), start);
+        if let Some(speculated) = running.speculated
+            && self.interpreter.is_suspended()
+        {
+            self.host = Some((running.suspend(), running.resp3));
+            speculated.suspended.set(Some(self));
+        }
+        reply
+    }
+}
+
+impl Stopped {
+    /// The offset in the record from which [`resume`] repeats calls; `None` if the script must start again.
+    pub(crate) fn resumes_at(&self) -> Option<usize> {
+        self.suspended.as_ref().map(|_| self.record_offset)
+    }
+
+    /// For SCRIPT KILL and FUNCTION KILL.
+    pub(crate) fn shown(&self, since: Timestamp) -> SpeculatedScript {
+        SpeculatedScript {
+            since,
+            is_function: self.is_function,
+            has_written: self.starts_by_adding.is_some(),
+            is_killed: false,
+        }
+    }
+
+    pub(crate) fn size_bytes(&self) -> usize {
+        let interpreter = self.suspended.as_ref().map(|it| &it.interpreter);
+        // Tables and stacks have spare capacity.
+        interpreter.map_or(0, |it| 2 * it.size_bytes())
+            + self.cacheable.as_ref().map_or(0, Vec::len)
+            + self.trace.size_bytes()
+    }
+}
 
 /// Runs the next step of a call of EVAL, FCALL or one of their variants.
 pub(crate) fn speculate(
@@ -20,23 +150,11 @@ pub(crate) fn speculate(
     db: Db,
     args: &[&[u8]],
 ) -> Result<Reply<'static>, Stop> {
-    let (base, context) = (
-        run.base,
-        WriteContext {
-            db,
-            stamp: run.time,
-            seed: run.seed,
-        },
-    );
+    let (base, seed) = (run.base, run.command_seed);
     let first = cross::first_shard(&command.spec, args, run.slots);
-    let opened = guarded::opened(args, command);
-    let (role, args, caller) = match &opened {
-        Some(guarded) => (
-            guarded.role,
-            guarded.call,
-            Caller::with(&guarded.permissions),
-        ),
-        None if guarded::guard_of(command).is_some() => (command.spec.role, args, Caller::UNBOUND),
+    let (role, args, permissions) = match guarded::opened(args, command) {
+        Some(guarded) => (guarded.role, guarded.call, Some(guarded.permissions)),
+        None if guarded::guard_of(command).is_some() => (command.spec.role, args, None),
         None => return Ok(guarded::MALFORMED),
     };
     let is_read = !command.handler.is_write();
@@ -58,60 +176,130 @@ pub(crate) fn speculate(
     if is_new && check(sha1(&text), &text, true).is_ok() {
         run.stage_unrecorded(first, &CACHE, db, &[b"cache", &text]);
     }
-    let (mut stop, rolled_back) = (None, Cell::new(false));
-    let trace = Trace::new(run.shows_calls);
-    let (own_flags, mut starts_by_adding) = (Cell::new(ScriptFlags::default()), None);
+    let script = Box::new(Stopped {
+        first,
+        db,
+        is_read,
+        is_function,
+        cacheable: (!is_function && !is_read).then(|| text.clone()),
+        permissions,
+        flags: ScriptFlags::default(),
+        starts_by_adding: None,
+        record_offset: 0,
+        trace: Trace::new(run.shows_calls),
+        suspended: None,
+    });
+    drive(run, script, |host| {
+        let running = |flags| host.running(flags);
+        let reply = match is_function {
+            true => functions::speculate(base, args, is_read, seed, running),
+            false => evaluate(base, &text, args, is_read, seed, running),
+        };
+        reply.unwrap_or_else(|refusal| refusal)
+    })
+}
+
+/// Runs the next step of a script from where it [has stopped](Stopped::resumes_at).
+pub(crate) fn resume(
+    run: &mut Speculation<'_>,
+    mut script: Box<Stopped>,
+) -> Result<Reply<'static>, Stop> {
+    let (suspended, flags) = (script.suspended.take(), script.flags);
+    let suspended = suspended.expect("the caller has looked");
+    drive(run, script, |host| {
+        let resume =
+            |interpreter: &mut Interpreter, _, host: &mut dyn Host| interpreter.resume(host);
+        suspended.run(&mut host.running(flags), resume)
+    })
+}
+
+/// A host that lacks only the flags of its script.
+struct Unflagged<'k> {
+    access: Access<'k>,
+    context: WriteContext,
+    caller: Caller<'k>,
+    is_read: bool,
+    flags: &'k Cell<ScriptFlags>,
+    speculated: &'k Speculated,
+}
+
+impl<'k> Unflagged<'k> {
+    fn running(self, flags: ScriptFlags) -> Running<'k> {
+        self.flags.set(flags);
+        let flags = match self.is_read {
+            true => ScriptFlags::NO_WRITES,
+            false => flags,
+        };
+        let mut running = Running::new(self.access, self.context, flags, self.caller);
+        running.speculated = Some(self.speculated);
+        running
+    }
+}
+
+/// Has `interpret` run the script on a host whose calls go through the speculation.
+fn drive(
+    run: &mut Speculation<'_>,
+    mut script: Box<Stopped>,
+    interpret: impl FnOnce(Unflagged<'_>) -> Reply<'static>,
+) -> Result<Reply<'static>, Stop> {
+    let (base, first) = (run.base, script.first);
+    let context = WriteContext {
+        db: script.db,
+        stamp: run.time,
+        seed: run.seed,
+    };
+    let speculated = Speculated {
+        manner: run.manner,
+        trace: std::mem::take(&mut script.trace),
+        ..Speculated::default()
+    };
+    let (mut stop, flags) = (None, Cell::new(script.flags));
     let mut remote = |command: &'static Command, db, args: &[&[u8]]| {
         if command.handler.is_write() && command.id != PUBLISH.id {
             // As on one shard, a script without flags may do anything after a first write that adds nothing.
-            let (flags, adds) = (own_flags.get(), command.spec.flags.contains(Flags::DENYOOM));
-            let starts_by_adding = *starts_by_adding.get_or_insert(adds);
+            let (flags, adds) = (flags.get(), command.spec.flags.contains(Flags::DENYOOM));
+            let starts_by_adding = *script.starts_by_adding.get_or_insert(adds);
             run.is_exempt = !adds || flags.allow_oom || !flags.has_flags && !starts_by_adding;
         }
-        let (before, recorded) = (run.steps, run.recorded_bytes());
+        script.record_offset = run.record_offset();
+        let (before, calls) = (run.steps, run.calls());
         let reply = match command.id == PUBLISH.id {
             true => run.stage(first, command, db, args).map(|()| Reply::ZERO),
             false => run.call(command, db, args),
         };
         // Each call is reported once, by the step that completes it.
-        if reply.is_ok() && run.recorded_bytes() > recorded && command.id != PUBLISH.id {
+        if reply.is_ok() && run.calls() > calls && command.id != PUBLISH.id {
             super::observer::called(args);
         }
         stop = reply.as_ref().err().copied();
         Some((reply.ok()?, run.steps - before))
     };
-    let access = Access::Remote(base, &mut remote);
-    let running = |flags| {
-        own_flags.set(flags);
-        let mut running = Running::new(
-            access,
-            context,
-            if is_read {
-                ScriptFlags::NO_WRITES
-            } else {
-                flags
-            },
-            caller,
-        );
-        running.rolled_back = Some(&rolled_back);
-        running.trace = Some(&trace);
-        running
-    };
-    let reply = match is_function {
-        true => functions::speculate(base, args, is_read, context.seed, running),
-        false => evaluate(base, &text, args, is_read, context.seed, running),
-    };
-    if rolled_back.get() {
+    let reply = interpret(Unflagged {
+        access: Access::Remote(base, &mut remote),
+        context,
+        caller: (script.permissions.as_deref()).map_or(Caller::UNBOUND, Caller::with),
+        is_read: script.is_read,
+        flags: &flags,
+        speculated: &speculated,
+    });
+    if let Manner::Sliced(left) = &mut run.manner {
+        *left = left.saturating_sub(speculated.steps.get());
+    }
+    if speculated.is_rolled_back.get() {
         run.roll_back();
         // As on one shard, the script stays cached.
-        if !is_function && !is_read {
-            run.stage_unrecorded(first, &CACHE, db, &[b"cache", &text]);
+        if let Some(text) = &script.cacheable {
+            run.stage_unrecorded(first, &CACHE, script.db, &[b"cache", text]);
         }
     }
-    if stop.is_none() {
-        run.trace = trace.encode();
+    if !speculated.is_halted.get() {
+        run.trace = speculated.trace.encode();
+        return Ok(reply);
     }
-    stop.map_or(Ok(reply.unwrap_or_else(|refusal| refusal)), Err)
+    (script.flags, script.trace) = (flags.get(), speculated.trace);
+    script.suspended = speculated.suspended.into_inner();
+    run.stopped = Some(script);
+    Err(stop.unwrap_or(Stop::Next(base.slots.shard())))
 }
 
 fn evaluate<'r>(

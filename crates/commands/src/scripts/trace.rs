@@ -40,6 +40,11 @@ impl Trace {
         }
     }
 
+    /// The memory of its calls.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.calls.as_ref().map_or(0, |it| it.borrow().capacity())
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = self.calls.as_ref().map_or(Vec::new(), RefCell::take);
         let counts = lock(&self.counts);

@@ -4,7 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use base::{Feature, Format, lock};
+use base::{Feature, Format, Timestamp, lock};
+use keyspace::ShardState;
 use script::Interrupt;
 
 use super::functions::RunningFunction;
@@ -75,8 +76,67 @@ pub enum Question {
     Stats,
 }
 
-/// Takes an [encoded](Question::encode) question. A leader that runs a script answers it with [`Watch::answer`]; otherwise the reply is null.
-pub static ASK: Command = internal(640, "ask-script", 2, Handler::Read(|_, _, _| Reply::Null));
+/// Takes an [encoded](Question::encode) question. A leader that runs a script answers it with [`Watch::answer`]; otherwise it is about the
+/// scripts that have gone on to other shards. The reply is null if there is none.
+pub static ASK: Command = internal(
+    640,
+    "ask-script",
+    2,
+    Handler::Read(|state, args, context| match Question::decode(args[1]) {
+        Some(Question::Kill { of_function, force }) => {
+            kill_speculated(state, context.now, of_function, force)
+        }
+        _ => Reply::Null,
+    }),
+);
+
+/// A script that goes from shard to shard makes none of them busy. It can be killed after this time.
+const KILLABLE_AFTER_MS: u64 = 5000;
+
+fn kill_speculated(
+    state: &ShardState,
+    now: Timestamp,
+    of_function: bool,
+    force: bool,
+) -> Reply<'static> {
+    let mut reply = Reply::Null;
+    state.speculations.for_each_script(|script| {
+        if script.is_killed || now.millis() < script.since.millis() + KILLABLE_AFTER_MS {
+            return;
+        }
+        let answer = match refusal(
+            (script.is_function, of_function),
+            false,
+            script.has_written && !force,
+        ) {
+            Some(refusal) => refusal,
+            None => {
+                script.is_killed = true;
+                Reply::Ok
+            }
+        };
+        if reply != Reply::Ok {
+            reply = answer;
+        }
+    });
+    reply
+}
+
+/// Why a script cannot be killed. `kinds` has whether it is a function, and whether the client asks for one.
+fn refusal(kinds: (bool, bool), is_logged: bool, needs_force: bool) -> Option<Reply<'static>> {
+    Some(Reply::refusal(match kinds {
+        (true, false) => "BUSY Redis is busy running a function. You can only call FUNCTION KILL.",
+        (false, true) => "BUSY Redis is busy running a script. You can only call SCRIPT KILL.",
+        _ if is_logged => {
+            "UNKILLABLE the script is committed, and every replica must run it to its end; script-max-steps limits it"
+        }
+        _ if needs_force => {
+            "UNKILLABLE Sorry the script already executed write commands against the dataset. Add FORCE to end it and \
+             roll its writes back."
+        }
+        _ => return None,
+    }))
+}
 
 impl Question {
     /// The question that a client's call of valid arity asks, or the error for its options.
@@ -202,23 +262,11 @@ impl Watch {
                 .as_ref()
                 .map_or(Reply::Null, |it| it.stats(elapsed));
         };
-        Reply::refusal(match (script.function.is_some(), of_function) {
-            (true, false) => {
-                "BUSY Redis is busy running a function. You can only call FUNCTION KILL."
-            }
-            (false, true) => "BUSY Redis is busy running a script. You can only call SCRIPT KILL.",
-            _ if script.is_logged => {
-                "UNKILLABLE the script is committed, and every replica must run it to its end; script-max-steps limits it"
-            }
-            _ if script.has_written && !force => {
-                "UNKILLABLE Sorry the script already executed write commands against the dataset. Add FORCE to end it and \
-                 roll its writes back."
-            }
-            _ => {
-                state.is_killed = true;
-                self.0.interrupt.set(true);
-                return Reply::Ok;
-            }
+        let kinds = (script.function.is_some(), of_function);
+        refusal(kinds, script.is_logged, script.has_written && !force).unwrap_or_else(|| {
+            state.is_killed = true;
+            self.0.interrupt.set(true);
+            Reply::Ok
         })
     }
 

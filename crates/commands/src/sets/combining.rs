@@ -9,7 +9,7 @@ use keyspace::{Class, Element, Keyspace, Set};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, non_negative};
 use crate::keys::delete;
-use crate::spec::{Flags, Growth, KeyFlags, KeySpec, Reach, Spec, Traits};
+use crate::spec::{Flags, Growth, KeyFlags, KeySpec, Reach, Role, Spec, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -46,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "sinter",
             summary: "Returns the intersection of the given sets.",
             complexity: EACH_SET,
+            role: Role::Intersect,
             ..GIVING
         },
         handler: reads!(give, intersection),
@@ -62,6 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "numkeys key [key ...] [LIMIT limit]",
             tips: &[],
             reach: Reach::All,
+            role: Role::Intersect,
             ..GIVING
         },
         handler: reads!(sintercard),
@@ -73,6 +75,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Stores the intersection of the given sets.",
             complexity: EACH_SET,
             growth: Growth::Intersection,
+            role: Role::Intersect,
             ..STORING
         },
         handler: writes!(store, "sinterstore", intersection),
@@ -104,6 +107,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "sdiff",
             summary: "Returns the members of the first set that are in none of the others.",
             complexity: ALL_MEMBERS,
+            role: Role::Subtract,
             ..GIVING
         },
         handler: reads!(give, difference),
@@ -115,6 +119,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Stores the members of the first set that are in none of the others.",
             complexity: ALL_MEMBERS,
             growth: Growth::Difference,
+            role: Role::Subtract,
             ..STORING
         },
         handler: writes!(store, "sdiffstore", difference),

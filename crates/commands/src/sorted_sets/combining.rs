@@ -10,7 +10,7 @@ use keyspace::{Element, Keyspace, Kind, Set, SortedSet};
 use super::{SORTED_SET, Scores, into_owned, members_reply, store};
 use crate::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
 use crate::score;
-use crate::spec::{Flags, Growth, KeyFlags, KeySpec, Reach, Spec, Traits};
+use crate::spec::{Flags, Growth, KeyFlags, KeySpec, Reach, Role, Spec, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -71,6 +71,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the intersection of sorted sets, combining their scores.",
             complexity: INTER,
             syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
+            role: Role::Intersect,
             ..READING
         },
         handler: reads!(zinter),
@@ -84,6 +85,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: INTER,
             syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
             growth: Growth::Intersection,
+            role: Role::Intersect,
             ..STORING
         },
         handler: writes!(zinterstore),
@@ -97,6 +99,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: INTER,
             syntax: "numkeys key [key ...] [LIMIT limit]",
             reach: Reach::All,
+            role: Role::Intersect,
             ..READING
         },
         handler: reads!(zintercard),
@@ -109,6 +112,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the members of the first set that are in none of the others.",
             complexity: DIFFERENCE,
             syntax: "numkeys key [key ...] [WITHSCORES]",
+            role: Role::Subtract,
             ..READING
         },
         handler: reads!(zdiff),
@@ -122,6 +126,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: DIFFERENCE,
             syntax: "destination numkeys key [key ...]",
             growth: Growth::Difference,
+            role: Role::Subtract,
             ..STORING
         },
         handler: writes!(zdiffstore),

@@ -140,6 +140,10 @@ pub enum Role {
     PopFirst,
     /// It reads several streams, in a group if it writes.
     ReadStreams,
+    /// Its result has only members of the smallest of its sources.
+    Intersect,
+    /// Its result has only members of the first of its sources.
+    Subtract,
     /// It counts the keys of a database.
     CountKeys,
     /// It lists them.

@@ -15,7 +15,7 @@ use commands::Reply;
 use commands::cross::Outcome;
 use commands::cross::mark::{MARK, Mark};
 use commands::cross::protocol::{self, AWAIT, LOCK, RELEASE};
-use commands::cross::step::{OWN_SLOTS, Progress, STEP, Step};
+use commands::cross::step::{Mode as StepMode, OWN_SLOTS, Progress, STEP, Step};
 use commands::split::Gather;
 use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
@@ -257,7 +257,9 @@ pub(super) async fn read<H: Host>(
             script: &[],
             shows_calls: false,
             copies_claim_order: false,
+            copies_parts: false,
             slots: OWN_SLOTS,
+            mode: StepMode::Alone,
         };
         let (step, shards) = (step.encode(), cut.shards().iter());
         let requests = shards.map(|shard| (*shard, context.request(&STEP, &step)));

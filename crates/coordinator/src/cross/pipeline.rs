@@ -8,6 +8,7 @@
 //! end has taken the replies and has the memory for more. After a read that got `OOM`, it does not go on.
 
 mod batched;
+mod scripted;
 
 use base::{Db, ShardId, SlotMap};
 use bytes::Bytes;
@@ -267,6 +268,7 @@ impl Pipeline {
             replies: &mut self.replies,
             halts: 0,
             batching: batched::Batching::default(),
+            scripting: scripted::Scripting::default(),
             apart_until: &mut self.apart_until,
             is_disk_full: &mut self.is_disk_full,
             slow_at: &mut self.slow_at,
@@ -310,6 +312,7 @@ struct Run<'r> {
     /// How often the next command has met a lock.
     halts: u32,
     batching: batched::Batching,
+    scripting: scripted::Scripting,
     apart_until: &'r mut usize,
     is_disk_full: &'r mut bool,
     slow_at: &'r mut Option<ShardId>,
@@ -331,6 +334,9 @@ impl Run<'_> {
             return self.request(context, shard, &calls[..1]).await;
         }
         let limit = scopes.len();
+        if let Some(count) = self.scripted(context, limit) {
+            return Box::pin(self.run_scripted(context, count)).await;
+        }
         if next >= *self.apart_until
             && let Some((count, writes)) = self.batchable(context, limit)
         {
@@ -394,6 +400,16 @@ impl Run<'_> {
         context.is_stretch = true;
         let outcome = super::transaction::run_together(context, calls).await;
         context.is_stretch = false;
+        self.take_outcome(context, calls, outcome)
+    }
+
+    /// Takes what has become of a stretch.
+    fn take_outcome<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        calls: &[Call<'_>],
+        outcome: Result<Vec<Reply<'static>>, Failure>,
+    ) -> Result<(), End> {
         match outcome {
             Ok(replies) => self.replies.extend(replies),
             Err(Failure::RepliesLost(replies)) => return self.take_incomplete(replies),

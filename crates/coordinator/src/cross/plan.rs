@@ -1,29 +1,30 @@
 //! Turns the commands of a transaction into work for each shard, and the shards' replies into those of the commands.
 
+mod bulk;
+mod steps;
+
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use base::{Db, Feature, ShardId, SlotMap, Timestamp};
-use commands::cross::step::{BYTES_MAX, Progress, STEP, Step, Stop};
+use commands::cross::step::{BYTES_MAX, Mode, Progress, STEP, Step, Stop};
 use commands::cross::{self, Halt, SOURCE, STRETCH, Work};
 use commands::libraries::ADVANCE;
 use commands::split::Gather;
 use commands::{Command, Flags, Reply, Role, Traits, by_name, transaction};
 use shard::Refusal;
 
-use super::{Call, Context, request, send, send_all};
+pub(super) use self::bulk::only_shard;
+
+use self::steps::Chain;
+use super::{Call, Context, request, send_all};
 use crate::Host;
 use crate::host::META;
 use crate::refusals::{self, text};
 
-/// How often one command may move on to another shard.
-const STEPS_MAX: usize = 4096;
 /// The limit of the replies to a stretch of a pipeline. Each shard gets an equal part.
 const STRETCH_REPLY_BYTES: u64 = 256 << 20;
 
-const TOO_MANY_STEPS: Reply<'static> = text(
-    "ERR the script changes between shards more than 4096 times; nothing was written; split it up, or give its keys one {tag}",
-);
 const TOO_LARGE: Reply<'static> = text(
     "ERR the command moves more than 192 MiB between shards; nothing was written; split it up, or give its keys one {tag}",
 );
@@ -94,6 +95,11 @@ pub(super) struct Plan {
     pub(super) trace: Vec<u8>,
     /// The transaction has emptied the script cache, so no others count.
     has_flushed_scripts: bool,
+    /// The memory of the keys that speculation has read.
+    read_bytes: usize,
+    chain: Chain,
+    /// No command before this position is tried in bulk.
+    bulk_from: usize,
 }
 
 impl Plan {
@@ -144,8 +150,18 @@ impl Plan {
         context: &Context<'_, H>,
         calls: &[Call<'_>],
     ) -> Result<(), Failure> {
+        let added = self.add(context, calls).await;
+        let ended = self.end_chain(context).await;
+        added.and(ended)
+    }
+
+    async fn add<H: Host>(
+        &mut self,
+        context: &Context<'_, H>,
+        calls: &[Call<'_>],
+    ) -> Result<(), Failure> {
         let mut known_bytes = 0;
-        for call in calls {
+        while let rest @ [call, ..] = &calls[self.sources.len()..] {
             let spec = &call.command.spec;
             self.shows_time |= !context.is_stretch && spec.has(Traits::SHOWS_TIME);
             match spec.called(&call.args) {
@@ -174,26 +190,27 @@ impl Plan {
                 }
                 _ => {}
             }
-            let source = match cross::route(&call.command.spec, &call.args, &context.slots) {
-                Some(route) => {
-                    let (parts, gather) = cross::parts_of(route, &call.args);
-                    let parts = parts.into_iter().map(|part| {
-                        let work = self.work.entry(part.shard);
-                        let work = work.or_insert_with(|| first_work(context));
-                        let position = work.push(call.command, call.db, &part.args);
-                        (part.shard, position, part.places)
-                    });
-                    Source::Parts(gather, parts.collect())
-                }
-                None => Source::Known(self.speculate(context, call).await?),
-            };
-            if let Source::Known(reply) = &source {
-                known_bytes += reply.size_bytes();
+            if let Some(route) = cross::route(spec, &call.args, &context.slots) {
+                let (parts, gather) = cross::parts_of(route, &call.args);
+                let parts = parts.into_iter().map(|part| {
+                    let work = self.work.entry(part.shard);
+                    let work = work.or_insert_with(|| first_work(context));
+                    let position = work.push(call.command, call.db, &part.args);
+                    (part.shard, position, part.places)
+                });
+                let source = Source::Parts(gather, parts.collect());
+                self.sources.push(source);
+                continue;
             }
+            let mut replies = self.speculate_in_bulk(context, rest).await?;
+            if replies.is_empty() {
+                replies = self.speculate(context, rest).await?;
+            }
+            known_bytes += replies.iter().map(Reply::size_bytes).sum::<usize>();
             if known_bytes > BYTES_MAX && calls.len() > 1 {
                 return Err(Failure::Error(TOO_LARGE));
             }
-            self.sources.push(source);
+            self.sources.extend(replies.into_iter().map(Source::Known));
         }
         match self.size_bytes() > BYTES_MAX {
             true => Err(Failure::Error(TOO_LARGE)),
@@ -210,31 +227,35 @@ impl Plan {
         self.sources.push(Source::Parts(None, parts));
     }
 
-    fn step<H>(
-        &self,
+    /// A step at a shard, with the transaction's commands there and nothing to run, unless `adjust` changes that.
+    fn step<'s, H>(
+        &'s self,
         context: &Context<'_, H>,
         shard: ShardId,
-        call: &[u8],
-        record: &[u8],
-        script: &[u8],
+        adjust: impl FnOnce(&mut Step<'s>),
     ) -> shard::Commands {
-        let ops = self.work.get(&shard).map_or(&[][..], Work::ops);
+        let mut step = Step {
+            time: self.time,
+            not_before: self.until,
+            seed: self.seed,
+            ops: self.work.get(&shard).map_or(&[][..], Work::ops),
+            call: &[],
+            record: &[],
+            script: &[],
+            shows_calls: context.client().caller.shows_calls,
+            copies_claim_order: has(context, Feature::CopiedClaimOrder),
+            copies_parts: has(context, Feature::PartialCopies),
+            slots: &[],
+            mode: Mode::Alone,
+        };
+        adjust(&mut step);
         let mut slots = Vec::new();
         if self.slots.epoch() > 0 {
             self.slots.encode(&mut slots);
         }
         let step = Step {
-            time: self.time,
-            not_before: self.until,
-            seed: self.seed,
-            ops,
-            call,
-            record,
-            script,
-            shows_calls: context.client().caller.shows_calls,
-            copies_claim_order: (context.client().format)
-                .is_some_and(|it| it.has(Feature::CopiedClaimOrder)),
             slots: &slots,
+            ..step
         };
         let mut commands = context.request(&STEP, &step.encode());
         commands.set_caller(&context.client().caller);
@@ -245,8 +266,7 @@ impl Plan {
     }
 
     fn note(&mut self, reply: Reply<'static>) -> Result<Progress, Failure> {
-        let failure = |reply| Halt::of(&reply).map_or(Failure::Error(reply), Failure::Halted);
-        let mut progress = Progress::of(reply).map_err(failure)?;
+        let mut progress = Progress::of(reply).map_err(failure_of_step)?;
         match progress.outcome {
             Err(Stop::TooLarge) => return Err(Failure::Error(TOO_LARGE)),
             Err(Stop::NoMemory) => return Err(Failure::Error(NO_MEMORY)),
@@ -256,61 +276,24 @@ impl Plan {
         self.steps = (self.steps.0 + 1, progress.is_valid);
         if progress.is_rolled_back {
             self.work.values_mut().for_each(Work::roll_back);
+            self.chain.roll_back();
         }
         for (shard, work) in std::mem::take(&mut progress.work) {
-            self.work.entry(shard).or_default().extend(work);
+            self.read_bytes += self.work.entry(shard).or_default().extend(work);
         }
+        self.trace.append(&mut progress.trace);
         Ok(progress)
     }
 
-    async fn speculate<H: Host>(
-        &mut self,
-        context: &Context<'_, H>,
-        call: &Call<'_>,
-    ) -> Result<Reply<'static>, Failure> {
-        let mut shard = cross::first_shard(&call.command.spec, &call.args, &context.slots);
-        let (mut record, mut script) = (Vec::new(), Vec::new());
-        let (called, named) =
-            cross::script_of(call.command, &call.args).unwrap_or((call.command, b""));
-        if called.spec.role == Role::Eval && called.handler.is_write() {
-            self.scripts.push(named.to_vec());
+    /// Keeps the script of an EVAL for an EVALSHA later in the transaction.
+    fn note_script(&mut self, call: &Call<'_>) {
+        if let Some((called, text)) = cross::script_of(call.command, &call.args)
+            && called.spec.role == Role::Eval
+            && called.handler.is_write()
+            && self.scripts.last().is_none_or(|last| last != text)
+        {
+            self.scripts.push(text.to_vec());
         }
-        if self.has_flushed_scripts && called.spec.role == Role::EvalSha {
-            match self
-                .scripts
-                .iter()
-                .find(|script| cross::has_digest(script, named))
-            {
-                Some(found) => script.clone_from(found),
-                None => return Ok(NOSCRIPT),
-            }
-        }
-        self.work.values_mut().for_each(Work::set_savepoint);
-        for _ in 0..STEPS_MAX {
-            let reply = send(
-                context.host,
-                shard,
-                self.step(context, shard, call.bytes, &record, &script),
-            )
-            .await?;
-            let progress = self.note(reply)?;
-            self.time = Some(progress.time);
-            record.extend(progress.record);
-            script.extend(progress.script);
-            self.trace.extend(progress.trace);
-            match progress.outcome {
-                Ok(reply) => return Ok(reply),
-                Err(Stop::TooLarge | Stop::NoMemory) => unreachable!("`note` has refused these"),
-                Err(_) if self.size_bytes() > BYTES_MAX => return Err(Failure::Error(TOO_LARGE)),
-                Err(Stop::Next(next)) => shard = next,
-                Err(Stop::Diverged) => return Err(Failure::Conflict),
-                Err(Stop::NoScript) => match self.find_script(context, named).await? {
-                    Some(found) => script = found,
-                    None => return Ok(NOSCRIPT),
-                },
-            }
-        }
-        Err(Failure::Error(TOO_MANY_STEPS))
     }
 
     /// EVAL caches a script only at the shard of its first key.
@@ -352,7 +335,7 @@ impl Plan {
         for shards in [first, rest] {
             let requests = shards
                 .iter()
-                .map(|shard| (*shard, self.step(context, *shard, &[], &[], &[])));
+                .map(|shard| (*shard, self.step(context, *shard, |_| {})));
             for (shard, outcome) in send_all(context.host, requests.collect()).await {
                 let progress = self.note(outcome?)?;
                 self.time = self.time.or(fixes_time.then_some(progress.time));
@@ -395,15 +378,19 @@ impl Plan {
     }
 }
 
+fn has<H>(context: &Context<'_, H>, feature: Feature) -> bool {
+    context.client().format.is_some_and(|it| it.has(feature))
+}
+
+/// For the reply to a step that is no [`Progress`].
+fn failure_of_step(reply: Reply<'static>) -> Failure {
+    Halt::of(&reply).map_or(Failure::Error(reply), Failure::Halted)
+}
+
 /// The work of a shard before the first command is added.
 fn first_work<H>(context: &Context<'_, H>) -> Work {
     let mut work = Work::default();
-    if context.is_stretch
-        && context
-            .client()
-            .format
-            .is_some_and(|it| it.has(Feature::ResultBudgets))
-    {
+    if context.is_stretch && has(context, Feature::ResultBudgets) {
         let limit = STRETCH_REPLY_BYTES / u64::from(context.slots.shards());
         let args = [STRETCH.spec.name.as_bytes(), &limit.to_le_bytes()];
         work.push(&STRETCH, Db::default(), &args);

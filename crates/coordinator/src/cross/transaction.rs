@@ -182,6 +182,7 @@ impl<'t> Transaction<'t> {
             context.survey(self.claims.keys().copied()).await;
         }
         let mut plan = Plan::new(id.nonce, self.watched, &context.slots, locked_at);
+        plan.hold(context.host, *id, &self.holding);
         let built = plan.build(context, self.calls).await;
         // A read of all keys needs these locks anyway. Without them, each batch of a move would send it back to its start.
         let mut claims = plan.work.values().map(|it| it.claim_with(Mode::Shared));
@@ -217,7 +218,11 @@ impl<'t> Transaction<'t> {
         };
         if let Err(Failure::Conflict) = voted {
             for (shard, work) in &plan.work {
-                let claim = work.claim_with(self.read_mode);
+                let mut claim = work.claim_with(self.read_mode);
+                // Its keys differ from attempt to attempt, so only whole shards let it finish.
+                if locked_at.is_some() && plan.is_long() {
+                    claim.add(None, Mode::Exclusive);
+                }
                 self.claims.entry(*shard).or_default().extend(&claim);
             }
         }

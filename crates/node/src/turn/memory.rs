@@ -346,8 +346,14 @@ impl Turn {
         let applied = shard.map_or(0, Shard::applied);
         let has_changed = applied != memory.published.1 || memory.eviction_bytes > 0;
         if tick || (has_changed && memory.node.shards() > 1) {
-            let (used, retained) = outside
-                .read_keyspace(|keyspace| (keyspace.live_bytes(), keyspace.retained_bytes()));
+            let now = tick.then(|| outside.now().wall);
+            let (used, retained) = outside.read_keyspace(|state| {
+                if let Some(now) = now {
+                    state.speculations.expire(now);
+                }
+                let retained = state.retained_bytes() + state.speculations.size_bytes();
+                (state.live_bytes(), retained)
+            });
             if retained != memory.retained_bytes {
                 memory
                     .node

@@ -122,7 +122,14 @@ impl Generator {
         let mut ops: Vec<_> = (0..4).map(op).collect();
         self.values += 4;
         ops.truncate(1 + self.rng.index(4));
-        Work::Lists(via, ops)
+        match via {
+            Script if self.values.is_multiple_of(8) => Work::Lists(Via::LongScript, ops),
+            Pipeline if self.values.is_multiple_of(20) => {
+                let reads = (0..12).map(|number| ((number % self.lists) as u8, None));
+                Work::Lists(Via::ScriptPipeline, ops.into_iter().chain(reads).collect())
+            }
+            _ => Work::Lists(via, ops),
+        }
     }
 
     fn bank(&mut self) -> Work {

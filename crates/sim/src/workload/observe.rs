@@ -98,7 +98,7 @@ impl Dialog {
         let (mut transactions, mut atomic) = (Vec::new(), Vec::new());
         let (mut ops, mut observed) = (ops.to_vec(), Vec::new());
         match via {
-            Via::Pipeline => {}
+            Via::Pipeline | Via::ScriptPipeline => {}
             Via::Watch => atomic.extend(ops.extract_if(.., |(_, value)| value.is_some())),
             _ => atomic.append(&mut ops),
         }
@@ -112,7 +112,9 @@ impl Dialog {
                 ..self.transaction(outcome, ops)
             });
         }
-        if via == Via::Pipeline || via == Via::Watch && self.sent == 1 + ops.len() {
+        if matches!(via, Via::Pipeline | Via::ScriptPipeline)
+            || via == Via::Watch && self.sent == 1 + ops.len()
+        {
             return Some(transactions);
         }
         let (mut outcome, reply) = self.result(self.sent - 1);

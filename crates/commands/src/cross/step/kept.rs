@@ -1,0 +1,128 @@
+//! [`Mode::Keep`](super::Mode::Keep): a step continues where the last one at this shard has stopped.
+//!
+//! A step may run twice or at two leaders, and the coordinator uses one of the replies. So a state is named by a hash of all that its
+//! steps have returned, and is only continued under that name.
+
+use keyspace::ShardState;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{Finished, Place, Progress, Speculation, Staged, Step};
+use crate::cross::work::Work;
+use crate::{Reply, scripts};
+
+/// What a state takes beside its data: an empty keyspace, and the libraries of an interpreter.
+const BASE_BYTES: usize = 64 << 10;
+/// A staged command is held with its arguments apart, and the overlay repeats its keys and deferred values.
+const STAGED_FACTOR: usize = 4;
+
+/// The state of a speculation on one shard, between two steps.
+struct Kept {
+    token: u64,
+    staged: Staged<()>,
+    /// The current command, and all of its record and script so far.
+    call: Vec<u8>,
+    record: Vec<u8>,
+    script: Vec<u8>,
+    stopped: Option<Box<scripts::Stopped>>,
+}
+
+pub(super) fn run(step: &Step<'_>, place: Place<'_>, token: u64) -> Option<Finished> {
+    let (state, cache) = (place.state, &place.state.speculations);
+    let found = cache
+        .take(step.seed)
+        .and_then(|it| it.downcast::<Kept>().ok());
+    let mut kept = match found.filter(|kept| kept.token == token) {
+        Some(kept) => *kept,
+        None if token != 0 => return Some(Err(Reply::Null)),
+        None => Kept {
+            token,
+            staged: Staged::new(place).over(()),
+            call: Vec::new(),
+            record: Vec::new(),
+            script: Vec::new(),
+            stopped: None,
+        },
+    };
+    if !step.call.is_empty() {
+        (kept.call, kept.script) = (step.call.to_vec(), step.script.to_vec());
+        (kept.record, kept.stopped) = (Vec::new(), None);
+    }
+    kept.record.extend_from_slice(step.record);
+    let staged = kept.staged.over(state);
+    let mut run = Speculation::new(step, place, staged, &kept.record, &kept.script)?;
+    // An interpreter of its own pays only for a script that returns to this shard.
+    if step.call.is_empty() {
+        run.manner = scripts::Manner::Resumable;
+    }
+    let outcome = match kept.stopped.and_then(|it| Some((it.resumes_at()?, it))) {
+        Some((offset, script)) => {
+            run.replayed = &kept.record[offset..];
+            scripts::resume(&mut run, script)
+        }
+        None => run.command(&mut &kept.call[..])?,
+    };
+    let mut progress = match run.finish(outcome) {
+        Ok(progress) => progress,
+        reply => {
+            cache.remove(step.seed);
+            return Some(reply);
+        }
+    };
+    let own = progress.work.get(&state.slots.shard());
+    run.staged.size_bytes += own.map_or(0, Work::size_bytes);
+    (kept.staged, kept.stopped) = (run.staged.over(()), run.stopped);
+    kept.record.extend_from_slice(&progress.record);
+    kept.script.extend_from_slice(&progress.script);
+    kept.token = token_after(token, step, &progress);
+    let (token, size_bytes) = (kept.token, kept.size_bytes());
+    let script = kept.stopped.as_ref().map(|it| it.shown(place.time));
+    let limit = |held_bytes| limit(state, held_bytes);
+    if cache.store(
+        step.seed,
+        (Box::new(kept), size_bytes),
+        script,
+        place.now,
+        limit,
+    ) {
+        progress.token = token;
+    }
+    Some(Ok(progress))
+}
+
+/// All states of a shard may take what one step may. The node's free memory does not include those that are kept.
+fn limit(state: &ShardState, held_bytes: usize) -> usize {
+    super::within_bounds(state.free_memory().saturating_add(held_bytes))
+}
+
+/// Never 0.
+fn token_after(token: u64, step: &Step<'_>, progress: &Progress) -> u64 {
+    let mut work = progress.time.millis().to_le_bytes().to_vec();
+    progress.work.values().for_each(|it| it.encode(&mut work));
+    let parts = [step.ops, step.call, step.record, &progress.record, &work];
+    let hash = |seed, part: &&[u8]| xxh3_64_with_seed(part, seed);
+    parts.iter().fold(token, hash) | 1
+}
+
+impl Kept {
+    fn size_bytes(&self) -> usize {
+        BASE_BYTES
+            + self.staged.overlay.size_bytes()
+            + self.staged.size_bytes * STAGED_FACTOR
+            + self.call.len()
+            + self.record.capacity()
+            + self.script.len()
+            + self.stopped.as_ref().map_or(0, |it| it.size_bytes())
+    }
+}
+
+impl<B> Staged<B> {
+    fn over<N>(self, base: N) -> Staged<N> {
+        Staged {
+            overlay: self.overlay.over(base),
+            pending: self.pending,
+            position: self.position,
+            size_bytes: self.size_bytes,
+            has_script_command: self.has_script_command,
+        }
+    }
+}

@@ -1,0 +1,362 @@
+//! Takes the steps of a speculation, from shard to shard. See ADR 41.
+//!
+//! The first steps of a transaction stand alone. After that, shards keep their state, and a step sends only what is new to its shard.
+//! Whenever the number of steps has doubled, a *burst* of steps runs ahead on guessed replies, for as long as that pays. Such a step
+//! repeats all earlier work, so the total stays linear.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base::{Feature, ShardId};
+use commands::cross::protocol::{self, RENEW};
+use commands::cross::step::{BYTES_MAX, Mode, Progress, Stop, put_forecast};
+use commands::cross::{self, Work};
+use commands::watch::KILLED;
+use commands::{Reply, Role};
+use keyspace::TransactionId;
+use shard::Refusal;
+
+use super::{Failure, NOSCRIPT, Plan, TOO_LARGE, has};
+use crate::Host;
+use crate::cross::{Call, Context, ask, send, send_all};
+use crate::host::join_all;
+use crate::refusals::text;
+
+/// In format 2, how often one command may move on to another shard.
+const STEPS_MAX: u64 = 4096;
+/// After so many steps of a transaction, shards keep its state.
+const KEEP_AFTER: u64 = 8;
+/// After so many, the first burst begins.
+const BURST_AFTER: u64 = 16;
+/// A burst ends after so many forecasts that have not added a quarter to the calls.
+const IDLE_ROUNDS_MAX: u32 = 5;
+/// A step may guess this many replies, and four for each call so far.
+const GUESSES: u64 = 1024;
+/// The limit of the results in a forecast. Each of its shards gets an equal part.
+const FORECAST_BYTES: u64 = 16 << 20;
+/// With so many calls, a transaction is [long](Plan::is_long).
+const LONG_CALLS: u64 = 1000;
+const RENEW_AFTER: Duration = Duration::from_millis(500);
+
+const TOO_MANY_STEPS: Reply<'static> = text(
+    "ERR the script changes between shards more than 4096 times; nothing was written; split it up, or upgrade all nodes",
+);
+
+/// The steps of a transaction so far.
+#[derive(Default)]
+pub(super) struct Chain {
+    /// Their number, without those of bursts.
+    steps: u64,
+    /// Their number when the last burst began.
+    burst_at: u64,
+    /// The number of calls, without those of the steps that stood alone.
+    calls: u64,
+    /// What shards have kept.
+    kept: BTreeMap<ShardId, Kept>,
+    held: Option<Held>,
+}
+
+/// What a shard has got of a transaction.
+#[derive(Clone, Copy, Default)]
+struct Kept {
+    /// 0 if it must get everything again.
+    token: u64,
+    ops_bytes: usize,
+    /// The position of its last command, and how much it has of that one's record.
+    command: Option<(usize, usize)>,
+}
+
+/// The locks of a transaction.
+struct Held {
+    id: TransactionId,
+    shards: Vec<ShardId>,
+    renewed_at: Duration,
+}
+
+/// A burst in progress.
+struct Burst {
+    forecast: Vec<u8>,
+    /// The number of calls when it last paid, and the rounds since.
+    calls: u64,
+    idle_rounds: u32,
+}
+
+/// The commands that are being speculated.
+#[derive(Default)]
+struct Cursor<'c> {
+    /// The current one, and all after it.
+    calls: &'c [Call<'c>],
+    /// Its position in the transaction.
+    position: usize,
+    record: Vec<u8>,
+    script: Vec<u8>,
+}
+
+impl Chain {
+    /// Staged commands were dropped, so no state of a shard holds any longer.
+    pub(super) fn roll_back(&mut self) {
+        (self.kept.values_mut()).for_each(|kept| *kept = Kept::default());
+    }
+}
+
+impl Plan {
+    /// Has speculation renew the locks that the transaction has just got on these shards.
+    pub(in crate::cross) fn hold(
+        &mut self,
+        host: &impl Host,
+        id: TransactionId,
+        shards: &[ShardId],
+    ) {
+        self.chain.held = (!shards.is_empty()).then(|| Held {
+            id,
+            shards: shards.to_vec(),
+            renewed_at: host.monotonic(),
+        });
+    }
+
+    /// Whether it has made so many calls that other clients are likely to change one of its keys in any attempt.
+    pub(in crate::cross) fn is_long(&self) -> bool {
+        self.chain.calls >= LONG_CALLS
+    }
+
+    /// Speculates the first command, and perhaps some after it. Returns their replies.
+    pub(super) async fn speculate<H: Host>(
+        &mut self,
+        context: &Context<'_, H>,
+        calls: &[Call<'_>],
+    ) -> Result<Vec<Reply<'static>>, Failure> {
+        let (call, is_linear) = (&calls[0], has(context, Feature::LinearSpeculation));
+        let mut shard = cross::first_shard(&call.command.spec, &call.args, &context.slots);
+        let mut cursor = Cursor {
+            calls,
+            position: self.sources.len(),
+            ..Cursor::default()
+        };
+        let (called, named) =
+            cross::script_of(call.command, &call.args).unwrap_or((call.command, b""));
+        self.note_script(call);
+        if self.has_flushed_scripts && called.spec.role == Role::EvalSha {
+            match (self.scripts.iter()).find(|script| cross::has_digest(script, named)) {
+                Some(found) => cursor.script.clone_from(found),
+                None => return Ok(vec![NOSCRIPT]),
+            }
+        }
+        self.work.values_mut().for_each(Work::set_savepoint);
+        let (mut replies, mut burst, first_step) = (Vec::new(), None, self.chain.steps);
+        loop {
+            let chain = &mut self.chain;
+            if is_linear && chain.steps >= BURST_AFTER.max(2 * chain.burst_at) {
+                chain.burst_at = chain.steps;
+                burst = Some(Burst {
+                    forecast: Vec::new(),
+                    calls: chain.calls,
+                    idle_rounds: 0,
+                });
+            }
+            let mut progress = match &burst {
+                Some(burst) => self.run_ahead(context, shard, &cursor, burst).await?,
+                None if is_linear && chain.steps >= KEEP_AFTER => {
+                    self.step_on(context, shard, &cursor).await?
+                }
+                None if chain.steps - first_step >= STEPS_MAX => {
+                    return Err(Failure::Error(TOO_MANY_STEPS));
+                }
+                None => {
+                    let step = self.step(context, shard, |step| {
+                        step.call = cursor.calls[0].bytes;
+                        (step.record, step.script) = (&cursor.record, &cursor.script);
+                    });
+                    self.note(send(context.host, shard, step).await?)?
+                }
+            };
+            self.time = Some(progress.time);
+            self.chain.steps += u64::from(burst.is_none());
+            self.chain.calls += progress.calls;
+            if !progress.replies.is_empty() {
+                cursor.calls = &cursor.calls[progress.replies.len()..];
+                cursor.position += progress.replies.len();
+                cursor.record.clear();
+                replies.append(&mut progress.replies);
+            }
+            cursor.record.append(&mut progress.record);
+            cursor.script.append(&mut progress.script);
+            if is_linear && self.chain.steps > KEEP_AFTER {
+                self.keep_alive(context).await?;
+            }
+            match progress.outcome {
+                Ok(reply) => {
+                    replies.push(reply);
+                    return Ok(replies);
+                }
+                Err(Stop::TooLarge | Stop::NoMemory) => unreachable!("`note` has refused these"),
+                Err(_) if self.size_bytes().max(self.read_bytes) > BYTES_MAX => {
+                    return Err(Failure::Error(TOO_LARGE));
+                }
+                Err(Stop::Next(next)) => {
+                    if let Some(last) = burst.take() {
+                        burst = self.forecast(context, last, &progress.guesses).await?;
+                    }
+                    // A forecast has no results of the shard that has guessed.
+                    shard = if burst.is_some() { shard } else { next };
+                }
+                Err(Stop::Diverged) => return Err(Failure::Conflict),
+                Err(Stop::NoScript) => {
+                    let Some(found) = self.find_script(context, named).await? else {
+                        return Ok(vec![NOSCRIPT]);
+                    };
+                    cursor.script = found;
+                    if let Some(kept) = self.chain.kept.get_mut(&shard) {
+                        kept.command = None;
+                    }
+                }
+            }
+        }
+    }
+
+    /// A step that sends only what the shard lacks.
+    async fn step_on<H: Host>(
+        &mut self,
+        context: &Context<'_, H>,
+        shard: ShardId,
+        cursor: &Cursor<'_>,
+    ) -> Result<Progress, Failure> {
+        // A shard that refuses the step is not asked again to forget it.
+        let mut kept = self.chain.kept.remove(&shard).unwrap_or_default();
+        let reply = loop {
+            let step = self.step(context, shard, |step| {
+                (step.mode, step.ops) = (Mode::Keep(kept.token), &step.ops[kept.ops_bytes..]);
+                match kept.command {
+                    Some((position, bytes)) if position == cursor.position => {
+                        step.record = &cursor.record[bytes..];
+                    }
+                    _ => {
+                        step.call = cursor.calls[0].bytes;
+                        (step.record, step.script) = (&cursor.record, &cursor.script);
+                    }
+                }
+            });
+            match send(context.host, shard, step).await? {
+                Reply::Null if kept.token != 0 => kept = Kept::default(),
+                reply => break reply,
+            }
+        };
+        self.chain.kept.insert(shard, Kept::default());
+        let progress = self.note(reply)?;
+        if progress.token != 0 && !progress.is_rolled_back {
+            let kept = Kept {
+                token: progress.token,
+                ops_bytes: self.work.get(&shard).map_or(0, Work::size_bytes),
+                command: Some((cursor.position, cursor.record.len() + progress.record.len())),
+            };
+            self.chain.kept.insert(shard, kept);
+        }
+        Ok(progress)
+    }
+
+    /// A step of a burst.
+    async fn run_ahead<H: Host>(
+        &mut self,
+        context: &Context<'_, H>,
+        shard: ShardId,
+        cursor: &Cursor<'_>,
+        burst: &Burst,
+    ) -> Result<Progress, Failure> {
+        let guesses = GUESSES + 4 * self.chain.calls;
+        // Those that the last forecast covers, and as many again.
+        let sequence = cursor.calls.iter().take(2 * guesses as usize);
+        let count = sequence.take_while(|call| is_on_keys(call)).count();
+        let calls = cursor.calls[..count.max(1)].iter().map(|call| call.bytes);
+        let calls = calls.collect::<Vec<_>>().concat();
+        let guesses = if burst.idle_rounds < IDLE_ROUNDS_MAX {
+            guesses
+        } else {
+            0
+        };
+        let step = self.step(context, shard, |step| {
+            (step.mode, step.call) = (Mode::RunAhead(guesses, &burst.forecast), &calls);
+            (step.record, step.script) = (&cursor.record, &cursor.script);
+        });
+        self.note(send(context.host, shard, step).await?)
+    }
+
+    /// Has all shards run the calls that a step has guessed. `None` ends the burst.
+    async fn forecast<H: Host>(
+        &mut self,
+        context: &Context<'_, H>,
+        mut burst: Burst,
+        guesses: &BTreeMap<ShardId, Vec<u8>>,
+    ) -> Result<Option<Burst>, Failure> {
+        let Some(limit_bytes) = FORECAST_BYTES.checked_div(guesses.len() as u64) else {
+            return Ok(None);
+        };
+        if self.chain.calls > burst.calls + burst.calls / 4 + GUESSES / 32 {
+            (burst.calls, burst.idle_rounds) = (self.chain.calls, 0);
+        }
+        burst.idle_rounds += 1;
+        burst.forecast.clear();
+        let requests = guesses.iter().map(|(shard, calls)| {
+            let mode = Mode::Forecast(limit_bytes);
+            let step = self.step(context, *shard, |step| {
+                (step.mode, step.call) = (mode, calls);
+            });
+            (*shard, step)
+        });
+        for (shard, outcome) in send_all(context.host, requests.collect()).await {
+            // The command may not need that shard at all. If it does, its next step there fails.
+            match outcome {
+                Ok(reply @ Reply::Array(_)) => {
+                    let results = self.note(reply)?.record;
+                    put_forecast(&mut burst.forecast, shard, &guesses[&shard], &results);
+                }
+                Ok(reply) if reply == KILLED => return Err(Failure::Error(reply)),
+                _ => burst.idle_rounds = IDLE_ROUNDS_MAX,
+            }
+        }
+        Ok(Some(burst))
+    }
+
+    /// Ends a long speculation whose client has given up, and otherwise renews its locks. The votes show whether it has lost them.
+    async fn keep_alive<H: Host>(&mut self, context: &Context<'_, H>) -> Result<(), Refusal> {
+        if context.client().hang_up.has_given_up() {
+            return Err(Refusal::Unreachable);
+        }
+        let host = context.host;
+        if let Some(held) = &mut self.chain.held
+            && host.monotonic() >= held.renewed_at + RENEW_AFTER
+        {
+            held.renewed_at = host.monotonic();
+            let argument = protocol::ids_argument([held.id]);
+            let renew = |shard: &ShardId| ask(host, *shard, &RENEW, &argument);
+            join_all(held.shards.iter().map(renew)).await;
+        }
+        Ok(())
+    }
+
+    /// Has the shards drop what they have kept. One of them may have confirmed a kill meanwhile.
+    pub(super) async fn end_chain<H: Host>(
+        &mut self,
+        context: &Context<'_, H>,
+    ) -> Result<(), Failure> {
+        let requests = std::mem::take(&mut self.chain.kept)
+            .into_keys()
+            .map(|shard| {
+                let step = self.step(context, shard, |step| {
+                    (step.mode, step.ops) = (Mode::Forget, &[]);
+                });
+                (shard, step)
+            });
+        let outcomes = send_all(context.host, requests.collect()).await;
+        match outcomes.iter().any(|(_, outcome)| *outcome == Ok(KILLED)) {
+            true => Err(Failure::Error(KILLED)),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Whether it is a command on keys, and nothing else.
+pub(super) fn is_on_keys(call: &Call<'_>) -> bool {
+    let spec = &call.command.spec;
+    !cross::runs_script(spec)
+        && !cross::spans_keyspace(spec)
+        && spec.key_positions(&call.args).next().is_some()
+}

@@ -1,0 +1,381 @@
+//! Data flow between shards costs requests and bytes in proportion to its size, and has the results that it has on one shard.
+
+use commands::watch::{ASK, Question};
+use commands::{Handler, ReadContext};
+
+use super::*;
+
+/// What the shards were sent.
+#[derive(Clone, Copy, Debug, Default)]
+struct Traffic {
+    requests: usize,
+    bytes: usize,
+}
+
+/// Counts the traffic from now on. `before` sees each request with its number and the name of its command.
+fn meter(
+    cluster: &mut Cluster,
+    before: impl Fn(&Cluster, usize, &str) + 'static,
+) -> Rc<Cell<Traffic>> {
+    let traffic = Rc::new(Cell::new(Traffic::default()));
+    let counter = Rc::clone(&traffic);
+    cluster.fault = Box::new(move |cluster, _, name, commands| {
+        let Traffic { requests, bytes } = counter.get();
+        counter.set(Traffic {
+            requests: requests + 1,
+            bytes: bytes + commands.size_bytes(),
+        });
+        before(cluster, requests, name);
+        None
+    });
+    traffic
+}
+
+/// Runs `calls` after `setup`, and compares their replies and those to `check` with a run in which all keys have one tag.
+fn compared(
+    [setup, calls, check]: [&str; 3],
+    before: impl Fn(&Cluster, usize, &str) + 'static,
+) -> Traffic {
+    let (mut cluster, whole) = (Cluster::new(), Cluster::new());
+    let on_one = |calls: &str| whole.send(&calls.replace("{a}", "{b}a"));
+    on_one(setup);
+    cluster.send(setup);
+    let traffic = meter(&mut cluster, before);
+    let (replies, traffic) = (cluster.send(calls), traffic.get());
+    cluster.fault = Box::new(|_, _, _, _| None);
+    let end = &calls[calls.len().saturating_sub(200)..];
+    assert_eq!(replies, on_one(calls), "{end}");
+    assert_eq!(cluster.send(check), on_one(check), "{end}");
+    for shard in cluster.shards.borrow().iter() {
+        assert_eq!(shard.speculations.size_bytes(), 0);
+    }
+    traffic
+}
+
+fn eval(script: &str) -> String {
+    format!("eval {} 0;", script.replace(' ', "~"))
+}
+
+/// A key of each shard in turn.
+fn key(number: usize) -> String {
+    format!("{}{number}", ["{a}", "{b}"][number % 2])
+}
+
+/// The same in Lua.
+const KEY: &str = "local function key(n) return (n%2==0 and '{a}' or '{b}')..n end";
+
+fn each(count: usize, calls: impl Fn(usize) -> String) -> String {
+    (0..count).map(calls).collect()
+}
+
+/// Checks that ten times the size costs at most 15 times as much, and returns the traffic of the larger run.
+fn linear(size: usize, case: impl Fn(usize) -> [String; 3]) -> Traffic {
+    let [small, large] = [size / 10, size].map(|size| {
+        let case = case(size);
+        compared([&case[0], &case[1], &case[2]], |_, _, _| {})
+    });
+    assert!(
+        large.requests <= 15 * small.requests && large.bytes <= 15 * small.bytes,
+        "{small:?} {large:?}"
+    );
+    large
+}
+
+/// Follows and changes a chain of keys, and pops from a large list meanwhile.
+fn chase(size: usize) -> [String; 3] {
+    let element = "x".repeat(40_000 / size);
+    let setup = each(size, |at| {
+        format!("set {} {};rpush {{b}}list {at}{element};", key(at), at + 1)
+    });
+    let script = format!(
+        "{KEY} local at,sum=0,0 while at do local ok,after=pcall(function() return redis.call('getset',key(at),sum) end) \
+         sum=sum+#(redis.call('lpop','{{b}}list') or '')+redis.call('incr','{{a}}count') at=tonumber(after) end return sum"
+    );
+    let check = each(size, |at| format!("get {};", key(at))) + "llen {b}list;get {a}count";
+    [setup, eval(&script), check]
+}
+
+#[test]
+fn a_script_that_follows_pointers_is_linear_and_has_no_limit_of_changes() {
+    assert!(linear(5000, chase).requests > 4096);
+}
+
+#[test]
+fn a_shard_that_loses_its_state_gets_everything_again() {
+    let case = chase(200);
+    compared([&case[0], &case[1], &case[2]], |cluster, number, _| {
+        if number % 23 == 0 {
+            let shards = cluster.shards.borrow();
+            shards[number % 2].speculations.expire(Timestamp::ZERO);
+        }
+    });
+}
+
+#[test]
+fn a_step_that_runs_twice_counts_once() {
+    let (mut cluster, [setup, calls, _]) = (Cluster::new(), chase(100));
+    let whole = Cluster::new();
+    cluster.send(&setup);
+    whole.send(&setup);
+    cluster.fault = Box::new(|cluster, shard, name, commands| {
+        if name == "step" && cluster.rng.borrow_mut().per_mille(100) {
+            cluster.run(shard, commands);
+        }
+        None
+    });
+    assert_eq!(cluster.send(&calls), whole.send(&calls));
+}
+
+#[test]
+fn scripts_with_predictable_calls_take_few_requests() {
+    let drain = |size| {
+        let parent = |at| if at % 50 == 7 { "parent" } else { "other" };
+        let setup = each(size, |at| {
+            format!("hset {} {} {at};rpush {{b}}list {at};", key(at), parent(at))
+        });
+        let script = format!(
+            "{KEY} local n=0 for _,at in ipairs(redis.call('lrange','{{b}}list',0,-1)) do \
+             local parent=redis.call('hget',key(at),'parent') if parent then redis.call('rpush','{{a}}orphans',parent) end \
+             n=n+redis.call('del',key(at),key(at+1)..':logs') end return n"
+        );
+        [setup, eval(&script), "dbsize;lrange {a}orphans 0 -1".into()]
+    };
+    let fetch = |size| {
+        let script = "local ids={} while true do local id=redis.call('lpop','{b}queue') if not id then break end \
+                      ids[#ids+1]=id redis.call('sadd','{a}acks',id) end return ids";
+        let setup = each(size, |at| format!("rpush {{b}}queue {at};"));
+        [setup, eval(script), "scard {a}acks;exists {b}queue".into()]
+    };
+    for traffic in [linear(5000, drain), linear(5000, fetch)] {
+        assert!(traffic.requests < 100, "{traffic:?}");
+    }
+}
+
+#[test]
+fn a_wrong_guess_has_no_effect() {
+    // On a guess, the script would delete a key, fail, exceed its memory, or never end.
+    for wrong in [
+        "redis.call('del','{b}1')",
+        "error('x')",
+        "string.rep('x',2e9)",
+        "while true do end",
+    ] {
+        let setup = each(100, |at| format!("set {} {at};", key(at)));
+        let script =
+            format!("{KEY} for at=0,99 do if redis.call('incr',key(at))<=at then {wrong} end end");
+        let check = each(100, |at| format!("get {};", key(at)));
+        compared([&setup, &eval(&script), &check], |_, _, _| {});
+    }
+}
+
+#[test]
+fn a_long_script_that_exceeds_its_memory_is_rolled_back_alone() {
+    let count =
+        format!("{KEY} local n=0 for at=0,40 do n=n+redis.call('incrby',key(n%7+at),at) end");
+    let (kept, greedy) = (
+        eval(&format!("{count} return n")),
+        eval(&format!("{count} string.rep('x',2e9)")),
+    );
+    let check = each(50, |at| format!("get {};", key(at)));
+    compared(
+        ["", &format!("multi;{kept}{greedy}{kept}exec"), &check],
+        |_, _, _| {},
+    );
+}
+
+#[test]
+fn a_transaction_with_data_flow_takes_few_requests() {
+    let traffic = linear(2000, |size| {
+        let test = |at| {
+            format!(
+                "copy {{b}}seen {0};pfadd {0} {1};unlink {0};",
+                key(at),
+                at % 5
+            )
+        };
+        [
+            "pfadd {b}seen 1 2 3".into(),
+            format!("multi;{}exec", each(size, test)),
+            "dbsize".into(),
+        ]
+    });
+    assert!(traffic.requests < 100, "{traffic:?}");
+}
+
+#[test]
+fn pipelined_scripts_run_in_bulk() {
+    let incr = |at| {
+        format!(
+            "eval return~redis.call('incr',KEYS[1]) 1 {};",
+            key(at % 101)
+        )
+    };
+    let check = each(101, |at| format!("get {};", key(at)));
+    let in_multi = |at| {
+        format!(
+            "multi;{}append {} 0;exec;del {};",
+            incr(at),
+            key(at % 101),
+            key(at % 103)
+        )
+    };
+    for calls in [
+        each(1000, incr),
+        each(300, in_multi),
+        format!("multi;{}exec", each(1000, incr)),
+    ] {
+        let traffic = compared(["", &calls, &check], |_, _, _| {});
+        assert!(traffic.requests < 40, "{traffic:?}");
+    }
+    let leaves = "eval return~redis.call('incrby','{a}0',redis.call('get',KEYS[1])) 1 {b}1;";
+    let calls = [each(400, incr), leaves.into(), each(400, incr)].concat();
+    for calls in [format!("multi;{calls}exec"), calls] {
+        let traffic = compared(["", &calls, &check], |_, _, _| {});
+        assert!(traffic.requests < 200, "{traffic:?}");
+    }
+}
+
+#[test]
+fn scripts_in_bulk_draw_different_random_numbers() {
+    let cluster = Cluster::new();
+    let members = each(100, |at| format!(" {at}"));
+    cluster.send(&format!(
+        "sadd {}{members};sadd {}{members}",
+        key(0),
+        key(1)
+    ));
+    for (draw, least) in [
+        ("math.random(1e9)", 50),
+        ("redis.call('srandmember',KEYS[1])", 20),
+    ] {
+        let mut replies = cluster.send(&each(50, |at| {
+            format!("eval return~{draw} 1 {};", key(at % 2))
+        }));
+        replies.sort();
+        replies.dedup();
+        assert!(replies.len() >= least, "{draw}: {replies:?}");
+    }
+}
+
+#[test]
+fn a_long_script_finishes_although_its_keys_change_in_every_attempt() {
+    let mut cluster = Cluster::new();
+    let script = format!(
+        "{KEY} local hot=redis.call('incr','{{b}}'..math.random(1e9)) redis.call('get','{{a}}hot'..redis.call('get','{{a}}turn')) \
+         for at=1,1500 do redis.call('set',key(at),1) end return hot"
+    );
+    // Another client writes the key that the attempt has read, unless it is locked, and points to the next one.
+    let (turn, has_stepped) = (Cell::new(0), Cell::new(false));
+    cluster.send("set {a}turn 0");
+    meter(&mut cluster, move |cluster, _, name| {
+        let write = |key: String, value: usize| {
+            let (set, value) = (commands::by_name(b"set").unwrap(), value.to_string());
+            let args = [b"set", key.as_bytes(), value.as_bytes()];
+            cluster.run(
+                ShardId(1),
+                &Commands::at_once(set, base::Db::default(), &args),
+            );
+        };
+        if name == "lock" && cluster.shards.borrow()[1].locks.is_empty() {
+            turn.set(turn.get() + 1);
+            write("{a}turn".into(), turn.get());
+        }
+        if has_stepped.replace(name == "step") && name != "step" {
+            write(format!("{{a}}hot{}", turn.get()), 1);
+        }
+    });
+    assert_eq!(cluster.send(&eval(&script)), ["1"]);
+}
+
+#[test]
+fn a_script_that_goes_from_shard_to_shard_can_be_killed() {
+    let (mut cluster, answers) = (Cluster::new(), Rc::new(RefCell::new(Vec::new())));
+    let seen = Rc::clone(&answers);
+    meter(&mut cluster, move |cluster, number, _| {
+        let (after_ms, force) = match number {
+            100 => (4000, true),
+            101 => (5000, false),
+            102 => (5000, true),
+            _ => return assert!(number < 120, "the script goes on"),
+        };
+        let Handler::Read(ask) = ASK.handler else {
+            panic!("it is a read")
+        };
+        let context = ReadContext {
+            db: base::Db::default(),
+            now: Timestamp::from_millis(NOW.millis() + after_ms),
+            random: 0,
+        };
+        let of_function = false;
+        let question = Question::Kill { of_function, force }.encode();
+        let shards = cluster.shards.borrow();
+        seen.borrow_mut()
+            .push(brief(&ask(&shards[0], &[b"ask", &question], context)));
+    });
+    let script = "local n=0 while true do n=redis.call('incrby','{b}n',redis.call('incrby','{a}n',n%7+1)%7+1) end";
+    assert_eq!(cluster.send(&eval(script)), ["ERR"]);
+    cluster.fault = Box::new(|_, _, _, _| None);
+    assert_eq!(*answers.borrow(), ["Null", "UNKILLABLE", "Ok"]);
+    assert_eq!(cluster.send("exists {a}n {b}n"), ["0"]);
+}
+
+#[test]
+fn in_format_2_steps_stand_alone_and_are_limited() {
+    let mut cluster = Cluster::new();
+    cluster.format = Format::V2;
+    meter(&mut cluster, |cluster, _, _| {
+        assert!((cluster.shards.borrow().iter()).all(|it| it.speculations.size_bytes() == 0));
+    });
+    let script = format!("{KEY} for at=1,5000 do redis.call('incr',key(at%2)) end");
+    assert_eq!(cluster.send(&(eval(&script) + "dbsize")), ["ERR", "0"]);
+}
+
+#[test]
+fn a_large_source_stays_on_its_shard() {
+    let fill = |head: &str, count, element: &dyn Fn(usize) -> String| {
+        format!("{head}{};", each(count, element))
+    };
+    let setup = [
+        fill("sadd {a}set", 5000, &|at| format!(" m{at}")),
+        fill("zadd {a}sorted", 5000, &|at| format!(" {at}.1 m{at}")),
+        fill("zadd {a}more", 6000, &|at| format!(" 1e16 m{}", at + 2)),
+        fill("geoadd {a}places", 5000, &|at| format!(" {} 1 m{at}", at as f64 / 100.0)),
+        fill("rpush {a}list", 5000, &|at| format!(" {}", 9000 - at)),
+        "sadd {b}few m1 m3 m4999 none;zadd {b}ranked 0.7 m1 -1e16 m3 inf m4 3 none;set {b}text x;set {b}out x ex 99".into(),
+    ]
+    .concat();
+    let check = "type {b}out;ttl {b}out;sort_ro {b}out alpha;zmscore {b}out m1 m3 m4;exists {a}set";
+    for call in [
+        "sintercard 2 {a}set {b}few",
+        "sinterstore {b}out {a}set {b}few",
+        "sinterstore {b}out {a}set {b}absent",
+        "sinterstore {b}out {a}sorted {b}few",
+        "sinterstore {b}out {a}set {b}text",
+        "sinterstore {a}set {a}set {b}absent",
+        "sdiffstore {b}out {b}few {a}set",
+        "zinterstore {b}out 4 {a}more {a}sorted {a}set {b}ranked weights 1 3 0.1 1",
+        "zinter 2 {a}sorted {b}few aggregate max",
+        "zintercard 2 {a}sorted {b}ranked limit 2",
+        "zdiffstore {b}out 3 {b}ranked {a}more {b}few",
+        "zrangestore {b}out {a}sorted 0 9",
+        "zrangestore {b}out {a}sorted 9 0",
+        "zrangestore {b}out {a}sorted x 0",
+        "zrangestore {b}out {a}set 0 9",
+        "geosearchstore {b}out {a}places frommember m3 byradius 3 km storedist",
+        "georadius {a}places 0 1 5 km store {b}out",
+        "sort {a}list limit 0 10 store {b}out",
+        "multi;zadd {a}sorted -1 new;zrangestore {b}out {a}sorted 0 2;exec",
+    ] {
+        let sent = compared([&setup, call, check], |_, _, _| {});
+        assert!(sent.bytes < 4000, "{call}: {sent:?}");
+    }
+    // The replies of the steps are not larger either.
+    let mut cluster = Cluster::new();
+    cluster.send(&setup);
+    cluster.fault = Box::new(|cluster, shard, name, commands| {
+        assert!(name != "step" || cluster.run(shard, commands)[0].size_bytes() < 2000);
+        None
+    });
+    let replies = cluster.send("sintercard 2 {b}few {a}set;zrangestore {b}out {a}sorted 0 9");
+    assert_eq!(replies, ["3", "10"]);
+}

@@ -1,0 +1,128 @@
+//! What a leader keeps of long speculations between their steps (ADR 41).
+//!
+//! It is a cache and not part of the state: a coordinator that finds nothing here sends everything again. Steps are reads, so it
+//! has a lock of its own.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use base::{Timestamp, lock};
+
+/// The most transactions of which a shard keeps something.
+const ENTRIES_MAX: usize = 1024;
+/// An entry is dropped after this time without a step.
+const IDLE_MS: u64 = 10_000;
+
+/// See the module. The entries are known by the seeds of their transactions.
+#[derive(Default)]
+pub struct Speculations(Mutex<BTreeMap<u64, Entry>>);
+
+#[derive(Default)]
+struct Entry {
+    /// Absent during a step.
+    value: Option<Box<dyn Any + Send>>,
+    size_bytes: usize,
+    used_at: Timestamp,
+    script: Option<SpeculatedScript>,
+}
+
+/// A script that has gone on to another shard.
+#[derive(Clone, Copy, Debug)]
+pub struct SpeculatedScript {
+    /// The time of its transaction.
+    pub since: Timestamp,
+    /// It was called with FCALL.
+    pub is_function: bool,
+    /// It has staged a write.
+    pub has_written: bool,
+    /// Its transaction ends at its next step here.
+    pub is_killed: bool,
+}
+
+impl Speculations {
+    /// Takes the value of a transaction for a step. Its memory counts until it is stored again or removed.
+    pub fn take(&self, seed: u64) -> Option<Box<dyn Any + Send>> {
+        lock(&self.0).get_mut(&seed)?.value.take()
+    }
+
+    /// Stores the value after a step, unless all would then take more than `limit` allows. That gets the bytes in use.
+    /// Returns whether it did.
+    pub fn store(
+        &self,
+        seed: u64,
+        (value, size_bytes): (Box<dyn Any + Send>, usize),
+        script: Option<SpeculatedScript>,
+        now: Timestamp,
+        limit: impl FnOnce(usize) -> usize,
+    ) -> bool {
+        let mut entries = lock(&self.0);
+        if entries.len() >= ENTRIES_MAX && !entries.contains_key(&seed) {
+            return false;
+        }
+        let held_bytes = size_of_all(&entries);
+        let entry = entries.entry(seed).or_default();
+        // Nothing is evicted: those that are here finish in linear time, and then make room.
+        let fits = held_bytes - entry.size_bytes + size_bytes <= limit(held_bytes);
+        *entry = Entry {
+            value: fits.then_some(value),
+            size_bytes: if fits { size_bytes } else { 0 },
+            used_at: now,
+            script: entry.script.filter(|it| it.is_killed).or(script),
+        };
+        fits
+    }
+
+    /// Whether a client has killed the transaction's script.
+    pub fn is_killed(&self, seed: u64) -> bool {
+        let script = lock(&self.0).get(&seed).and_then(|entry| entry.script);
+        script.is_some_and(|it| it.is_killed)
+    }
+
+    /// Visits the scripts, so that they can be killed.
+    pub fn for_each_script(&self, visit: impl FnMut(&mut SpeculatedScript)) {
+        let mut entries = lock(&self.0);
+        let scripts = entries.values_mut().filter_map(|it| it.script.as_mut());
+        scripts.for_each(visit);
+    }
+
+    /// Drops all of a transaction.
+    pub fn remove(&self, seed: u64) {
+        let entry = lock(&self.0).remove(&seed);
+        // Outside the lock.
+        drop(entry);
+    }
+
+    /// Drops what coordinators have left behind.
+    pub fn expire(&self, now: Timestamp) {
+        lock(&self.0).retain(|_, entry| now.millis().abs_diff(entry.used_at.millis()) < IDLE_MS);
+    }
+
+    /// The memory of all values.
+    pub fn size_bytes(&self) -> usize {
+        size_of_all(&lock(&self.0))
+    }
+}
+
+fn size_of_all(entries: &BTreeMap<u64, Entry>) -> usize {
+    entries.values().map(|entry| entry.size_bytes).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_bounded_and_expire() {
+        let (cache, at) = (Speculations::default(), Timestamp::from_millis);
+        let store =
+            |seed, bytes, now| cache.store(seed, (Box::new(()), bytes), None, at(now), |_| 100);
+        assert!(store(1, 60, 0) && !store(2, 50, 0) && store(1, 50, 0) && store(2, 50, 5));
+        assert!(cache.take(1).is_some() && cache.take(1).is_none());
+        assert_eq!(cache.size_bytes(), 100);
+        cache.expire(at(IDLE_MS));
+        assert_eq!(cache.size_bytes(), 50);
+        let stored = (3..2 * ENTRIES_MAX as u64).filter(|seed| store(*seed, 0, 5));
+        assert_eq!(stored.count(), ENTRIES_MAX - 1);
+    }
+}
