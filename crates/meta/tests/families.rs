@@ -124,6 +124,31 @@ fn keys_without_a_common_prefix_stay_together_and_leave_out_the_bulk() {
 }
 
 #[test]
+fn an_idle_queue_keeps_its_large_children() {
+    let sizes = [("key:", 300), ("jobs:q1:data:", 30)];
+    let busy = workload(&sizes, &[("jobs:q1: jobs:q1:data:", 500)]);
+    let rules = Rules::default().observe(&busy, 3).rules;
+    assert_eq!(shown(&rules), "jobs:q1:; ");
+    assert_eq!(rules.observe(&workload(&sizes, &[]), 3).rules, rules);
+}
+
+#[test]
+fn an_occasional_transaction_does_not_put_a_busy_cache_on_one_shard() {
+    let mut workload = workload(&[("cache:", 1)], &[("cache:", 64)]);
+    assert_eq!(chosen(&workload), "cache:; ");
+    let (stems, is_entangled) = (prefixes("cache:"), false);
+    let (requests, spanning) = (1_000_000, 0);
+    (workload.usage).add(
+        Shape {
+            stems,
+            is_entangled,
+        },
+        Count { requests, spanning },
+    );
+    assert_eq!(chosen(&workload), "");
+}
+
+#[test]
 fn a_family_that_is_larger_than_a_shard_is_spread_and_reported() {
     let workload = workload(
         &[("user:", 900), ("q:", 1)],

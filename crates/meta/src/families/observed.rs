@@ -16,6 +16,8 @@ use super::{Rule, Rules, Workload};
 const CHILDREN_MAX: usize = 64;
 /// A kind of request links a name only if it is at least this fraction of the name's entangled requests.
 const RARE: u64 = 100;
+/// A name with a smaller fraction of entangled requests gains more from all shards than those lose.
+const INDEPENDENT: u64 = 200;
 /// A new group needs this many requests.
 const REQUESTS_MIN: u64 = 16;
 /// A group up to this size stays whole even if it is most of the data.
@@ -204,9 +206,18 @@ impl Chooser {
                 .for_each(|name| add(loads.entry(*name).or_default()));
             add(merged.entry(names).or_default());
         }
+        let mut totals: BTreeMap<Prefix, u64> = BTreeMap::new();
+        for (shape, count) in workload.usage.shapes() {
+            for name in self.names(shape.stems.iter().copied()) {
+                let total = totals.entry(name).or_default();
+                *total = total.saturating_add(count.requests);
+            }
+        }
         let mut links: Vec<Link> = merged.into_iter().collect();
         for (names, requests) in &mut links {
-            names.retain(|name| *requests >= loads[name] / RARE);
+            names.retain(|name| {
+                *requests >= loads[name] / RARE && loads[name] >= totals[name] / INDEPENDENT
+            });
         }
         // An id that looks like a word must not part a queue from its jobs.
         for name in loads.keys() {
@@ -263,9 +274,10 @@ impl Chooser {
         }
         let large = (sum(sizes.values().copied()) / 100).max(LARGE_BYTES);
         for (name, _) in sizes.iter().filter(|(_, bytes)| **bytes >= large) {
-            let is_caught = name
-                .longest_in(&all)
-                .is_some_and(|(_, it)| it.group.is_some());
+            // The children of a kept name belong to it, also while no request shows that.
+            let is_caught = name.longest_in(&all).is_some_and(|(prefix, rule)| {
+                rule.group.is_some() && !name.ancestors().any(|it| it == *prefix)
+            });
             let is_linked = groups.iter().any(|(names, _)| names.contains(name));
             if is_caught && !is_linked && library_of(name).is_none() {
                 all.entry(*name).or_insert(Rule {
