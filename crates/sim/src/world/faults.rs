@@ -53,7 +53,7 @@ impl World {
             }
             Fault::CrashAtStep(crash) => self.scene.step_crashes.push(crash),
             Fault::SlowStep(slow) => {
-                self.scene.slow_step = Some((slow, self.scene.now() + slow.lasts))
+                self.scene.slow_step = Some((slow, self.scene.now() + slow.lasts));
             }
             Fault::Pause {
                 machine,

@@ -52,9 +52,11 @@ pub(super) struct Member {
     mailbox: Option<Rc<Mailbox>>,
     /// Random.
     pub(super) seed: u64,
-    /// See [`Host::traced_client`](crate::Host::traced_client): the client, and each unit's commands with whether they write.
-    pub(super) trace: Option<(usize, Vec<(Vec<u8>, bool)>)>,
+    pub(super) trace: Option<Trace>,
 }
+
+/// See [`Host::traced_client`](crate::Host::traced_client): the client, and each unit's commands with whether they write.
+type Trace = (usize, Vec<(Vec<u8>, bool)>);
 
 /// What became of a member.
 pub(super) struct Answer {
