@@ -46,15 +46,14 @@ impl Speculations {
         lock(&self.0).get_mut(&seed)?.value.take()
     }
 
-    /// Stores the value after a step, unless all would then take more than `limit` allows. That gets the bytes in use.
-    /// Returns whether it did.
+    /// Stores the value after a step, unless all would then take more than `limit_bytes`. Returns whether it did.
     pub fn store(
         &self,
         seed: u64,
         (value, size_bytes): (Box<dyn Any + Send>, usize),
         script: Option<SpeculatedScript>,
         now: Timestamp,
-        limit: impl FnOnce(usize) -> usize,
+        limit_bytes: usize,
     ) -> bool {
         let mut entries = lock(&self.0);
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(&seed) {
@@ -63,7 +62,7 @@ impl Speculations {
         let held_bytes = size_of_all(&entries);
         let entry = entries.entry(seed).or_default();
         // Nothing is evicted: those that are here finish in linear time, and then make room.
-        let fits = held_bytes - entry.size_bytes + size_bytes <= limit(held_bytes);
+        let fits = held_bytes - entry.size_bytes + size_bytes <= limit_bytes;
         *entry = Entry {
             value: fits.then_some(value),
             size_bytes: if fits { size_bytes } else { 0 },
@@ -115,8 +114,7 @@ mod tests {
     #[test]
     fn values_are_bounded_and_expire() {
         let (cache, at) = (Speculations::default(), Timestamp::from_millis);
-        let store =
-            |seed, bytes, now| cache.store(seed, (Box::new(()), bytes), None, at(now), |_| 100);
+        let store = |seed, bytes, now| cache.store(seed, (Box::new(()), bytes), None, at(now), 100);
         assert!(store(1, 60, 0) && !store(2, 50, 0) && store(1, 50, 0) && store(2, 50, 5));
         assert!(cache.take(1).is_some() && cache.take(1).is_none());
         assert_eq!(cache.size_bytes(), 100);

@@ -112,7 +112,7 @@ pub struct Interpreter {
 }
 
 // SAFETY: Only its `Rc`s keep it from being `Send`. It makes all of them itself, and neither its methods nor the heap that a
-// host borrows hand one out, so they move to the other thread together. An `Arc` would slow down every call of a Lua function.
+// host borrows hand one out, so they move to the other thread together. A host must not replace that heap, and none does. An `Arc` would slow down every call of a Lua function.
 #[allow(unsafe_code)]
 unsafe impl Send for Interpreter {}
 

@@ -34,6 +34,7 @@ fn suspension_changes_no_result_and_no_count() {
         "return {pcall(pcall, redis.call, 'unknown')}",
         "return {pcall(function(a, b) a = b .. redis.call(a, b) return a, redis.call(unpack({'echo', a})) end, unpack(ARGV))}",
         "return {xpcall(function() local _, a = pcall(redis.call, 'echo', KEYS[1]) error(a .. redis.call('echo', 2)) end, unpack({tostring}))}",
+        "for ok, v in pcall, function(a) a = 'kept' return redis.call('echo', 1) .. a end do return v end",
         "redis.call('echo', 1) \n redis.call('unknown')",
     ] {
         let (result, steps_left, suspensions) = run(text, true);

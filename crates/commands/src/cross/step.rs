@@ -39,11 +39,7 @@ pub const BYTES_MAX: usize = 192 << 20;
 
 /// The memory that a step may use for copies and new values: what the node has free, within these bounds.
 pub(crate) fn memory_limit(keyspace: &Keyspace) -> usize {
-    within_bounds(keyspace.free_memory())
-}
-
-fn within_bounds(free_bytes: usize) -> usize {
-    free_bytes.clamp(64 << 20, 1 << 30)
+    keyspace.free_memory().clamp(64 << 20, 1 << 30)
 }
 
 /// The size of the commands and replies that steps may pass on. A node holds several copies of them.

@@ -19,7 +19,7 @@ use shard::{Commands, Refusal};
 
 use super::{Context, Pipeline, unlocked};
 use crate::Host;
-use crate::host::join_all;
+use crate::host::{join_all, until};
 
 /// Runs a blocking command once, without blocking. `None` if it finds nothing.
 pub(crate) async fn attempt<H: Host>(
@@ -102,7 +102,25 @@ async fn wait_at_owners<H: Host>(
         }
         let contenders = client.host.contenders().filter(|_| !client.only_reads());
         let turn = match contenders {
-            Some(contenders) => Some(contenders.turn(db, named).await),
+            Some(contenders) => {
+                // Only the first attempt is made whatever the timeout.
+                let mut last = None;
+                let ended = async {
+                    match client.has_probed {
+                        true => last = Some(over.as_mut().await),
+                        false => pending().await,
+                    }
+                };
+                let turn = until(ended, contenders.turn(db, named)).await;
+                if turn.is_none() {
+                    return Ok(last);
+                }
+                // What it took would reach nobody.
+                if context.client().hang_up.has_given_up() {
+                    return Ok(Some(Reply::NullArray));
+                }
+                turn
+            }
             None => None,
         };
         let found = attempt(context, command, db, &borrowed(args)).await;

@@ -221,7 +221,14 @@ impl<'t> Transaction<'t> {
                 let mut claim = work.claim_with(self.read_mode);
                 // Its keys differ from attempt to attempt, so only whole shards let it finish.
                 if locked_at.is_some() && plan.is_long() {
-                    claim.add(None, Mode::Exclusive);
+                    claim.add(
+                        None,
+                        if plan.has_writes() {
+                            Mode::Exclusive
+                        } else {
+                            self.read_mode
+                        },
+                    );
                 }
                 self.claims.entry(*shard).or_default().extend(&claim);
             }

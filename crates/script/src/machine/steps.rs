@@ -28,9 +28,12 @@ impl Machine {
                 }
                 Op::CallFor { at, results } => {
                     let first = base + usize::from(at);
-                    let values = &mut self.thread.stack[first..first + 6];
-                    values.copy_within(..2, 3);
-                    assign!(values[5], values[2]);
+                    // A protected call that was set aside has its registers there.
+                    if !self.suspension.is_rewinding() {
+                        let values = &mut self.thread.stack[first..first + 6];
+                        values.copy_within(..2, 3);
+                        assign!(values[5], values[2]);
+                    }
                     self.begin_call(host, first + 3, 2, results)?;
                 }
                 Op::Return { from, count } => {

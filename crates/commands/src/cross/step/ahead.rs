@@ -22,6 +22,8 @@ use crate::{Command, Reply, log, wire};
 
 /// The limit of the calls that a step guesses, with the replies that it takes for them.
 const GUESSED_BYTES_MAX: usize = 16 << 20;
+/// A step goes on to the next command while the finished ones take no more, so that they do not use up the limits of that one.
+const FINISHED_BYTES_MAX: usize = 4 << 20;
 /// A script gets this many steps for each guess that it may make, beside a slice. A wrong guess may keep it from ending.
 const STEPS_PER_GUESS: u64 = 1000;
 /// A step returns its guesses only if it has used one in so many results of its forecast.
@@ -201,11 +203,14 @@ pub(super) fn run<'k>(
     let steps = ahead.guesses_left.saturating_mul(STEPS_PER_GUESS);
     run.manner = Manner::Bounded(steps.saturating_add(watch::SLICE_STEPS));
     run.ahead = Some(ahead);
-    let mut replies = Vec::new();
+    let (mut replies, earlier_bytes) = (Vec::new(), run.bytes.1);
     let outcome = loop {
         match run.command(&mut calls)? {
             Ok(_) if !calls.is_empty() && run.ahead.as_ref()?.is_guessing() => {}
-            Ok(reply) if !calls.is_empty() => {
+            Ok(reply)
+                if !calls.is_empty()
+                    && run.bytes.1 - earlier_bytes + run.record.len() <= FINISHED_BYTES_MAX =>
+            {
                 run.bytes.1 += take(&mut run.record).len() + reply.size_bytes();
                 replies.push(reply);
             }
@@ -243,7 +248,9 @@ pub(super) fn forecast(
     // The transaction depends on the keys of a guessed call only if it makes that call.
     let of_staged = take(&mut run.work);
     let (mut results, mut args, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
-    while !calls.is_empty() {
+    // Nothing can kill a forecast, and the script may never make its calls.
+    let all = Meter::start();
+    while !calls.is_empty() && all.steps() < watch::SLICE_STEPS {
         let (command, db) = decode(&mut calls, &mut args)?;
         let context = work::context(db, run.time, run.seed, run.staged.position);
         let meter = Meter::start();

@@ -15,6 +15,9 @@ const BASE_BYTES: usize = 64 << 10;
 /// A staged command is held with its arguments apart, and the overlay repeats its keys and deferred values.
 const STAGED_FACTOR: usize = 4;
 
+/// The most that all states of a shard take.
+const HELD_BYTES_MAX: usize = 1 << 30;
+
 /// The state of a speculation on one shard, between two steps.
 struct Kept {
     token: u64,
@@ -76,7 +79,7 @@ pub(super) fn run(step: &Step<'_>, place: Place<'_>, token: u64) -> Option<Finis
     kept.token = token_after(token, step, &progress);
     let (token, size_bytes) = (kept.token, kept.size_bytes());
     let script = kept.stopped.as_ref().map(|it| it.shown(place.time));
-    let limit = |held_bytes| limit(state, held_bytes);
+    let limit = limit(state);
     if cache.store(
         step.seed,
         (Box::new(kept), size_bytes),
@@ -89,9 +92,9 @@ pub(super) fn run(step: &Step<'_>, place: Place<'_>, token: u64) -> Option<Finis
     Some(Ok(progress))
 }
 
-/// All states of a shard may take what one step may. The node's free memory does not include those that are kept.
-fn limit(state: &ShardState, held_bytes: usize) -> usize {
-    super::within_bounds(state.free_memory().saturating_add(held_bytes))
+/// All states of a shard may take its share of the node's free memory.
+fn limit(state: &ShardState) -> usize {
+    (state.free_memory() / state.slots.map().shards() as usize).min(HELD_BYTES_MAX)
 }
 
 /// Never 0.
