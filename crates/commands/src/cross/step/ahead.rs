@@ -159,9 +159,7 @@ impl Speculation<'_> {
         let mut call = Vec::new();
         log::encode(&mut call, command.id, db, &args[1..]);
         // Some commands exist only within a step.
-        if decode(&mut &call[..], &mut Vec::new())
-            .is_none_or(|(it, _)| it.spec.name != command.spec.name)
-        {
+        if decode(&mut &call[..], &mut Vec::new()).is_none_or(|(it, _)| it.id != command.id) {
             return Err(Stop::Next(shard));
         }
         if let Some((mut result, true)) = ahead.foreseen(shard, command, &call) {
