@@ -6,7 +6,9 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::thread;
+use std::time::Duration;
 
+use sim::fault::{Fault, ProtocolStep, SlowStep};
 use sim::invariants::Invariant;
 use sim::plan::Plan;
 use sim::planted::Planted;
@@ -47,25 +49,46 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::CommitBeforePrepared => &[4, 43],
         Planted::LocksNotInSnapshot => &[66],
         Planted::LocksLostByNewLeader => &[4, 43],
-        Planted::ReadPastLock => &[66],
+        Planted::ReadPastLock => &[289],
         Planted::DecisionDroppedEarly => &[93, 130],
         Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => &[13, 23],
         Planted::ReadAtFormerOwner => &[173],
         Planted::GroupChangesUnseen => &[57, 287],
         Planted::TimeNotTakenOver => &[7, 17, 27],
         Planted::ReadAfterOwnTime => &[27, 37, 67],
-        Planted::ScanPastPrepared => &[147, 257, 287],
+        Planted::ScanPastPrepared => &[227],
         Planted::FollowerReadsTooEarly => &[59, 88, 112],
         Planted::FollowerReadsOutOfOrder => &[4, 93],
-        Planted::SkippedCutValidation => &[149, 199, 229],
-        Planted::StaleReadIndex => &[39, 119, 139],
-        Planted::AnswerToPreviousProcess => &[49, 119, 379],
+        Planted::SkippedCutValidation => &[159],
+        Planted::StaleReadIndex => &[119],
+        Planted::AnswerToPreviousProcess => &[119],
         Planted::FollowerReadsTorn => &[4, 93, 213],
-        Planted::SealIgnored => &[],
-        Planted::LateVoteAccepted => &[],
-        Planted::DoneBeforeAllRan => &[],
-        Planted::RetriedAfterForgotten => &[],
+        Planted::SealIgnored | Planted::DoneBeforeAllRan => &[2],
+        Planted::RetriedAfterForgotten => &[3],
+        Planted::LateVoteAccepted => &[4],
     }
+}
+
+/// A broken rule of recovery shows only if one step takes about a certain time, so its plans have just that fault.
+fn plan_for(bug: Planted, seed: u64) -> Plan {
+    let (step, shard, delay_ms) = match bug {
+        Planted::SealIgnored => (ProtocolStep::Run, None, 1_550 + seed % 4 * 50),
+        Planted::LateVoteAccepted => (ProtocolStep::Prepare, Some(1), 2_300),
+        Planted::DoneBeforeAllRan => (ProtocolStep::Run, Some(1), 2_300),
+        Planted::RetriedAfterForgotten => (ProtocolStep::Run, None, 100),
+        _ => return Plan::of(seed),
+    };
+    let mut plan = Plan::with_transactions(seed);
+    let (at, delay) = (Duration::from_secs(3), Duration::from_millis(delay_ms));
+    let slow = SlowStep {
+        step,
+        shard,
+        is_answer_lost: bug == Planted::RetriedAfterForgotten,
+        delay,
+        lasts: plan.turmoil.1.saturating_sub(at + delay),
+    };
+    plan.faults = vec![(at, Fault::SlowStep(slow))];
+    plan
 }
 
 /// The first seed that shows the bug, and what it shows. One that fails without it as well shows nothing.
@@ -75,7 +98,7 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
         .copied()
         .chain(1..=SEEDS)
         .find_map(|seed| {
-            let plan = Plan::of(seed);
+            let plan = plan_for(bug, seed);
             if !bug.may_show(&plan) {
                 return None;
             }
@@ -89,6 +112,10 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 | Planted::ReadPastLock
                 | Planted::FollowerReadsOutOfOrder
                 | Planted::FollowerReadsTorn
+                | Planted::SealIgnored
+                | Planted::LateVoteAccepted
+                | Planted::DoneBeforeAllRan
+                | Planted::RetriedAfterForgotten
                 | Planted::DecisionDroppedEarly => Invariant::Serializability,
                 Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => {
                     Invariant::Ownership
@@ -112,7 +139,8 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
 
 #[test]
 fn each_planted_bug_is_caught() {
-    let left: VecDeque<Planted> = Planted::ALL.into();
+    // The newest bugs tend to take longest.
+    let left: VecDeque<Planted> = Planted::ALL.into_iter().rev().collect();
     let left = Mutex::new(left);
     let missed = Mutex::new(Vec::new());
     let threads = thread::available_parallelism().map_or(1, usize::from);

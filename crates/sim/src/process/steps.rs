@@ -202,13 +202,15 @@ impl Process {
         if scene.has(Planted::RetriedAfterForgotten)
             && let Ok([reply]) = response.outcome.as_deref_mut()
         {
+            // Clients hang up before recovery drops a decision, so every decision counts as dropped.
             let generations = &mut self.front.generations;
-            if let (ProtocolStep::Seal, Some(Standing::Absent(Some(_)))) =
+            if let (ProtocolStep::Seal, Some(Standing::Absent(_) | Standing::Decided(_))) =
                 (step, Standing::of(reply.clone()))
             {
                 let id = ids(response.commands.call().2[1]).next();
-                let voted = id.and_then(|id| generations.get(&(shard, id)));
-                *reply = Standing::Absent(voted.copied()).reply();
+                if let Some(voted) = id.and_then(|id| generations.get(&(shard, id))) {
+                    *reply = Standing::Absent(Some(*voted)).reply();
+                }
             } else if let (ProtocolStep::Prepare, Ok(ballot)) =
                 (step, Ballot::of(Outcome::of(&PREPARE, reply.clone())))
             {
