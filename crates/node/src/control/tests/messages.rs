@@ -209,7 +209,15 @@ fn messages_read_back_and_their_prefixes_do_not() {
 
 #[test]
 fn newer_messages_may_say_more_and_newer_kinds_are_passed_over() {
-    for message in all() {
+    for mut message in all() {
+        // A later version that appends a field also writes the one that this version omits while it is empty.
+        if let Message::Command {
+            command: AdminCommand::Resize { workload, .. },
+            ..
+        } = &mut message
+        {
+            workload.sizes.add(base::Prefix::stem_of(b"a:1"), 1);
+        }
         let mut bytes = message.encode();
         bytes.extend_from_slice(b"more");
         let length = u32::try_from(bytes.len() - 5).unwrap();
