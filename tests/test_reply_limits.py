@@ -71,15 +71,16 @@ def test_large_replies_reach_the_clients_of_another_node(make_cluster, has_repli
 def test_http_refuses_the_commands_whose_replies_would_not_fit(make_node):
     node = make_node(cluster__shards=2).start()
     with node.connect() as connection:
-        fill(connection, 135)
-        calls = [["LPOP", UPLOADS], ["INCR", TAKEN]] * 135 + [["TIME"], ["DEL", UPLOADS]]
+        # More than a batch and the transaction behind it take together.
+        fill(connection, 145)
+        calls = [["LPOP", UPLOADS], ["INCR", TAKEN]] * 145 + [["TIME"], ["DEL", UPLOADS]]
         replies = fetch(node, "/pipeline", calls).json
         taken = [int(reply["result"][:8]) for reply in replies[::2] if "result" in reply]
         assert taken == list(range(64))
-        assert [reply["error"].split(":")[0] for reply in replies[127:]] == ["TRYAGAIN not executed"] * 145
-        assert (connection.call("LLEN", UPLOADS), connection.call("GET", TAKEN)) == (71, b"63")
-        replies = fetch(node, "/multi-exec", [["LPOP", UPLOADS]] * 71).json
-        assert [int(reply["result"][:8]) for reply in replies] == list(range(64, 135))
+        assert [reply["error"].split(":")[0] for reply in replies[127:]] == ["TRYAGAIN not executed"] * 165
+        assert (connection.call("LLEN", UPLOADS), connection.call("GET", TAKEN)) == (81, b"63")
+        replies = fetch(node, "/multi-exec", [["LPOP", UPLOADS]] * 81).json
+        assert [int(reply["result"][:8]) for reply in replies] == list(range(64, 145))
 
 
 def test_http_keeps_unread_responses_to_writes_and_refuses_further_writes(node):

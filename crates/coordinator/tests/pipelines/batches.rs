@@ -157,6 +157,7 @@ fn no_key_is_locked_for_a_shard_that_is_known_to_be_silent() {
     cluster.requests();
     for (calls, requests) in [
         ("mset a 1 b 1", "done"),
+        ("incr {b}n;incr a;incr {b}n;incr a", "incr incr"),
         ("multi;incr a;append b x;strlen b;exec", "done"),
     ] {
         assert_eq!(cluster.send(calls).pop().unwrap(), "CLUSTERDOWN");

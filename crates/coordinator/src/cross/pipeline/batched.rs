@@ -46,7 +46,7 @@ impl Default for Batching {
 
 impl Run<'_> {
     /// How many of the next commands, at most `limit`, should join a batch; and whether one of them writes.
-    pub(super) fn batchable<H>(
+    pub(super) fn batchable<H: Host>(
         &mut self,
         context: &Context<'_, H>,
         limit: usize,
@@ -59,6 +59,7 @@ impl Run<'_> {
         }
         let (calls, scopes) = (&self.calls[next..], &self.scopes[next..][..limit]);
         let (mut count, mut writes, mut rounds, mut last) = (0, false, 0, None);
+        let mut is_cut = false;
         for (call, scope) in calls.iter().zip(scopes).take(self.batching.window) {
             let Some(is_write) = member::admit(call, *scope, &context.slots) else {
                 // A transaction of the whole stretch does better than many short batches.
@@ -67,6 +68,17 @@ impl Run<'_> {
                 }
                 break;
             };
+            let batcher = context.host.batcher();
+            let lane = if writes || is_write {
+                &batcher.writes
+            } else {
+                &batcher.reads
+            };
+            // The batch would end there, and the commands before may not be worth their locks.
+            if scope.shard().is_some_and(|it| lane.silence.is_silent(it)) {
+                is_cut = true;
+                break;
+            }
             rounds += match scope.shard() {
                 Some(shard) => usize::from(last != Some(shard)),
                 None => super::REQUESTS_MAX,
@@ -77,7 +89,7 @@ impl Run<'_> {
         if rounds > 1 + usize::from(writes) {
             return Some((count, writes));
         }
-        *self.apart_until = next + count;
+        *self.apart_until = next + count + usize::from(is_cut);
         None
     }
 
