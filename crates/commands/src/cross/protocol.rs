@@ -13,7 +13,7 @@
 //! | [`AWAIT`], [`HOLDING`] | a participant | reads the state of the locks |
 //!
 //! From format 3 on, only moves and transactions of one shard have a home that decides. Others prepare all their participants, and
-//! [`commit`](super::commit) has their further steps.
+//! [`commit`](mod@commit) has their further steps.
 
 use base::{Db, Feature, ShardId, Timestamp, varint};
 use keyspace::{
