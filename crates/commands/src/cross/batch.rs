@@ -27,13 +27,15 @@ use crate::{Command, Handler, eviction, growth, log, returned, transaction};
 
 /// A key that expires within this time gets an exclusive lock even for a read; see [`Terms::expires_at`](protocol::Terms).
 const EXPIRY_MARGIN_MS: u64 = 1000;
-/// A lock that is younger than this belongs to a transaction that is still running, and so shows a hot key.
+/// A lock that is younger than this belongs to a batch that is still running, and so shows a hot key.
 const RECENT: Duration = Duration::from_millis(250);
 /// The limit of the replies to a batch: on all its shards, and on one of them.
 const REPLY_BYTES: usize = 256 << 20;
 const SHARD_REPLY_BYTES: usize = 8 << 20;
 /// A command that pads a string by more runs alone.
 const EXTENSION_BYTES: usize = 8 << 20;
+/// Nothing is evicted while a batch runs, so its padding may exceed the room in a cache only by this much.
+const OVERSHOOT_BYTES: usize = 1 << 20;
 
 /// Takes [`Units::stage_argument`] and returns a [`Ballot`].
 pub static STAGE: Command = {
@@ -68,7 +70,7 @@ pub enum Verdict {
     Changed,
     /// A key is locked, or the batch is full. A later batch may take the unit.
     Conflict,
-    /// The same, and the lock is that of another transaction that has just arrived.
+    /// The same, and the lock is that of another batch that has just arrived.
     Contended,
     /// The unit needs the checks or the waits of a request of its own.
     Alone,
@@ -259,8 +261,8 @@ impl Staging<'_> {
         let blocker = state.locks.blocker(Some(key), mode);
         let holder = blocker.and_then(|id| state.locks.holder(id));
         let is_running = |holder: &Holder| {
-            let is_open = holder.vote.is_some() && !holder.is_sealed();
-            is_open && state.stamp().since(holder.since) < RECENT
+            let is_batch = holder.vote.as_ref().is_some_and(|it| !it.marks.is_empty());
+            is_batch && !holder.is_sealed() && state.stamp().since(holder.since) < RECENT
         };
         match holder.is_some_and(is_running) {
             true => Err(Verdict::Contended),
@@ -318,6 +320,10 @@ impl Staging<'_> {
             let entry = self.state.entry(db, args[1]);
             if extension > EXTENSION_BYTES || entry.is_some_and(|it| it.string().is_none()) {
                 return Err(Verdict::Alone);
+            }
+            let room = (self.state.budget().evict_bytes).saturating_sub(self.state.data_bytes());
+            if extension > 0 && self.growth_bytes + extension > room.max(OVERSHOOT_BYTES) {
+                return Err(Verdict::Unbatched);
             }
         }
         self.growth_bytes += extension + growth::of_arguments(command, args);
