@@ -186,7 +186,9 @@ def test_metrics_count_transactions_and_lock_waits(make_node):
         stats = client.info("stats")
         return all(stats[field] for field in ("lock_waits", "transaction_conflicts", "decision_records"))
 
-    with repeating(*[lambda n: client.mset({"{a}1": n, "{b}1": n})] * 4):
+    # Plain writes would share batches, and so never wait for each other.
+    copy = "redis.call('set', KEYS[2], redis.call('incr', KEYS[1]))"
+    with repeating(*[lambda _: client.eval(copy, 2, "{a}1", "{b}1")] * 4):
         wait_until(has_contention, "transactions wait for each other")
     wait_until(lambda: metrics(node)["piccolo_decision_records"] == 0, "the decisions are dropped")
     now, stats = metrics(node), client.info("stats")
