@@ -4,6 +4,7 @@
 //! attempts needed, and then runs again. It never waits at one shard while it is queued at a higher one, so there is no deadlock.
 
 mod home;
+mod locked_reads;
 mod votes;
 
 use std::collections::BTreeMap;
@@ -212,7 +213,10 @@ impl<'t> Transaction<'t> {
             true if plan.is_valid() && self.watched.is_empty() => Ok(()),
             true => self.vote(context, &VALIDATE, *id, &mut plan).await,
             false if plan.work.len() > 1 && self.all_vote(context) => {
-                self.commit_by_votes(context, *id, &mut plan).await
+                match !plan.has_writes() && self.holds_all(&plan) {
+                    true => self.read_and_release(context, *id, &mut plan).await,
+                    false => self.commit_by_votes(context, *id, &mut plan).await,
+                }
             }
             false => self.commit_at_home(context, *id, &mut plan).await,
         };
