@@ -159,6 +159,8 @@ impl ReplicaLog {
 pub struct Witness {
     /// The steps of pipelines whose coordinator has learnt that they were killed.
     pub killed: std::collections::BTreeSet<crate::pipeline::Tag>,
+    /// The values that killed scripts of the multi-key workload were to append.
+    pub killed_appends: std::collections::BTreeSet<u64>,
     /// What exports, saves and waits have returned.
     pub calls: calls::NodeCalls,
     logs: BTreeMap<ReplicaKey, ReplicaLog>,

@@ -169,6 +169,21 @@ fn list_command(&(number, value): &(u8, Option<u64>)) -> String {
     }
 }
 
+/// The values of the [`list_command`]s in a script's arguments, also if these are encoded within one argument.
+pub(crate) fn appended_values(args: &[&[u8]]) -> Vec<u64> {
+    let mut bytes = Vec::new();
+    for arg in args {
+        base::varint::put_bytes(&mut bytes, arg);
+    }
+    let value = |at: usize| {
+        let rest = &mut bytes[at..].strip_prefix(b"rpush")?;
+        base::varint::take_bytes(rest).ok()?;
+        let digits = base::varint::take_bytes(rest).ok()?;
+        str::from_utf8(digits).ok()?.parse().ok()
+    };
+    (0..bytes.len()).filter_map(value).collect()
+}
+
 fn lists_script(via: Via, ops: &[(u8, Option<u64>)]) -> String {
     let (declared, end) = match via {
         Via::UndeclaredScript => (1, "return r".into()),

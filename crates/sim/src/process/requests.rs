@@ -29,6 +29,7 @@ use crate::op::{Answer, Failure, Op, Words, key_name};
 use crate::pipeline::find_tag;
 use crate::planted::Planted;
 use crate::scene::{Event, Scene};
+use crate::workload::appended_values;
 
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -275,6 +276,7 @@ impl Process {
                 .is_some_and(|it| [KILLED, KILLED_TRANSACTION].contains(it))
             {
                 (scene.witness.killed).extend(args.iter().find_map(|arg| find_tag(arg)));
+                scene.witness.killed_appends.extend(appended_values(args));
             }
         });
         match &mut response.outcome {

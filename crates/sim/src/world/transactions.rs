@@ -12,7 +12,7 @@ use crate::network::Machine;
 use crate::plan::Plan;
 use crate::process::Caller;
 use crate::scene::{Event, Scene};
-use crate::serializability::{self, Outcome, Transaction};
+use crate::serializability::{self, Op, Outcome, Transaction};
 use crate::workload::observe::Dialog;
 
 /// Work is named by its position in the plan.
@@ -153,9 +153,18 @@ impl World {
 
     /// Checks the history, and counts its outcomes.
     pub(super) fn check_transactions(&self) -> Result<Calls, Violation> {
-        let history = &self.transactions.history;
+        let mut history = self.transactions.history.clone();
+        // A kill is an error of one script, like `WRONGTYPE`: its pipeline goes on, even if the reply never arrives.
+        for transaction in &mut history {
+            if let [Op::Append { value, .. }] = transaction.ops[..]
+                && self.scene.witness.killed_appends.contains(&value)
+                && !matches!(transaction.outcome, Outcome::Committed(_))
+            {
+                transaction.pipeline = None;
+            }
+        }
         if !self.scene.witness.may_have_lost_writes()
-            && let Err(anomaly) = serializability::check(history)
+            && let Err(anomaly) = serializability::check(&history)
         {
             return violated(Invariant::Serializability, anomaly.to_string());
         }
