@@ -3,15 +3,17 @@
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
+import redis
 
 from support.cluster import leader_name, shard_of, voters
 from support.errors import is_outage
 from support.resp import ReplyError, command
 from support.waiting import wait_until
 from test_long_scripts import ENDLESS, TIMEOUTS, call, configure
+from test_placement import ask
 
 TAGS = ["{b}", "{a}"]
 """Of two shards, `{b}` is in shard 0 and `{a}` in shard 1."""
@@ -156,3 +158,35 @@ def test_the_clients_of_a_paused_node_that_leads_nothing_learn_their_outcomes(ma
     assert [error for own in results for error in own if error and error.startswith("UNCERTAIN")] == []
     for pair, value in zip(keys, values, strict=True):
         assert call(node, "MGET", *pair) == [b"%d" % value] * 2
+
+
+def test_the_status_lists_the_keys_of_a_transaction_whose_outcome_is_unknown(make_cluster):
+    cluster = make_cluster(6, cluster__shards=2).start().wait_until_balanced()
+    node, status = cluster.leader(0), cluster.status()
+    lost = [cluster.named(name) for name in voters(shard_of(status, 1), status)]
+    clients = [lost[0].client(socket_timeout=60) for _ in range(8)]
+
+    def write(number):
+        with suppress(redis.ResponseError):
+            clients[number].mset({f"{tag}\n{number}": 1 for tag in TAGS})
+
+    def in_doubt():
+        return shard_of(cluster.status(node), 0)["keys_in_doubt"]
+
+    def loses_a_transaction():
+        """Stops the coordinator together with shard 1, and lets them go on unless that has caught a transaction."""
+        wait_for_more(results, 2)
+        for each in lost:
+            each.pause()
+        try:
+            wait_until(lambda: in_doubt() or total([node], "lock_holders") == 0, "recovery has looked")
+            return in_doubt() and (in_doubt(), ask(node, "status").stdout, assert_serves(node, TAGS[0]))
+        finally:
+            for each in lost:
+                each.resume()
+
+    with repeating(write, range(len(clients))) as results:
+        keys, text, _ = wait_until(loses_a_transaction, "a transaction is in doubt", 120)
+    assert set(keys) <= {f"{{b}}\\n{number}" for number in range(len(clients))}
+    assert "shard 0 keeps keys locked" in text and keys[0] in text
+    wait_until(lambda: in_doubt() == [] and total([node], "lock_holders") == 0, "the keys are free")

@@ -2,8 +2,8 @@
 
 use base::field::Fields;
 use base::layout::{
-    Appended, Decoded, Layout, List, MayBeZero, Optional, OrZero, Plain, Record, Versioned,
-    WithVersion,
+    Appended, Decoded, Layout, List, MayBeZero, Omitted, Optional, OrZero, Plain, Record,
+    Versioned, WithVersion,
 };
 use base::{Incarnation, ReplicaId, ShardId, layout};
 
@@ -65,6 +65,8 @@ pub struct ReplicaStatus {
     pub busy: bool,
     /// The size of its keys and values; 0 from a format 1 node.
     pub data_bytes: u64,
+    /// If it leads: the keys that are locked by transactions whose outcome is not known, as printable text.
+    pub keys_in_doubt: Vec<String>,
 }
 
 /// One replica's result of a consistency check.
@@ -171,6 +173,7 @@ impl Layout<'_, ReplicaStatus> for Plain {
         <List>::put(&status.progress, out);
         <Optional>::put(&status.digest, out);
         Plain::put(&status.data_bytes, out);
+        <Omitted<List>>::put(&status.keys_in_doubt, out);
     }
 
     fn read(fields: &mut Fields<'_>, _: &'static str) -> Decoded<ReplicaStatus> {
@@ -192,6 +195,7 @@ impl Layout<'_, ReplicaStatus> for Plain {
             progress: <List>::read(fields, "progress of a replica")?,
             digest: has(HAS_DIGEST).then(|| fields.read("digest")).transpose()?,
             data_bytes: <Appended>::read(fields, "size of the data")?,
+            keys_in_doubt: <Omitted<List>>::read(fields, "key in doubt")?,
             leads: has(LEADS),
             change_pending: has(CHANGE_PENDING),
             quarantined: has(QUARANTINED),

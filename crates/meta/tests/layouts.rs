@@ -180,6 +180,7 @@ fn statuses() {
             forked: has(7),
             busy: has(0),
             data_bytes: 0x2f,
+            keys_in_doubt: Vec::new(),
         }
     };
     let status = NodeStatus {

@@ -44,6 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Format, NodeId, ReplicaId, ShardId};
+use commands::cross::commit::keys_in_doubt;
 use keyspace::Settings;
 use meta::{ReplicaProgress, ReplicaStatus};
 use shard::{Effects, Job, JobDone, Mark, Origin, Priority, Refusal, Request, Response, Shard};
@@ -131,6 +132,8 @@ pub struct Turn {
     held: Option<(Duration, usize)>,
     /// Whom the replica believed to lead when it was last asked, and in which term.
     seen: Option<(Option<NodeId>, u64)>,
+    /// See [`ReplicaStatus::keys_in_doubt`]; as of the last tick.
+    keys_in_doubt: Vec<String>,
 }
 
 struct Unpersisted {
@@ -214,6 +217,7 @@ impl Turn {
             proposed_at: Duration::ZERO,
             held: None,
             seen: None,
+            keys_in_doubt: Vec::new(),
             config,
         }
     }
@@ -304,6 +308,7 @@ impl Turn {
             forked: shard.has_forked(),
             busy: self.is_busy(),
             data_bytes: self.memory.data_bytes as u64,
+            keys_in_doubt: self.keys_in_doubt.clone(),
         })
     }
 
@@ -389,6 +394,10 @@ impl Turn {
                 shard.propose_check();
             }
             self.make_room(&[], &mut clock, outside);
+            self.keys_in_doubt = match self.leads() {
+                true => outside.read_keyspace(keys_in_doubt),
+                false => Vec::new(),
+            };
         }
         if self.routes.has_waiting() && self.leads() {
             self.routes

@@ -110,6 +110,7 @@ pub struct Shard {
     pub applied: Option<u64>,
     pub change_pending: Option<bool>,
     pub busy: Option<bool>,
+    pub keys_in_doubt: Option<Vec<String>>,
     pub data_bytes: Option<u64>,
     pub critical_zone: Option<String>,
     /// `leader`; or `plan` if there is none, and the members are those of the cluster map.

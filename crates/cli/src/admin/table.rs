@@ -28,6 +28,15 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     if let Some(copies) = missing_copies(status) {
         writeln!(out, "  {copies}")?;
     }
+    for shard in &status.shards {
+        if let Some(keys @ [_, ..]) = shard.keys_in_doubt.as_deref() {
+            let (shard, keys) = (shard.shard, keys.join(" "));
+            writeln!(
+                out,
+                "  shard {shard} keeps keys locked until an unavailable shard tells whether their transaction committed: {keys}"
+            )?;
+        }
+    }
     let is_full = |node: &&Node| node.refuses_writes == Some(true);
     for node in status.nodes.iter().filter(is_full) {
         writeln!(out, "  {} rejects writes: its disk is full", node.name)?;

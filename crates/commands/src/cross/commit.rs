@@ -9,6 +9,7 @@
 //!
 //! [`RELEASE`](super::protocol::RELEASE) aborts. Each command has one argument, whose numbers are varints.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use base::{ShardId, Timestamp, varint};
@@ -23,6 +24,9 @@ use crate::{Applied, Command, Handler, Reply, wire};
 
 /// A replica keeps the replies to a transaction up to this size, for a coordinator that asks again.
 const KEPT_REPLY_BYTES: usize = 256 << 10;
+/// The limits of [`keys_in_doubt`].
+const SHOWN_KEYS_MAX: usize = 100;
+const SHOWN_KEY_BYTES: usize = 128;
 
 /// Takes [`Run::encode`] and returns a [`Standing`].
 pub static RUN: Command = internal(
@@ -247,6 +251,29 @@ fn sweep_horizon(state: &mut ShardState, staged: &[u8], since: Timestamp) -> Tim
         });
     });
     since.max(Timestamp::from_millis(horizon))
+}
+
+/// The keys that sealed transactions have locked, as printable text; `*` stands for all keys. They stay locked until recovery has
+/// heard from a participant that has decided, or from all.
+pub fn keys_in_doubt(state: &ShardState) -> Vec<String> {
+    let mut keys = BTreeSet::new();
+    let mut show = |key: &[u8]| {
+        let (shown, rest) = key.split_at(key.len().min(SHOWN_KEY_BYTES));
+        let cut = if rest.is_empty() { "" } else { "..." };
+        keys.insert(format!("{}{cut}", shown.escape_ascii()));
+        keys.len() < SHOWN_KEYS_MAX
+    };
+    let mut sealed = state.locks.holders().filter(|holder| holder.is_sealed());
+    sealed.all(|holder| {
+        let mut claimed = holder.claim.locks().map(|(key, _)| key.unwrap_or(b"*"));
+        // A batch has only the hashes of its keys as locks.
+        let (mut has_room, mut ops, mut args) = (claimed.all(&mut show), &*holder.staged, vec![]);
+        while has_room && let Some((command, _)) = super::decode(&mut ops, &mut args) {
+            has_room = command.spec.key_positions(&args).all(|at| show(args[at]));
+        }
+        has_room
+    });
+    keys.into_iter().collect()
 }
 
 /// The staged commands that this decision runs.

@@ -154,6 +154,7 @@ impl Control {
             applied: leading.map(|leading| leading.applied),
             change_pending: leading.map(|leading| leading.change_pending),
             busy: leading.map(|leading| leading.busy),
+            keys_in_doubt: leading.map(|leading| leading.keys_in_doubt.clone()),
             data_bytes,
             critical_zone: self.critical_zone(map, shard).map(str::to_owned),
             members_from: leading.map_or("plan", |_| "leader").into(),

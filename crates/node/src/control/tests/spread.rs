@@ -44,6 +44,7 @@ pub(super) fn status(replicas: &[(u32, u64)]) -> NodeStatus {
                 forked: false,
                 busy: false,
                 data_bytes: 0,
+                keys_in_doubt: Vec::new(),
                 shard: ShardId(shard),
                 replica: ReplicaId(replica),
                 leads: false,

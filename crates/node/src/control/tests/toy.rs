@@ -166,6 +166,7 @@ impl Toy {
             forked: false,
             busy: false,
             data_bytes: 0,
+            keys_in_doubt: Vec::new(),
             shard,
             replica,
             leads,
