@@ -97,7 +97,7 @@ fn dump<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
     if entry.string().is_none() {
         transient::check(keyspace, 0, entry.data_bytes())?;
     }
-    let value = keyspace.view(entry);
+    let value = keyspace.view_at(entry, context.now);
     Ok(owned(writing::payload(
         value,
         keyspace.format(),

@@ -1,6 +1,7 @@
 //! RESTORE and DUMP with the encodings after Redis 7.2. `tests/test_dumps.py` compares them with real servers.
 
-use base::{Format, Timestamp};
+use base::{Db, Format, Timestamp};
+use commands::{Handler, ReadContext};
 use keyspace::Classes;
 
 use crate::in_process::InProcess;
@@ -86,4 +87,22 @@ fn fields_that_have_expired_are_reported_and_left_out() {
         let found = session.call(&["HLEN", "key"]).to_string();
         assert_eq!(found, format!("(integer) {len}"));
     }
+}
+
+#[test]
+fn a_transaction_dumps_a_hash_as_of_its_own_time() {
+    let mut session = session(Format::LATEST, 100);
+    session.call(&["HSETEX", "key", "PXAT", "200", "FIELDS", "1", "field", "1"]);
+    let args: [&[u8]; 2] = [b"DUMP", b"key"];
+    let before = session.reply(&args).into_owned();
+    session.keyspace.set_stamp(Timestamp::from_millis(300));
+    let Handler::Read(dump) = commands::by_name(b"dump").unwrap().handler else {
+        panic!("DUMP is a read");
+    };
+    let context = ReadContext {
+        db: Db::default(),
+        now: Timestamp::from_millis(100),
+        random: 0,
+    };
+    assert_eq!(dump(&session.keyspace, &args, context), before);
 }

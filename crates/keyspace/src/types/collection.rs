@@ -242,7 +242,12 @@ impl Keyspace {
 
     /// The value of an entry of this keyspace, without the hash fields that have expired by the stamp. Does not count as a use of the key.
     pub fn view<'k>(&self, entry: Entry<'k>) -> View<'k> {
-        View::of(entry, self.hasher, self.stamp)
+        self.view_at(entry, self.stamp)
+    }
+
+    /// The same at the time of a read. That of a transaction can be before the stamp.
+    pub fn view_at<'k>(&self, entry: Entry<'k>, now: Timestamp) -> View<'k> {
+        View::of(entry, self.hasher, now)
     }
 
     /// The thresholds at which collections leave their packed form.
