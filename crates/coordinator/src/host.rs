@@ -64,6 +64,10 @@ pub trait Replicas {
     fn is_busy(&self, _shard: ShardId) -> bool {
         false
     }
+    /// Whether a slow command keeps the local replica from applying further entries.
+    fn has_job(&self, _shard: ShardId) -> bool {
+        false
+    }
     /// The shard's keyspace, if the local replica can give that guarantee now.
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>>;
     /// A seed for a read that picks at random.

@@ -272,6 +272,11 @@ impl Turn {
         self.shard.as_ref().is_some_and(Shard::is_applying)
     }
 
+    /// Whether a job runs, so that no further entry is applied.
+    pub fn has_job(&self) -> bool {
+        self.worker == Worker::Busy
+    }
+
     /// The node that leads, as far as is known here.
     pub fn leader(&self) -> Option<NodeId> {
         match self.leads() {

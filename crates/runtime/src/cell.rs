@@ -56,6 +56,8 @@ pub(crate) struct Cell {
     /// [`Turn::is_busy`] and [`Turn::refuses_as_busy`].
     busy: AtomicBool,
     refuses_as_busy: AtomicBool,
+    /// [`Turn::has_job`].
+    pub(crate) has_job: AtomicBool,
     caught_up_learners: AtomicUsize,
     keys: AtomicUsize,
     replica: Mutex<Option<ReplicaStatus>>,
@@ -186,6 +188,7 @@ impl Cell {
             quarantined: AtomicBool::new(false),
             busy: AtomicBool::new(false),
             refuses_as_busy: AtomicBool::new(false),
+            has_job: AtomicBool::new(false),
             caught_up_learners: AtomicUsize::new(0),
             keys: AtomicUsize::new(0),
             replica: Mutex::default(),
@@ -561,6 +564,7 @@ impl Cell {
         }
         self.refuses_as_busy
             .store(turn.refuses_as_busy(), Ordering::Relaxed);
+        self.has_job.store(turn.has_job(), Ordering::Relaxed);
         let busy_changed = self.busy.load(Ordering::Relaxed) != turn.is_busy();
         if tick || lead_changed || voters_changed || busy_changed {
             let guard = turn.memory_guard_bytes().unwrap_or(0);

@@ -56,6 +56,11 @@ impl Replicas for Core {
         self.store().cell(shard.0 as usize).refuses_as_busy()
     }
 
+    fn has_job(&self, shard: ShardId) -> bool {
+        let cell = self.store().cell(shard.0 as usize);
+        cell.has_job.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     #[inline]
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<ReadGuard<'_>> {
         let (store, shard) = (self.store(), shard.0 as usize);

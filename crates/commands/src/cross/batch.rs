@@ -260,14 +260,13 @@ impl Staging<'_> {
         }
         let blocker = state.locks.blocker(Some(key), mode);
         let holder = blocker.and_then(|id| state.locks.holder(id));
-        let is_running = |holder: &Holder| {
-            let is_batch = holder.vote.as_ref().is_some_and(|it| !it.marks.is_empty());
-            is_batch && !holder.is_sealed() && state.stamp().since(holder.since) < RECENT
-        };
-        match holder.is_some_and(is_running) {
-            true => Err(Verdict::Contended),
-            false => Err(Verdict::Conflict),
-        }
+        let is_recent = holder.is_some_and(|it| state.stamp().since(it.since) < RECENT);
+        Err(match holder.and_then(|it| it.vote.as_ref()) {
+            // It is sealed, or has queued and needs several more rounds. The next batch would find it there too.
+            Some(vote) if vote.is_sealed || !vote.is_cast() && !is_recent => Verdict::Alone,
+            Some(vote) if is_recent && !vote.marks.is_empty() => Verdict::Contended,
+            _ => Verdict::Conflict,
+        })
     }
 
     /// Whether the key expires soon. Otherwise the transaction must run before it does.

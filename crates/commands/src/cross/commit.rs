@@ -229,9 +229,10 @@ fn seal(state: &mut ShardState, id: TransactionId) -> Standing {
         }
         None => {}
     }
-    // It is only queued for locks, or its vote has not been asked for yet. Now it never gets one.
-    state.unlock(id);
-    state.locks.epoch = state.locks.epoch.max(id.epoch.saturating_add(1));
+    // Now it never gets a vote. If it has queued here, the loss of its locks ensures that, and other transactions are not affected.
+    if state.unlock(id).is_none() {
+        state.locks.epoch = state.locks.epoch.max(id.epoch.saturating_add(1));
+    }
     absent(state)
 }
 

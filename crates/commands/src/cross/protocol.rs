@@ -386,11 +386,16 @@ fn lock(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
         Claim::decode(bytes)?,
     );
     let vote = (!bytes.is_empty()).then(Vote::default);
-    if let Err(refusal) = match vote {
+    let admitted = match vote {
         Some(_) => may_join(state, id, &[]),
         None => may_enter(state, id),
-    } {
-        return Some(refusal);
+    };
+    match admitted {
+        // The epoch stops late requests for votes, and a transaction asks for none before it has all its locks. So the timeout of one
+        // transaction need not send those behind it to the end of their queues.
+        Err(Outcome::Stale(_)) if vote.is_some() => {}
+        Err(refusal) => return Some(refusal),
+        Ok(()) => {}
     }
     if state.locks.holder(id).is_none() {
         state.lock(Holder {

@@ -90,10 +90,12 @@ impl Recovery {
                 self.due.extend(later);
                 continue;
             };
+            // A slow read holds up renewals too. A part of that time counts, or endless reads would keep dead locks for ever.
+            let excused = Recovery::INTERVAL * 3 / 4 * u32::from(replicas.has_job(shard));
             for holder in view.locks.holders() {
                 let timeout = now + Duration::from_millis(holder.timeout_ms);
                 let mut due = match before.get(&(shard, holder.id)) {
-                    Some((due, renewals)) if *renewals == holder.renewals => *due,
+                    Some((due, renewals)) if *renewals == holder.renewals => *due + excused,
                     _ => timeout,
                 };
                 if now >= due {
@@ -231,8 +233,8 @@ mod tests {
     use super::*;
     use crate::View;
 
-    /// Leads shard 0 while its flag is set, and has no replica of shard 1.
-    struct Node(ShardState, Lease, bool);
+    /// Leads shard 0 while its first flag is set, and runs a slow read while the second is. It has no replica of shard 1.
+    struct Node(ShardState, Lease, bool, bool);
 
     struct Stopped;
 
@@ -270,6 +272,9 @@ mod tests {
         fn read(&self, _: ShardId, _: Freshness) -> Option<View<'_, Self>> {
             Some(self.1.read_stale(&self.0, Stopped))
         }
+        fn has_job(&self, _: ShardId) -> bool {
+            self.3
+        }
         fn random(&self) -> u64 {
             0
         }
@@ -295,7 +300,7 @@ mod tests {
                 seed: 0,
             };
             commands::apply(&mut keyspace, &protocol::LOCK, &[b"lock", &lock], context);
-            Node(keyspace, Lease::default(), true)
+            Node(keyspace, Lease::default(), true, false)
         }
     }
 
@@ -327,6 +332,14 @@ mod tests {
             recovery.look(&node, Duration::from_millis(*ms)).is_some()
         });
         assert_eq!(first_resolved, Some(2000));
+    }
+
+    #[test]
+    fn slow_reads_delay_the_timeout_and_do_not_stop_it() {
+        let (mut node, mut recovery) = (Node::with_lock(), Recovery::default());
+        node.3 = true;
+        let is_resolved = |ms: &u64| recovery.look(&node, Duration::from_millis(*ms)).is_some();
+        assert_eq!((0..9000).step_by(250).find(is_resolved), Some(6000));
     }
 
     #[test]

@@ -188,9 +188,17 @@ impl<'t> Transaction<'t> {
         // A read of all keys needs these locks anyway. Without them, each batch of a move would send it back to its start.
         let mut claims = plan.work.values().map(|it| it.claim_with(Mode::Shared));
         if matches!(built, Err(Failure::Halted(_))) && claims.any(|it| has_all(&it)) {
+            let writes = self.calls.iter().any(|it| it.command.handler.is_write());
             for shard in (0..plan.slots.shards()).map(ShardId) {
                 let claim = self.claims.entry(shard).or_default();
-                claim.add(None, Mode::Shared);
+                claim.add(
+                    None,
+                    if writes {
+                        Mode::Exclusive
+                    } else {
+                        Mode::Shared
+                    },
+                );
             }
         }
         built?;
@@ -212,11 +220,11 @@ impl<'t> Transaction<'t> {
         let voted = match only_reads {
             true if plan.is_valid() && self.watched.is_empty() => Ok(()),
             true => self.vote(context, &VALIDATE, *id, &mut plan).await,
+            false if !plan.has_writes() && plan.work.len() > 1 && self.holds_all(&plan) => {
+                self.read_and_release(context, *id, &mut plan).await
+            }
             false if plan.work.len() > 1 && self.all_vote(context) => {
-                match !plan.has_writes() && self.holds_all(&plan) {
-                    true => self.read_and_release(context, *id, &mut plan).await,
-                    false => self.commit_by_votes(context, *id, &mut plan).await,
-                }
+                self.commit_by_votes(context, *id, &mut plan).await
             }
             false => self.commit_at_home(context, *id, &mut plan).await,
         };

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
+use commands::cross::commit::SEAL;
 use commands::cross::protocol::{self, FORGET, LOCK, RELEASE};
 use keyspace::{Claim, Mode, TransactionId};
 
@@ -275,4 +276,26 @@ fn reads_are_batched_again_once_their_shard_answers() {
     cluster.requests();
     cluster.send("mget a b");
     assert!(cluster.requests().starts_with("batch-read"));
+}
+
+#[test]
+fn a_read_that_has_queued_for_its_locks_ends_in_one_round_and_keeps_its_place_after_a_seal() {
+    let (mut cluster, mut claim) = (Cluster::new(), Claim::default());
+    cluster.send("mset a 1 b 2");
+    claim.add(Some(b"b"), Mode::Exclusive);
+    let mut lock = protocol::lock_argument(OTHER, 1500, &claim);
+    lock.push(1);
+    cluster.step(0, &LOCK, &lock);
+    cluster.fault = Box::new(|cluster, _, name, _| {
+        if name == "await" {
+            (0..2).for_each(|shard| cluster.step(shard, &SEAL, &protocol::ids_argument([OTHER])));
+        }
+        None
+    });
+    cluster.requests();
+    assert_eq!(cluster.send("mget a b"), ["1 2"]);
+    let requests = cluster.requests();
+    let queued = "validate lock await lock decide decide";
+    assert!(requests.ends_with(queued), "{requests}");
+    assert!(cluster.is_unlocked());
 }

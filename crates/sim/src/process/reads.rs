@@ -97,6 +97,10 @@ impl Replicas for Local<'_> {
         (self.process.shard(shard)).is_some_and(|(turn, _)| turn.refuses_as_busy())
     }
 
+    fn has_job(&self, shard: ShardId) -> bool {
+        (self.process.shard(shard)).is_some_and(|(turn, _)| turn.has_job())
+    }
+
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>> {
         let Local { process, scene, .. } = self;
         let moment = self.clock.moment(scene.now());
