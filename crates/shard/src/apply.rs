@@ -612,12 +612,14 @@ pub(crate) fn read_all(
             break;
         }
         let (command, db) = decode_read(&mut reads, &mut args);
-        if *short_bytes == 0 {
-            return None;
-        }
-        if *short_bytes != UNLIMITED {
+        // Only what looks at data may have to join the slow reads. Otherwise a lock queue would advance by one holder per slow read.
+        if *short_bytes != UNLIMITED
+            && !cross::protocol::reads_no_values(command)
+            && cross::blocked(keyspace, command, &args).is_none()
+        {
+            let left = Some(*short_bytes).filter(|left| *left > 0)?;
             let effort = commands::effort(&command.spec, &args, keyspace, db);
-            *short_bytes = short_bytes.checked_sub(effort)?;
+            *short_bytes = left.checked_sub(effort)?;
         }
         let reply = run(
             command,

@@ -450,6 +450,12 @@ fn prepare(state: &mut ShardState, bytes: &[u8]) -> Option<Outcome> {
     Some(vote.unwrap_or_else(|vote| vote))
 }
 
+/// Whether it is [`AWAIT`], [`HOLDING`] or [`VALIDATE`].
+#[inline]
+pub fn reads_no_values(command: &Command) -> bool {
+    [AWAIT.id, HOLDING.id, VALIDATE.id].contains(&command.id)
+}
+
 /// Whether it is [`DECIDE`], [`COMMIT`] or [`RUN`].
 #[inline]
 pub fn runs_work(command: &Command) -> bool {

@@ -118,3 +118,16 @@ fn a_replica_stays_until_they_are_done() {
     assert!(world.nodes[leader].turn.shard().is_none());
     assert_eq!(world.replies(read), [Reply::Null]);
 }
+
+#[test]
+fn a_look_at_the_locks_does_not_wait_for_them() {
+    let (mut world, leader, _) = world();
+    world.ask(leader, &[&["get", "n"]]);
+    world.settle();
+    let _reads = under_way(&mut world, leader);
+    let holding = &commands::cross::protocol::HOLDING;
+    let commands = shard::Commands::at_once(holding, base::Db::default(), &[b"holding", b""]);
+    let look = world.submit(leader, commands);
+    world.settle();
+    assert!(world.answer(look).is_some());
+}
