@@ -72,6 +72,8 @@ pub enum Verdict {
     Conflict,
     /// The same, and the lock is that of another batch that has just arrived.
     Contended,
+    /// A key is locked, and the next batch would find it so too. The unit should queue for it.
+    Locked,
     /// The unit needs the checks or the waits of a request of its own.
     Alone,
     /// So do the units behind it, most likely: they are large, or memory is short.
@@ -84,10 +86,11 @@ pub enum Verdict {
 
 impl Verdict {
     /// By their numbers.
-    pub const ALL: [Verdict; 7] = [
+    pub const ALL: [Verdict; 8] = [
         Verdict::Changed,
         Verdict::Conflict,
         Verdict::Contended,
+        Verdict::Locked,
         Verdict::Alone,
         Verdict::Unbatched,
         Verdict::Silent,
@@ -262,8 +265,8 @@ impl Staging<'_> {
         let holder = blocker.and_then(|id| state.locks.holder(id));
         let is_recent = holder.is_some_and(|it| state.stamp().since(it.since) < RECENT);
         Err(match holder.and_then(|it| it.vote.as_ref()) {
-            // It is sealed, or has queued and needs several more rounds. The next batch would find it there too.
-            Some(vote) if vote.is_sealed || !vote.is_cast() && !is_recent => Verdict::Alone,
+            // It is sealed, or has queued and needs several more rounds.
+            Some(vote) if vote.is_sealed || !vote.is_cast() && !is_recent => Verdict::Locked,
             Some(vote) if is_recent && !vote.marks.is_empty() => Verdict::Contended,
             _ => Verdict::Conflict,
         })

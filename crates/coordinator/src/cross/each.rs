@@ -98,7 +98,7 @@ pub(super) async fn run<H: Host>(
     match is_write || call.command.id == commands::import::IMPORTED.id {
         true if has_written => Err(Refusal::Uncertain),
         true => Err(Refusal::Busy),
-        false => Box::pin(super::transaction::run(context, call)).await,
+        false => Box::pin(super::transaction::run(context, call, false)).await,
     }
 }
 

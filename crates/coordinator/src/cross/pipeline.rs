@@ -267,6 +267,7 @@ impl Pipeline {
             scopes: &mut self.scopes,
             replies: &mut self.replies,
             halts: 0,
+            contended: None,
             batching: batched::Batching::default(),
             scripting: scripted::Scripting::default(),
             apart_until: &mut self.apart_until,
@@ -311,6 +312,8 @@ struct Run<'r> {
     replies: &'r mut Vec<Reply<'static>>,
     /// How often the next command has met a lock.
     halts: u32,
+    /// The last command that has lost against other clients so often that it queues for its locks.
+    contended: Option<usize>,
     batching: batched::Batching,
     scripting: scripted::Scripting,
     apart_until: &'r mut usize,
@@ -383,7 +386,10 @@ impl Run<'_> {
             None if context.client().stale && is_local_read(&calls[0], &context.slots) => {
                 Box::pin(each::run(context, &calls[0])).await
             }
-            None => Box::pin(super::transaction::run(context, &calls[0])).await,
+            None => {
+                let queues = self.contended == Some(next);
+                Box::pin(super::transaction::run(context, &calls[0], queues)).await
+            }
         };
         self.replies
             .push(reply.map_err(|refusal| End::Refused(refusal, 1))?);
@@ -503,6 +509,9 @@ impl Run<'_> {
                 let followed = context.follow(shard, &halt).await;
                 let has_moved = followed.map_err(|refusal| End::Refused(refusal, 1))?;
                 self.halts += u32::from(!has_moved);
+                if self.halts == HALTS_MAX {
+                    self.contended = Some(self.replies.len());
+                }
                 Ok(())
             }
             // Reads that have no reply are sent again.

@@ -21,7 +21,7 @@ pub struct Recovery {
     due: BTreeMap<(ShardId, TransactionId), (Duration, u64)>,
     /// When each decision after a vote is due to be dropped, in case its coordinator does not do that.
     decided: BTreeMap<(ShardId, TransactionId), Duration>,
-    /// When decisions are looked at next even if a participant has no known leader. Only a request finds one.
+    /// When decisions are looked at next. That takes a read at each participant, which may be slow.
     next_probe: Duration,
 }
 
@@ -108,14 +108,8 @@ impl Recovery {
                 self.due.insert((shard, holder.id), (due, holder.renewals));
             }
             let decisions = view.locks.decisions.iter();
-            let decisions = decisions.filter(|(id, decision)| {
-                self.decided
-                    .get(&(shard, **id))
-                    .is_none_or(|due| *due <= now)
-                    && decision
-                        .shards
-                        .iter()
-                        .all(|shard| probes || replicas.has_leader(*shard))
+            let decisions = decisions.filter(|(id, _)| {
+                probes && (self.decided.get(&(shard, **id))).is_none_or(|due| *due <= now)
             });
             let decisions: Vec<_> = decisions
                 .map(|(id, decision)| (*id, decision.shards.clone()))
@@ -305,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_without_a_known_leader_is_asked_once_a_second() {
+    fn other_shards_are_asked_once_a_second() {
         let (mut node, mut recovery) = (Node::with_lock(), Recovery::default());
         let decision = Decision {
             time: Timestamp::ZERO,

@@ -13,7 +13,7 @@ use std::time::Duration;
 use base::{Feature, ShardId, SlotMap, Timestamp};
 use commands::cross::protocol::{self, LOCK, PREPARE, Proposal, RELEASE, RENEW, Terms, VALIDATE};
 use commands::cross::{self, Halt, Outcome, Work};
-use commands::transaction::EXEC;
+use commands::transaction::{self, EXEC};
 use commands::{Reply, ScriptEvent};
 use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
@@ -37,15 +37,20 @@ const TOO_MANY_KEYS: Reply<'static> = refusals::text(
     "ERR the transaction locks more than 1048576 keys of one shard; nothing was written; split it up",
 );
 
-/// Runs one command, or the commands of an EXEC.
+/// Runs one command, or the commands of an EXEC. One that `queues` has lost against other clients already, and makes no optimistic
+/// attempt.
 pub(super) async fn run<H: Host>(
     context: &mut Context<'_, H>,
     call: &Call<'_>,
+    queues: bool,
 ) -> Result<Reply<'static>, Refusal> {
     let is_exec = call.command.id == EXEC.id;
     let queued: Vec<Call<'_>> =
         Call::all(if is_exec { call.args[2] } else { call.bytes }).collect();
     let mut transaction = Transaction::new(&queued, if is_exec { call.args[1] } else { &[] });
+    if queues {
+        transaction.claim_named_keys(&context.slots);
+    }
     for _ in 0..ATTEMPTS_MAX {
         return match transaction.attempt(context).await {
             Ok(replies) if is_exec => Ok(Reply::Array(replies)),
@@ -229,21 +234,8 @@ impl<'t> Transaction<'t> {
             false => self.commit_at_home(context, *id, &mut plan).await,
         };
         if let Err(Failure::Conflict) = voted {
-            for (shard, work) in &plan.work {
-                let mut claim = work.claim_with(self.read_mode);
-                // Its keys differ from attempt to attempt, so only whole shards let it finish.
-                if locked_at.is_some() && plan.is_long() {
-                    claim.add(
-                        None,
-                        if plan.has_writes() {
-                            Mode::Exclusive
-                        } else {
-                            self.read_mode
-                        },
-                    );
-                }
-                self.claims.entry(*shard).or_default().extend(&claim);
-            }
+            // Its keys differ from attempt to attempt, so only whole shards let it finish.
+            self.claim(&plan, locked_at.is_some() && plan.is_long());
         }
         voted?;
         if !plan.trace.is_empty()
@@ -260,6 +252,41 @@ impl<'t> Transaction<'t> {
             return Err(Failure::Refused(Refusal::Uncertain));
         }
         plan.into_replies()
+    }
+
+    /// Has the attempts lock the keys that the commands name or watch.
+    fn claim_named_keys(&mut self, slots: &SlotMap) {
+        self.routed_at = slots.epoch();
+        let mut add = |key, mode| {
+            let claim = self.claims.entry(slots.owner_of_key(key)).or_default();
+            claim.add(Some(key), mode);
+        };
+        transaction::watched(self.watched).for_each(|(_, _, key)| add(key, Mode::Shared));
+        for call in self.calls {
+            let mode = match call.command.handler.is_write() {
+                true => Mode::Exclusive,
+                false => Mode::Shared,
+            };
+            let keys = call.command.spec.key_positions(&call.args);
+            keys.for_each(|at| add(call.args[at], mode));
+        }
+        // It would be refused for so many.
+        self.claims.retain(|_, it| it.key_count() <= KEYS_MAX);
+    }
+
+    /// Has later attempts lock the keys of this plan, or their whole shards.
+    fn claim(&mut self, plan: &Plan, whole_shards: bool) {
+        let mode = match plan.has_writes() {
+            true => Mode::Exclusive,
+            false => self.read_mode,
+        };
+        for (shard, work) in &plan.work {
+            let claim = self.claims.entry(*shard).or_default();
+            claim.extend(&work.claim_with(self.read_mode));
+            if whole_shards {
+                claim.add(None, mode);
+            }
+        }
     }
 
     /// Queues for the known locks. Returns a time after it got all of them.

@@ -295,7 +295,7 @@ fn a_read_that_has_queued_for_its_locks_ends_in_one_round_and_keeps_its_place_af
     cluster.requests();
     assert_eq!(cluster.send("mget a b"), ["1 2"]);
     let requests = cluster.requests();
-    let queued = "validate lock await lock decide decide";
+    let queued = "batch-read lock await lock decide decide";
     assert!(requests.ends_with(queued), "{requests}");
     assert!(cluster.is_unlocked());
 }

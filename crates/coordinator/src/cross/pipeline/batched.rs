@@ -21,8 +21,8 @@ const WINDOW_MAX: usize = 4096;
 const CONFLICTS_MAX: u32 = 3;
 /// The same for contention, which the arbiter is likely to end. Those who queue for a hot key make others queue too.
 const CONTENDED_MAX: u32 = 12;
-/// A client that has hung up during a longer wait may have timed out, and sent its writes again.
-const HUNG_UP_AFTER: Duration = Duration::from_millis(100);
+/// A batch that takes longer is slow. A client that has hung up meanwhile may have timed out, and sent its writes again.
+const SLOW: Duration = Duration::from_millis(100);
 
 /// How the batches so far have gone for a pipeline.
 pub(super) struct Batching {
@@ -122,7 +122,10 @@ impl Run<'_> {
                 .await
             }
         };
-        if matches!(verdict, Some(Verdict::Conflict | Verdict::Contended)) {
+        if matches!(
+            verdict,
+            Some(Verdict::Conflict | Verdict::Contended | Verdict::Locked)
+        ) {
             host.note(Event::Conflict);
         }
         if replies.iter().any(Option::is_some) {
@@ -153,22 +156,24 @@ impl Run<'_> {
         if verdict != Verdict::Changed || batching.window < WINDOW_MAX || next > 0 {
             batching.window = (2 * done).clamp(WINDOW_MIN, WINDOW_MAX);
         }
+        let is_slow = host.monotonic() >= start + SLOW;
         match verdict {
             Verdict::Watched => self.replies.push(Reply::NullArray),
-            _ if context.client().hang_up.is_set()
-                && (verdict == Verdict::Silent || host.monotonic() >= start + HUNG_UP_AFTER) =>
-            {
+            _ if context.client().hang_up.is_set() && (verdict == Verdict::Silent || is_slow) => {
                 return Err(End::Refused(Refusal::Unreachable, 1));
             }
-            Verdict::Changed | Verdict::Conflict if batching.conflicts + 1 < CONFLICTS_MAX => {
+            // Slow reads are likely to meet a change again, and each try holds up their shards.
+            Verdict::Changed | Verdict::Conflict
+                if batching.conflicts + 1 < CONFLICTS_MAX && (writes || !is_slow) =>
+            {
                 batching.conflicts += 1;
             }
             Verdict::Contended if batching.conflicts + 1 < CONTENDED_MAX => batching.conflicts += 1,
-            Verdict::Changed
-            | Verdict::Conflict
-            | Verdict::Contended
-            | Verdict::Alone
-            | Verdict::Silent => {
+            Verdict::Changed | Verdict::Conflict | Verdict::Contended | Verdict::Locked => {
+                (*self.apart_until, batching.conflicts) = (next + done + 1, 0);
+                self.contended = Some(next + done);
+            }
+            Verdict::Alone | Verdict::Silent => {
                 (*self.apart_until, batching.conflicts) = (next + done + 1, 0);
             }
             Verdict::Unbatched => batching.from = self.calls.len().min(next + WINDOW_MAX),
