@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
@@ -298,3 +299,24 @@ def test_a_resize_that_would_overfill_a_disk_is_refused_with_the_figures(small_d
     assert has_shards(1)(cluster.status())
     client.delete(*keys[4:])
     assert ask(node, "shard", "resize", 2).stdout == "the cluster has 2 shards now\n"
+
+
+def test_a_busy_sorted_set_moves_with_all_of_its_changes(make_cluster, resizer):
+    """With `-s`, it prints the longest write. The tests of `keyspace::moves` count the bytes that move under the lock."""
+    members = 500_000 if FULL else 50_000
+    cluster = make_cluster(3, cluster__shards=2).start()
+    node, longest, writes = cluster.nodes[0], 0, 0
+    with node.connect(timeout=SECONDS) as connection:
+        # The key `a` is on shard 1.
+        for first in range(0, members, 5000):
+            connection.call("ZADD", "a", *(word for it in range(first, first + 5000) for word in (0, b"%048d" % it)))
+        process, began = resizer(node, 1), time.monotonic()
+        while process.poll() is None:
+            started = time.monotonic()
+            connection.call("ZINCRBY", "a", 1, b"%048d" % (writes * 7919 % members))
+            longest, writes = max(longest, time.monotonic() - started), writes + 1
+        print(f"the longest of {writes} writes took {longest:.3f} s, and the resize {time.monotonic() - began:.1f} s")
+        assert process.returncode == 0, process.stderr.read()
+        scores = connection.call("ZRANGE", "a", "(0", "+inf", "BYSCORE", "WITHSCORES")[1::2]
+        assert sum(map(int, scores)) == writes and connection.call("ZCARD", "a") == members
+    assert verify(node) == (0, ["consistent"])

@@ -147,6 +147,8 @@ features! {
         FirstFormat,
         /// Rules place the keys of a prefix apart from the others of their slots.
         Families,
+        /// A move sends only the changes of a large value under its lock.
+        MovedPatches,
     }
 }
 

@@ -29,7 +29,7 @@ fn page(keyspace: &ShardState, since: Option<u64>) -> Vec<u8> {
     let (page, next) = keyspace.page(
         SlotRange::ALL,
         &base::KeyFilter::ALL,
-        since,
+        since.map_or(keyspace::Phase::Early, keyspace::Phase::Since),
         PageCursor::default(),
         1 << 30,
     );

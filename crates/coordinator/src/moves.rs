@@ -3,7 +3,7 @@
 //! A move goes batch by batch, and each batch is a transaction whose home is the target:
 //! 1. A slot that is larger than a batch is copied to the target while writes go on.
 //! 2. The source locks the slots. Commands for them wait from here on.
-//! 3. The keys, or those that changed since step 1, go to the target. The entry with the last of them is the commit.
+//! 3. The keys, or what has changed since step 1, go to the target. The entry with the last of them is the commit.
 //! 4. The source drops the slots, and sends the waiting commands to the target.
 //!
 //! The mover keeps nothing durable. If it dies, [`Recovery`](crate::Recovery) finishes or aborts its batch, and any node can
@@ -227,7 +227,7 @@ impl<H: Host> Mover<'_, H> {
         let is_large = bytes > 2 * self.batch_bytes && self.failures + 1 < ATTEMPTS_MAX;
         if is_large {
             let (last, _) = self.copy(batch, false, None).await?;
-            self.stage(batch, &last).await?;
+            self.stage(batch, &last, true).await?;
         }
         let timeout_ms = (TIMEOUT_MS + (bytes / BYTES_PER_MS) as u64) << self.expirations;
         let (early, since) = (self.staged, is_large.then_some(version));
@@ -318,7 +318,7 @@ impl<H: Host> Mover<'_, H> {
             match &mut parts[..] {
                 [Reply::Bulk(page), Reply::Bulk(next)] => {
                     cursor = next.to_vec();
-                    self.stage(batch, page).await?;
+                    self.stage(batch, page, !is_locked).await?;
                 }
                 [Reply::Bulk(page), Reply::Null, Reply::Bulk(departure)] => {
                     return Ok((std::mem::take(page).into_owned(), departure.to_vec()));
@@ -328,8 +328,9 @@ impl<H: Host> Mover<'_, H> {
         }
     }
 
-    async fn stage(&mut self, batch: Batch, page: &[u8]) -> Result<(), Failure> {
-        let args = [&self.name(batch)[..], &numbers([self.staged]), page];
+    async fn stage(&mut self, batch: Batch, page: &[u8], is_early: bool) -> Result<(), Failure> {
+        let place = numbers([self.staged].into_iter().chain(is_early.then_some(1)));
+        let args = [&self.name(batch)[..], &place, page];
         match self.ask(batch.id.home, &STAGE, &args).await? {
             Reply::Ok => self.staged += 1,
             reply => return Err(Failure::Reply(reply)),

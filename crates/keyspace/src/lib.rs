@@ -59,7 +59,7 @@ pub use memory::access::NoTouch;
 pub use memory::budget::Budget;
 pub use memory::eviction::{Among, Coldness, Eviction, Policy, Relief};
 pub use metrics::{CallCounts, Lookups, Metrics, ScriptCalls};
-pub use moves::{Departure, PageCursor, Pages, Staging};
+pub use moves::{Departure, PageCursor, Pages, Phase, Staging};
 pub use ownership::SlotOwnership;
 pub use scripts::{Digest, FunctionIndex, ListFunctions, Scripts};
 pub use settings::{Settings, SettingsFull};

@@ -2,21 +2,27 @@
 //!
 //! The source reads its keys as *pages* (`pages`). The target keeps them as staged bytes, which no command sees, and then accepts
 //! them all at once. The source drops the slots last. A key keeps its value, encoding, expiries, version and access data.
+//!
+//! A large value is copied before the lock, from a `frozen` copy. Under the lock only a `patch` follows.
 
+mod frozen;
 mod pages;
+mod patch;
+mod pieces;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::{Db, KeyFilter, ShardId, Slot, SlotMap, SlotRange, Timestamp, varint};
+use base::{Db, KeyFilter, ShardId, Slot, SlotMap, SlotRange, Timestamp, lock, varint};
 
+pub(crate) use frozen::Frozen;
 use pages::Decoded;
-pub use pages::PageCursor;
+pub use pages::{PageCursor, Phase};
 
 use crate::ShardState;
 use crate::tables::entry::Item;
+use crate::tables::hasher::Hasher;
 use crate::versions::History;
 
 /// The size of a slot with more keys is estimated from this many.
@@ -32,6 +38,8 @@ pub struct Staging {
     /// The attempt's nonce, little-endian, and then the pages; empty without an attempt. Snapshots have a slice for each.
     pub(crate) records: Vec<Arc<[u8]>>,
     bytes: usize,
+    /// The content of the first pages. Not part of the state: it only saves [`ShardState::accept_slots`] the time.
+    decoded: Decoded,
 }
 
 impl Staging {
@@ -56,6 +64,21 @@ impl Staging {
     /// The size of the staged pages.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The memory of the keys that are decoded already.
+    pub(crate) fn decoded_bytes(&self) -> usize {
+        self.decoded.memory_bytes()
+    }
+
+    /// Takes the content of the first pages; `None` if they are malformed or missing.
+    fn decode(&mut self, pages: usize, hasher: Hasher) -> Option<Decoded> {
+        let known = Some(std::mem::take(&mut self.decoded)).filter(|it| it.pages <= pages);
+        let mut decoded = known.unwrap_or_default();
+        while decoded.pages < pages {
+            decoded.read(hasher, self.records.get(1 + decoded.pages)?)?;
+        }
+        Some(decoded)
     }
 
     fn pages_of(&self, nonce: u64) -> usize {
@@ -178,29 +201,34 @@ impl ShardState {
         }
     }
 
+    /// Decodes the staged pages, which must all be of the early pass, so that this does not have to be done under the lock.
+    pub fn decode_staged(&mut self) {
+        let pages = self.staging.records.len().saturating_sub(1);
+        self.staging.decoded = self.staging.decode(pages, self.hasher).unwrap_or_default();
+    }
+
     /// Takes over slots that this shard does not own, and returns the number of their keys. `None` if the pages are incomplete;
     /// then only the staged pages are gone.
     pub fn accept_slots(&mut self, departure: &Departure, pages: Pages<'_>) -> Option<usize> {
-        let (range, staging) = (departure.range, std::mem::take(&mut self.staging));
+        let (range, mut staging) = (departure.range, std::mem::take(&mut self.staging));
         if staging.pages_of(pages.nonce) != pages.staged {
             return None;
         }
-        let mut staged = staging.records.into_iter().skip(1).take(pages.staged);
-        let early = Decoded::of(self, departure, staged.by_ref().take(pages.early))?;
-        let last = Decoded::of(self, departure, staged.chain([pages.last.into()]))?;
-        let mut kept: BTreeSet<(Db, u64)> = last.kept.into_iter().collect();
-        let mut items = early.items;
-        items.retain(|(db, item)| kept.remove(&(*db, pages::identity(self, item.occupied()))));
-        if !kept.is_empty() || last.has_gaps {
-            return None;
+        let early = staging.decode(pages.early.min(pages.staged), self.hasher)?;
+        let (staged, mut late) = (staging.records.into_iter().skip(1), Decoded::default());
+        for page in staged.take(pages.staged).skip(pages.early) {
+            late.read(self.hasher, &page)?;
         }
-        items.extend(last.items);
+        late.read(self.hasher, pages.last)?;
+        let items = late.into_items(early, self, departure)?;
         let count = items.len();
         self.catch_up(departure.time);
         self.versions.inherit(range, &departure.history);
         // In format 2 this shard's time may still be behind: what has expired at the source must not come back.
         self.at_time(departure.time.max(self.stamp), |state| {
             for (db, item) in items {
+                // A snapshot that is running must take the key for a new one.
+                item.occupied().set_epoch(state.epoch);
                 state.insert_moved(db, item);
             }
         });
@@ -230,6 +258,8 @@ impl ShardState {
                 }
             }
         }
+        let frozen = std::mem::take(&mut *lock(&self.frozen));
+        self.discarded.extend(frozen.into_items());
         self.versions.note_departure();
         self.events.touch_all();
         self.change_owners(self.slots.map().with_owner_of(range, keys, to));

@@ -5,10 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
+use std::sync::Mutex;
 
 use base::{Db, Format, Timestamp};
 
 use crate::keyspace::CURSOR_HASH_BITS;
+use crate::moves::Frozen;
 use crate::tables::database::Database;
 use crate::{
     Decision, Entry, Eviction, Holder, Import, Imports, Keyspace, Limits, Locks, Metrics, Scripts,
@@ -32,6 +34,8 @@ pub struct ShardState {
     pub slots: SlotOwnership,
     /// The keys of slots that are moving here.
     pub staging: Staging,
+    /// Large values of slots that are moving away. Not replicated. Pages are reads, so it has a lock of its own.
+    pub(crate) frozen: Mutex<Frozen>,
     /// The encoded replies to transactions whose decisions are kept, for a coordinator that has lost them. Not replicated.
     pub kept_replies: BTreeMap<TransactionId, Vec<u8>>,
     /// Not replicated.
@@ -81,6 +85,7 @@ impl ShardState {
             imports: Imports::default(),
             slots: SlotOwnership::default(),
             staging: Staging::default(),
+            frozen: Mutex::default(),
             metrics: Metrics::default(),
             speculations: Speculations::default(),
             position: None,
@@ -265,12 +270,13 @@ impl ShardState {
             + self.scripts.memory_used()
             + self.reserved_bytes
             + self.staging.bytes()
+            + self.staging.decoded_bytes()
             + self.retained_bytes()
     }
 
-    /// [`ShardState::memory_used`] without the [retained bytes](Keyspace::retained_bytes): the size to which
-    /// `maxmemory` applies.
+    /// [`ShardState::memory_used`] without the [retained bytes](Keyspace::retained_bytes) and the second copy of keys that are
+    /// moving here: the size to which `maxmemory` applies.
     pub fn live_bytes(&self) -> usize {
-        self.memory_used() - self.retained_bytes()
+        self.memory_used() - self.retained_bytes() - self.staging.decoded_bytes()
     }
 }

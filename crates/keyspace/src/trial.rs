@@ -36,6 +36,7 @@ impl ShardState {
             slots: _,
             staging: _,
             // These are not part of the state.
+            frozen: _,
             kept_replies: _,
             metrics: _,
             speculations: _,

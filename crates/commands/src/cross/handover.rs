@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 use base::{Db, Feature, KeyFilter, ShardId, Slot, SlotMap, SlotRange, varint};
 use keyspace::{
-    Claim, Decision, Departure, Digest, Holder, PageCursor, Pages, ShardState, TransactionId,
+    Claim, Decision, Departure, Digest, Holder, PageCursor, Pages, Phase, ShardState, TransactionId,
 };
 
 use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, may_enter, number};
@@ -77,7 +77,7 @@ pub static PAGE: Command = internal(
     4,
     Handler::Read(|state, args, _| page(state, args).unwrap_or(MALFORMED)),
 );
-/// Takes [`Batch::encode`], the page's number, and the page.
+/// Takes [`Batch::encode`]; the page's number, and 1 if it is of the early pass, which older nodes ignore; and the page.
 pub static STAGE: Command = internal(
     464,
     "slots-stage",
@@ -353,13 +353,13 @@ fn page(state: &ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
     if !(state.slots.map()).owns_all(state.slots.shard(), range, &keys) {
         return Some(NOT_OWNER);
     }
-    let (page, next) = state.page(
-        range,
-        &keys,
-        since,
-        PageCursor::decode(args[3])?,
-        page_bytes,
-    );
+    let phase = match since {
+        _ if !is_locked => Phase::Early,
+        Some(since) => Phase::Since(since),
+        None => Phase::Whole,
+    };
+    let cursor = PageCursor::decode(args[3])?;
+    let (page, next) = state.page(range, &keys, phase, cursor, page_bytes);
     let mut parts = vec![Reply::Bulk(page.into())];
     match next {
         Some(next) => parts.push(owned(next.encode())),
@@ -387,12 +387,18 @@ fn admit_page(
 }
 
 fn stage(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
-    let ((batch, keys), number) = (Batch::decode(args[1])?, size(&mut { args[2] })?);
-    Some(match admit_page(state, batch, &keys, args[3]) {
-        Err(refusal) => refusal,
-        Ok(()) if state.staging.stage(batch.id.nonce, number, args[3]) => Reply::Ok,
-        Ok(()) => INCOMPLETE,
-    })
+    let ((batch, keys), place) = (Batch::decode(args[1])?, &mut { args[2] });
+    let (page, is_early) = (size(place)?, number(place) == Some(1));
+    if let Err(refusal) = admit_page(state, batch, &keys, args[3]) {
+        return Some(refusal);
+    }
+    if !state.staging.stage(batch.id.nonce, page, args[3]) {
+        return Some(INCOMPLETE);
+    }
+    if is_early {
+        state.decode_staged();
+    }
+    Some(Reply::Ok)
 }
 
 fn accept(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {

@@ -1,4 +1,4 @@
-//! The keys of a range of slots as pages of bounded size. Reading them keeps no state at the source, so any leader can go on.
+//! The keys of a range of slots as pages of bounded size. Any leader can go on reading them.
 //!
 //! A page is a list of records. Each starts with its tag; numbers are little-endian.
 //!
@@ -8,17 +8,21 @@
 //! | `OPEN_RUN`, `OPEN_PARTS` | the same without the value, which follows in pieces, also on later pages |
 //! | `PIECE`, `LAST_PIECE` | a length u32, and bytes of the value or a piece as in a snapshot |
 //! | `KEEP` | the database u8 and the identity u64 of a key that has not changed since an earlier pass copied it |
+//! | `OPEN_PATCH` | format 3: as `OPEN_RUN`, and the identity u64 that the key had in an earlier pass; the pieces are a [`patch`] |
 //!
-//! A key that changes between two of its pages gets no last piece.
+//! A key that changes between two of its pages gets no last piece, unless it is [`Frozen`].
 
-use std::ops::Deref;
+use std::collections::BTreeMap;
 
 use base::field::take;
-use base::{Db, KeyFilter, Slot, SlotRange, varint};
+use base::{Db, Feature, KeyFilter, Slot, SlotRange, lock, varint};
 
+use super::frozen::Frozen;
+use super::patch;
+use super::pieces::{Offset, read_piece, write_piece, write_run};
 use crate::memory::access::Access;
 use crate::snapshot::encoding::{
-    SLICE_BYTES, StoredHead, decode_entry, decode_head, encode_entry, encode_head,
+    SLICE_BYTES, decode_entry, decode_head, encode_entry, encode_head,
 };
 use crate::snapshot::loader::head_of;
 use crate::tables::entry::{Entry, Head, Item};
@@ -34,9 +38,18 @@ const OPEN_PARTS: u8 = 2;
 const PIECE: u8 = 3;
 const LAST_PIECE: u8 = 4;
 const KEEP: u8 = 5;
+const OPEN_PATCH: u8 = 6;
 
-/// Where the next piece of a value starts. It means the same on every replica.
-type Offset = (u64, u64);
+/// What a pass over the keys is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// It copies all keys while writes go on.
+    Early,
+    /// It copies all keys under the lock.
+    Whole,
+    /// It copies under the lock what has changed since the early pass, before which [`Keyspace::changes`] was this.
+    Since(u64),
+}
 
 /// Where a page starts. The default is the start of any range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,6 +86,7 @@ impl PageCursor {
 struct Page {
     out: Vec<u8>,
     limit_bytes: usize,
+    phase: Phase,
 }
 
 impl Page {
@@ -95,21 +109,39 @@ impl Page {
     }
 
     /// Adds a key, or its remaining pieces. If the page fills up first, the error is [`PageCursor::open`].
-    fn add_key(
+    fn add_key<'k>(
         &mut self,
         keyspace: &Keyspace,
         db: Db,
-        entry: Entry<'_>,
-        since: Option<u64>,
+        mut entry: Entry<'k>,
+        frozen: Option<&'k mut Frozen>,
         open: Option<(u64, Offset)>,
     ) -> Result<(), Option<(u64, Offset)>> {
         let piece_bytes = self.piece_bytes();
+        let version = keyspace.versions.whole(entry.version());
+        let is_kept = matches!(self.phase, Phase::Since(since) if version <= since);
+        let mut patch = None;
+        match (self.phase, frozen) {
+            (Phase::Early, Some(frozen)) => {
+                if open.is_none() {
+                    frozen.freeze(db, entry, piece_bytes);
+                }
+                entry = frozen.get(db, entry.key()).unwrap_or(entry);
+            }
+            (Phase::Since(_), Some(frozen)) if !is_kept => {
+                patch = frozen.patch(keyspace, db, entry);
+            }
+            _ => {}
+        }
+        // An offset into a patch means nothing to a leader that has another one, or none.
+        let source = || identity(keyspace, entry) ^ patch.map_or(0, |(old, _)| old.rotate_left(16));
         let mut offset = match open {
-            Some((known, offset)) if known == identity(keyspace, entry) => offset,
+            Some((known, offset)) if known == source() => offset,
             Some(_) => return Ok(()),
             None => {
                 let tag = match entry.run() {
-                    _ if Some(keyspace.versions.whole(entry.version())) <= since => KEEP,
+                    _ if is_kept => KEEP,
+                    _ if patch.is_some() => OPEN_PATCH,
                     Some(run) if run.len() <= piece_bytes => WHOLE,
                     Some(_) => OPEN_RUN,
                     None => OPEN_PARTS,
@@ -124,6 +156,7 @@ impl Page {
                         WHOLE => encode_entry(entry, out),
                         _ => encode_head(entry, out),
                     }
+                    out.extend(patch.iter().flat_map(|(old, _)| old.to_le_bytes()));
                 });
                 written.ok_or(None)?;
                 if matches!(tag, KEEP | WHOLE) {
@@ -137,13 +170,16 @@ impl Page {
                 let start = out.len();
                 out.extend([LAST_PIECE, 0, 0, 0, 0]);
                 let body = out.len();
-                let next = write_piece(entry, keyspace.hasher, offset, body + piece_bytes, out);
+                let next = match patch {
+                    Some((_, patch)) => write_run(patch, offset, body + piece_bytes, out),
+                    None => write_piece(entry, keyspace.hasher, offset, body + piece_bytes, out),
+                };
                 let length = u32::try_from(out.len() - body).expect("elements are below 4 GiB");
                 out[start] = next.map_or(LAST_PIECE, |_| PIECE);
                 out[start + 1..body].copy_from_slice(&length.to_le_bytes());
                 next
             });
-            match next.ok_or_else(|| Some((identity(keyspace, entry), offset)))? {
+            match next.ok_or_else(|| Some((source(), offset)))? {
                 Some(next) => offset = next,
                 None => return Ok(()),
             }
@@ -154,11 +190,16 @@ impl Page {
 /// The content of the pages of one pass.
 #[derive(Default)]
 pub(super) struct Decoded {
-    pub(super) items: Vec<(Db, Item)>,
-    /// The database and identity in each `KEEP`.
-    pub(super) kept: Vec<(Db, u64)>,
-    /// Some key lacks its last piece.
-    pub(super) has_gaps: bool,
+    /// How many it has read.
+    pub(super) pages: usize,
+    items: Vec<(Db, Item)>,
+    /// The memory of those items.
+    items_bytes: usize,
+    /// The keys of an earlier pass that are still there, by database and identity; with a patch if they have changed.
+    kept: BTreeMap<(Db, u64), Option<Box<Open>>>,
+    open: Option<Open>,
+    /// Some key before the open one lacks its last piece.
+    has_gaps: bool,
 }
 
 /// A key whose pieces are arriving.
@@ -166,25 +207,31 @@ struct Open {
     db: Db,
     accessed: Access,
     head: Vec<u8>,
-    /// A run of bytes is collected as a string.
     value: Object,
+    /// If the value is a patch, the identity of the state that it applies to.
+    patches: Option<u64>,
 }
 
 impl ShardState {
-    /// The page of about `limit_bytes` at `cursor`, and the cursor of the next one unless it is the last. Keys that have not
-    /// changed since [`Keyspace::changes`] was `since` are only named.
+    /// The page of about `limit_bytes` at `cursor`, and the cursor of the next one unless it is the last.
     pub fn page(
         &self,
         range: SlotRange,
         keys: &KeyFilter,
-        since: Option<u64>,
+        phase: Phase,
         cursor: PageCursor,
         limit_bytes: usize,
     ) -> (Vec<u8>, Option<PageCursor>) {
         let mut page = Page {
             out: Vec::new(),
             limit_bytes: limit_bytes.max(1),
+            phase,
         };
+        let has_patches = self.logged_format.has(Feature::MovedPatches);
+        let mut frozen = lock(&self.frozen);
+        if phase == Phase::Early && cursor == PageCursor::default() {
+            *frozen = Frozen::default();
+        }
         let [first_db, first_slot, first_hash, _] = cursor.position;
         for db in Db::all().filter(|db| u64::from(db.number()) >= first_db) {
             let resumes = u64::from(db.number()) == first_db;
@@ -207,8 +254,9 @@ impl ShardState {
                     previous = Some((hash, rank));
                     let position = [number, slot, hash, rank];
                     let open = cursor.open.filter(|_| position == cursor.position);
+                    let frozen = has_patches.then_some(&mut *frozen);
                     if position >= cursor.position
-                        && let Err(open) = page.add_key(self, db, item.occupied(), since, open)
+                        && let Err(open) = page.add_key(self, db, item.occupied(), frozen, open)
                     {
                         return (page.out, Some(PageCursor { position, open }));
                     }
@@ -226,85 +274,115 @@ pub(super) fn identity(keyspace: &Keyspace, entry: Entry<'_>) -> u64 {
 }
 
 impl Decoded {
-    /// `None` if the pages are malformed, or have keys that the move does not take.
-    pub(super) fn of(
-        keyspace: &Keyspace,
-        departure: &Departure,
-        pages: impl Iterator<Item = impl Deref<Target = [u8]>>,
-    ) -> Option<Decoded> {
-        let (mut decoded, mut open) = (Decoded::default(), None::<Open>);
-        for page in pages {
-            let bytes = &mut &page[..];
-            while let Some([tag]) = take(bytes) {
-                if matches!(tag, PIECE | LAST_PIECE) {
-                    let length = u32::from_le_bytes(take(bytes)?) as usize;
-                    let piece = bytes.split_off(..length)?;
-                    match &mut open.as_mut()?.value {
-                        Object::String(run) => run.extend_from_slice(piece),
-                        parts => parts.read_piece(keyspace.hasher, piece).ok()?,
-                    }
-                    if tag == LAST_PIECE {
-                        decoded.items.push(open.take()?.close(keyspace)?);
-                    }
-                } else {
-                    decoded.has_gaps |= open.is_some();
-                    open = decoded.decode_key(keyspace, tag, bytes).ok()?;
+    /// Reads the next page; `None` if it is malformed.
+    pub(super) fn read(&mut self, hasher: Hasher, mut page: &[u8]) -> Option<()> {
+        let bytes = &mut page;
+        while let Some([tag]) = take(bytes) {
+            if !matches!(tag, PIECE | LAST_PIECE) {
+                self.has_gaps |= self.open.is_some();
+                self.open = self.decode_key(tag, bytes).ok()?;
+                continue;
+            }
+            let length = u32::from_le_bytes(take(bytes)?) as usize;
+            let piece = bytes.split_off(..length)?;
+            read_piece(&mut self.open.as_mut()?.value, hasher, piece)?;
+            if let Some(open) = self.open.take_if(|_| tag == LAST_PIECE) {
+                match open.patches {
+                    Some(old) => drop(self.kept.insert((open.db, old), Some(Box::new(open)))),
+                    None => self.push(open.close()?),
                 }
             }
         }
-        decoded.has_gaps |= open.is_some();
+        self.pages += 1;
+        Some(())
+    }
+
+    fn push(&mut self, (db, item): (Db, Item)) {
+        self.items_bytes += item.occupied().memory_bytes();
+        self.items.push((db, item));
+    }
+
+    /// The memory of its keys.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.items_bytes + self.open.as_ref().map_or(0, |it| it.value.memory_bytes())
+    }
+
+    /// The keys of a move whose locked pass this is. `None` if some are missing, or if the move does not take them.
+    pub(super) fn into_items(
+        mut self,
+        early: Decoded,
+        keyspace: &Keyspace,
+        departure: &Departure,
+    ) -> Option<Vec<(Db, Item)>> {
         let is_inside = |(_, item): &(Db, Item)| {
             departure.range.contains(Slot::of_key(item.key()))
                 && departure.keys.contains(item.key())
         };
-        decoded.items.iter().all(is_inside).then_some(decoded)
+        if !early.items.iter().chain(&self.items).all(is_inside) {
+            return None;
+        }
+        let mut items = Vec::new();
+        for (db, item) in early.items {
+            match self.kept.remove(&(db, identity(keyspace, item.occupied()))) {
+                Some(Some(patch)) => items.push(patch.apply_to(item, keyspace.hasher)?),
+                Some(None) => items.push((db, item)),
+                None => {}
+            }
+        }
+        items.append(&mut self.items);
+        (self.kept.is_empty() && !self.has_gaps && self.open.is_none()).then_some(items)
     }
 
     /// Takes a record that is no piece. Returns the key if its pieces follow.
-    fn decode_key(
-        &mut self,
-        keyspace: &Keyspace,
-        tag: u8,
-        bytes: &mut &[u8],
-    ) -> Result<Option<Open>, &'static str> {
+    fn decode_key(&mut self, tag: u8, bytes: &mut &[u8]) -> Result<Option<Open>, &'static str> {
         const MALFORMED: &str = "malformed page";
         let db = take(bytes).and_then(|[db]| Db::new(db).ok());
         let db = db.ok_or(MALFORMED)?;
         if tag == KEEP {
             let identity = u64::from_le_bytes(take(bytes).ok_or(MALFORMED)?);
-            self.kept.push((db, identity));
+            self.kept.insert((db, identity), None);
             return Ok(None);
         }
         let accessed = Access(u32::from_le_bytes(take(bytes).ok_or(MALFORMED)?));
         if tag == WHOLE {
             let (stored, run) = decode_entry(bytes)?;
-            let item = item_of_run(&arriving_head(keyspace, &stored, accessed), run);
-            self.items.push((db, item));
+            self.push((db, item_of_run(&head_of(&stored, accessed), run)));
             return Ok(None);
         }
         let start = *bytes;
         let stored = decode_head(bytes)?;
+        let head = start[..start.len() - bytes.len()].to_vec();
+        let patches = (tag == OPEN_PATCH).then(|| take(bytes).ok_or(MALFORMED));
         let value = match tag {
-            OPEN_RUN => Some(Object::String(Vec::new())),
+            OPEN_RUN | OPEN_PATCH => Some(Object::String(Vec::new())),
             OPEN_PARTS => Object::with_parts(stored.kind, stored.encoding),
             _ => None,
         };
         Ok(Some(Open {
             db,
             accessed,
-            head: start[..start.len() - bytes.len()].to_vec(),
+            head,
             value: value.ok_or(MALFORMED)?,
+            patches: patches.transpose()?.map(u64::from_le_bytes),
         }))
     }
 }
 
 impl Open {
-    fn close(self, keyspace: &Keyspace) -> Option<(Db, Item)> {
-        let head = arriving_head(
-            keyspace,
-            &decode_head(&mut &self.head[..]).ok()?,
-            self.accessed,
-        );
+    /// For a patch.
+    fn apply_to(mut self, old: Item, hasher: Hasher) -> Option<(Db, Item)> {
+        let (head, entry) = (decode_head(&mut &self.head[..]).ok()?, old.occupied());
+        let fits =
+            (head.key, head.kind, head.encoding) == (entry.key(), entry.kind(), entry.encoding());
+        self.value = match &self.value {
+            Object::String(patch) if fits => patch::apply(old, patch, hasher)?,
+            _ => return None,
+        };
+        self.close()
+    }
+
+    fn close(self) -> Option<(Db, Item)> {
+        let head = head_of(&decode_head(&mut &self.head[..]).ok()?, self.accessed);
         let item = match self.value {
             Object::String(run) => {
                 (head.encoding.allows(head.kind, &run)).then(|| item_of_run(&head, &run))
@@ -315,44 +393,9 @@ impl Open {
     }
 }
 
-/// A snapshot that is running must take the key for a new one.
-fn arriving_head<'b>(keyspace: &Keyspace, stored: &StoredHead<'b>, accessed: Access) -> Head<'b> {
-    Head {
-        epoch: keyspace.epoch,
-        ..head_of(stored, accessed)
-    }
-}
-
 fn item_of_run(head: &Head<'_>, run: &[u8]) -> Item {
     match head.kind {
         Kind::String => Item::string(head, run),
         _ => Item::packed(head, run),
     }
-}
-
-/// Appends the value from `from` on until `out` has `until` bytes. Returns where it goes on, unless it has ended.
-fn write_piece(
-    entry: Entry<'_>,
-    hasher: Hasher,
-    from: Offset,
-    until: usize,
-    out: &mut Vec<u8>,
-) -> Option<Offset> {
-    let index = |number| usize::try_from(number).ok();
-    if let Some(run) = entry.run() {
-        let rest = run.get(index(from.0)?..)?;
-        let length = rest.len().min(until - out.len());
-        out.extend_from_slice(&rest[..length]);
-        return (length < rest.len()).then_some((from.0 + length as u64, 0));
-    }
-    let object = entry.object().expect("a value is a run or has parts");
-    // The places in a table differ between replicas, but the order of the hashes does not.
-    if let Object::Members(members) = object {
-        let (spot, _) = members.table().range(hasher, from.0, u64::MAX).next()?;
-        let next = object.write_piece(spot.place(), until, out)?;
-        let (_, member) = members.iter_from(next).next()?;
-        return Some((hasher.hash(member.key()), 0));
-    }
-    let next = object.write_piece((index(from.0)?, index(from.1)?), until, out)?;
-    Some((next.0 as u64, next.1 as u64))
 }

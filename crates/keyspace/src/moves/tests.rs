@@ -1,7 +1,9 @@
-use base::{Db, ShardId, Slot, SlotRange, Timestamp};
+use base::{Db, Format, ShardId, Slot, SlotRange, Timestamp};
 
-use super::{PageCursor, Pages, SAMPLE_ENTRIES};
-use crate::{Absent, Class, Classes, End, Expiry, ShardState, SnapshotLoader};
+use super::{PageCursor, Pages, Phase, SAMPLE_ENTRIES};
+use crate::{
+    Absent, Class, Classes, End, Expiry, ShardState, SnapshotLoader, StreamId, Trim, TrimWork,
+};
 
 const TARGET: ShardId = ShardId(1);
 
@@ -32,10 +34,10 @@ fn restored(keyspace: &mut ShardState) -> ShardState {
     finish_snapshot(keyspace)
 }
 
-fn pass(source: &ShardState, range: SlotRange, since: Option<u64>) -> Vec<Vec<u8>> {
+fn pass(source: &ShardState, range: SlotRange, phase: Phase) -> Vec<Vec<u8>> {
     let (mut pages, mut cursor) = (Vec::new(), Some(PageCursor::default()));
     while let Some(from) = cursor {
-        let (page, next) = source.page(range, &base::KeyFilter::ALL, since, from, 300);
+        let (page, next) = source.page(range, &base::KeyFilter::ALL, phase, from, 300);
         pages.push(page);
         cursor = next;
     }
@@ -49,10 +51,14 @@ fn accept(
     early: &[Vec<u8>],
     since: Option<u64>,
 ) -> Option<usize> {
-    let mut late = pass(source, range, since);
+    let mut late = pass(source, range, since.map_or(Phase::Whole, Phase::Since));
     let last = late.pop().unwrap();
     for (number, page) in early.iter().chain(&late).enumerate() {
         assert!(target.staging.stage(9, number, page));
+        // Also a replica that has decoded only some of them must get the same keys.
+        if number < early.len() / 2 {
+            target.decode_staged();
+        }
     }
     let pages = Pages {
         nonce: 9,
@@ -158,10 +164,11 @@ fn the_locked_pass_carries_only_changes_and_notices_what_the_early_one_lacks() {
             Expiry::Clear,
         );
     }
-    let (since, early) = (Some(source.changes()), pass(&source, range, None));
+    let (since, early) = (source.changes(), pass(&source, range, Phase::Early));
     source.remove(db(), b"key1");
     source.set(db(), b"key2", b"new", Expiry::Clear);
-    assert!(pass(&source, range, since).concat().len() < 1100);
+    assert!(pass(&source, range, Phase::Since(since)).concat().len() < 1100);
+    let since = Some(since);
 
     let other = Db::new(1).unwrap();
     source.swap_dbs(db(), other);
@@ -173,6 +180,107 @@ fn the_locked_pass_carries_only_changes_and_notices_what_the_early_one_lacks() {
         target.entry(db(), b"key2").unwrap().string(),
         Some(&b"new"[..])
     );
+}
+
+const LARGE: [&str; 6] = ["zset", "hash", "set", "list", "stream", "string"];
+const ELEMENTS: u64 = 20_000;
+
+/// Adds an element to each of [`LARGE`]. Beyond [`ELEMENTS`], it also removes one and changes another.
+fn write_large(keyspace: &mut ShardState, number: u64) {
+    let element = |number: u64| format!("{number:040}").into_bytes();
+    let (new, old) = (element(number), number.checked_sub(ELEMENTS));
+    let others = old.map(|old| (element(old), element(ELEMENTS / 2 + old)));
+    let zset = keyspace.change_sorted_set(db(), b"zset", Absent::Make, |zset| {
+        zset.set(&new, 0.0);
+        if let Some((gone, changed)) = &others {
+            zset.remove(gone);
+            zset.remove(changed);
+            zset.set(changed, -0.0);
+        }
+    });
+    let hash = keyspace.change_hash(db(), b"hash", Absent::Make, |hash| {
+        hash.set_with_expiry(&new, b"", Expiry::At(at(9000)));
+        if let Some((gone, changed)) = &others {
+            hash.remove(gone);
+            hash.set_expiry(changed, None);
+        }
+    });
+    let set = keyspace.change_members(db(), b"set", Absent::Make, |set| {
+        set.add(&new);
+        others.iter().for_each(|(gone, _)| _ = set.remove(gone));
+    });
+    let list = keyspace.change_list(db(), b"list", Absent::Make, |list| {
+        list.push(End::Head, &[&new]);
+        old.inspect(|_| drop(list.pop(End::Tail)));
+    });
+    let stream = keyspace.change_stream(db(), b"stream", Absent::Make, |stream| {
+        let id = StreamId { ms: number, seq: 1 };
+        stream.append(id, &[b"field", &new]);
+        stream.trim(Trim::MaxLen(ELEMENTS), TrimWork::Exact);
+    });
+    assert!([zset, hash, set, list, stream].iter().all(Result::is_ok));
+    keyspace.append(db(), b"string", &new).unwrap();
+}
+
+fn content(keyspace: &ShardState, key: &str) -> (u32, Vec<u8>) {
+    let (entry, mut bytes) = (keyspace.entry(db(), key.as_bytes()).unwrap(), Vec::new());
+    entry.for_each_piece(&mut |piece| bytes.extend_from_slice(piece));
+    (entry.version(), bytes)
+}
+
+/// Moves large values that are written between any two early pages. Returns the bytes of the early and of the locked pass.
+fn move_busy_values(between_passes: fn(&mut ShardState)) -> (usize, usize) {
+    let ((mut source, mut target), range) = (pair(), SlotRange::ALL);
+    (0..ELEMENTS).for_each(|number| write_large(&mut source, number));
+    let (since, mut early, mut cursor) =
+        (source.changes(), Vec::new(), Some(PageCursor::default()));
+    while let Some(from) = cursor {
+        let (page, next) = source.page(range, &base::KeyFilter::ALL, Phase::Early, from, 64 << 10);
+        write_large(&mut source, ELEMENTS + early.len() as u64);
+        early.push(page);
+        cursor = next;
+    }
+    between_passes(&mut source);
+    let locked = pass(&source, range, Phase::Since(since)).concat().len();
+    let keys = accept(&source, &mut target, range, &early, Some(since));
+    assert_eq!(keys, Some(LARGE.len()));
+    target.check();
+    for key in LARGE {
+        assert!(content(&source, key) == content(&target, key), "{key}");
+    }
+    source.drop_slots(range, &base::KeyFilter::ALL, TARGET);
+    assert!(base::lock(&source.frozen).get(db(), b"zset").is_none());
+    (early.concat().len(), locked)
+}
+
+#[test]
+fn the_locked_pass_carries_only_the_changed_elements_of_busy_values() {
+    let (early, locked) = move_busy_values(|_| {});
+    assert!(
+        early > 5_000_000 && locked < early / 50,
+        "{locked} of {early}"
+    );
+}
+
+#[test]
+fn a_new_leader_and_format_2_send_changed_values_whole() {
+    let new_leader = |source: &mut ShardState| *source = restored(source);
+    for change in [new_leader, |source: &mut ShardState| {
+        source.set_format(Format::V2)
+    }] {
+        let (early, locked) = move_busy_values(change);
+        assert!(locked > early * 9 / 10, "{locked} of {early}");
+    }
+}
+
+#[test]
+fn a_value_that_is_replaced_during_a_move_arrives_as_it_is() {
+    move_busy_values(|source| {
+        for (from, to) in [("set", "other"), ("hash", "set"), ("other", "hash")] {
+            source.rename(db(), from.as_bytes(), to.as_bytes());
+        }
+        source.set(db(), b"string", &[7; 5000], Expiry::At(at(9000)));
+    });
 }
 
 #[test]

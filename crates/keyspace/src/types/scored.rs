@@ -71,6 +71,12 @@ impl Scored {
         unsafe { slice::from_raw_parts(self.at().add(HEADER), len) }
     }
 
+    /// Whether both have the same member and the same bits as score. For two owners of one element it rarely reads memory.
+    pub(crate) fn is_same(&self, other: &Scored) -> bool {
+        self.0 == other.0
+            || (self.score().to_bits(), self.member()) == (other.score().to_bits(), other.member())
+    }
+
     /// The memory of the element, whoever owns it.
     pub(crate) fn allocated_bytes(&self) -> usize {
         size_class(HEADER + self.header().len as usize)

@@ -1,0 +1,181 @@
+//! The difference between two states of a large value. A move sends it under the lock, in place of a value that has changed since
+//! the early pass copied it.
+//!
+//! A patch is a function of the two states. Its numbers are varints, and bytes stand behind their length.
+//!
+//! | value | the patch is a list of |
+//! | --- | --- |
+//! | a hash or set | a changed element's key; then no bytes if it is gone, or else its expiry and value |
+//! | a sorted set | a changed member; then no bytes if it is gone, or else its score, little-endian |
+//! | a string, list or stream | each unit of the new value in order: its bytes, or no bytes and the offset of an equal unit of the old one |
+//!
+//! A unit is a block of a string, or the smallest piece of a value with parts, such as a node.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use base::{Timestamp, varint};
+
+use super::pieces::{Offset, read_piece, write_piece};
+use crate::tables::deadlines::FIELD_EXPIRY_MAX;
+use crate::tables::entry::{Entry, Item};
+use crate::tables::hasher::Hasher;
+use crate::tables::places::Placed;
+use crate::types::member::Member;
+use crate::types::object::Object;
+use crate::types::scored::Scored;
+
+/// The unit of a string.
+const BLOCK_BYTES: usize = 1024;
+
+/// `None` if the value has changed its form, or so much that a patch would be more than half of it.
+pub(super) fn diff(old: Entry<'_>, new: Entry<'_>, hasher: Hasher) -> Option<Vec<u8>> {
+    if (old.kind(), old.encoding()) != (new.kind(), new.encoding()) {
+        return None;
+    }
+    let limit_bytes = new.data_bytes() / 2;
+    match (old.object(), new.object()) {
+        (Some(Object::Members(old)), Some(Object::Members(new))) => {
+            let is_same = |one: &Member, other: &Member| {
+                (one.key(), one.value(), one.expires_at())
+                    == (other.key(), other.value(), other.expires_at())
+            };
+            let put = |member: &Member, out: &mut Vec<u8>| {
+                varint::put(out, member.expires_at().map_or(0, Timestamp::millis));
+                out.extend_from_slice(member.value());
+            };
+            diff_elements([old.iter(), new.iter()], hasher, is_same, put, limit_bytes)
+        }
+        (Some(Object::SortedSet(old)), Some(Object::SortedSet(new))) => {
+            let put = |it: &Scored, out: &mut Vec<u8>| out.extend(it.score().to_le_bytes());
+            let tables = [old, new].map(|it| it.table().iter());
+            diff_elements(tables, hasher, Scored::is_same, put, limit_bytes)
+        }
+        _ => diff_units(old, new, hasher, limit_bytes),
+    }
+}
+
+/// Walks over two tables in their common order.
+fn diff_elements<'t, T: Placed + 't>(
+    tables: [impl Iterator<Item = &'t T>; 2],
+    hasher: Hasher,
+    is_same: impl Fn(&T, &T) -> bool,
+    put: impl Fn(&T, &mut Vec<u8>),
+    limit_bytes: usize,
+) -> Option<Vec<u8>> {
+    let [mut old, mut new] = tables.map(Iterator::peekable);
+    let place = |element: &'t T| (hasher.hash(element.key()), element.key());
+    let (mut patch, mut value) = (Vec::new(), Vec::new());
+    while patch.len() <= limit_bytes {
+        let order = match (old.peek(), new.peek()) {
+            (None, None) => return Some(patch),
+            (Some(before), Some(after)) if is_same(before, after) => {
+                old.next();
+                new.next();
+                continue;
+            }
+            (Some(before), Some(after)) => place(before).cmp(&place(after)),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+        };
+        let before = old.next_if(|_| order.is_le());
+        let after = new.next_if(|_| order.is_ge());
+        value.clear();
+        if let Some(after) = after {
+            put(after, &mut value);
+        }
+        varint::put_bytes(&mut patch, after.or(before)?.key());
+        varint::put_bytes(&mut patch, &value);
+    }
+    None
+}
+
+fn diff_units(
+    old: Entry<'_>,
+    new: Entry<'_>,
+    hasher: Hasher,
+    limit_bytes: usize,
+) -> Option<Vec<u8>> {
+    let (mut patch, mut unit, mut other) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut offsets, mut next) = (BTreeMap::new(), Some((0, 0)));
+    while let Some(offset) = next {
+        next = unit_at(old, hasher, offset, &mut unit);
+        offsets.insert(hasher.hash(&unit), offset);
+    }
+    next = Some((0, 0));
+    while let Some(offset) = next.filter(|_| patch.len() <= limit_bytes) {
+        next = unit_at(new, hasher, offset, &mut unit);
+        let known = offsets.get(&hasher.hash(&unit)).filter(|offset| {
+            unit_at(old, hasher, **offset, &mut other);
+            other == unit
+        });
+        match known {
+            Some(&(first, second)) => {
+                for number in [0, first, second] {
+                    varint::put(&mut patch, number);
+                }
+            }
+            None if unit.is_empty() => {}
+            None => varint::put_bytes(&mut patch, &unit),
+        }
+    }
+    (patch.len() <= limit_bytes).then_some(patch)
+}
+
+/// Replaces `unit` with the one at that offset, and returns the offset of the next.
+fn unit_at(entry: Entry<'_>, hasher: Hasher, offset: Offset, unit: &mut Vec<u8>) -> Option<Offset> {
+    unit.clear();
+    let until = entry.run().map_or(0, |_| BLOCK_BYTES);
+    write_piece(entry, hasher, offset, until, unit)
+}
+
+/// The new value, a run of bytes as a string; `None` if the patch is malformed.
+pub(super) fn apply(mut old: Item, mut patch: &[u8], hasher: Hasher) -> Option<Object> {
+    let patch = &mut patch;
+    if let Some(value @ (Object::Members(_) | Object::SortedSet(_))) = old.object_mut() {
+        while !patch.is_empty() {
+            let key = varint::take_bytes(patch).ok()?;
+            change_element(value, key, varint::take_bytes(patch).ok()?, hasher)?;
+        }
+        return Some(std::mem::replace(value, Object::String(Vec::new())));
+    }
+    let (old, mut known) = (old.occupied(), Vec::new());
+    let mut new = match old.run() {
+        Some(run) => Object::String(Vec::with_capacity(run.len())),
+        None => Object::with_parts(old.kind(), old.encoding())?,
+    };
+    while !patch.is_empty() {
+        let mut unit = varint::take_bytes(patch).ok()?;
+        if unit.is_empty() {
+            let offset = (varint::take(patch).ok()?, varint::take(patch).ok()?);
+            unit_at(old, hasher, offset, &mut known);
+            unit = &known;
+        }
+        read_piece(&mut new, hasher, unit)?;
+    }
+    Some(new)
+}
+
+fn change_element(table: &mut Object, key: &[u8], mut value: &[u8], hasher: Hasher) -> Option<()> {
+    match table {
+        Object::Members(members) if value.is_empty() => drop(members.remove(hasher, key)),
+        Object::Members(members) => {
+            let millis = varint::take(&mut value).ok()?;
+            let expires_at = (millis > 0).then(|| Timestamp::from_millis(millis));
+            if expires_at.is_some_and(|at| at > FIELD_EXPIRY_MAX || !members.has_expiries()) {
+                return None;
+            }
+            members.set(hasher, key, value, |_| expires_at);
+        }
+        Object::SortedSet(ranking) => {
+            // Setting alone would not replace 0 with -0.
+            ranking.remove(hasher, key);
+            if !value.is_empty() {
+                let score = Some(f64::from_le_bytes(value.try_into().ok()?));
+                ranking.set(hasher, key, score.filter(|it| !it.is_nan())?);
+            }
+        }
+        _ => return None,
+    }
+    Some(())
+}
