@@ -5,11 +5,13 @@ import threading
 from contextlib import contextmanager
 
 import pytest
+import redis
 
 from support.resizing import check_keys, fill
 from support.resp import ReplyError, command
 from support.sizes import FULL
 from support.waiting import wait_until
+from test_cluster_port import port, wait_until_leaders_are_primaries, with_ports
 from test_verify import ask, verify
 
 KEYS = 200_000 if FULL else 10_000
@@ -166,6 +168,71 @@ def test_status_names_a_spanning_prefix_and_its_command_fixes_it(make_cluster):
         assert run_job(connection, QUEUES[0]) == last + 1
     assert counted != [0]
     check_keys(node, 2000)
+
+
+def test_a_new_cluster_keeps_a_job_library_together_by_itself(make_cluster):
+    cluster = make_cluster(3, cluster__shards=4).start()
+    node, queue = cluster.nodes[1], "bull:mail:"
+    succeed(node, "family", "add", "--spread", "rq:")
+    with node.connect(timeout=60) as connection:
+
+        def is_placed():
+            for each in (queue, "rq:", QUEUES[0]) * 10:
+                run_job(connection, each)
+            return queue in families(node) and cluster.status(node)["resize"] is None
+
+        wait_until(is_placed, "the queue is on one shard", 60, interval=0.01)
+        placements = {prefix: it["placement"] for prefix, it in families(node).items()}
+        assert placements == {"bull:": "together", queue: "together", "rq:": "spread"}
+        connection.call("DBSIZE")
+        with spanning_requests(node) as counted:
+            run_job(connection, queue)
+            run_job(connection, "bull:later:")
+        assert counted == [0]
+
+
+def test_the_cluster_port_stays_hashed_until_a_rule_is_added_and_then_forwards(make_cluster):
+    cluster = with_ports(make_cluster(3, cluster__shards=3)).start().wait_until_balanced()
+    node, keys = cluster.nodes[0], [f"rq:job:{number}".encode() for number in range(200)]
+    with node.connect(timeout=60) as connection:
+
+        def is_advised():
+            run_job(connection, "rq:")
+            return all(cluster.status(each)["spanning"] for each in cluster.nodes)
+
+        wait_until(is_advised, "all nodes name the prefix", 40, interval=0.01)
+    assert not families(node) and cluster.status(cluster.leader(0))["resize"] is None
+    wait_until_leaders_are_primaries(cluster)
+    with redis.RedisCluster("127.0.0.1", port(node)) as client:
+        assert all(client.set(key, 1) for key in keys)
+        succeed(node, "family", "add", "rq:")
+        assert families(node)["rq:"]["shard"] is not None
+        assert [client.incr(key) for key in keys] == [2] * len(keys)
+        assert client.mset({"{rq:a}1": 1, "{rq:a}2": 2}) and client.mget("{rq:a}1", "{rq:a}2") == [b"1", b"2"]
+        assert sorted(client.scan_iter("rq:job:*", count=20)) == sorted(keys)
+        assert sorted(client.keys("rq:job:*", target_nodes=client.PRIMARIES)) == sorted(keys)
+
+
+def test_a_rule_that_was_added_with_one_shard_is_measured(node):
+    fill(node, 2000)
+    succeed(node, "family", "add", "key:1")
+    (family,) = json.loads(succeed(node, "shard", "resize", "2", "--dry-run", "--json"))["families"]
+    # Its 1,111 keys have values of 32 bytes.
+    assert family["prefixes"] == ["key:1"] and family["bytes"] > 1111 * 32
+
+
+def test_a_resize_during_a_change_of_rules_applies_its_own_choices(make_cluster):
+    cluster = make_cluster(3, cluster__shards=2).start()
+    node = cluster.nodes[0]
+    with node.connect(timeout=60) as connection:
+        connection.call("SET", "rq:workers", "")
+
+        def accepted(*words):
+            return json.loads(connection.call("PICCOLO", *words))["accepted"]
+
+        wait_until(lambda: accepted("FAMILY", "ADD", *QUEUES), "the change begins", interval=0)
+        wait_until(lambda: accepted("SHARD", "RESIZE", 2) or "rq:" in families(node), "the resize begins")
+    assert "rq:" in families(node)
 
 
 def test_bad_rules_are_refused(node):

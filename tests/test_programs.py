@@ -24,6 +24,7 @@ from support.errors import is_outage
 from support.node import environment
 from support.sizes import FULL
 from support.waiting import wait_until
+from test_families import succeed
 
 WORKERS = 2
 PROGRAMS = Path(__file__).parent / "programs"
@@ -107,7 +108,11 @@ class Deployment:
 @pytest.fixture(params=[(3, 1), (5, 16)], ids=["1_shard", "16_shards"])
 def deployment(request, make_cluster):
     nodes, shards = request.param
-    return Deployment(make_cluster(nodes, cluster__shards=shards).start(), shards)
+    cluster = make_cluster(nodes, cluster__shards=shards).start()
+    if shards > 1:
+        # These tests are about requests that span shards, which the cluster would soon end by itself.
+        succeed(cluster.nodes[0], "family", "add", "--spread", "bull:", "dramatiq:", "rq:", "queues", "processes")
+    return Deployment(cluster, shards)
 
 
 @pytest.fixture

@@ -11,6 +11,8 @@ use crate::{Prefix, Rng, ShardId, Slot, SlotMap, layout, lock};
 
 /// The most shapes of a [`Usage`], and the most stems of [`StemSizes`].
 pub const ROWS_MAX: usize = 1024;
+/// The most shapes that a node reports, and the status shows, as spanning shards.
+pub const SPANNING_MAX: usize = 64;
 /// A request counts with its first stems.
 const STEMS_MAX: usize = 16;
 

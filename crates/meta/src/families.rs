@@ -1,6 +1,7 @@
 //! The rules that keep key families together or spread them. They are state of the cluster map, and a resize moves the keys to
 //! where they say. `observed` chooses rules from samples of the workload. See ADR 40.
 
+mod libraries;
 mod observed;
 
 use std::collections::BTreeMap;
@@ -9,6 +10,7 @@ use base::layout::List;
 use base::usage::{StemSizes, Usage};
 use base::{Prefix, layout, tagged};
 
+pub use libraries::library_sign;
 pub use observed::Choice;
 
 /// Where the keys of a prefix go, unless a longer one has a rule too.

@@ -4,7 +4,7 @@
 //! - [`ClusterMap`] is the map that shard 0 replicates, [`Change`] what may happen to it.
 //! - [`Membership`] is what a shard itself says of its replicas; the map only hints at it.
 //! - [`plan`] is the balancer.
-//! - [`Resizing`] is the state of a change of the number of shards, and [`plan_resize`] its planner.
+//! - [`Resizing`] is the state of a change of the number of shards, and [`ClusterMap::plan_layout`] its planner.
 //! - [`Rules`] say which key families stay together.
 //! - [`NodeStatus`] is what nodes tell each other about once a second.
 
@@ -25,14 +25,13 @@ pub use cluster_map::{
     ClusterMap, FindNodeError, Founder, NODES_MAX, NodeEntry, NodeState, Placement, REMOVED_MAX,
     REPLICAS_MAX, SHARDS_MAX, Settings, wanted_voters,
 };
-pub use families::{Choice, Rule, RuleChange, Rules, Workload};
+pub use families::{Choice, Rule, RuleChange, Rules, Workload, library_sign};
 pub use membership::{Member, Membership, Role};
 pub use plan::new_shards::place_new_shards;
 pub use plan::{
     Move, Observed, ObservedShard, PlanConfig, Step, plan, shards_awaiting, shards_without_memory,
 };
 pub use resize::{
-    AddedShard, Group, Layout, Next, Resize, ResizeChange, ResizePlan, Resizing, SlotMove, Task,
-    Wait, Work, plan_resize,
+    AddedShard, Group, Layout, Next, Resize, ResizeChange, Resizing, SlotMove, Task, Wait, Work,
 };
 pub use status::{NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};

@@ -32,7 +32,6 @@ use crate::{
 };
 pub use layout::{Group, Layout};
 pub use next::{Next, Wait};
-pub use planner::{ResizePlan, plan_resize};
 
 /// A removed shard may go on for a while on nodes that have not heard of its removal. Later shards begin at least this many
 /// terms and entries above it.
@@ -255,11 +254,6 @@ impl ClusterMap {
             || self.slots.clone(),
             |(moving, keys)| self.slots.with_owner_of(moving.range(), keys, moving.to),
         )
-    }
-
-    /// The owner of each slot then, for the keys without a family.
-    pub fn future_owners(&self) -> Vec<ShardId> {
-        layout::owners_in(&self.future_slots(), &Prefix::EMPTY)
     }
 
     /// Applies a change that was made for that version of [`Resizing`]. A late or repeated one has no effect.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use base::usage::{Count, Shape};
-use base::{Prefix, Rng, ShardId, Slot};
+use base::{Prefix, Rng, ShardId, Slot, SlotMap};
 use meta::{Layout, Rejected, ResizeChange, RuleChange, Rules, Workload};
 
 use crate::resize::Cluster;
@@ -51,7 +51,11 @@ fn shown(rules: &Rules) -> String {
 }
 
 fn chosen(workload: &Workload) -> String {
-    shown(&Rules::default().observe(workload, 3).rules)
+    shown(
+        &Rules::default()
+            .observe(workload, &SlotMap::default(), 3)
+            .rules,
+    )
 }
 
 fn start(cluster: &mut Cluster, shards: u32, rules: Rules, workload: &Workload) -> Layout {
@@ -88,7 +92,9 @@ fn busy_queues_are_dealt_by_load_and_the_bulk_levels_the_sizes() {
     let workload = workload(&[("key:", 300), ("jobs:q0:", 60)], &load);
     let (mut cluster, rules) = (
         Cluster::new(9, 1, 3),
-        Rules::default().observe(&workload, 3).rules,
+        Rules::default()
+            .observe(&workload, &SlotMap::default(), 3)
+            .rules,
     );
     let layout = start(&mut cluster, 3, rules.clone(), &workload);
     cluster.finish();
@@ -102,11 +108,76 @@ fn busy_queues_are_dealt_by_load_and_the_bulk_levels_the_sizes() {
     let is_level = |bytes: &u64| bytes.abs_diff(120 * MIB) < 6 * MIB;
     assert!(layout.bytes[1].values().all(is_level), "{:?}", layout.bytes);
     assert_eq!(
-        rules.observe(&Workload::default(), 3).rules,
+        rules
+            .observe(&Workload::default(), &SlotMap::default(), 3)
+            .rules,
         rules,
         "idle queues stay"
     );
     assert_eq!(start(&mut cluster, 3, rules, &workload).moves, []);
+}
+
+#[test]
+fn a_group_moves_for_a_clear_gain_and_not_for_noise() {
+    let (names, mut rng) = (["a:", "b:", "c:", "d:"], Rng::new(1));
+    let load = |requests: [u64; 4]| {
+        let load: Vec<_> = names.into_iter().zip(requests).collect();
+        workload(&[("key:", 300)], &load)
+    };
+    let (mut cluster, even) = (Cluster::new(9, 1, 3), load([10_000; 4]));
+    let rules = Rules::default()
+        .observe(&even, &SlotMap::default(), 3)
+        .rules;
+    start(&mut cluster, 3, rules.clone(), &even);
+    cluster.finish();
+    // Two of the four groups must share a shard, whichever they are.
+    for _ in 0..20 {
+        let noisy = load([(); 4].map(|()| 9300 + rng.below(1400)));
+        assert_eq!(start(&mut cluster, 3, rules.clone(), &noisy).moves, []);
+    }
+    assert_eq!(owners(&cluster, "a:"), owners(&cluster, "d:"));
+    start(&mut cluster, 3, rules, &load([10_000, 4000, 10_000, 9000]));
+    cluster.finish();
+    assert_eq!(owners(&cluster, "b:"), owners(&cluster, "d:"));
+}
+
+#[test]
+fn an_oversized_bull_queue_leaves_the_others_together() {
+    let sizes = [("bull:big:", 900), ("bull:mail:", 1)];
+    for load in [&[][..], &[("bull:big:", 500)]] {
+        let workload = workload(&sizes, load);
+        let choice = Rules::default().observe(&workload, &SlotMap::default(), 3);
+        assert_eq!(shown(&choice.rules), "bull:; bull:big:");
+        assert_eq!(
+            choice.too_large,
+            [(prefixes("bull:big:")[0], 900 * MIB + 1000)]
+        );
+        assert_eq!(
+            choice.rules.observe(&workload, &SlotMap::default(), 3),
+            choice
+        );
+    }
+}
+
+#[test]
+fn observed_rules_leave_planes_to_operators_and_name_what_they_leave_out() {
+    let removed = (0..190).map(|it| prefixes(&format!("old{it}:"))[0]);
+    let keys = base::KeyFilter::new(Prefix::EMPTY, removed);
+    let slots = SlotMap::default().with_owner_of(base::SlotRange::ALL, &keys, ShardId(1));
+    let workload = workload(
+        &[],
+        &[
+            ("a:", 90),
+            ("b: c:", 80),
+            ("d:", 70),
+            ("e:", 60),
+            ("old7:", 50),
+        ],
+    );
+    let choice = Rules::default().observe(&workload, &slots, 3);
+    assert_eq!(shown(&choice.rules), "a:; d:; old7:; ");
+    assert_eq!(choice.left_out, prefixes("b: c: e:"));
+    assert_eq!(choice.rules.observe(&workload, &slots, 3), choice);
 }
 
 #[test]
@@ -127,9 +198,16 @@ fn keys_without_a_common_prefix_stay_together_and_leave_out_the_bulk() {
 fn an_idle_queue_keeps_its_large_children() {
     let sizes = [("key:", 300), ("jobs:q1:data:", 30)];
     let busy = workload(&sizes, &[("jobs:q1: jobs:q1:data:", 500)]);
-    let rules = Rules::default().observe(&busy, 3).rules;
+    let rules = Rules::default()
+        .observe(&busy, &SlotMap::default(), 3)
+        .rules;
     assert_eq!(shown(&rules), "jobs:q1:; ");
-    assert_eq!(rules.observe(&workload(&sizes, &[]), 3).rules, rules);
+    assert_eq!(
+        rules
+            .observe(&workload(&sizes, &[]), &SlotMap::default(), 3)
+            .rules,
+        rules
+    );
 }
 
 #[test]
@@ -154,7 +232,7 @@ fn a_family_that_is_larger_than_a_shard_is_spread_and_reported() {
         &[("user:", 900), ("q:", 1)],
         &[("q: user:", 500), ("q:", 500)],
     );
-    let choice = Rules::default().observe(&workload, 3);
+    let choice = Rules::default().observe(&workload, &SlotMap::default(), 3);
     assert_eq!(shown(&choice.rules), "q:; ");
     assert_eq!(choice.too_large, [(prefixes("user:")[0], 900 * MIB + 1000)]);
 }
@@ -182,7 +260,9 @@ fn a_prefix_with_a_stem_per_user_is_one_family() {
 #[test]
 fn an_operator_overrides_what_is_observed() {
     let workload = workload(&[], &[("a:x: b:", 50), ("c: d:", 50), ("e:", 50)]);
-    let mut rules = Rules::default().observe(&workload, 2).rules;
+    let mut rules = Rules::default()
+        .observe(&workload, &SlotMap::default(), 2)
+        .rules;
     for change in [
         RuleChange::Together(prefixes("a: z")),
         RuleChange::Spread(prefixes("c")),
@@ -191,7 +271,10 @@ fn an_operator_overrides_what_is_observed() {
         assert_eq!(rules.changed(&change), rules);
     }
     assert_eq!(shown(&rules), "a: b: z; d:; e:; c");
-    assert_eq!(rules.observe(&workload, 2).rules, rules);
+    assert_eq!(
+        rules.observe(&workload, &SlotMap::default(), 2).rules,
+        rules
+    );
     assert_eq!(
         shown(&rules.changed(&RuleChange::Remove(prefixes("a: e: c")))),
         "b: z; d:; "

@@ -309,7 +309,8 @@ impl Control {
             ControlInput::ChangeDone { ticket, outcome } => {
                 self.change_done(ticket, outcome, actions);
             }
-            ControlInput::Spanning(usage) => self.resizer.spanning.note(&usage, now),
+            ControlInput::Spanning(usage) => self.note_spanning(&usage),
+            ControlInput::Measured(sizes) => self.place_libraries(sizes, actions),
             ControlInput::TaskDone { number, outcome } => self.task_done(number, outcome),
             ControlInput::Admin { ticket, command } => {
                 self.admin(ticket, command, now, actions);

@@ -59,6 +59,10 @@ pub struct ClusterView {
     pub resize_task: Option<Task>,
     /// The keys that it takes, if it is a move.
     pub moving_keys: base::KeyFilter,
+    /// The driver is to measure the data, and to answer with [`ControlInput::Measured`].
+    pub wants_sizes: bool,
+    /// The rules of key families.
+    pub rules: meta::Rules,
 }
 
 /// Work for the driver, which completes each before it asks for the next.
@@ -173,6 +177,8 @@ Holds::default()
                 members: 0,
                 resize_task: None,
                 moving_keys: base::KeyFilter::ALL,
+                wants_sizes: false,
+                rules: meta::Rules::default(),
             },
             disk,
             dir,
@@ -254,6 +260,11 @@ Holds::default()
         self.view.is_caught_up = self.control.is_caught_up();
         self.view.members = self.control.map().map_or(0, |map| map.nodes.len());
         self.view.resize_task = self.control.resize_task();
+        self.view.wants_sizes = self.control.wants_sizes();
+        if let Some(map) = (self.control.map()).filter(|map| map.resizing.rules != self.view.rules)
+        {
+            self.view.rules = map.resizing.rules.clone();
+        }
         if let Some(resize) = self.control.map().and_then(|map| map.resize()) {
             self.view.moving_keys.clone_from(&resize.moving_keys);
         }

@@ -363,6 +363,7 @@ fn control_config(
         verify_interval: config.cluster.verify_interval,
         election: config.cluster.election,
         listens_first: listens_first(config, peer),
+        places_libraries: config.redis.cluster_port.is_none(),
         seed: draw(),
     }
 }

@@ -7,11 +7,12 @@ use base::{Feature, Prefix};
 use coordinator::Replicas;
 use coordinator::moves::BATCH_BYTES;
 use coordinator::resize::{RETRY, measure, run_task};
+use meta::Task;
 use node::ControlInput;
 
 use crate::{Core, Store};
 
-/// Runs the tasks of resizes while this node leads shard 0, until the node stops.
+/// Runs the tasks of resizes, and measures the data for them, while this node leads shard 0, until the node stops.
 pub async fn run_resizes(core: Rc<Core>) {
     let helm = loop {
         match core.store().traffic.helm.get() {
@@ -21,13 +22,20 @@ pub async fn run_resizes(core: Rc<Core>) {
     };
     let (mut view, mut done) = (helm.view(), None);
     loop {
-        let due = view.wait_for(|view| view.resize_task.is_some_and(|task| Some(task) != done));
-        let due = due
+        let is_due = |task: &Task| Some(*task) != done;
+        let due =
+            view.wait_for(|view| view.wants_sizes || view.resize_task.as_ref().is_some_and(is_due));
+        let Ok((task, keys)) = due
             .await
-            .ok()
-            .map(|it| (it.resize_task, it.moving_keys.clone()));
-        let Some((Some(task), keys)) = due else {
+            .map(|it| (it.resize_task.filter(is_due), it.moving_keys.clone()))
+        else {
             return;
+        };
+        let Some(task) = task else {
+            helm.tell(ControlInput::Measured(core.measure(&[]).await.ok()));
+            // The view shows the answer only after the control has taken it.
+            tokio::time::sleep(RETRY).await;
+            continue;
         };
         let (settings, seed) = (core.store().settings(), core.random());
         let outcome = run_task(&*core, (task, &keys), &settings, seed, BATCH_BYTES).await;
@@ -41,13 +49,17 @@ pub async fn run_resizes(core: Rc<Core>) {
 }
 
 impl Core {
-    /// The estimated size of each slot's data, and from format 3 on that of each stem, of each family, and of these prefixes.
+    /// The estimated size of each slot's data, and from format 3 on that of each stem, of each family or rule, and of these prefixes.
     ///
     /// # Errors
     /// An error for the client, with its code.
     pub async fn measure(&self, prefixes: &[Prefix]) -> Result<(Vec<u64>, StemSizes), String> {
         let slots = self.slot_map();
-        let families: Vec<_> = slots.families().chain(prefixes.iter().copied()).collect();
+        let mut families: Vec<_> = slots.families().chain(prefixes.iter().copied()).collect();
+        if let Some(helm) = self.store().traffic.helm.get() {
+            // A rule has no plane until its keys move.
+            families.extend(helm.view().borrow().rules.iter().map(|(prefix, _)| prefix));
+        }
         let families = self
             .format()
             .has(Feature::Families)

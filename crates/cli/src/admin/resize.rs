@@ -53,7 +53,7 @@ pub(super) fn run(node: &NodeToAsk, words: &[&str], dry_run: bool) -> Result<(Va
     if !dry_run && !is_needless {
         interrupt::say(CONTINUES.to_owned())?;
         note(&summary(&plan));
-        too_large(&plan).for_each(|line| note(&line));
+        omissions(&plan).for_each(|line| note(&line));
         asker.learn_others();
         let mut answer = plan.clone();
         while answer["accepted"] != true && answer["done"] != true {
@@ -170,15 +170,25 @@ fn summary(plan: &Value) -> String {
     )
 }
 
-fn too_large(plan: &Value) -> impl Iterator<Item = String> {
-    list(&plan["too_large"]).map(|it| {
+/// The prefixes that a resize does not place as their requests suggest, with the reasons.
+fn omissions(plan: &Value) -> impl Iterator<Item = String> {
+    let left_out: Vec<String> = list(&plan["left_out"]).map(Value::to_string).collect();
+    let left_out = (!left_out.is_empty()).then(|| {
+        format!(
+            "the cluster has too many families to choose rules for {}; `piccolo family add` with a shorter prefix \
+             covers several",
+            left_out.join(", ")
+        )
+    });
+    let too_large = list(&plan["too_large"]).map(|it| {
         format!(
             "keys that start with {} are used together, but their {} are more than one shard's share, so they are \
              spread; `piccolo family add` overrides that",
             it["prefix"],
             size(number(&it["bytes"]))
         )
-    })
+    });
+    too_large.chain(left_out)
 }
 
 pub(super) fn write_plan(plan: &Value, out: &mut dyn Write) -> Result<()> {
@@ -187,7 +197,7 @@ pub(super) fn write_plan(plan: &Value, out: &mut dyn Write) -> Result<()> {
     if super::family::write_families(plan, out)? {
         writeln!(out)?;
     }
-    too_large(plan).try_for_each(|line| writeln!(out, "{line}\n"))?;
+    omissions(plan).try_for_each(|line| writeln!(out, "{line}\n"))?;
     let mut moves = Table::new(&["slots", "from shard", "to shard", "data"]);
     for it in list(&plan["moves"]) {
         let (from, to) = (it["from"].to_string(), it["to"].to_string());

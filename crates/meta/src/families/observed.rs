@@ -8,8 +8,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{FAMILIES_MAX, Prefix};
+use base::{FAMILIES_MAX, Prefix, SlotMap};
 
+use super::libraries::{LIBRARIES, library_of, library_sign, prefixes, queue_of};
 use super::{Rule, Rules, Workload};
 
 /// A prefix with more longer stems than this, such as one per user, stands for all of them.
@@ -24,65 +25,20 @@ const REQUESTS_MIN: u64 = 16;
 const SMALL_BYTES: u64 = 16 << 20;
 /// A smaller stem is not worth a rule that spreads it.
 const LARGE_BYTES: u64 = 1 << 20;
-/// The other half of the families is left to operators.
+/// The most observed rules.
 const OBSERVED_MAX: usize = FAMILIES_MAX / 2;
-
-/// The default key names of a job library.
-struct Library {
-    /// It is in use if a stem starts with one of these.
-    signs: &'static [&'static str],
-    /// Further keys that it uses together with those.
-    others: &'static [&'static str],
-    /// Each queue has a prefix and keys of its own, so queues may go to different shards.
-    has_separate_queues: bool,
-}
-
-impl Library {
-    const fn of(signs: &'static [&'static str], others: &'static [&'static str]) -> Library {
-        Library {
-            signs,
-            others,
-            has_separate_queues: false,
-        }
-    }
-}
-
-const LIBRARIES: &[Library] = &[
-    // Bull and BullMQ.
-    Library {
-        has_separate_queues: true,
-        ..Library::of(&["bull:"], &[])
-    },
-    Library::of(&["dramatiq:"], &[]),
-    Library::of(&["rq:"], &[]),
-    Library::of(&["resque:"], &[]),
-    Library::of(&["arq:"], &[]),
-    // Sidekiq.
-    Library::of(
-        &["queues", "processes"],
-        &["queue:", "schedule", "retry", "dead", "stat:"],
-    ),
-];
-
-fn prefixes(texts: &[&str]) -> impl Iterator<Item = Prefix> {
-    texts.iter().filter_map(|text| Prefix::new(text.as_bytes()))
-}
-
-/// The library whose namespace holds that stem, and the namespace.
-fn library_of(stem: &Prefix) -> Option<(&'static Library, Prefix)> {
-    LIBRARIES.iter().find_map(|library| {
-        let holds = |sign: &Prefix| sign.ends_with(b":") && stem.starts_with(sign);
-        Some((library, prefixes(library.signs).find(holds)?))
-    })
-}
+/// A prefix keeps its plane after its rule has gone, so no new one is chosen beyond this many. The rest is left to operators.
+const USED_MAX: usize = FAMILIES_MAX * 3 / 4;
 
 /// The result of [`Rules::observe`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Choice {
     /// The operators' rules, and the chosen ones.
     pub rules: Rules,
     /// The prefixes that are entangled but too large for one shard, with their bytes.
     pub too_large: Vec<(Prefix, u64)>,
+    /// The prefixes that get no rule because there are too many families.
+    pub left_out: Vec<Prefix>,
 }
 
 /// Names that belong together, and the evidence for that in requests.
@@ -93,11 +49,41 @@ struct Chooser {
     fixed: BTreeMap<Prefix, Rule>,
     /// The prefixes with too many children.
     crowded: BTreeSet<Prefix>,
+    /// The prefixes that have a plane or a rule.
+    used: BTreeSet<Prefix>,
+}
+
+/// Chosen rules, as far as there is space for them.
+struct Table {
+    rules: BTreeMap<Prefix, Rule>,
+    limit: usize,
+    /// See [`Chooser::used`].
+    used: BTreeSet<Prefix>,
+    left_out: Vec<Prefix>,
+}
+
+impl Table {
+    /// Adds prefixes that have no rule. If the new ones lack planes, the others still keep their rules.
+    fn add(&mut self, mut prefixes: Vec<Prefix>, group: Option<u32>) {
+        let is_new = |prefix: &Prefix| !self.used.contains(prefix);
+        if self.used.len() + prefixes.iter().filter(|it| is_new(it)).count() > USED_MAX {
+            self.left_out
+                .extend(prefixes.extract_if(.., |it| is_new(it)));
+        }
+        if self.rules.len() + prefixes.len() > self.limit {
+            return self.left_out.append(&mut prefixes);
+        }
+        self.used.extend(&prefixes);
+        let is_observed = true;
+        (self.rules).extend(prefixes.iter().map(|it| (*it, Rule { group, is_observed })));
+    }
 }
 
 impl Rules {
-    /// The rules for a cluster of that many shards. An earlier choice stays while it fits, so an idle application keeps its place.
-    pub fn observe(&self, workload: &Workload, shards: u32) -> Choice {
+    /// The rules for a cluster with this slot map that is to have that many shards.
+    ///
+    /// An earlier choice stays while it fits, so an idle application keeps its place.
+    pub fn observe(&self, workload: &Workload, slots: &SlotMap, shards: u32) -> Choice {
         let requested = workload
             .usage
             .shapes()
@@ -108,6 +94,10 @@ impl Rules {
         let chooser = Chooser {
             fixed: self.iter().filter(|(_, rule)| !rule.is_observed).collect(),
             crowded: crowded(&stems),
+            used: slots
+                .families()
+                .chain(self.by_prefix.keys().copied())
+                .collect(),
         };
         let mut links = chooser.links(self, workload, &stems);
         let mut sizes: BTreeMap<Prefix, u64> = BTreeMap::new();
@@ -116,12 +106,28 @@ impl Rules {
             *sum = sum.saturating_add(bytes);
         }
         let limit = (sum(sizes.values().copied()) / u64::from(shards)).max(SMALL_BYTES);
+        // A large queue is a group of its own even while it is idle, so that it cannot make its library's group too large.
+        let mut queues: BTreeMap<Prefix, u64> = BTreeMap::new();
+        for (queue, bytes) in sizes
+            .iter()
+            .filter_map(|(it, bytes)| Some((queue_of(it)?, bytes)))
+        {
+            let sum = queues.entry(queue).or_default();
+            *sum = sum.saturating_add(*bytes);
+        }
+        queues.retain(|_, bytes| *bytes > limit / 4);
+        links.extend(
+            queues
+                .into_keys()
+                .map(|it| (chooser.names([it].into_iter()), REQUESTS_MIN)),
+        );
         let mut too_large = Vec::new();
         loop {
-            let rules = chooser.rules(&links, &sizes);
-            let Some((largest, bytes)) = oversized(&rules, &sizes, limit) else {
-                return Choice { rules, too_large };
+            let choice = chooser.choose(&links, &sizes, too_large);
+            let Some((largest, bytes)) = oversized(&choice.rules, &sizes, limit) else {
+                return choice;
             };
+            too_large = choice.too_large;
             too_large.push((largest, bytes));
             links
                 .iter_mut()
@@ -229,12 +235,9 @@ impl Chooser {
             let members = earlier.iter().filter(|(_, rule)| rule.group == Some(group));
             links.push((self.names(members.map(|(prefix, _)| prefix)), REQUESTS_MIN));
         }
+        let seen: BTreeSet<Prefix> = stems.iter().filter_map(library_sign).collect();
         for library in LIBRARIES {
-            let is_seen = |sign: Prefix| {
-                let first = stems.range(sign..).next();
-                first.is_some_and(|it| *it == sign || sign.ends_with(b":") && it.starts_with(&sign))
-            };
-            if prefixes(library.signs).any(is_seen) {
+            if prefixes(library.signs).any(|sign| seen.contains(&sign)) {
                 let all = prefixes(library.signs).chain(prefixes(library.others));
                 links.push((self.names(all), REQUESTS_MIN));
             }
@@ -243,7 +246,12 @@ impl Chooser {
     }
 
     /// The connected groups of these links as rules, the busiest first as far as they fit; and step 4.
-    fn rules(&self, links: &[Link], sizes: &BTreeMap<Prefix, u64>) -> Rules {
+    fn choose(
+        &self,
+        links: &[Link],
+        sizes: &BTreeMap<Prefix, u64>,
+        too_large: Vec<(Prefix, u64)>,
+    ) -> Choice {
         let mut groups: Vec<Link> = Vec::new();
         for link in links {
             let mut joined = link.clone();
@@ -255,37 +263,44 @@ impl Chooser {
         }
         groups.retain(|(_, requests)| *requests >= REQUESTS_MIN);
         groups.sort_by_key(|(_, requests)| Reverse(*requests));
-        let (mut all, is_observed) = (self.fixed.clone(), true);
-        let limit = all.len() + OBSERVED_MAX;
+        let mut table = Table {
+            rules: self.fixed.clone(),
+            limit: FAMILIES_MAX.min(self.fixed.len() + OBSERVED_MAX),
+            used: self.used.clone(),
+            left_out: Vec::new(),
+        };
         for ((names, _), new) in groups.iter().zip(1 << 16..) {
             let of_operator = names.iter().find_map(|name| self.fixed.get(name)?.group);
             let group = Some(of_operator.unwrap_or(new));
             let is_needed = |name: &&Prefix| {
                 !self.fixed.contains_key(*name) && !name.ancestors().any(|it| names.contains(&it))
             };
-            let needed: Vec<&Prefix> = names.iter().filter(is_needed).collect();
-            if all.len() + needed.len() <= limit {
-                all.extend(
-                    needed
-                        .into_iter()
-                        .map(|it| (*it, Rule { group, is_observed })),
-                );
+            table.add(names.iter().filter(is_needed).copied().collect(), group);
+        }
+        for (name, _) in &too_large {
+            if name
+                .longest_in(&table.rules)
+                .is_some_and(|(_, rule)| rule.group.is_some())
+            {
+                table.add(vec![*name], None);
             }
         }
         let large = (sum(sizes.values().copied()) / 100).max(LARGE_BYTES);
         for (name, _) in sizes.iter().filter(|(_, bytes)| **bytes >= large) {
             // The children of a kept name belong to it, also while no request shows that.
-            let is_caught = name.longest_in(&all).is_some_and(|(prefix, rule)| {
+            let is_caught = name.longest_in(&table.rules).is_some_and(|(prefix, rule)| {
                 rule.group.is_some() && !name.ancestors().any(|it| it == *prefix)
             });
             let is_linked = groups.iter().any(|(names, _)| names.contains(name));
-            if is_caught && !is_linked && library_of(name).is_none() {
-                all.entry(*name).or_insert(Rule {
-                    group: None,
-                    is_observed,
-                });
+            let is_free = !is_linked && !table.rules.contains_key(name);
+            if is_caught && is_free && library_of(name).is_none() {
+                table.add(vec![*name], None);
             }
         }
-        Rules::numbered(all)
+        Choice {
+            rules: Rules::numbered(table.rules),
+            too_large,
+            left_out: table.left_out,
+        }
     }
 }

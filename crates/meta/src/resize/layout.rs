@@ -12,6 +12,9 @@ use super::SlotMove;
 use super::planner::{moves_between, plan_beside};
 use crate::{ClusterMap, Rules, Workload};
 
+/// A smaller difference between two shards moves no group.
+const NOISE_BYTES: u64 = 1 << 20;
+
 /// The result of [`ClusterMap::plan_layout`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
@@ -178,10 +181,35 @@ fn groups(
     groups
 }
 
+/// What the groups of one shard add up to.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Load {
+    requests: u64,
+    bytes: u64,
+    groups: u32,
+}
+
+impl Load {
+    fn with(self, group: &Group) -> Load {
+        Load {
+            requests: self.requests.saturating_add(group.requests),
+            bytes: self.bytes + group.bytes,
+            groups: self.groups + 1,
+        }
+    }
+}
+
+/// Whether moving `amount` clearly evens out two shards that have `here` and `there` without it. Samples differ by chance, so
+/// the gap must exceed a fifth and the `noise`.
+fn evens_out(amount: u64, here: u64, there: u64, noise: u64) -> bool {
+    amount >= here / 100 && here.saturating_sub(there) > noise.max(here / 5)
+}
+
 /// Gives each group a shard, and returns the bytes of each shard's groups.
 ///
 /// A group stays where it is while that shard has at most a sixth more than its share of the requests, and at most its share of
-/// all data. The others go, the busiest first, to the shard with the fewest requests among those that have space.
+/// all data. The others go, the busiest first, to the shard with the fewest requests among those that have space, if that
+/// [evens out](evens_out) what their shard has too much of.
 fn deal(groups: &mut BTreeMap<u32, Group>, shards: u32, total_bytes: u64) -> Vec<u64> {
     let requests = groups
         .values()
@@ -189,37 +217,39 @@ fn deal(groups: &mut BTreeMap<u32, Group>, shards: u32, total_bytes: u64) -> Vec
         .fold(0, u64::saturating_add);
     let most_requests = share(requests, 7, 6 * u64::from(shards));
     let most_bytes = total_bytes / u64::from(shards);
-    let mut loads = vec![(0_u64, 0_u64, 0_u32); shards as usize];
-    let add = |(requests, bytes, count): (u64, u64, u32), group: &Group| {
-        (
-            requests.saturating_add(group.requests),
-            bytes + group.bytes,
-            count + 1,
-        )
-    };
+    let mut loads = vec![Load::default(); shards as usize];
     let mut busiest: Vec<&mut Group> = groups.values_mut().collect();
     busiest.sort_by_key(|group| Reverse((group.requests, group.bytes)));
-    for group in &mut busiest {
-        let load = group
-            .shard
-            .and_then(|shard| loads.get_mut(shard.0 as usize));
-        let stays = |load: &&mut (u64, u64, u32)| {
-            let (requests, bytes, count) = add(**load, group);
-            count == 1 || (requests <= most_requests || group.requests == 0) && bytes <= most_bytes
+    busiest.retain_mut(|group| {
+        group.shard.take_if(|shard| shard.0 >= shards);
+        let Some(load) = group.shard.map(|shard| &mut loads[shard.0 as usize]) else {
+            return true;
         };
-        match load.filter(stays) {
-            Some(load) => *load = add(*load, group),
-            None => group.shard = None,
+        let sum = load.with(group);
+        let is_calm = sum.requests <= most_requests || group.requests == 0;
+        let stays = load.groups == 0 || is_calm && sum.bytes <= most_bytes;
+        if stays {
+            *load = sum;
         }
-    }
-    for group in busiest.into_iter().filter(|group| group.shard.is_none()) {
-        let rank = |shard: &u32| {
-            let load = loads[*shard as usize];
-            ((load.1 + group.bytes).max(most_bytes), load)
+        !stays
+    });
+    for group in busiest {
+        let load = |shard: ShardId| loads[shard.0 as usize];
+        let rank = |shard: &ShardId| (load(*shard).with(group).bytes.max(most_bytes), load(*shard));
+        let best = (0..shards)
+            .map(ShardId)
+            .min_by_key(rank)
+            .expect("there is a shard");
+        let pays = |home: &ShardId| {
+            let (here, there) = (load(*home), load(best));
+            let noise = 3 * here.requests.isqrt();
+            evens_out(group.requests, here.requests, there.requests, noise)
+                || here.with(group).bytes > most_bytes
+                    && evens_out(group.bytes, here.bytes, there.bytes, NOISE_BYTES)
         };
-        let shard = (0..shards).min_by_key(rank).expect("there is a shard");
-        loads[shard as usize] = add(loads[shard as usize], group);
-        group.shard = Some(ShardId(shard));
+        let shard = group.shard.filter(|home| !pays(home)).unwrap_or(best);
+        loads[shard.0 as usize] = load(shard).with(group);
+        group.shard = Some(shard);
     }
-    loads.into_iter().map(|(_, bytes, _)| bytes).collect()
+    loads.into_iter().map(|load| load.bytes).collect()
 }

@@ -4,6 +4,9 @@
 //! The heavy ones of these slots go one by one to the smallest shard. The rest is dealt out in consecutive runs, so each shard
 //! that gives or takes adds at most one range, and each heavy slot two.
 
+#[cfg(test)]
+mod tests;
+
 use std::cmp::Reverse;
 
 use base::{Prefix, ShardId, Slot};
@@ -15,30 +18,13 @@ const SLOT_BYTES: i64 = 1024;
 /// Keeps sums of all slots from overflowing: 16 TiB.
 const SLOT_BYTES_MAX: u64 = 1 << 44;
 
-/// The result of [`plan_resize`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ResizePlan {
-    /// In the order of the slots.
-    pub moves: Vec<SlotMove>,
-    /// The owner of each slot afterwards.
-    pub owners: Vec<ShardId>,
-}
-
-/// Divides the slots among `shards` shards of about equal size. `owners` and `bytes` are by slot; missing sizes are zero.
+/// Divides the slots among shards of about equal size, which hold the `fixed` bytes of other keys already, and returns the new owners.
+/// `owners` and `bytes` are by slot; missing sizes are zero.
 ///
 /// Nothing moves if the slots are on those shards already and moving would gain less than a tenth of a shard.
 ///
 /// # Panics
-/// If `shards` is 0, or `owners` does not have all slots.
-pub fn plan_resize(owners: &[ShardId], bytes: &[u64], shards: u32) -> ResizePlan {
-    let after = plan_beside(owners, bytes, &vec![0; shards as usize]);
-    ResizePlan {
-        moves: moves_between(Prefix::EMPTY, owners, &after, bytes),
-        owners: after,
-    }
-}
-
-/// The owners of [`plan_resize`] for shards that hold these bytes of other keys already.
+/// Without shards, or if `owners` does not have all slots.
 pub(super) fn plan_beside(owners: &[ShardId], bytes: &[u64], fixed: &[u64]) -> Vec<ShardId> {
     assert!(!fixed.is_empty() && owners.len() == Slot::COUNT);
     let weights = (0..Slot::COUNT).map(|slot| size(bytes, slot).cast_signed() + SLOT_BYTES);

@@ -30,6 +30,8 @@ pub struct ControlConfig {
     pub election: Duration,
     /// So long a node that would found a cluster alone waits whether one calls that has known its address.
     pub listens_first: Duration,
+    /// Whether it keeps the keys of known job libraries together by itself. Cluster clients expect keys at their slots.
+    pub places_libraries: bool,
     /// What ids are drawn from; another one at each start.
     pub seed: u64,
 }
@@ -77,6 +79,9 @@ pub enum ControlInput {
     Tick,
     /// These requests keep spanning shards on some node.
     Spanning(base::usage::Usage),
+    /// The answer to [`ClusterView::wants_sizes`](crate::ClusterView::wants_sizes): the bytes of each slot and stem, unless a shard
+    /// did not answer.
+    Measured(Option<(Vec<u64>, base::usage::StemSizes)>),
     /// The replica of shard 0 on this node has applied this map. Told before a status in which that
     /// replica leads and has members.
     Map(ClusterMap),

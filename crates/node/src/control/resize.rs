@@ -2,6 +2,7 @@
 //!
 //! All that must survive is in the map, so any leader of shard 0 continues where the last one stopped.
 
+mod libraries;
 mod request;
 mod spanning;
 
@@ -33,6 +34,7 @@ pub(super) struct Resizer {
     /// The next step may follow from any status.
     pub(super) awaits_statuses: bool,
     pub(super) spanning: spanning::Spanning,
+    libraries: libraries::Libraries,
 }
 
 /// What an operator asks for.
@@ -43,31 +45,35 @@ pub(super) enum Goal {
 }
 
 impl Goal {
-    /// `target` is that of the map's resize.
-    fn is_accepted(&self, target: Option<u32>, rules: &Rules) -> bool {
-        match self {
-            Goal::Shards(shards) => target == Some(*shards),
-            Goal::Rules(change) => rules.changed(change) == *rules,
-        }
+    /// Whether the map has all that it has chosen. A change of rules is a resize too, so the target alone does not show that.
+    fn is_accepted(&self, map: &ClusterMap, chosen: &Rules) -> bool {
+        let has_target = match self {
+            Goal::Shards(shards) => map.resize().is_some_and(|it| it.shards == *shards),
+            Goal::Rules(_) => true,
+        };
+        has_target && *chosen == map.resizing.rules
     }
 
     /// The number of shards and the rules that it leads to.
     fn choose(&self, map: &ClusterMap, workload: &Workload) -> (u32, Choice) {
         let present = &map.resizing.rules;
-        let (shards, rules) = match self {
-            Goal::Rules(change) => (target_of(map), present.changed(change)),
-            Goal::Shards(shards) => {
-                if *shards > 1 && map.format().has(Feature::Families) {
-                    let choice = present.observe(workload, *shards);
-                    if request::fits(map, &choice.rules) {
-                        return (*shards, choice);
-                    }
-                }
-                (*shards, present.clone())
+        let (shards, rules) = match *self {
+            Goal::Rules(ref change) => (target_of(map), present.changed(change)),
+            Goal::Shards(shards) if shards > 1 && map.format().has(Feature::Families) => {
+                return (
+                    shards,
+                    present.observe(workload, &map.future_slots(), shards),
+                );
             }
+            Goal::Shards(shards) => (shards, present.clone()),
         };
-        let too_large = Vec::new();
-        (shards, Choice { rules, too_large })
+        (
+            shards,
+            Choice {
+                rules,
+                ..Choice::default()
+            },
+        )
     }
 }
 
@@ -87,15 +93,11 @@ struct Request {
 }
 
 impl Request {
-    /// `target` is that of the map's resize. After a change of term, another leader may have run this request and later ones.
-    fn is_over(
-        &self,
-        now: Duration,
-        term: Option<u64>,
-        target: Option<u32>,
-        rules: &Rules,
-    ) -> bool {
-        now >= self.until || term != self.term || self.goal.is_accepted(target, rules)
+    /// After a change of term, another leader may have run this request and later ones.
+    fn is_over(&self, now: Duration, term: Option<u64>, map: &ClusterMap) -> bool {
+        now >= self.until
+            || term != self.term
+            || (self.goal).is_accepted(map, &self.goal.choose(map, &self.workload).1.rules)
     }
 }
 
@@ -129,11 +131,10 @@ impl Control {
     ) {
         let Some(map) = &self.map else { return };
         let (version, now) = (map.resizing.version, self.now);
-        let target = map.resize().map(|resize| resize.shards);
         let term = self.meta_term();
         self.resizer
             .request
-            .take_if(|it| it.is_over(now, term, target, &map.resizing.rules));
+            .take_if(|it| it.is_over(now, term, map));
         self.resizer.awaits_statuses = false;
         // Of several steps for one version, only the first would take effect.
         let is_pending = |(of, at)| of == version && now < at + super::SECOND;
@@ -268,7 +269,32 @@ impl Control {
 
 #[cfg(test)]
 mod tests {
+    use base::{ClusterId, Incarnation, Lineage, NodeId};
+
     use super::*;
+
+    fn resizing_to(shards: u32) -> ClusterMap {
+        let founder = meta::Founder {
+            node: NodeId(1),
+            incarnation: Incarnation(1),
+            lineage: Lineage::default(),
+            name: "n".into(),
+            address: "a".into(),
+            redis: "r".into(),
+            version: "v".into(),
+            formats: 3,
+            zone: None,
+        };
+        let mut map = ClusterMap::founding(ClusterId(1), &[founder], 2, 1, 1);
+        let (moves, rules) = (Vec::new(), Rules::default());
+        let change = ResizeChange::Start {
+            shards,
+            moves,
+            rules,
+        };
+        map.apply(&Change::Resize { version: 0, change }).unwrap();
+        map
+    }
 
     #[test]
     fn a_leader_that_returns_does_not_repeat_its_old_request() {
@@ -279,9 +305,19 @@ mod tests {
             until: Duration::from_secs(15),
             term: Some(3),
         };
-        let (now, rules) = (Duration::from_secs(4), &Rules::default());
-        assert!(!request.is_over(now, Some(3), Some(2), rules));
-        assert!(request.is_over(now, Some(3), Some(5), rules));
-        assert!(request.is_over(now, Some(5), None, rules));
+        let now = Duration::from_secs(4);
+        assert!(!request.is_over(now, Some(3), &resizing_to(2)));
+        assert!(request.is_over(now, Some(3), &resizing_to(5)));
+        assert!(request.is_over(now, Some(5), &resizing_to(2)));
+    }
+
+    #[test]
+    fn a_change_of_rules_does_not_stand_for_a_resize_that_chooses_others() {
+        let (goal, mut map, mut workload) = (Goal::Shards(2), resizing_to(2), Workload::default());
+        workload.sizes.add(base::Prefix::stem_of(b"rq:workers"), 1);
+        let chosen = goal.choose(&map, &workload).1.rules;
+        assert!(!goal.is_accepted(&map, &chosen));
+        map.resizing.rules = chosen;
+        assert!(goal.is_accepted(&map, &goal.choose(&map, &workload).1.rules));
     }
 }

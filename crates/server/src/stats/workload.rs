@@ -2,9 +2,10 @@
 //!
 //! Each core samples what its clients send, and each replica the keys that its scripts use. Once a second the samples are collected here.
 
+use std::cmp::Reverse;
 use std::sync::Mutex;
 
-use base::usage::{LoadSampler, Sample, ShapeSampler, Usage};
+use base::usage::{LoadSampler, SPANNING_MAX, Sample, ShapeSampler, Usage};
 use base::{SlotMap, lock};
 use commands::split::Split;
 use commands::{Spec, Traits};
@@ -97,7 +98,7 @@ impl NodeUsage {
         lock(&self.0).all.clone()
     }
 
-    /// To be called once a second. At the end of a period, returns the requests that keep spanning shards, if there are any.
+    /// To be called once a second. At the end of a period, returns the most frequent requests that keep spanning shards, if there are any.
     pub(crate) fn tick(&self) -> Option<Usage> {
         let mut collected = lock(&self.0);
         collected.seconds += 1;
@@ -109,10 +110,12 @@ impl NodeUsage {
         }
         let ([before, last], mut lasting) =
             (std::mem::take(&mut collected.periods), Usage::default());
-        for (shape, count) in last.shapes() {
-            if count.spanning.min(before.count_of(shape).spanning) >= SPANNING_MIN {
-                lasting.add(shape.clone(), count);
-            }
+        let mut shapes: Vec<_> = last.shapes().collect();
+        shapes
+            .retain(|(shape, it)| it.spanning.min(before.count_of(shape).spanning) >= SPANNING_MIN);
+        shapes.sort_by_key(|(_, count)| Reverse(count.spanning));
+        for (shape, count) in shapes.into_iter().take(SPANNING_MAX) {
+            lasting.add(shape.clone(), count);
         }
         collected.periods[0] = last;
         Some(lasting).filter(|it| *it != Usage::default())

@@ -165,6 +165,7 @@ impl Process {
             down_after: settings.down_after,
             verify_interval: settings.verify_interval,
             election: settings.election,
+            places_libraries: false,
             listens_first: match home.disk {
                 0 => Duration::ZERO,
                 _ => ControlConfig::LISTENING,

@@ -5,7 +5,7 @@
 //!  "shards_before", "shards", "slots", "bytes",
 //!  "moves": [{"first", "last", "from", "to", "bytes", "family": or null}],
 //!  "families": [{"prefixes", "observed": those of them that a resize has chosen, "placement", "shard", "bytes", "requests"}],
-//!  "too_large": [{"prefix", "bytes"}],
+//!  "too_large": [{"prefix", "bytes"}], "left_out": [prefixes that get no rule because there are too many],
 //!  "layout": [{"shard", "slots": how many, "bytes"}],
 //!  "nodes": [{"id", "name", "bytes_before", "bytes_after", "limit_bytes", "disk_needed_bytes", "disk_free_bytes"}]}
 //! ```
@@ -68,7 +68,14 @@ impl Control {
         if !self.knows_the_map() {
             return Err("TRYAGAIN shard 0 has a new leader; nothing was changed".into());
         }
-        let (shards, Choice { rules, too_large }) = goal.choose(map, &workload);
+        let (
+            shards,
+            Choice {
+                rules,
+                too_large,
+                left_out,
+            },
+        ) = goal.choose(map, &workload);
         if !fits(map, &rules) {
             return Err(format!(
                 "ERR a cluster has at most {FAMILIES_MAX} families, including removed ones whose keys have moved; \
@@ -78,7 +85,7 @@ impl Control {
         let plan = map.plan_layout(shards, &rules, &slot_bytes, &workload);
         let forecasts = self.forecast(map, shards, &plan)?;
         let present = &map.resizing.rules;
-        let accepted = goal.is_accepted(map.resize().map(|resize| resize.shards), present);
+        let accepted = goal.is_accepted(map, &rules);
         let done = map.resize().is_none()
             && rules == *present
             && (accepted || map.shards == shards && plan.moves.is_empty());
@@ -112,6 +119,7 @@ impl Control {
             "too_large": too_large.iter().map(|(prefix, bytes)| {
                 json!({"prefix": prefix.to_string(), "bytes": bytes})
             }).collect::<Value>(),
+            "left_out": left_out.iter().map(Prefix::to_string).collect::<Value>(),
             "layout": plan.bytes[1].iter().map(|(shard, bytes)| {
                 let slots = plan.owners.iter().filter(|owner| *owner == shard).count();
                 json!({"shard": shard.0, "slots": slots, "bytes": bytes})
@@ -207,7 +215,7 @@ impl Forecast {
 }
 
 /// Whether the map can hold these rules.
-pub(super) fn fits(map: &ClusterMap, rules: &Rules) -> bool {
+fn fits(map: &ClusterMap, rules: &Rules) -> bool {
     map.families_under(rules).len().max(rules.iter().count()) <= FAMILIES_MAX
 }
 

@@ -4,13 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::Prefix;
-use base::usage::Usage;
+use base::usage::{SPANNING_MAX, Usage};
 use meta::Rules;
 
 /// A report is shown this long. Nodes repeat theirs every few seconds.
 const SHOWN_FOR: Duration = Duration::from_secs(12);
-/// The most kinds of requests that are kept.
-const KINDS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(in crate::control) struct Spanning {
@@ -22,7 +20,7 @@ impl Spanning {
     pub(in crate::control) fn note(&mut self, usage: &Usage, now: Duration) {
         self.until.retain(|_, until| now < *until);
         for (shape, _) in usage.shapes() {
-            if self.until.len() < KINDS_MAX || self.until.contains_key(&shape.stems) {
+            if self.until.len() < SPANNING_MAX || self.until.contains_key(&shape.stems) {
                 self.until.insert(shape.stems.clone(), now + SHOWN_FOR);
             }
         }

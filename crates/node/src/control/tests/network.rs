@@ -184,6 +184,7 @@ impl Network {
             down_after: DOWN_AFTER,
             election: Duration::from_millis(500),
             listens_first: self.listens_first,
+            places_libraries: true,
             seed: self.node(at).0 ^ self.machines[at].disk.incarnation,
         };
         let restored = self.machines[at].disk.restored();

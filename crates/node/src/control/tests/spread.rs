@@ -87,6 +87,7 @@ impl Member {
             down_after: DOWN_AFTER,
             election: Duration::from_millis(500),
             listens_first: Duration::ZERO,
+            places_libraries: true,
             seed: 1,
         };
         let restored = Restored {
