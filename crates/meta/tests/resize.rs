@@ -3,15 +3,11 @@
 use std::time::Duration;
 
 use base::layout::Versioned;
-use base::{
-    ClusterId, Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId, Slot, SlotMap, SlotRange,
-};
+use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId, Slot, SlotRange};
 use meta::{
     Change, ClusterMap, Founder, Next, Observed, ObservedShard, PlanConfig, Rejected, ResizeChange,
     Rules, SlotMove, Wait, Work, Workload,
 };
-
-const MIB: u64 = 1 << 20;
 
 /// A map, and the nodes that are down.
 pub(crate) struct Cluster(pub(crate) ClusterMap, Vec<NodeId>);
