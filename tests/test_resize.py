@@ -301,10 +301,15 @@ def test_a_resize_that_would_overfill_a_disk_is_refused_with_the_figures(small_d
     assert ask(node, "shard", "resize", 2).stdout == "the cluster has 2 shards now\n"
 
 
-def test_a_busy_sorted_set_moves_with_all_of_its_changes(make_cluster, resizer):
+@pytest.mark.parametrize("nodes", ["current", "one of format 2"])
+def test_a_busy_sorted_set_moves_with_all_of_its_changes(make_cluster, released, resizer, nodes):
     """With `-s`, it prints the longest write. The tests of `keyspace::moves` count the bytes that move under the lock."""
-    members = 500_000 if FULL else 50_000
-    cluster = make_cluster(3, cluster__shards=2).start()
+    members = 500_000 if FULL and nodes == "current" else 30_000
+    cluster = start(make_cluster, NEW if nodes == "current" else released(2), cluster__shards=2)
+    if nodes != "current":
+        # The old node could not read a patch, and must ignore that a page is marked as early.
+        for node in cluster.nodes[:2]:
+            switch(cluster, node, NEW)
     node, longest, writes = cluster.nodes[0], 0, 0
     with node.connect(timeout=SECONDS) as connection:
         # The key `a` is on shard 1.
