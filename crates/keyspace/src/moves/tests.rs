@@ -266,7 +266,7 @@ fn the_locked_pass_carries_only_the_changed_elements_of_busy_values() {
 fn a_new_leader_and_format_2_send_changed_values_whole() {
     let new_leader = |source: &mut ShardState| *source = restored(source);
     for change in [new_leader, |source: &mut ShardState| {
-        source.set_format(Format::V2)
+        source.set_format(Format::V2);
     }] {
         let (early, locked) = move_busy_values(change);
         assert!(locked > early * 9 / 10, "{locked} of {early}");
