@@ -6,7 +6,7 @@
 //! - `commit` decides a transaction of either kind, and `silence` keeps it away from shards that do not answer.
 //! - `each` runs commands on several shards without a transaction.
 //! - `unlocked` runs the reads that ignore locks.
-//! - `blocking` waits for keys of several shards, and `contenders` has such clients take turns.
+//! - `blocking` waits for keys of several shards, and `contenders` serves many such clients in one transaction.
 //! - `cut` reads all shards at one moment.
 //! - `recovery` finishes the transactions of coordinators that have died.
 

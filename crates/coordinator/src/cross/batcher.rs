@@ -26,8 +26,8 @@ use shard::{Commands, HangUp};
 use self::arbiter::Contention;
 use self::draft::Draft;
 use super::commit::with_ids;
-use super::send_all;
 use super::silence::Silence;
+use super::{contenders, send_all};
 use crate::Host;
 use crate::host::InFlight;
 
@@ -44,7 +44,7 @@ pub struct Batcher {
     pub(super) reads: Lane,
     pub(super) contention: Contention,
     /// The highest epoch that a shard has asked for.
-    epoch: Cell<u64>,
+    pub(super) epoch: Cell<u64>,
     /// The time of the last batch of writes.
     time: Cell<Timestamp>,
     /// Each shard's answer to the last batch of reads.
@@ -52,6 +52,8 @@ pub struct Batcher {
     /// The transactions whose decisions each shard may drop, and since when.
     done: RefCell<BTreeMap<ShardId, (Duration, Vec<TransactionId>)>>,
     is_flushing: Cell<bool>,
+    /// Those that have not begun.
+    tasks: RefCell<VecDeque<contenders::Task>>,
     /// The number of batches of writes that have begun and not ended.
     running: Cell<usize>,
     /// It takes no more members from other threads.
@@ -72,6 +74,7 @@ pub(super) struct Lane {
 enum Job {
     Write(Draft),
     Read(Draft),
+    Contend(contenders::Task),
     Flush,
 }
 
@@ -94,6 +97,7 @@ impl Batcher {
                 batcher.running.update(|it| it - 1);
             }
             Job::Read(draft) => reads::run(host, draft).await,
+            Job::Contend(task) => Box::pin(task.run(host)).await,
             Job::Flush => batcher.flush(host).await,
         };
         let mut jobs = InFlight::from_iter([]);
@@ -129,7 +133,14 @@ impl Batcher {
         let flushes = || !self.done.borrow().is_empty() && !self.is_flushing.replace(true);
         (self.writes.next().map(Job::Write))
             .or_else(|| self.reads.next().map(Job::Read))
+            .or_else(|| self.tasks.borrow_mut().pop_front().map(Job::Contend))
             .or_else(|| flushes().then_some(Job::Flush))
+    }
+
+    /// Runs a task for blocked clients, which must outlive each of them.
+    pub(super) fn start(&self, task: contenders::Task) {
+        self.tasks.borrow_mut().push_back(task);
+        self.wake();
     }
 
     fn wake(&self) {

@@ -3,7 +3,7 @@
 //! The command runs as a transaction that does not block, so it takes one element, from the first key that has one. While it finds
 //! nothing, a probe without effect blocks at each shard, and the first one to return starts another attempt. Probes stand in the
 //! same queues as other blocked clients, and an element wakes only the first of them. The clients of a node that have the same
-//! keys make their attempts [one at a time](super::contenders).
+//! keys make their attempts [together](super::contenders).
 
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
@@ -11,7 +11,7 @@ use std::pin::{Pin, pin};
 use std::task::{self, Poll, Waker};
 
 use base::{Db, Feature, ShardId, SlotMap};
-use commands::blocking::{ENDS, Probe, READY, READY_IN_GROUP, Wait};
+use commands::blocking::{ENDS, Probe, READY, READY_IN_GROUP, Wait, found_nothing};
 use commands::cross::Halt;
 use commands::{Command, Reply};
 use keyspace::Kind;
@@ -19,7 +19,7 @@ use shard::{Commands, Refusal};
 
 use super::{Context, Pipeline, unlocked};
 use crate::Host;
-use crate::host::{join_all, until};
+use crate::host::join_all;
 
 /// Runs a blocking command once, without blocking. `None` if it finds nothing.
 pub(crate) async fn attempt<H: Host>(
@@ -31,10 +31,7 @@ pub(crate) async fn attempt<H: Host>(
     let mut call = Pipeline::default();
     call.push(command, db, args, &context.slots);
     call.run(context).await;
-    let reply = call
-        .replies
-        .pop()
-        .filter(|reply| !matches!(reply, Reply::Null | Reply::NullArray));
+    let reply = call.replies.pop().filter(|reply| !found_nothing(reply));
     call.refusal().map_or(Ok(reply), Err)
 }
 
@@ -101,33 +98,24 @@ async fn wait_at_owners<H: Host>(
                 .unwrap_or_else(|| b"0".to_vec());
         }
         let contenders = client.host.contenders().filter(|_| !client.only_reads());
-        let turn = match contenders {
+        let (args, mut last) = (borrowed(args), None);
+        let found = match contenders {
+            // What it took would reach nobody.
+            Some(_) if context.client().hang_up.has_given_up() => Some(Reply::NullArray),
             Some(contenders) => {
                 // Only the first attempt is made whatever the timeout.
-                let mut last = None;
                 let ended = async {
                     match client.has_probed {
                         true => last = Some(over.as_mut().await),
                         false => pending().await,
                     }
                 };
-                let turn = until(ended, contenders.turn(db, named)).await;
-                if turn.is_none() {
-                    return Ok(last);
-                }
-                // What it took would reach nobody.
-                if context.client().hang_up.has_given_up() {
-                    return Ok(Some(Reply::NullArray));
-                }
-                turn
+                let answer = contenders.attempt(context, (command, db, &args), named, ended);
+                answer.await.transpose()?.filter(|it| !found_nothing(it))
             }
-            None => None,
+            None => attempt(context, command, db, &args).await?,
         };
-        let found = attempt(context, command, db, &borrowed(args)).await;
-        if let Some(turn) = turn.filter(|_| found.is_err()) {
-            turn.release_all();
-        }
-        if let Some(reply) = found? {
+        if let Some(reply) = found.or(last) {
             return Ok(Some(reply));
         }
         if keys != by_owner(named, &context.slots) {

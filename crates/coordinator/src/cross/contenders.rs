@@ -1,13 +1,33 @@
-//! Lets the blocked clients of a node compete for the same keys one at a time, in the order in which they came to try.
+//! Makes the attempts of a node's blocked clients on the same keys together, in the order in which they came to try.
 //!
-//! Their attempts would conflict with each other, queue for locks at the shards, and run again. This affects only speed.
+//! By themselves they would conflict with each other, and each element would cost a commit. So they wait in a queue, and one task
+//! at a time runs the commands in it as a transaction. That task belongs to a thread's [`Batcher`](super::Batcher), so no client
+//! ends it by hanging up.
+//!
+//! An attempt *takes* its members once it has its locks. Until then they can leave. After that, a member that times out waits for
+//! the result, and one that hangs up ends the attempt unless it is decided.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Mutex;
 use std::task::{Poll, Waker};
 
-use base::{Db, lock, varint};
+use base::{Db, Feature, Format, ShardId, lock};
+use commands::cross::Halt;
+use commands::{Command, Reply, log};
+use shard::{Caller, HangUp, Refusal};
+
+use super::plan::Failure;
+use super::transaction::{ATTEMPTS_MAX, Body, Transaction};
+use super::{Call, Client, Context, Shared};
+use crate::{Host, refusals};
+
+/// The most members of an attempt.
+const MEMBERS_MAX: usize = 256;
+/// The same without [`Feature::LinearSpeculation`], when each of them takes its own steps.
+const MEMBERS_MAX_IN_FORMAT_2: usize = 8;
 
 /// See the module. All threads of a node share one. It has an entry for each blocked client that is making an attempt.
 #[derive(Default)]
@@ -15,130 +35,282 @@ pub struct Contenders(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// For each set of keys, the clients by their tickets. The first has the turn.
-    queues: BTreeMap<Vec<u8>, BTreeMap<u64, Option<Waker>>>,
+    /// The members by their tickets. A queue exists for as long as its [`Task`].
+    queues: BTreeMap<Name, BTreeMap<u64, Member>>,
+    /// For those that have left their queue, with the shards that were written to.
+    answers: BTreeMap<u64, (Answer, Vec<ShardId>)>,
     tickets: u64,
-    has_woken: bool,
 }
 
-/// A client's place in a queue, which it leaves when this is dropped.
-pub(super) struct Turn<'c> {
+type Answer = Result<Reply<'static>, Refusal>;
+
+/// What the members of a queue have in common.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Name {
+    db: Db,
+    /// Sorted.
+    keys: Vec<Vec<u8>>,
+    no_touch: bool,
+    marks_writes: Option<u64>,
+}
+
+struct Member {
+    /// Its command, in the log encoding.
+    call: Vec<u8>,
+    format: Option<Format>,
+    /// See [`Host::traced_client`].
+    traced: Option<usize>,
+    /// That of the attempt which has taken it.
+    taken_by: Option<HangUp>,
+    waker: Option<Waker>,
+}
+
+/// A member's place in its queue, which it leaves when this is dropped.
+struct Place<'c> {
     contenders: &'c Contenders,
-    name: Vec<u8>,
+    name: Name,
     ticket: u64,
 }
 
+/// The members of an attempt.
+#[derive(Default)]
+struct Taken {
+    tickets: Vec<u64>,
+    calls: Vec<u8>,
+    traced: Vec<Option<usize>>,
+}
+
 impl Contenders {
-    /// Waits until no earlier client makes an attempt on these keys, in whatever order.
-    pub(super) async fn turn(&self, db: Db, keys: &[&[u8]]) -> Turn<'_> {
-        let (mut keys, mut name) = (keys.to_vec(), vec![db.number()]);
-        keys.sort_unstable();
-        keys.iter()
-            .for_each(|key| varint::put_bytes(&mut name, key));
-        let ticket = {
-            let state = &mut *lock(&self.0);
-            state.tickets += 1;
-            let queue = state.queues.entry(name.clone()).or_default();
-            queue.insert(state.tickets, None);
-            state.tickets
+    /// Runs a blocking command on these keys once, without blocking. `None` if `over` has resolved and nothing was done for it.
+    pub(super) async fn attempt<H: Host>(
+        &self,
+        context: &mut Context<'_, H>,
+        (command, db, args): (&Command, Db, &[&[u8]]),
+        keys: &[&[u8]],
+        over: impl Future<Output = ()>,
+    ) -> Option<Answer> {
+        let (host, client) = (context.host, context.client());
+        let mut name = Name {
+            db,
+            keys: keys.iter().map(|key| key.to_vec()).collect(),
+            no_touch: client.no_touch,
+            marks_writes: client.caller.marks_writes,
         };
-        let turn = Turn {
+        name.keys.sort_unstable();
+        let mut member = Member {
+            call: Vec::new(),
+            format: client.format,
+            traced: host.traced_client(),
+            taken_by: None,
+            waker: None,
+        };
+        log::encode(&mut member.call, command.id, db, &args[1..]);
+        let (place, is_first) = self.enter(name, member);
+        if is_first {
+            let (name, seed) = (place.name.clone(), context.rng.draw());
+            host.batcher().start(Task { name, seed });
+        }
+        let (mut over, mut is_over) = (pin!(over), false);
+        let answered = poll_fn(|task| {
+            is_over = is_over || over.as_mut().poll(task).is_ready();
+            place.poll(task.waker(), is_over)
+        });
+        let (answer, written) = answered.await?;
+        context.written.extend(written);
+        context.learn(&Halt::Again);
+        Some(answer)
+    }
+
+    /// Also returns whether the queue is new.
+    fn enter(&self, name: Name, member: Member) -> (Place<'_>, bool) {
+        let state = &mut *lock(&self.0);
+        state.tickets += 1;
+        let (ticket, is_first) = (state.tickets, !state.queues.contains_key(&name));
+        let queue = state.queues.entry(name.clone()).or_default();
+        queue.insert(ticket, member);
+        let place = Place {
             contenders: self,
             name,
             ticket,
         };
-        poll_fn(|task| {
-            let mut state = lock(&self.0);
-            let queue = state.queues.get_mut(&turn.name);
-            let behind = queue.filter(|queue| queue.keys().next() != Some(&ticket));
-            match behind.and_then(|queue| queue.get_mut(&ticket)) {
-                Some(waker) => {
-                    *waker = Some(task.waker().clone());
-                    Poll::Pending
-                }
-                None => Poll::Ready(()),
-            }
-        })
-        .await;
-        turn
+        (place, is_first)
     }
 
-    /// Whether a client has got its turn since the last call, for a driver that ignores wakers.
-    pub fn take_woken(&self) -> bool {
-        std::mem::take(&mut lock(&self.0).has_woken)
+    /// The last ticket in a queue, with the format that its member has seen. An empty queue is removed.
+    fn last(&self, name: &Name) -> Option<(u64, Option<Format>)> {
+        let queues = &mut lock(&self.0).queues;
+        let last = queues.get(name)?.last_key_value();
+        let last = last.map(|(ticket, member)| (*ticket, member.format));
+        if last.is_none() {
+            queues.remove(name);
+        }
+        last
     }
-}
 
-impl Turn<'_> {
-    /// Lets all who wait go at once. After a refusal, they would otherwise wait for the same timeout one after another.
-    pub(super) fn release_all(self) {
-        let mut state = lock(&self.contenders.0);
-        let queue = state.queues.remove(&self.name).unwrap_or_default();
-        state.has_woken = true;
+    fn take(&self, name: &Name, limit: usize, attempt: &HangUp) -> Taken {
+        let (mut state, mut taken) = (lock(&self.0), Taken::default());
+        for (ticket, member) in state.queues.get_mut(name).into_iter().flatten().take(limit) {
+            member.taken_by = Some(attempt.clone());
+            taken.tickets.push(*ticket);
+            taken.calls.extend(&member.call);
+            taken.traced.push(member.traced);
+        }
+        taken
+    }
+
+    /// Ends an attempt. The members for whose tickets `answer` has nothing stay, and can leave again. Returns their number.
+    fn settle(
+        &self,
+        name: &Name,
+        written: &[ShardId],
+        mut answer: impl FnMut(u64) -> Option<Answer>,
+    ) -> usize {
+        let (mut state, mut wakers) = (lock(&self.0), Vec::new());
+        let State {
+            queues, answers, ..
+        } = &mut *state;
+        let queue = queues.get_mut(name).expect("only its task removes it");
+        queue.retain(|ticket, member| {
+            let (answer, was_taken) = (answer(*ticket), member.taken_by.take().is_some());
+            let stays = answer.is_none();
+            wakers.extend(member.waker.take_if(|_| was_taken || !stays));
+            answers.extend(answer.map(|it| (*ticket, (it, written.to_vec()))));
+            stays
+        });
+        let staying = queue.len();
         drop(state);
-        queue.into_values().flatten().for_each(Waker::wake);
+        wakers.into_iter().for_each(Waker::wake);
+        staying
     }
 }
 
-impl Drop for Turn<'_> {
+impl Place<'_> {
+    fn poll(&self, waker: &Waker, is_over: bool) -> Poll<Option<(Answer, Vec<ShardId>)>> {
+        let state = &mut *lock(&self.contenders.0);
+        if let Some(answer) = state.answers.remove(&self.ticket) {
+            return Poll::Ready(Some(answer));
+        }
+        let queue = state.queues.get_mut(&self.name).expect("it has a member");
+        let member = queue.get_mut(&self.ticket).expect("it has no answer");
+        if is_over && member.taken_by.is_none() {
+            queue.remove(&self.ticket);
+            return Poll::Ready(None);
+        }
+        member.waker = Some(waker.clone());
+        Poll::Pending
+    }
+}
+
+impl Drop for Place<'_> {
     fn drop(&mut self) {
         let mut state = lock(&self.contenders.0);
-        let Some(queue) = state.queues.get_mut(&self.name) else {
-            return;
-        };
-        queue.remove(&self.ticket);
-        let Some(first) = queue.values_mut().next() else {
-            state.queues.remove(&self.name);
-            return;
-        };
-        if let Some(waker) = first.take() {
-            state.has_woken = true;
-            drop(state);
-            waker.wake();
+        state.answers.remove(&self.ticket);
+        let queue = state.queues.get_mut(&self.name);
+        let member = queue.and_then(|queue| queue.remove(&self.ticket));
+        if let Some(attempt) = member.and_then(|member| member.taken_by) {
+            attempt.give_up();
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::pin::Pin;
-    use std::task::Context;
+/// Serves a queue until it is empty.
+pub(super) struct Task {
+    name: Name,
+    seed: u64,
+}
 
-    use super::*;
-
-    fn poll<'c>(future: &mut Pin<Box<impl Future<Output = Turn<'c>>>>) -> Option<Turn<'c>> {
-        match future
-            .as_mut()
-            .poll(&mut Context::from_waker(Waker::noop()))
-        {
-            Poll::Ready(turn) => Some(turn),
-            Poll::Pending => None,
+impl Task {
+    pub(super) async fn run(self, host: &impl Host) {
+        let contenders = host.contenders().expect("they have started it");
+        let mut shared = Shared {
+            seed: self.seed,
+            ..Shared::default()
+        };
+        let mut limit = MEMBERS_MAX;
+        while let Some(last) = contenders.last(&self.name) {
+            self.transact(host, contenders, &mut shared, last, &mut limit)
+                .await;
         }
     }
 
-    #[test]
-    fn clients_with_the_same_keys_take_turns() {
-        let (contenders, db) = (Contenders::default(), Db::default());
-        let keys: [&[&[u8]]; 3] = [&[b"a", b"b"], &[b"b", b"a"], &[b"a", b"c"]];
-        let [
-            mut first,
-            mut gone,
-            mut second,
-            mut third,
-            mut fourth,
-            mut other,
-        ] = [0, 0, 1, 0, 0, 2].map(|at| Box::pin(contenders.turn(db, keys[at])));
-        let turn = poll(&mut first).unwrap();
-        for waiting in [&mut gone, &mut second, &mut third, &mut fourth] {
-            assert!(poll(waiting).is_none());
+    /// Runs one transaction, with at most `limit` members. A refusal is for those up to the ticket `last`, which have waited for it.
+    async fn transact(
+        &self,
+        host: &impl Host,
+        contenders: &Contenders,
+        shared: &mut Shared,
+        (mut last, format): (u64, Option<Format>),
+        limit: &mut usize,
+    ) {
+        if format.is_none_or(|it| it.lacks(Feature::LinearSpeculation)) {
+            *limit = MEMBERS_MAX_IN_FORMAT_2.min(*limit);
         }
-        assert!(poll(&mut other).is_some());
-        drop(gone);
-        assert!(!contenders.take_woken());
-        drop(turn);
-        assert!(contenders.take_woken() && poll(&mut third).is_none());
-        poll(&mut second).unwrap().release_all();
-        assert!(poll(&mut fourth).is_some() && poll(&mut third).is_some());
-        assert!(lock(&contenders.0).queues.is_empty());
+        let (name, mut transaction) = (&self.name, Transaction::shared());
+        let mut answer = Err(Refusal::Busy);
+        for _ in 0..ATTEMPTS_MAX {
+            let hang_up = HangUp::default();
+            shared.client = Some(self.client(&hang_up, format));
+            shared.epoch = shared.epoch.max(host.batcher().epoch.get());
+            let mut context = shared.context(host, &host.routing());
+            let (taken, calls) = (OnceCell::new(), OnceCell::new());
+            let body = || {
+                let taken = taken.get_or_init(|| contenders.take(name, *limit, &hang_up));
+                Body {
+                    calls: calls.get_or_init(|| Vec::from_iter(Call::all(&taken.calls))),
+                    sharers: &taken.traced,
+                }
+            };
+            let outcome = transaction.attempt(&mut context, body).await;
+            let has_moved = context.learn(&Halt::Again);
+            host.batcher().epoch.update(|it| it.max(shared.epoch));
+            let tickets = taken.get().map_or(&[][..], |taken| &taken.tickets);
+            let answers: Vec<Answer> = match outcome {
+                Ok(replies) => {
+                    *limit = MEMBERS_MAX.min(2 * *limit);
+                    replies.into_iter().map(Ok).collect()
+                }
+                Err(Failure::RepliesLost(replies)) => (replies.into_iter())
+                    .map(|reply| reply.ok_or(Refusal::Uncertain))
+                    .collect(),
+                Err(Failure::Refused(why)) if !refusals::is_certain(why) => {
+                    tickets.iter().map(|_| Err(why)).collect()
+                }
+                Err(Failure::Refused(why)) if !hang_up.is_set() && !has_moved => {
+                    answer = Err(why);
+                    break;
+                }
+                // No limit of the transaction shows in the reply to a command that fits by itself.
+                Err(Failure::Error(_)) if tickets.len() > 1 => {
+                    *limit = tickets.len() / 2;
+                    Vec::new()
+                }
+                Err(Failure::Error(error)) => {
+                    (answer, last) = (Ok(error), tickets.first().copied().unwrap_or(last));
+                    break;
+                }
+                Err(_) => Vec::new(),
+            };
+            let mut answers = BTreeMap::from_iter(tickets.iter().copied().zip(answers));
+            let (is_done, written) = (!answers.is_empty(), std::mem::take(&mut shared.written));
+            let staying = contenders.settle(name, &written, |ticket| answers.remove(&ticket));
+            if is_done || staying == 0 {
+                return;
+            }
+        }
+        contenders.settle(name, &[], |ticket| (ticket <= last).then(|| answer.clone()));
+    }
+
+    /// Stands for the members of an attempt. It hangs up when one of them does.
+    fn client(&self, hang_up: &HangUp, format: Option<Format>) -> Client {
+        Client {
+            hang_up: hang_up.clone(),
+            caller: Caller {
+                marks_writes: self.name.marks_writes,
+                ..Caller::default()
+            },
+            no_touch: self.name.no_touch,
+            stale: false,
+            format,
+        }
     }
 }

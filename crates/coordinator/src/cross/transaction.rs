@@ -24,7 +24,7 @@ use crate::host::join_all;
 use crate::{Event, Host, libraries, refusals};
 
 /// After this many attempts, the client gets `TRYAGAIN`.
-const ATTEMPTS_MAX: u32 = 32;
+pub(super) const ATTEMPTS_MAX: u32 = 32;
 /// How long locks outlive a dead coordinator. The time doubles when it has ended an attempt of a live one.
 pub(super) const TIMEOUT_MS: u64 = 1500;
 const TIMEOUT_MS_MAX: u64 = 48_000;
@@ -47,12 +47,12 @@ pub(super) async fn run<H: Host>(
     let is_exec = call.command.id == EXEC.id;
     let queued: Vec<Call<'_>> =
         Call::all(if is_exec { call.args[2] } else { call.bytes }).collect();
-    let mut transaction = Transaction::new(&queued, if is_exec { call.args[1] } else { &[] });
+    let mut transaction = Transaction::new(if is_exec { call.args[1] } else { &[] });
     if queues {
-        transaction.claim_named_keys(&context.slots);
+        transaction.claim_named_keys(&queued, &context.slots);
     }
     for _ in 0..ATTEMPTS_MAX {
-        return match transaction.attempt(context).await {
+        return match transaction.attempt(context, || Body::of(&queued)).await {
             Ok(replies) if is_exec => Ok(Reply::Array(replies)),
             Ok(mut replies) => Ok(replies.swap_remove(0)),
             Err(Failure::Conflict | Failure::Again | Failure::Halted(_)) => continue,
@@ -71,12 +71,43 @@ pub(super) async fn run_together<H: Host>(
     context: &mut Context<'_, H>,
     calls: &[Call<'_>],
 ) -> Result<Vec<Reply<'static>>, Failure> {
-    Transaction::new(calls, &[]).attempt(context).await
+    Transaction::new(&[])
+        .attempt(context, || Body::of(calls))
+        .await
 }
 
-struct Transaction<'t> {
-    calls: &'t [Call<'t>],
+/// The commands of an attempt.
+pub(super) struct Body<'b> {
+    pub(super) calls: &'b [Call<'b>],
+    /// If each has a client of its own: its [`Host::traced_client`].
+    pub(super) sharers: &'b [Option<usize>],
+}
+
+impl<'b> Body<'b> {
+    fn of(calls: &'b [Call<'b>]) -> Body<'b> {
+        Body {
+            calls,
+            sharers: &[],
+        }
+    }
+
+    fn trace(&self, host: &impl Host, id: TransactionId) {
+        let commands = || self.calls.iter().map(|call| call.bytes);
+        if let Some(client) = host.traced_client() {
+            host.trace_transaction(id, client, commands());
+        }
+        for (client, command) in self.sharers.iter().zip(commands()) {
+            if let Some(client) = client {
+                host.trace_transaction(id, *client, [command].into_iter());
+            }
+        }
+    }
+}
+
+pub(super) struct Transaction<'t> {
     watched: &'t [u8],
+    /// Its commands are those of [blocked clients](super::contenders), for whom nothing is taken once they have hung up.
+    is_shared: bool,
     /// The locks that earlier attempts needed.
     claims: BTreeMap<ShardId, Claim>,
     /// The epoch of the slot map by which they are grouped.
@@ -95,10 +126,10 @@ struct Transaction<'t> {
 }
 
 impl<'t> Transaction<'t> {
-    fn new(calls: &'t [Call<'t>], watched: &'t [u8]) -> Transaction<'t> {
+    fn new(watched: &'t [u8]) -> Transaction<'t> {
         Transaction {
-            calls,
             watched,
+            is_shared: false,
             claims: BTreeMap::new(),
             routed_at: 0,
             timeout_ms: TIMEOUT_MS,
@@ -110,14 +141,31 @@ impl<'t> Transaction<'t> {
         }
     }
 
+    pub(super) fn shared() -> Transaction<'t> {
+        Transaction {
+            is_shared: true,
+            ..Transaction::new(&[])
+        }
+    }
+
+    /// The last check before the decision.
+    fn confirm<H>(&self, context: &Context<'_, H>) -> Result<(), Failure> {
+        match self.is_shared && context.client().hang_up.is_set() {
+            true => Err(Failure::Again),
+            false => Ok(()),
+        }
+    }
+
     fn all_vote<H>(&self, context: &Context<'_, H>) -> bool {
         let format = context.client().format;
         !self.has_older_shard && format.is_some_and(|it| it.has(Feature::BatchCommit))
     }
 
-    async fn attempt<H: Host>(
+    /// `body` is called once the attempt has its locks.
+    pub(super) async fn attempt<'b, H: Host>(
         &mut self,
         context: &mut Context<'_, H>,
+        body: impl FnOnce() -> Body<'b>,
     ) -> Result<Vec<Reply<'static>>, Failure> {
         self.regroup(&context.slots);
         let home = self.claims.keys().next_back().copied();
@@ -126,7 +174,7 @@ impl<'t> Transaction<'t> {
             home: home.unwrap_or(ShardId(0)),
             epoch: *context.epoch,
         };
-        let outcome = self.commit(context, &mut id).await;
+        let outcome = self.commit(context, &mut id, body).await;
         if std::mem::take(&mut self.has_expired) {
             self.timeout_ms = TIMEOUT_MS_MAX.min(2 * self.timeout_ms);
         }
@@ -175,10 +223,11 @@ impl<'t> Transaction<'t> {
         }
     }
 
-    async fn commit<H: Host>(
+    async fn commit<'b, H: Host>(
         &mut self,
         context: &mut Context<'_, H>,
         id: &mut TransactionId,
+        body: impl FnOnce() -> Body<'b>,
     ) -> Result<Vec<Reply<'static>>, Failure> {
         votes::await_silent(context, self.claims.keys().copied()).await?;
         let locked_at = self.lock(context, *id).await?;
@@ -189,11 +238,12 @@ impl<'t> Transaction<'t> {
         }
         let mut plan = Plan::new(id.nonce, self.watched, &context.slots, locked_at);
         plan.hold(context.host, *id, &self.holding);
-        let built = plan.build(context, self.calls).await;
+        let body = body();
+        let built = plan.build(context, body.calls).await;
         // A read of all keys needs these locks anyway. Without them, each batch of a move would send it back to its start.
         let mut claims = plan.work.values().map(|it| it.claim_with(Mode::Shared));
         if matches!(built, Err(Failure::Halted(_))) && claims.any(|it| has_all(&it)) {
-            let writes = self.calls.iter().any(|it| it.command.handler.is_write());
+            let writes = calls.iter().any(|it| it.command.handler.is_write());
             for shard in (0..plan.slots.shards()).map(ShardId) {
                 let claim = self.claims.entry(shard).or_default();
                 claim.add(
@@ -218,9 +268,8 @@ impl<'t> Transaction<'t> {
         if locked_at.is_none() {
             id.home = plan.work.keys().next_back().copied().unwrap_or(id.home);
         }
-        if let Some(client) = context.host.traced_client().filter(|_| plan.has_writes()) {
-            let commands = self.calls.iter().map(|call| call.bytes);
-            context.host.trace_transaction(*id, client, commands);
+        if plan.has_writes() {
+            body.trace(context.host, *id);
         }
         let voted = match only_reads {
             true if plan.is_valid() && self.watched.is_empty() => Ok(()),
@@ -246,7 +295,7 @@ impl<'t> Transaction<'t> {
         for shard in plan.work.keys() {
             context.host.batcher().note_answer(*shard, false);
         }
-        let (commands, shards) = (self.calls.len(), plan.work.len());
+        let (commands, shards) = (body.calls.len(), plan.work.len());
         context.host.note(Event::Completed { commands, shards });
         if plan.changes_libraries && !libraries::spread(context.host).await {
             return Err(Failure::Refused(Refusal::Uncertain));
@@ -255,14 +304,14 @@ impl<'t> Transaction<'t> {
     }
 
     /// Has the attempts lock the keys that the commands name or watch.
-    fn claim_named_keys(&mut self, slots: &SlotMap) {
+    fn claim_named_keys(&mut self, calls: &[Call<'_>], slots: &SlotMap) {
         self.routed_at = slots.epoch();
         let mut add = |key, mode| {
             let claim = self.claims.entry(slots.owner_of_key(key)).or_default();
             claim.add(Some(key), mode);
         };
         transaction::watched(self.watched).for_each(|(_, _, key)| add(key, Mode::Shared));
-        for call in self.calls {
+        for call in calls {
             let mode = match call.command.handler.is_write() {
                 true => Mode::Exclusive,
                 false => Mode::Shared,

@@ -49,7 +49,7 @@ pub(super) struct Port {
     pub(super) read_indexes: Rc<ReadIndexes>,
     batcher: Rc<Batcher>,
     pub(super) known: Arc<KnownSettings>,
-    pub(super) contenders: Rc<coordinator::Contenders>,
+    contenders: Rc<coordinator::Contenders>,
     /// The ticket of its blocking command, if the process ends that by an event.
     pub(super) blocking: Option<u64>,
     /// The number of its connection's multi-key work.

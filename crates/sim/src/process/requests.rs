@@ -330,7 +330,7 @@ impl Process {
             let Poll::Pending = poll(&mut self.front.batcher);
             self.front.tasks.retain_mut(|task| poll(task).is_pending());
             connections.retain(|caller, connection| self.serve(*caller, connection, clock, scene));
-            if !self.front.port.batcher().has_work() && !self.front.port.contenders.take_woken() {
+            if !self.front.port.batcher().has_work() {
                 break;
             }
         }

@@ -19,6 +19,7 @@ impl Transaction<'_> {
         plan: &mut Plan,
     ) -> Result<(), Failure> {
         self.vote(context, &PREPARE, id, plan).await?;
+        self.confirm(context)?;
         let others: Vec<ShardId> = plan
             .work
             .keys()

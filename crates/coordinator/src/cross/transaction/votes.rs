@@ -51,6 +51,7 @@ impl Transaction<'_> {
         if plan.expires_at.is_some_and(|at| at <= plan.until) {
             return Err(self.failure(context, Outcome::Expiring));
         }
+        self.confirm(context)?;
         let run = Run {
             id,
             time: plan.time.unwrap_or(plan.until),
