@@ -35,6 +35,11 @@ fn suspension_changes_no_result_and_no_count() {
         "return {pcall(function(a, b) a = b .. redis.call(a, b) return a, redis.call(unpack({'echo', a})) end, unpack(ARGV))}",
         "return {xpcall(function() local _, a = pcall(redis.call, 'echo', KEYS[1]) error(a .. redis.call('echo', 2)) end, unpack({tostring}))}",
         "for ok, v in pcall, function(a) a = 'kept' return redis.call('echo', 1) .. a end do return v end",
+        "return {coroutine.resume(coroutine.create(function(...) return pcall(redis.call, ...) end), unpack(ARGV))}",
+        "local s = '' for v in coroutine.wrap(function() for i = 1, 3000 do coroutine.yield(redis.call('echo', i) .. ('x'):rep(999)) end end) do s = v .. redis.call('echo', #s) end return s",
+        "local inner = coroutine.create(function(a) error(coroutine.yield(redis.call('echo', a)) .. redis.call('echo', 2)) end) \
+         return {pcall(coroutine.wrap(function() local _, a = coroutine.resume(inner, 1) return coroutine.status(inner), coroutine.resume(inner, a) end))}",
+        "return setmetatable({}, {__call = coroutine.wrap(function(_, a) return redis.call('echo', a) end)})(7)",
         "redis.call('echo', 1) \n redis.call('unknown')",
     ] {
         let (result, steps_left, suspensions) = run(text, true);
@@ -47,7 +52,7 @@ fn suspension_changes_no_result_and_no_count() {
 fn a_call_from_another_library_function_ends_the_script() {
     for text in [
         "pcall(string.gsub, 'a', 'a', function() return redis.call('echo', 1) end)",
-        "coroutine.resume(coroutine.create(function() pcall(redis.call, 'echo', 1) end))",
+        "coroutine.wrap(function() string.gsub('a', 'a', function() return redis.call('echo', 1) end) end)()",
         "return setmetatable({}, {__index = function() return redis.call('echo', 1) end}).x",
     ] {
         let (result, _, suspensions) = run(text, true);

@@ -150,7 +150,10 @@ fn go_on(
     let resumer_number = machine.running.replace(thread);
     machine.waiting.push((resumer_number, resumer));
     let (out, held, depth) = (machine.out.len(), machine.held.len(), machine.depth);
-    let result = machine.run_resumed(host, values);
+    let result = match machine.suspension.is_rewinding() {
+        true => machine.reenter_coroutine(host),
+        false => machine.run_resumed(host, values),
+    };
     machine.depth = depth;
     let handed = match result {
         Ok(()) => {
@@ -163,6 +166,10 @@ fn go_on(
                 machine.out.truncate(out);
                 machine.out.extend(values);
                 Ok(Ok(()))
+            }
+            What::Suspend => {
+                machine.set_coroutine_aside();
+                Err(error)
             }
             _ if error.can_be_caught() => {
                 machine.thread.status = Status::Dead;

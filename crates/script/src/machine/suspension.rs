@@ -1,8 +1,9 @@
 //! Stops a script at a call to its host, so that it can go on later from that call.
 //!
 //! The Lua frames stay, but the Rust stack unwinds. To resume, the instruction that made the call runs again. `pcall` and `xpcall`
-//! do nothing before they call their function, so they run again too, and find the frames that they set aside. Any other library
-//! function that is on the stack, a metamethod or a coroutine cannot be repeated: the script must then start again.
+//! do nothing before they call their function, so they run again too, and find the frames that they set aside. The same goes for
+//! resuming a coroutine, which keeps its frames. Any other library function that is on the stack, or a metamethod, cannot be repeated:
+//! the script must then start again.
 //!
 //! Invariant: a resumed script takes the same steps and memory as one that was never suspended.
 
@@ -18,19 +19,19 @@ use crate::value::Value;
 pub(crate) struct Suspension {
     /// The machine's depth at the call; 0 unless it is suspended.
     depth: usize,
-    /// For each protected call, the innermost first: its frames, and the end of their last open list.
+    /// For each protected call, the innermost first: its frames, and the end of their last open list. A coroutine has an empty entry.
     protected: Vec<(Vec<Frame>, usize)>,
 }
 
 impl Suspension {
-    /// Whether the script is suspended, and only protected calls were between it and the host.
+    /// Whether the script is suspended, and only protected calls and coroutines were between it and the host.
     pub(crate) fn is_resumable(&self) -> bool {
         self.depth == self.protected.len() + 1
     }
 
-    /// Whether a protected call that begins is one that was set aside.
+    /// Whether a protected call or a coroutine that begins is one that was set aside.
     #[inline]
-    pub(super) fn is_rewinding(&self) -> bool {
+    pub(crate) fn is_rewinding(&self) -> bool {
         !self.protected.is_empty()
     }
 }
@@ -77,6 +78,20 @@ impl Machine {
         self.thread.frames.extend(frames);
         self.thread.top = top;
         self.run_from(host, floor)
+    }
+
+    /// Leaves the running coroutine.
+    #[cold]
+    pub(crate) fn set_coroutine_aside(&mut self) {
+        self.suspension.protected.push(Default::default());
+    }
+
+    /// Goes on with the running coroutine, which was set aside.
+    #[cold]
+    pub(crate) fn reenter_coroutine(&mut self, host: &mut dyn Host) -> Result<(), Error> {
+        self.suspension.protected.pop();
+        self.depth += 1;
+        self.run_from(host, 0)
     }
 
     /// Runs the script on, and returns its first result.
