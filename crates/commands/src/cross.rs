@@ -87,11 +87,16 @@ pub fn has_digest(script: &[u8], digits: &[u8]) -> bool {
     crate::argument::is(digits, &script::hex(&script::sha1(script)))
 }
 
+/// Whether the call is a SORT that reads the keys which match its patterns.
+fn has_patterns(spec: &Spec, args: &[&[u8]]) -> bool {
+    spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
+}
+
 /// As [`split::route`], in a transaction. `None` if data flows between shards, so that the call needs [`step`].
 pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> Option<Route<'a>> {
     if runs_script(spec)
         || geo::with_one_destination(spec, args).is_some()
-        || spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
+        || has_patterns(spec, args)
     {
         return None;
     }

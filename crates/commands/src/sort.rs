@@ -157,15 +157,45 @@ pub(crate) fn patterns<'a>(
         .filter(|(_, pattern)| pattern.contains(&b'*'))
 }
 
-/// The keys to which the patterns of a call lead for an element.
-pub(crate) fn keys_reached(args: &[&[u8]], element: &Reply<'_>) -> Vec<Vec<u8>> {
-    let keys = patterns(args).filter_map(|(_, pattern)| match (Pattern::new(pattern), element) {
-        (Pattern::Key(before, after, _), Reply::Bulk(element)) => {
-            Some([before, element, after].concat())
+/// The keys to which the patterns of these options lead for an element, each with its field if it is a hash.
+pub(crate) fn reached<'a>(
+    args: &[&'a [u8]],
+    options: &[&str],
+    element: &Reply<'_>,
+) -> Vec<(Vec<u8>, Option<&'a [u8]>)> {
+    let patterns = patterns(args).filter(|(option, _)| options.contains(option));
+    let keys = patterns.filter_map(|(_, pattern)| match (Pattern::new(pattern), element) {
+        (Pattern::Key(before, after, field), Reply::Bulk(element)) => {
+            Some(([before, element, after].concat(), field))
         }
         _ => None,
     });
     keys.collect()
+}
+
+/// For a call with `GET` and `LIMIT`: a call of SORT_RO that returns the elements for which it gets something.
+pub(crate) fn selection(args: &[&[u8]]) -> Option<Vec<Vec<u8>>> {
+    let sorting = Sorting::parse(args, true).ok()?;
+    if sorting.count < 0 || sorting.gets.is_empty() {
+        return None;
+    }
+    let (offset, count) = (sorting.offset.to_string(), sorting.count.to_string());
+    let mut call = vec![
+        &b"sort_ro"[..],
+        args[1],
+        b"limit",
+        offset.as_bytes(),
+        count.as_bytes(),
+    ];
+    if let Some(by) = sorting.by {
+        call.extend([
+            &b"by"[..],
+            if sorting.as_it_stands { b"nosort" } else { by },
+        ]);
+    }
+    call.extend(sorting.descending.then_some(&b"desc"[..]));
+    call.extend(sorting.alpha.then_some(&b"alpha"[..]));
+    Some(call.into_iter().map(Vec::from).collect())
 }
 
 /// Where a value is looked up.

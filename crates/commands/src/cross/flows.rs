@@ -1,7 +1,7 @@
 //! Multi-key commands in which data flows between shards, in terms of single-shard calls.
 //!
 //! Commands that move or pop an element touch only that element. All others copy their sources to a scratch keyspace, run their
-//! usual handler there, and write back the keys that changed. Those in `partial` copy only the part of a source that matters.
+//! usual handler there, and write back the keys that changed. Those in `partial` and `patterns` copy only the part of a source that matters.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,13 @@ use keyspace::{Class, Classes, Keyspace, ShardState};
 
 use super::claim_order::CLAIM_ORDER;
 use super::ops::{PUT, RAW};
-use super::overlay::elements;
 use super::runs_script;
 use super::step::{Speculation, Stop};
 use crate::argument::{has_any, is, parse_integer};
-use crate::eviction::NO_MEMORY;
 use crate::spec::{KeyFlags, Reach, Role, Traits};
 use crate::split::Split;
 use crate::table::run_handler;
-use crate::{Command, Reply, WriteContext, by_name, growth, sort, transient};
+use crate::{Command, Reply, WriteContext, by_name, growth, transient};
 
 pub(super) use self::partial::SELECTED;
 
@@ -99,8 +97,9 @@ macro_rules! checked {
     };
 }
 
-// After the macro, which it uses.
+// After the macro, which they use.
 mod partial;
+mod patterns;
 
 impl Call<'_, '_> {
     fn shard_of(&self, key: &[u8]) -> ShardId {
@@ -257,25 +256,7 @@ impl Call<'_, '_> {
             _ => self.fetch(&keys)?,
         });
         if spec.split == Split::ByPattern {
-            let unsorted: [&[u8]; 4] = [b"sort_ro", args[1], b"by", b"nosort"];
-            let unsorted = self.on_scratch(named(b"sort_ro"), self.db, &unsorted);
-            if unsorted == NO_MEMORY {
-                return Err(Stop::NoMemory);
-            }
-            let (mut found, mut bytes) = (BTreeMap::new(), 0);
-            for element in elements(unsorted) {
-                for key in sort::keys_reached(args, &element) {
-                    let size = key.len() + 2 * transient::ELEMENT_BYTES;
-                    if found
-                        .insert((self.shard_of(&key), self.db, key), true)
-                        .is_none()
-                    {
-                        bytes += size;
-                        self.check_memory(bytes)?;
-                    }
-                }
-            }
-            checked!(self.fetch(&found)?);
+            checked!(self.fetch_reached(&keys)?);
         }
         let time = self.run.time;
         let versions: Vec<_> = keys

@@ -1,7 +1,8 @@
 //! Flows that leave a large source where it is.
 //!
 //! A command that stores a selection runs at its source, and only the result travels. An intersection or a difference copies the one
-//! source that bounds its result, and looks up those members in the sources that are far larger.
+//! source that bounds its result, and looks up those members in the sources that are far larger. A count with a limit
+//! tries samples first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +10,13 @@ use base::DoubleText;
 use keyspace::{Class, Classes, ShardState};
 
 use super::{Call, Flow, Keys, named};
-use crate::argument::owned;
+use crate::argument::{is, owned, parse_integer};
 use crate::cross::ops::PUT;
 use crate::cross::overlay::elements;
-use crate::cross::{decode, step};
+use crate::cross::{decode, has_patterns, step};
 use crate::spec::{Flags, Growth, KeyFlags, KeySpec, Role, Spec};
-use crate::split::Split;
 use crate::table::run_handler;
-use crate::{Command, CommandId, Handler, ReadContext, Reply, WriteContext, log, sort, transient};
+use crate::{Command, CommandId, Handler, ReadContext, Reply, WriteContext, log, transient};
 
 /// A source with up to this many members is copied as soon as its size is known.
 const SMALL: i64 = 128;
@@ -82,10 +82,9 @@ impl Call<'_, '_> {
         let Growth::Selection(source) = spec.growth else {
             return None;
         };
-        let has_patterns = spec.split == Split::ByPattern && sort::patterns(args).next().is_some();
         let mut others = spec.key_positions(args).filter(|key| *key != source);
         let destination = others.next().filter(|_| others.next().is_none())?;
-        (self.run.copies_parts && !has_patterns && args[source] != args[destination])
+        (self.run.copies_parts && !has_patterns(spec, args) && args[source] != args[destination])
             .then_some((source, destination))
     }
 
@@ -152,6 +151,9 @@ impl Call<'_, '_> {
         let Some(bound) = bound else {
             return self.fetch(&later);
         };
+        if self.sample(bound, &sizes)? {
+            return Ok(Reply::Ok);
+        }
         let threshold = SMALL.max(PROBED_FACTOR * sizes[bound].0);
         later.retain(|(_, _, key), _| sizes[&key[..]].0 <= threshold);
         checked!(self.fetch(&later)?);
@@ -179,6 +181,53 @@ impl Call<'_, '_> {
             checked!(self.probe(key, *is_sorted, &members, len)?);
         }
         Ok(Reply::Ok)
+    }
+
+    /// For a count with a `LIMIT`: looks up growing samples of `bound` in all sources. Returns whether one has reached the limit, and
+    /// then leaves it in the scratch keyspace.
+    fn sample(
+        &mut self,
+        bound: &[u8],
+        sizes: &BTreeMap<&[u8], (i64, bool)>,
+    ) -> Result<bool, step::Stop> {
+        let (spec, (size, is_sorted)) = (&self.command.spec, sizes[bound]);
+        let options = spec
+            .key_positions(self.args)
+            .last()
+            .map_or(0, |key| key + 1);
+        let limit = match self.args[options..] {
+            [.., option, limit] if spec.role == Role::Intersect && is(option, "LIMIT") => {
+                parse_integer(limit)
+            }
+            _ => None,
+        };
+        let Some(limit @ 1..) = limit else {
+            return Ok(false);
+        };
+        let name: &[u8] = if is_sorted {
+            b"zrandmember"
+        } else {
+            b"srandmember"
+        };
+        let mut count = SMALL.max(limit.saturating_mul(2));
+        while count <= size / PROBED_FACTOR {
+            let members = elements(self.ask(&[name, bound, count.to_string().as_bytes()])?);
+            let members = BTreeSet::from_iter(members.into_iter().filter_map(bytes_of));
+            let mut is_whole = true;
+            for (key, (_, is_sorted)) in sizes {
+                is_whole &= !self
+                    .probe(key, *is_sorted, &members, members.len())?
+                    .is_error();
+            }
+            if is_whole && self.dry_run() == Reply::Integer(limit) {
+                return Ok(true);
+            }
+            for key in sizes.keys() {
+                self.on_scratch(named(b"del"), self.db, &[b"del", key]);
+            }
+            count *= PROBED_FACTOR;
+        }
+        Ok(false)
     }
 
     /// Copies those of `members` that a source has to the scratch keyspace, with others that fill it up to `len`.
