@@ -8,9 +8,11 @@
 //! end has taken the replies and has the memory for more. After a read that got `OOM`, it does not go on.
 
 mod batched;
-mod scripted;
+mod speculated;
 
-use base::{Db, ShardId, SlotMap};
+use std::ops::RangeInclusive;
+
+use base::{Db, Feature, ShardId, SlotMap};
 use bytes::Bytes;
 use commands::cross::{self, Halt};
 use commands::split::{Route, Split};
@@ -24,6 +26,8 @@ use crate::{Host, libraries, refusals};
 
 /// A command that has met locks this often joins their queue as a transaction.
 const HALTS_MAX: u32 = 3;
+/// So many of the commands behind it queue with it, if there are that many. Each would otherwise wait for its own turn.
+const QUEUED: RangeInclusive<usize> = 32..=4096;
 /// Up to this many requests are not worth a transaction.
 const REQUESTS_MAX: usize = 3;
 /// With replies of this size, the pipeline pauses.
@@ -268,8 +272,9 @@ impl Pipeline {
             replies: &mut self.replies,
             halts: 0,
             contended: None,
+            queued_until: 0,
             batching: batched::Batching::default(),
-            scripting: scripted::Scripting::default(),
+            stretches: speculated::Stretches::default(),
             apart_until: &mut self.apart_until,
             is_disk_full: &mut self.is_disk_full,
             slow_at: &mut self.slow_at,
@@ -314,8 +319,10 @@ struct Run<'r> {
     halts: u32,
     /// The last command that has lost against other clients so often that it queues for its locks.
     contended: Option<usize>,
+    /// The commands before this one do not queue together again.
+    queued_until: usize,
     batching: batched::Batching,
-    scripting: scripted::Scripting,
+    stretches: speculated::Stretches,
     apart_until: &'r mut usize,
     is_disk_full: &'r mut bool,
     slow_at: &'r mut Option<ShardId>,
@@ -337,8 +344,8 @@ impl Run<'_> {
             return self.request(context, shard, &calls[..1]).await;
         }
         let limit = scopes.len();
-        if let Some(count) = self.scripted(context, limit) {
-            return Box::pin(self.run_scripted(context, count)).await;
+        if let Some(count) = self.speculable(context, limit) {
+            return Box::pin(self.run_speculated(context, count)).await;
         }
         if next >= *self.apart_until
             && let Some((count, writes)) = self.batchable(context, limit)
@@ -347,10 +354,7 @@ impl Run<'_> {
         }
         let scopes = &self.scopes[next..][..limit];
         if next >= *self.apart_until {
-            let joint = scopes
-                .iter()
-                .take_while(|scope| matches!(scope, Scope::Shard(_) | Scope::Split))
-                .count();
+            let joint = joint(scopes);
             let requests =
                 scopes[..joint].chunk_by(|one, other| one.shard().is_some() && one == other);
             let rounds = requests.map(|request| {
@@ -368,6 +372,14 @@ impl Run<'_> {
             if rounds.sum::<usize>() > REQUESTS_MAX && !client.stale && !would_touch {
                 // Boxed here and below, so that transactions do not enlarge every connection's future.
                 return Box::pin(self.run_together(context, stretch)).await;
+            }
+        }
+        if self.halts >= HALTS_MAX && next >= self.queued_until {
+            let (client, count) = (context.client(), joint(scopes).min(*QUEUED.end()));
+            self.queued_until = next + count.min(*QUEUED.start());
+            let has_votes = client.format.is_some_and(|it| it.has(Feature::BatchCommit));
+            if QUEUED.contains(&count) && has_votes && !client.stale && !client.no_touch {
+                return Box::pin(self.run_queued(context, &calls[..count])).await;
             }
         }
         let reply = match scopes[0].shard().filter(|_| self.halts < HALTS_MAX) {
@@ -406,6 +418,21 @@ impl Run<'_> {
         context.is_stretch = true;
         let outcome = super::transaction::run_together(context, calls).await;
         context.is_stretch = false;
+        self.take_outcome(context, calls, outcome)
+    }
+
+    /// The same for a stretch whose first command keeps meeting locks.
+    async fn run_queued<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        calls: &[Call<'_>],
+    ) -> Result<(), End> {
+        context.is_stretch = true;
+        let outcome = super::transaction::run_queued(context, calls).await;
+        context.is_stretch = false;
+        if outcome.is_ok() {
+            (self.halts, context.waits) = (0, 0);
+        }
         self.take_outcome(context, calls, outcome)
     }
 
@@ -519,6 +546,12 @@ impl Run<'_> {
             None => Err(End::TooLarge),
         }
     }
+}
+
+/// How many of the first commands can form a transaction without speculation.
+fn joint(scopes: &[Scope]) -> usize {
+    let joins = |scope: &&Scope| matches!(scope, Scope::Shard(_) | Scope::Split);
+    scopes.iter().take_while(joins).count()
 }
 
 /// The number of commands up to the last write. The reads after it can run again, whatever became of them.

@@ -15,6 +15,7 @@ use commands::{Command, Flags, Reply, Role, Traits, by_name, transaction};
 use shard::Refusal;
 
 pub(super) use self::bulk::only_shard;
+pub(super) use self::steps::is_on_keys;
 
 use self::steps::Chain;
 use super::{Call, Context, request, send_all};
@@ -74,6 +75,8 @@ pub(super) struct Plan {
     /// The map by which they are routed.
     pub(super) slots: Rc<SlotMap>,
     pub(super) work: BTreeMap<ShardId, Work>,
+    /// The work of a shard before the first command is added.
+    first_work: Work,
     /// The time at which speculation runs, once that is fixed.
     pub(super) time: Option<Timestamp>,
     /// The latest time that a shard has reported.
@@ -135,6 +138,14 @@ impl Plan {
         writing.map(|(shard, _)| *shard)
     }
 
+    fn work_at(&self, shard: ShardId) -> &Work {
+        self.work.get(&shard).unwrap_or(&self.first_work)
+    }
+
+    fn work_mut(&mut self, shard: ShardId) -> &mut Work {
+        (self.work.entry(shard)).or_insert_with(|| self.first_work.clone())
+    }
+
     fn size_bytes(&self) -> usize {
         self.work.values().map(Work::size_bytes).sum()
     }
@@ -150,6 +161,12 @@ impl Plan {
         context: &Context<'_, H>,
         calls: &[Call<'_>],
     ) -> Result<(), Failure> {
+        if context.is_stretch && has(context, Feature::ResultBudgets) {
+            let limit = STRETCH_REPLY_BYTES / u64::from(context.slots.shards());
+            let args = [STRETCH.spec.name.as_bytes(), &limit.to_le_bytes()];
+            self.first_work.push(&STRETCH, Db::default(), &args);
+            self.first_work.set_savepoint();
+        }
         let added = self.add(context, calls).await;
         let ended = self.end_chain(context).await;
         added.and(ended)
@@ -193,9 +210,9 @@ impl Plan {
             if let Some(route) = cross::route(spec, &call.args, &context.slots) {
                 let (parts, gather) = cross::parts_of(route, &call.args);
                 let parts = parts.into_iter().map(|part| {
-                    let work = self.work.entry(part.shard);
-                    let work = work.or_insert_with(|| first_work(context));
-                    let position = work.push(call.command, call.db, &part.args);
+                    let position =
+                        self.work_mut(part.shard)
+                            .push(call.command, call.db, &part.args);
                     (part.shard, position, part.places)
                 });
                 let source = Source::Parts(gather, parts.collect());
@@ -238,7 +255,7 @@ impl Plan {
             time: self.time,
             not_before: self.until,
             seed: self.seed,
-            ops: self.work.get(&shard).map_or(&[][..], Work::ops),
+            ops: self.work_at(shard).ops(),
             call: &[],
             record: &[],
             script: &[],
@@ -279,7 +296,7 @@ impl Plan {
             self.chain.roll_back();
         }
         for (shard, work) in std::mem::take(&mut progress.work) {
-            self.read_bytes += self.work.entry(shard).or_default().extend(work);
+            self.read_bytes += self.work_mut(shard).extend(work);
         }
         self.trace.append(&mut progress.trace);
         Ok(progress)
@@ -385,17 +402,6 @@ fn has<H>(context: &Context<'_, H>, feature: Feature) -> bool {
 /// For the reply to a step that is no [`Progress`].
 fn failure_of_step(reply: Reply<'static>) -> Failure {
     Halt::of(&reply).map_or(Failure::Error(reply), Failure::Halted)
-}
-
-/// The work of a shard before the first command is added.
-fn first_work<H>(context: &Context<'_, H>) -> Work {
-    let mut work = Work::default();
-    if context.is_stretch && has(context, Feature::ResultBudgets) {
-        let limit = STRETCH_REPLY_BYTES / u64::from(context.slots.shards());
-        let args = [STRETCH.spec.name.as_bytes(), &limit.to_le_bytes()];
-        work.push(&STRETCH, Db::default(), &args);
-    }
-    work
 }
 
 fn calls_function(call: &Call<'_>) -> bool {

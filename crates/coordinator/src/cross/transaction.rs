@@ -76,6 +76,21 @@ pub(super) async fn run_together<H: Host>(
         .await
 }
 
+/// The same, but after a conflict they queue for their locks. They wait only briefly, as others may wait for the ones they have.
+pub(super) async fn run_queued<H: Host>(
+    context: &mut Context<'_, H>,
+    calls: &[Call<'_>],
+) -> Result<Vec<Reply<'static>>, Failure> {
+    let mut transaction = Transaction::new(&[]);
+    let waits = std::mem::replace(&mut context.waits, super::WAITS_MAX - 1);
+    let mut outcome = transaction.attempt(context, || Body::of(calls)).await;
+    if matches!(outcome, Err(Failure::Conflict)) {
+        outcome = transaction.attempt(context, || Body::of(calls)).await;
+    }
+    context.waits = waits;
+    outcome
+}
+
 /// The commands of an attempt.
 pub(super) struct Body<'b> {
     pub(super) calls: &'b [Call<'b>],

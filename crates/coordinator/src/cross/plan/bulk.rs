@@ -9,7 +9,7 @@ use commands::cross::step::Mode;
 use commands::split::{self, Route};
 
 use super::steps::is_on_keys;
-use super::{Failure, Plan, failure_of_step, first_work, has};
+use super::{Failure, Plan, failure_of_step, has};
 use crate::Host;
 use crate::cross::{Call, Context, send_all};
 
@@ -41,6 +41,7 @@ impl Plan {
     ) -> Result<Vec<Reply<'static>>, Failure> {
         let (position, mut replies) = (self.sources.len(), Vec::new());
         if position < self.bulk_from
+            || context.is_stretch && !cross::runs_script(&calls[0].command.spec)
             || self.has_flushed_scripts
             || self.changes_libraries
             || !has(context, Feature::LinearSpeculation)
@@ -84,11 +85,6 @@ impl Plan {
         let mut by_shard: BTreeMap<ShardId, Vec<u8>> = BTreeMap::new();
         for (call, shard) in calls.iter().zip(shards) {
             by_shard.entry(*shard).or_default().extend(call.bytes);
-            if context.is_stretch {
-                self.work
-                    .entry(*shard)
-                    .or_insert_with(|| first_work(context));
-            }
         }
         let requests = by_shard.iter().map(|(shard, calls)| {
             let step = self.step(context, *shard, |step| {

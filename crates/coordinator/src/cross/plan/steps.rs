@@ -2,12 +2,12 @@
 //!
 //! The first steps of a transaction stand alone. After that, shards keep their state, and a step sends only what is new to its shard.
 //! Whenever the number of steps has doubled, a *burst* of steps runs ahead on guessed replies, for as long as that pays. Such a step
-//! repeats all earlier work, so the total stays linear.
+//! repeats all earlier work, so the total stays linear. Many commands with data flow begin with a burst.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{Feature, ShardId};
+use base::{Feature, ShardId, SlotMap};
 use commands::cross::protocol::{self, RENEW};
 use commands::cross::step::{BYTES_MAX, Mode, Progress, Stop, put_forecast};
 use commands::cross::{self, Work};
@@ -28,6 +28,8 @@ const STEPS_MAX: u64 = 4096;
 const KEEP_AFTER: u64 = 8;
 /// After so many, the first burst begins.
 const BURST_AFTER: u64 = 16;
+/// So many commands are examined for whether it should begin at once.
+const LOOKAHEAD: usize = 64;
 /// A burst ends after so many forecasts that have not added a quarter to the calls.
 const IDLE_ROUNDS_MAX: u32 = 5;
 /// A step may guess this many replies, and four for each call so far.
@@ -145,8 +147,11 @@ impl Plan {
         let (mut replies, mut burst, first_step) = (Vec::new(), None, self.chain.steps);
         loop {
             let chain = &mut self.chain;
-            if is_linear && chain.steps >= BURST_AFTER.max(2 * chain.burst_at) {
-                chain.burst_at = chain.steps;
+            let is_due = chain.steps >= BURST_AFTER.max(2 * chain.burst_at)
+                || (chain.steps, chain.burst_at) == (first_step, 0)
+                    && has_many_flows(calls, &context.slots);
+            if is_linear && is_due {
+                chain.burst_at = chain.steps.max(1);
                 burst = Some(Burst {
                     forecast: Vec::new(),
                     calls: chain.calls,
@@ -180,7 +185,7 @@ impl Plan {
             }
             cursor.record.append(&mut progress.record);
             cursor.script.append(&mut progress.script);
-            if is_linear && self.chain.steps > KEEP_AFTER {
+            if is_linear && (self.chain.steps > KEEP_AFTER || burst.is_some()) {
                 self.keep_alive(context).await?;
             }
             match progress.outcome {
@@ -245,7 +250,7 @@ impl Plan {
         if progress.token != 0 && !progress.is_rolled_back {
             let kept = Kept {
                 token: progress.token,
-                ops_bytes: self.work.get(&shard).map_or(0, Work::size_bytes),
+                ops_bytes: self.work_at(shard).size_bytes(),
                 command: Some((cursor.position, cursor.record.len() + progress.record.len())),
             };
             self.chain.kept.insert(shard, kept);
@@ -353,8 +358,22 @@ impl Plan {
     }
 }
 
+/// Whether so many of the next commands have data flow that their steps would outnumber the requests of a burst.
+fn has_many_flows(calls: &[Call<'_>], slots: &SlotMap) -> bool {
+    let (mut flows, mut shards) = (0, BTreeSet::new());
+    for call in calls.iter().take(LOOKAHEAD).take_while(|it| is_on_keys(it)) {
+        let (spec, args) = (&call.command.spec, &call.args);
+        flows += usize::from(cross::route(spec, args, slots).is_none());
+        shards.extend(
+            spec.key_positions(args)
+                .map(|at| slots.owner_of_key(args[at])),
+        );
+    }
+    flows >= (2 * shards.len()).clamp(4, BURST_AFTER as usize)
+}
+
 /// Whether it is a command on keys, and nothing else.
-pub(super) fn is_on_keys(call: &Call<'_>) -> bool {
+pub(in crate::cross) fn is_on_keys(call: &Call<'_>) -> bool {
     let spec = &call.command.spec;
     !cross::runs_script(spec)
         && !cross::spans_keyspace(spec)

@@ -1,0 +1,183 @@
+//! Runs a stretch of a pipeline as one transaction, where its commands can join no batch and would each take a commit.
+//!
+//! A stretch has either scripts, which are speculated in bulk, and then each of its commands names keys of one shard. Or it has
+//! commands that carry data from key to key, and no scripts. If it fails without an effect, as when a script leaves its shard, the next
+//! one is half as long. Below the length that pays, commands run by themselves, and twice as many after each further failure.
+
+use base::{Feature, SlotMap};
+use commands::cross::{self, batch, runs_script};
+use commands::transaction::{EXEC, WATCH};
+use commands::{Reply, growth};
+
+use super::{End, REQUESTS_MAX, Run, Scope};
+use crate::Host;
+use crate::cross::plan::{Failure, is_on_keys, only_shard};
+use crate::cross::{Call, Context, transaction};
+
+/// The most commands in a stretch.
+const CALLS_MAX: usize = 4096;
+/// A stretch pays if it replaces more requests than this.
+const REQUESTS_MIN: usize = 2 * REQUESTS_MAX;
+/// The same for commands that carry data, whose speculation takes several requests.
+const CARRIERS_MIN: usize = REQUESTS_MAX;
+/// So many commands in a row that carry none are left to a batch.
+const GAP_MAX: usize = 64;
+
+/// How the stretches of a pipeline have fared.
+pub(super) struct Stretches {
+    /// The most commands in the next one.
+    window: usize,
+    /// None begins before this command.
+    from: usize,
+    /// So many commands run by themselves after the next failure of a short one.
+    pause: usize,
+}
+
+impl Default for Stretches {
+    fn default() -> Stretches {
+        Stretches {
+            window: CALLS_MAX,
+            from: 0,
+            pause: 1,
+        }
+    }
+}
+
+/// The command, or those of an EXEC.
+fn flattened<'c>(call: &Call<'c>) -> impl Iterator<Item = Call<'c>> + use<'c> {
+    Call::all(if call.command.id == EXEC.id {
+        call.args[2]
+    } else {
+        call.bytes
+    })
+}
+
+/// Whether a command can be part of a stretch whose commands, also those within an EXEC, pass `fits`.
+fn joins(call: &Call<'_>, fits: impl Fn(&Call<'_>) -> bool) -> bool {
+    let is_watched = call.command.id == EXEC.id && !call.args[1].is_empty();
+    !is_watched && flattened(call).all(|call| call.command.id != WATCH.id && fits(&call))
+}
+
+/// Whether data flows between shards in it, or it copies values within one.
+fn carries_data(call: &Call<'_>, slots: &SlotMap) -> bool {
+    flattened(call).any(|call| {
+        growth::is_predicted(call.command) && !batch::admits(call.command)
+            || cross::route(&call.command.spec, &call.args, slots).is_none()
+    })
+}
+
+/// The length of the stretch without scripts at the start of these commands, and how many of its commands carry data.
+fn carrying(calls: &[Call<'_>], slots: &SlotMap) -> (usize, usize) {
+    let (mut count, mut carriers, mut gap) = (0, 0, 0);
+    for call in calls.iter().take_while(|call| joins(call, is_on_keys)) {
+        (count, gap) = (count + 1, gap + 1);
+        if carries_data(call, slots) {
+            (carriers, gap) = (carriers + 1, 0);
+        } else if gap == GAP_MAX {
+            return (count - gap, carriers);
+        }
+    }
+    (count, carriers)
+}
+
+impl Run<'_> {
+    /// How many of the next `limit` commands should run as such a stretch.
+    pub(super) fn speculable<H>(
+        &mut self,
+        context: &Context<'_, H>,
+        limit: usize,
+    ) -> Option<usize> {
+        let (next, client) = (self.replies.len(), context.client());
+        if limit <= REQUESTS_MIN
+            || next < self.stretches.from
+            || self.halts > 0
+            || client.stale
+            || client.no_touch
+            || client
+                .format
+                .is_none_or(|it| it.lacks(Feature::LinearSpeculation))
+            || matches!(self.scopes[next], Scope::Shard(_) | Scope::Split)
+        {
+            return None;
+        }
+        let (calls, slots) = (
+            &self.calls[next..][..limit.min(self.stretches.window)],
+            &*context.slots,
+        );
+        let (count, pays) = if flattened(&calls[0]).any(|call| runs_script(&call.command.spec)) {
+            let stays = |call: &&Call<'_>| joins(call, |call| only_shard(call, slots).is_some());
+            let count = calls.iter().take_while(stays).count();
+            (count, self.requests(count) > REQUESTS_MIN)
+        } else if carries_data(&calls[0], slots) {
+            let (count, carriers) = carrying(calls, slots);
+            (
+                count,
+                carriers > CARRIERS_MIN && self.requests(count) > REQUESTS_MAX,
+            )
+        } else {
+            return None;
+        };
+        if !pays {
+            self.stretches.from = next + count;
+            self.stretches.window = CALLS_MAX.min(2 * self.stretches.window);
+            return None;
+        }
+        Some(count)
+    }
+
+    /// How many requests and transactions the next `count` commands take by themselves.
+    fn requests(&self, count: usize) -> usize {
+        let scopes = &self.scopes[self.replies.len()..][..count];
+        (scopes.chunk_by(|one, other| one.shard().is_some() && one.shard() == other.shard()))
+            .count()
+    }
+
+    /// Tries the next `count` commands as one transaction.
+    pub(super) async fn run_speculated<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        count: usize,
+    ) -> Result<(), End> {
+        let (next, calls) = (self.replies.len(), self.calls);
+        let calls = &calls[next..][..count];
+        let all: Vec<Call<'_>> = calls.iter().flat_map(flattened).collect();
+        context.is_stretch = true;
+        let outcome = transaction::run_together(context, &all).await;
+        context.is_stretch = false;
+        let stretches = &mut self.stretches;
+        match &outcome {
+            Ok(_) => (stretches.window, stretches.pause) = (CALLS_MAX.min(2 * count), 1),
+            // A shorter one would wait for that shard again.
+            Err(Failure::Refused(_)) => stretches.from = next + count,
+            Err(_) if count / 2 > REQUESTS_MIN => stretches.window = count / 2,
+            Err(_) => {
+                stretches.from = next + stretches.pause;
+                (stretches.window, stretches.pause) = (count, 2 * stretches.pause);
+            }
+        }
+        let outcome = match outcome {
+            Ok(replies) => Ok(nested(calls, replies.into_iter().map(Some))
+                .flatten()
+                .collect()),
+            Err(Failure::RepliesLost(replies)) => Err(Failure::RepliesLost(
+                nested(calls, replies.into_iter()).collect(),
+            )),
+            failure => failure,
+        };
+        self.take_outcome(context, calls, outcome)
+    }
+}
+
+/// The replies to the commands, from those to their [`flattened`] form.
+fn nested(
+    calls: &[Call<'_>],
+    mut replies: impl Iterator<Item = Option<Reply<'static>>>,
+) -> impl Iterator<Item = Option<Reply<'static>>> {
+    calls.iter().map(move |call| {
+        if call.command.id != EXEC.id {
+            return replies.next().flatten();
+        }
+        let own: Vec<_> = replies.by_ref().take(flattened(call).count()).collect();
+        own.into_iter().collect::<Option<_>>().map(Reply::Array)
+    })
+}
