@@ -25,6 +25,8 @@ struct Entry {
     size_bytes: usize,
     used_at: Timestamp,
     script: Option<SpeculatedScript>,
+    /// Its transaction ends at its next step here.
+    is_killed: bool,
 }
 
 /// A script that has gone on to another shard.
@@ -36,8 +38,6 @@ pub struct SpeculatedScript {
     pub is_function: bool,
     /// It has staged a write.
     pub has_written: bool,
-    /// Its transaction ends at its next step here.
-    pub is_killed: bool,
 }
 
 impl Speculations {
@@ -67,22 +67,33 @@ impl Speculations {
             value: fits.then_some(value),
             size_bytes: if fits { size_bytes } else { 0 },
             used_at: now,
-            script: entry.script.filter(|it| it.is_killed).or(script),
+            script,
+            is_killed: entry.is_killed,
         };
         fits
     }
 
     /// Whether a client has killed the transaction's script.
     pub fn is_killed(&self, seed: u64) -> bool {
-        let script = lock(&self.0).get(&seed).and_then(|entry| entry.script);
-        script.is_some_and(|it| it.is_killed)
+        lock(&self.0).get(&seed).is_some_and(|it| it.is_killed)
     }
 
-    /// Visits the scripts, so that they can be killed.
-    pub fn for_each_script(&self, visit: impl FnMut(&mut SpeculatedScript)) {
+    /// Kills the transaction's script. Returns whether the shard knows it.
+    pub fn kill(&self, seed: u64) -> bool {
         let mut entries = lock(&self.0);
-        let scripts = entries.values_mut().filter_map(|it| it.script.as_mut());
-        scripts.for_each(visit);
+        entries
+            .get_mut(&seed)
+            .map(|it| it.is_killed = true)
+            .is_some()
+    }
+
+    /// The scripts that have not been killed, with the seeds of their transactions.
+    pub fn scripts(&self) -> Vec<(u64, SpeculatedScript)> {
+        let entries = lock(&self.0);
+        let alive = entries.iter().filter(|(_, entry)| !entry.is_killed);
+        alive
+            .filter_map(|(seed, entry)| Some((*seed, entry.script?)))
+            .collect()
     }
 
     /// Drops all of a transaction.

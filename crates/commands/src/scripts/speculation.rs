@@ -130,7 +130,6 @@ impl Stopped {
             since,
             is_function: self.is_function,
             has_written: self.starts_by_adding.is_some(),
-            is_killed: false,
         }
     }
 

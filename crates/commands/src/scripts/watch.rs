@@ -74,18 +74,24 @@ pub enum Question {
     },
     /// FUNCTION STATS.
     Stats,
+    /// Kills the script of the transaction with this seed, to which no shard has objected; see [`ASK`].
+    End(u64),
 }
 
 /// Takes an [encoded](Question::encode) question. A leader that runs a script answers it with [`Watch::answer`]; otherwise it is about the
 /// scripts that have gone on to other shards. The reply is null if there is none.
+///
+/// A shard knows such a script only as of its last step there. So it kills none by itself, and answers a kill with a map from the
+/// seed of each to `OK` or its objection.
 pub static ASK: Command = internal(
     640,
     "ask-script",
     2,
     Handler::Read(|state, args, context| match Question::decode(args[1]) {
         Some(Question::Kill { of_function, force }) => {
-            kill_speculated(state, context.now, of_function, force)
+            judge_speculated(state, context.now, of_function, force)
         }
+        Some(Question::End(seed)) if state.speculations.kill(seed) => Reply::Ok,
         _ => Reply::Null,
     }),
 );
@@ -93,33 +99,25 @@ pub static ASK: Command = internal(
 /// A script that goes from shard to shard makes none of them busy. It can be killed after this time.
 const KILLABLE_AFTER_MS: u64 = 5000;
 
-fn kill_speculated(
+fn judge_speculated(
     state: &ShardState,
     now: Timestamp,
     of_function: bool,
     force: bool,
 ) -> Reply<'static> {
-    let mut reply = Reply::Null;
-    state.speculations.for_each_script(|script| {
-        if script.is_killed || now.millis() < script.since.millis() + KILLABLE_AFTER_MS {
-            return;
+    let mut verdicts = Vec::new();
+    for (seed, script) in state.speculations.scripts() {
+        if now.millis() >= script.since.millis() + KILLABLE_AFTER_MS {
+            let kinds = (script.is_function, of_function);
+            let verdict = refusal(kinds, false, script.has_written && !force);
+            let seed = Reply::Integer(seed.cast_signed());
+            verdicts.push((seed, verdict.unwrap_or(Reply::Ok)));
         }
-        let answer = match refusal(
-            (script.is_function, of_function),
-            false,
-            script.has_written && !force,
-        ) {
-            Some(refusal) => refusal,
-            None => {
-                script.is_killed = true;
-                Reply::Ok
-            }
-        };
-        if reply != Reply::Ok {
-            reply = answer;
-        }
-    });
-    reply
+    }
+    match verdicts.is_empty() {
+        true => Reply::Null,
+        false => Reply::Map(verdicts),
+    }
 }
 
 /// Why a script cannot be killed. `kinds` has whether it is a function, and whether the client asks for one.
@@ -157,10 +155,13 @@ impl Question {
     }
 
     /// The argument of [`ASK`].
-    pub fn encode(self) -> [u8; 1] {
+    pub fn encode(self) -> Vec<u8> {
         match self {
-            Question::Kill { of_function, force } => [u8::from(of_function) | u8::from(force) << 1],
-            Question::Stats => [4],
+            Question::Kill { of_function, force } => {
+                vec![u8::from(of_function) | u8::from(force) << 1]
+            }
+            Question::Stats => vec![4],
+            Question::End(seed) => [&[5][..], &seed.to_le_bytes()].concat(),
         }
     }
 
@@ -172,6 +173,7 @@ impl Question {
                 force: bits & 2 != 0,
             }),
             [4] => Some(Question::Stats),
+            [5, ref seed @ ..] => Some(Question::End(u64::from_le_bytes(seed.try_into().ok()?))),
             _ => None,
         }
     }
@@ -260,6 +262,7 @@ impl Watch {
             return script
                 .function
                 .as_ref()
+                .filter(|_| question == Question::Stats)
                 .map_or(Reply::Null, |it| it.stats(elapsed));
         };
         let kinds = (script.function.is_some(), of_function);
