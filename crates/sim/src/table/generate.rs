@@ -107,10 +107,16 @@ pub fn generate(plan: &Plan) -> Vec<PlannedWork> {
         }
         for (client, delay, creates) in sessions {
             (generator.at, generator.client) = (at + delay, client);
+            let machine = Machine(rng.below(plan.machines.into()) as u8);
+            // Blocked clients share a transaction only on the same node.
+            let blocks = generator
+                .favourite
+                .is_some_and(|it| it.contains("%timeout"));
+            let shared = planned.last().filter(|_| blocks && client % 4 != 0);
             planned.push(PlannedWork {
                 at: at + delay,
                 client,
-                machine: Machine(rng.below(plan.machines.into()) as u8),
+                machine: shared.map_or(machine, |last: &PlannedWork| last.machine),
                 work: Work::Table(generator.session(db, creates)),
             });
         }
