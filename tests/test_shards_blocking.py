@@ -1,5 +1,7 @@
 """Blocking commands over keys of several shards behave as on one shard."""
 
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -69,3 +71,28 @@ def test_many_workers_of_one_node_do_not_compete_for_locks(make_node):
             worker.send(command("BRPOP", *KEYS, 0))
         assert sorted(int(worker.reply()[1]) for worker in workers) == list(range(len(workers)))
     assert client.info("everything")["transaction_conflicts"] == 0
+
+
+def test_no_job_is_lost_to_workers_that_time_out(make_node):
+    node, jobs, popped = make_node(**{"cluster.shards": SHARDS}).start("--threads", "2"), 2000, []
+    is_pushed = threading.Event()
+
+    def work():
+        with node.connect() as connection:
+            while True:
+                was_pushed = is_pushed.is_set()
+                if reply := connection.call("BRPOP", *KEYS, 0.001):
+                    popped.append(int(reply[1]))
+                elif was_pushed and not connection.call("EXISTS", *KEYS):
+                    return
+
+    with ThreadPoolExecutor(20) as pool, node.connect() as producer:
+        workers = [pool.submit(work) for _ in range(20)]
+        try:
+            for first in range(0, jobs, 20):
+                producer.call("LPUSH", KEYS[first // 20 % 2], *range(first, first + 20))
+        finally:
+            is_pushed.set()
+        for worker in workers:
+            worker.result()
+    assert sorted(popped) == list(range(jobs))

@@ -1,6 +1,7 @@
 """Scripts, the script cache and memory limits behave across shards as they do on one."""
 
 import hashlib
+import itertools
 import random
 
 import pytest
@@ -112,3 +113,20 @@ def test_the_last_destination_of_georadius_counts(client, options):
         assert (client.zcard("b"), client.dbsize(), client.delete("b")) == (1, 2, 1)
         assert client.eval("return redis.call(unpack(ARGV))", 1, "g", *call) == 1
         assert (client.zcard("b"), client.dbsize(), client.delete("b")) == (1, 2, 1)
+
+
+CHASE = "local at, n = '0', 0 while at do at, n = redis.call('getdel', 'key:' .. at), n + 1 end return n"
+
+
+@pytest.mark.parametrize("body", [CHASE, f"return coroutine.wrap(function() {CHASE} end)()"], ids=["plain", "coroutine"])
+@pytest.mark.parametrize("kind", ["eval", "fcall"])
+def test_a_monitor_sees_each_call_of_a_suspended_script_once(client, kind, body):
+    order = [0, *random.Random(1).sample(range(1, 300), 299)]
+    client.mset({f"key:{at}": after for at, after in itertools.pairwise(order)})
+    client.function_load(f"#!lua name=chain\nredis.register_function('chase', function() {body} end)")
+    with client.monitor() as monitor:
+        assert (client.eval(body, 0) if kind == "eval" else client.fcall("chase", 0)) == len(order)
+        assert client.dbsize() == 0
+        seen = itertools.takewhile(lambda call: call["command"] != "DBSIZE", monitor.listen())
+        assert [call["command"] for call in seen if call["client_type"] == "lua"] == [f"getdel key:{at}" for at in order]
+    assert client.info("commandstats")["cmdstat_getdel"]["calls"] == len(order)

@@ -6,12 +6,14 @@
 
 #[path = "pipelines/batches.rs"]
 mod batches;
+#[path = "pipelines/contenders.rs"]
+mod contenders;
 #[path = "pipelines/speculation.rs"]
 mod speculation;
 mod support;
 
 use std::cell::{Cell, RefCell};
-use std::future::ready;
+use std::future::{pending, ready};
 use std::rc::Rc;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -21,7 +23,8 @@ use commands::cross::{self, Guard};
 use commands::{Reply, WriteContext, apply, eviction};
 use coordinator::acl::{Catalog, Users};
 use coordinator::{
-    Batcher, Event, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View,
+    Batcher, Contenders, Event, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers,
+    View,
 };
 use keyspace::{Budget, LogPosition, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
@@ -42,6 +45,9 @@ struct Cluster {
     fault: Fault,
     format: Format,
     batcher: Batcher,
+    contenders: Contenders,
+    monotonic: Cell<Duration>,
+    last_error: RefCell<String>,
     routing: RefCell<Rc<SlotMap>>,
     transactions: Cell<usize>,
     /// The name of the first command of each.
@@ -64,6 +70,9 @@ impl Cluster {
             fault: Box::new(|_, _, _, _| None),
             format: Format::V3,
             batcher: Batcher::default(),
+            contenders: Contenders::default(),
+            monotonic: Cell::default(),
+            last_error: RefCell::default(),
             routing: RefCell::new(Rc::new(SlotMap::even(2))),
             transactions: Cell::new(0),
             requests: RefCell::default(),
@@ -87,7 +96,7 @@ impl Cluster {
         keyspace.position = Some(LogPosition { term: 1, index });
         let (mut guard, mut replies) = (Guard::default(), Vec::new());
         commands.for_each(|command, db, args| {
-            let (is_write, stamp) = (command.handler.is_write(), NOW);
+            let (is_write, stamp) = (command.handler.is_write(), keyspace.stamp());
             let context = WriteContext { db, stamp, seed: 1 };
             let halt = match is_write {
                 true => guard.check(keyspace, command, args),
@@ -136,11 +145,17 @@ impl Cluster {
             }
             let mut rest = round.finish(session);
             while let Some(mut batch) = rest {
-                batch.submit(self).await;
+                match batch.blocks() {
+                    Some(_) => batch.wait(self, pending()).await,
+                    None => batch.submit(self).await,
+                }
                 let mut bytes = 0;
                 rest = session.complete(batch).for_each(&pool, |reply| {
                     let reply = reply.unwrap();
                     bytes += reply.size_bytes();
+                    if let Reply::Error(text) = reply {
+                        self.last_error.replace(text.to_string());
+                    }
                     replies.push(brief(reply));
                 });
                 self.held_bytes.set(bytes.max(self.held_bytes.get()));
@@ -165,11 +180,11 @@ fn brief(reply: &Reply<'_>) -> String {
 
 impl Timers for Cluster {
     fn monotonic(&self) -> Duration {
-        Duration::ZERO
+        self.monotonic.get()
     }
 
     fn sleep(&self, _: Duration) -> impl Future<Output = ()> {
-        std::future::pending()
+        pending()
     }
 }
 
@@ -187,11 +202,11 @@ impl Host for Cluster {
 
     fn wait(
         &self,
-        shard: ShardId,
-        commands: Commands,
+        _: ShardId,
+        _: Commands,
         _: impl Future<Output = ()>,
     ) -> impl Future<Output = Response> {
-        self.submit(shard, commands)
+        pending()
     }
 
     fn broadcast(&self, _: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
@@ -200,6 +215,10 @@ impl Host for Cluster {
 
     fn batcher(&self) -> &Batcher {
         &self.batcher
+    }
+
+    fn contenders(&self) -> Option<&Contenders> {
+        Some(&self.contenders)
     }
 
     fn adopt_settings(&self, _: Settings) {}

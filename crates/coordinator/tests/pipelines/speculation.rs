@@ -1,7 +1,6 @@
 //! Data flow between shards costs requests and bytes in proportion to its size, and has the results that it has on one shard.
 
-use commands::watch::{ASK, Question};
-use commands::{Handler, ReadContext};
+use commands::watch::Question;
 
 use super::*;
 
@@ -50,6 +49,11 @@ fn compared(
         assert_eq!(shard.speculations.size_bytes(), 0);
     }
     traffic
+}
+
+fn count(cluster: &Cluster, name: &str) -> usize {
+    let requests = cluster.requests.borrow();
+    requests.iter().filter(|it| **it == name).count()
 }
 
 fn eval(script: &str) -> String {
@@ -203,6 +207,51 @@ fn a_transaction_with_data_flow_takes_few_requests() {
 }
 
 #[test]
+fn pipelined_commands_with_data_flow_commit_together() {
+    let setup = each(300, |at| {
+        format!(
+            "set {} {at};sadd {}s {at} x;rpush {{b}}list {at};",
+            key(at),
+            key(at)
+        )
+    });
+    let check =
+        each(301, |at| format!("get {0}n;scard {0}n;", key(at))) + "dbsize;lrange {a}list 0 -1";
+    for call in [
+        "rename FROM TOn;",
+        "copy FROM TOn;copy FROM FROMc;",
+        "sunionstore TOn FROMs TOs;srem FROMs x;",
+        "multi;lmove {b}list {a}list left right;incr FROM;exec;",
+        "sort FROMs by {a}* get {b}* alpha store TOn;",
+    ] {
+        let calls = each(300, |at| {
+            call.replace("FROM", &key(at)).replace("TO", &key(at + 1))
+        });
+        let commits = Rc::new(Cell::new(0));
+        let seen = Rc::clone(&commits);
+        compared([&setup, &calls, &check], move |_, _, name| {
+            seen.update(|it| it + usize::from(name == "prepare"));
+        });
+        assert_eq!(commits.get(), 2, "{call}");
+    }
+}
+
+#[test]
+fn a_stretch_with_data_flow_removes_what_it_has_returned() {
+    let cluster = Cluster::new();
+    cluster.send(&format!(
+        "sadd {{b}}set{}",
+        each(200, |at| format!(" {at}"))
+    ));
+    let replies =
+        cluster.send(&"copy {b}set {a}copy replace;spop {a}copy;spop {b}set;".repeat(100));
+    assert_eq!(cluster.transactions.get(), 1);
+    let popped = Vec::from_iter(replies.chunks(3).map(|it| it[2].clone())).join(" ");
+    let left = cluster.send(&format!("smismember {{b}}set {popped};scard {{b}}set"));
+    assert_eq!(left, [["0"; 100].join(" "), "100".into()]);
+}
+
+#[test]
 fn pipelined_scripts_run_in_bulk() {
     let incr = |at| {
         format!(
@@ -287,36 +336,81 @@ fn a_long_script_finishes_although_its_keys_change_in_every_attempt() {
     assert_eq!(cluster.send(&eval(&script)), ["1"]);
 }
 
+/// The replies to SCRIPT KILL at some requests of a script that never ends, each after so many ms and perhaps with `FORCE`.
+fn kills(script: &str, at: &'static [(usize, u64, bool)]) -> Vec<String> {
+    let (mut cluster, answers) = (Cluster::new(), Rc::new(RefCell::new(Vec::new())));
+    let (seen, steps) = (Rc::clone(&answers), Cell::new(0));
+    cluster.fault = Box::new(move |cluster, _, name, _| {
+        steps.update(|it| it + usize::from(name == "step"));
+        assert!(steps.get() < at[at.len() - 1].0 + 20, "the script goes on");
+        let (_, after_ms, force) = *at.iter().find(|it| name == "step" && it.0 == steps.get())?;
+        for shard in cluster.shards.borrow_mut().iter_mut() {
+            shard.set_stamp(Timestamp::from_millis(NOW.millis() + after_ms));
+        }
+        let of_function = false;
+        let kill = coordinator::scripts::ask(cluster, Question::Kill { of_function, force });
+        seen.borrow_mut()
+            .push(brief(&support::finish(cluster, kill).unwrap()));
+        None
+    });
+    assert_eq!(cluster.send(&eval(script)), ["ERR"]);
+    assert!(cluster.last_error.take().contains("killed"));
+    cluster.fault = Box::new(|_, _, _, _| None);
+    assert_eq!(cluster.send("dbsize"), ["0"]);
+    answers.take()
+}
+
 #[test]
 fn a_script_that_goes_from_shard_to_shard_can_be_killed() {
-    let (mut cluster, answers) = (Cluster::new(), Rc::new(RefCell::new(Vec::new())));
-    let seen = Rc::clone(&answers);
-    meter(&mut cluster, move |cluster, number, _| {
-        let (after_ms, force) = match number {
-            100 => (4000, true),
-            101 => (5000, false),
-            102 => (5000, true),
-            _ => return assert!(number < 120, "the script goes on"),
+    let writes = "local n=0 while true do n=redis.call('incrby','{b}n',redis.call('incrby','{a}n',n%7+1)%7+1) end";
+    let at = &[(100, 4000, true), (101, 5000, false), (102, 5000, true)];
+    assert_eq!(kills(writes, at), ["NOTBUSY", "UNKILLABLE", "Ok"]);
+    let reads = "while true do redis.call('echo',redis.call('exists','{a}n','{b}n')) end";
+    assert_eq!(kills(reads, &[(12, 5000, false)]), ["Ok"]);
+}
+
+#[test]
+fn a_script_has_written_if_only_one_shard_knows_it() {
+    // Its twelfth step writes, and the other shard has last seen it before that.
+    for (first, second) in [("{a}", "{b}"), ("{b}", "{a}")] {
+        let script = format!(
+            "for n=1,1e9 do redis.call('get','{{b}}n') redis.call('get','{{a}}n') \
+             if n==6 then redis.call('set','{first}',1) redis.call('set','{second}',1) end end"
+        );
+        let at: &[_] = match first {
+            "{a}" => &[(13, 5000, false), (14, 5000, true)],
+            _ => &[(14, 5000, false), (15, 5000, true)],
         };
-        let Handler::Read(ask) = ASK.handler else {
-            panic!("it is a read")
-        };
-        let context = ReadContext {
-            db: base::Db::default(),
-            now: Timestamp::from_millis(NOW.millis() + after_ms),
-            random: 0,
-        };
-        let of_function = false;
-        let question = Question::Kill { of_function, force }.encode();
-        let shards = cluster.shards.borrow();
-        seen.borrow_mut()
-            .push(brief(&ask(&shards[0], &[b"ask", &question], context)));
+        assert_eq!(kills(&script, at), ["UNKILLABLE", "Ok"]);
+    }
+}
+
+#[test]
+fn a_long_script_renews_its_locks() {
+    let (mut cluster, [setup, calls, _]) = (Cluster::new(), chase(100));
+    cluster.send(&setup);
+    let (renewed_at, has_conflicted) = (Cell::new(None), Cell::new(false));
+    meter(&mut cluster, move |cluster, _, name| match name {
+        "prepare" if !has_conflicted.replace(true) => {
+            let incr = commands::by_name(b"incr").unwrap();
+            let incr = Commands::at_once(incr, base::Db::default(), &[b"incr", b"{a}count"]);
+            cluster.run(ShardId(1), &incr);
+        }
+        "lock" | "renew" => renewed_at.set(Some(cluster.monotonic())),
+        "step" => {
+            cluster
+                .monotonic
+                .update(|it| it + Duration::from_millis(50));
+            let held = renewed_at
+                .get()
+                .map(|at| cluster.monotonic().saturating_sub(at));
+            assert!(held < Some(Duration::from_secs(1)), "{held:?}");
+        }
+        _ => {}
     });
-    let script = "local n=0 while true do n=redis.call('incrby','{b}n',redis.call('incrby','{a}n',n%7+1)%7+1) end";
-    assert_eq!(cluster.send(&eval(script)), ["ERR"]);
-    cluster.fault = Box::new(|_, _, _, _| None);
-    assert_eq!(*answers.borrow(), ["Null", "UNKILLABLE", "Ok"]);
-    assert_eq!(cluster.send("exists {a}n {b}n"), ["0"]);
+    assert_ne!(cluster.send(&calls), ["ERR"]);
+    assert_eq!(count(&cluster, "lock"), 2);
+    assert!((10..count(&cluster, "step") / 5).contains(&count(&cluster, "renew")));
 }
 
 #[test]
@@ -328,6 +422,8 @@ fn in_format_2_steps_stand_alone_and_are_limited() {
     });
     let script = format!("{KEY} for at=1,5000 do redis.call('incr',key(at%2)) end");
     assert_eq!(cluster.send(&(eval(&script) + "dbsize")), ["ERR", "0"]);
+    assert!((cluster.last_error.take()).contains("changes between shards more than 4096 times"));
+    assert_eq!(count(&cluster, "step"), 4096);
 }
 
 #[test]
@@ -356,6 +452,7 @@ fn a_large_source_stays_on_its_shard() {
         "zinterstore {b}out 4 {a}more {a}sorted {a}set {b}ranked weights 1 3 0.1 1",
         "zinter 2 {a}sorted {b}few aggregate max",
         "zintercard 2 {a}sorted {b}ranked limit 2",
+        "zintercard 2 {a}sorted {b}ranked limit 9",
         "zdiffstore {b}out 3 {b}ranked {a}more {b}few",
         "zrangestore {b}out {a}sorted 0 9",
         "zrangestore {b}out {a}sorted 9 0",
@@ -378,4 +475,70 @@ fn a_large_source_stays_on_its_shard() {
     });
     let replies = cluster.send("sintercard 2 {b}few {a}set;zrangestore {b}out {a}sorted 0 9");
     assert_eq!(replies, ["3", "10"]);
+}
+
+/// Compares the call with one shard, and returns the size of the replies to its steps.
+fn copied_bytes(setup: &str, call: &str, check: &str) -> usize {
+    compared([setup, call, check], |_, _, _| {});
+    let (mut cluster, bytes) = (Cluster::new(), Rc::new(Cell::new(0)));
+    let sum = Rc::clone(&bytes);
+    cluster.send(setup);
+    cluster.fault = Box::new(move |cluster, shard, name, commands| {
+        if name == "step" {
+            sum.update(|it| it + cluster.run(shard, commands)[0].size_bytes());
+        }
+        None
+    });
+    cluster.send(call);
+    bytes.get()
+}
+
+#[test]
+fn a_count_with_a_limit_copies_only_a_sample() {
+    let members =
+        |from: usize, score: &str| each(20_000, |at| format!("{score} member{}", from + at));
+    let setup = format!(
+        "sadd {{a}}set{};sadd {{b}}set{};zadd {{b}}sorted{};sadd {{b}}rare{}",
+        members(0, ""),
+        members(5000, ""),
+        members(5000, " 1"),
+        members(19_997, ""),
+    );
+    for call in [
+        "sintercard 2 {a}set {b}set limit 10",
+        "sintercard 2 {a}set {b}set limit 0 limit 100",
+        "zintercard 3 {b}sorted {a}set {b}set limit 10",
+    ] {
+        let bytes = copied_bytes(&setup, call, "");
+        assert!(bytes < 20_000, "{call}: {bytes}");
+    }
+    let others = "sintercard 2 {a}set {b}rare limit 4;sintercard 2 {a}set {b}sorted limit 4;\
+                  sintercard 2 {a}set {b}set limit 0;sintercard 2 {a}set {b}set what limit 4";
+    for call in others.split(';') {
+        compared([&setup, call, ""], |_, _, _| {});
+    }
+}
+
+#[test]
+fn sort_copies_only_what_its_patterns_need() {
+    let long = "x".repeat(2000);
+    let setup = each(100, |at| {
+        format!(
+            "rpush {{a}}ids {at};hset {{b}}h{at} rank {} text {long};set {{b}}s{at} {at}{long};",
+            at * 37 % 100
+        )
+    }) + "del {b}h7;set {b}h8 8;del {b}s9;sadd {b}s9 x;sadd {a}set 3 1 2;set {b}out 5;sadd {a}names out s1";
+    for call in [
+        "sort {a}ids by {b}h*->rank",
+        "sort {a}ids by {b}h*->rank desc limit 2 3 get # get {b}s* get {b}h*->text",
+        "sort {a}ids by nosort by {b}h*->rank desc limit 90 4 get {b}s* store {b}out",
+        "sort {a}ids by {b}h* alpha limit 0 0 get {b}s*",
+        "sort {a}ids by {b}h*->rank get {b}h* get {b}h*->none",
+        "sort {a}set by nosort limit 1 1 get {b}s*",
+        "sort {a}set by {b}h*->text limit 0 1 get {b}s*",
+        "sort {a}names alpha limit 0 1 get {b}* store {b}out",
+    ] {
+        let bytes = copied_bytes(&setup, call, "sort {b}out by nosort");
+        assert!(bytes < 40_000, "{call}: {bytes}");
+    }
 }
