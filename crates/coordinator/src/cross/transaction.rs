@@ -28,6 +28,8 @@ pub(super) const ATTEMPTS_MAX: u32 = 32;
 /// How long locks outlive a dead coordinator. The time doubles when it has ended an attempt of a live one.
 pub(super) const TIMEOUT_MS: u64 = 1500;
 const TIMEOUT_MS_MAX: u64 = 48_000;
+/// The most time that a long speculation adds to the timeouts of its commit.
+const ALLOWANCE_MAX: Duration = Duration::from_secs(10);
 /// So many shards are asked for their locks at once.
 const WINDOW: usize = 32;
 /// The most keys that a transaction locks on one shard.
@@ -253,7 +255,7 @@ impl<'t> Transaction<'t> {
         }
         let mut plan = Plan::new(id.nonce, self.watched, &context.slots, locked_at);
         plan.hold(context.host, *id, &self.holding);
-        let body = body();
+        let (body, start) = (body(), context.host.monotonic());
         let built = plan.build(context, body.calls).await;
         // A read of all keys needs these locks anyway. Without them, each batch of a move would send it back to its start.
         let mut claims = plan.work.values().map(|it| it.claim_with(Mode::Shared));
@@ -272,6 +274,12 @@ impl<'t> Transaction<'t> {
             }
         }
         built?;
+        // Its votes take long too, and waiting for them is cheaper than speculating again.
+        if plan.is_long() {
+            let allowance = ALLOWANCE_MAX.min(context.host.monotonic().saturating_sub(start));
+            self.vote_timeout = self.vote_timeout.max(allowance);
+            self.timeout_ms = (self.timeout_ms).max(TIMEOUT_MS + allowance.as_millis() as u64);
+        }
         let only_reads = !plan.has_writes() && locked_at.is_none();
         // Speculation has fixed the time, so all commands need their keys validated for it.
         if only_reads || plan.time.is_some() {
