@@ -118,7 +118,9 @@ def test_the_last_destination_of_georadius_counts(client, options):
 CHASE = "local at, n = '0', 0 while at do at, n = redis.call('getdel', 'key:' .. at), n + 1 end return n"
 
 
-@pytest.mark.parametrize("body", [CHASE, f"return coroutine.wrap(function() {CHASE} end)()"], ids=["plain", "coroutine"])
+@pytest.mark.parametrize(
+    "body", [CHASE, f"return coroutine.wrap(function() {CHASE} end)()"], ids=["plain", "coroutine"]
+)
 @pytest.mark.parametrize("kind", ["eval", "fcall"])
 def test_a_monitor_sees_each_call_of_a_suspended_script_once(client, kind, body):
     order = [0, *random.Random(1).sample(range(1, 300), 299)]
@@ -128,5 +130,7 @@ def test_a_monitor_sees_each_call_of_a_suspended_script_once(client, kind, body)
         assert (client.eval(body, 0) if kind == "eval" else client.fcall("chase", 0)) == len(order)
         assert client.dbsize() == 0
         seen = itertools.takewhile(lambda call: call["command"] != "DBSIZE", monitor.listen())
-        assert [call["command"] for call in seen if call["client_type"] == "lua"] == [f"getdel key:{at}" for at in order]
+        assert [call["command"] for call in seen if call["client_type"] == "lua"] == [
+            f"getdel key:{at}" for at in order
+        ]
     assert client.info("commandstats")["cmdstat_getdel"]["calls"] == len(order)
