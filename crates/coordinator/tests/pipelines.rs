@@ -47,6 +47,7 @@ struct Cluster {
     batcher: Batcher,
     contenders: Contenders,
     monotonic: Cell<Duration>,
+    longest_sleep: Cell<Duration>,
     last_error: RefCell<String>,
     routing: RefCell<Rc<SlotMap>>,
     transactions: Cell<usize>,
@@ -72,6 +73,7 @@ impl Cluster {
             batcher: Batcher::default(),
             contenders: Contenders::default(),
             monotonic: Cell::default(),
+            longest_sleep: Cell::default(),
             last_error: RefCell::default(),
             routing: RefCell::new(Rc::new(SlotMap::even(2))),
             transactions: Cell::new(0),
@@ -183,7 +185,8 @@ impl Timers for Cluster {
         self.monotonic.get()
     }
 
-    fn sleep(&self, _: Duration) -> impl Future<Output = ()> {
+    fn sleep(&self, time: Duration) -> impl Future<Output = ()> {
+        self.longest_sleep.update(|it| it.max(time));
         pending()
     }
 }

@@ -414,6 +414,20 @@ fn a_long_script_renews_its_locks() {
 }
 
 #[test]
+fn only_a_long_script_waits_for_votes_as_long_as_it_has_run() {
+    for (size, is_long) in [(100, false), (500, true)] {
+        let (mut cluster, [setup, calls, _]) = (Cluster::new(), chase(size));
+        cluster.send(&setup);
+        meter(&mut cluster, |cluster, _, name| {
+            let time = Duration::from_millis(if name == "step" { 5 } else { 0 });
+            cluster.monotonic.update(|it| it + time);
+        });
+        cluster.send(&calls);
+        assert_eq!(cluster.longest_sleep.get() == cluster.monotonic(), is_long);
+    }
+}
+
+#[test]
 fn in_format_2_steps_stand_alone_and_are_limited() {
     let mut cluster = Cluster::new();
     cluster.format = Format::V2;
