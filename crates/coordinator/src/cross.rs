@@ -29,7 +29,7 @@ use base::{Db, Format, Rng, ShardId, SlotMap, SlotRange, Timestamp};
 use commands::cross::protocol::{self, AWAIT};
 use commands::cross::{Halt, Outcome};
 use commands::{Command, Reply};
-use keyspace::TransactionId;
+use keyspace::{Mode, TransactionId};
 use shard::{Caller, Commands, HangUp, Refusal};
 
 pub use batcher::Batcher;
@@ -54,6 +54,14 @@ pub(crate) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
+    /// How it locks its keys.
+    fn mode(&self) -> Mode {
+        match self.command.handler.is_write() {
+            true => Mode::Exclusive,
+            false => Mode::Shared,
+        }
+    }
+
     fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = Call<'a>> {
         std::iter::from_fn(move || {
             let (start, mut args) = (bytes, Vec::new());

@@ -260,17 +260,10 @@ impl<'t> Transaction<'t> {
         // A read of all keys needs these locks anyway. Without them, each batch of a move would send it back to its start.
         let mut claims = plan.work.values().map(|it| it.claim_with(Mode::Shared));
         if matches!(built, Err(Failure::Halted(_))) && claims.any(|it| has_all(&it)) {
-            let writes = calls.iter().any(|it| it.command.handler.is_write());
+            let mode = body.calls.iter().map(Call::mode).max();
             for shard in (0..plan.slots.shards()).map(ShardId) {
                 let claim = self.claims.entry(shard).or_default();
-                claim.add(
-                    None,
-                    if writes {
-                        Mode::Exclusive
-                    } else {
-                        Mode::Shared
-                    },
-                );
+                claim.add(None, mode.unwrap_or(Mode::Shared));
             }
         }
         built?;
@@ -335,12 +328,8 @@ impl<'t> Transaction<'t> {
         };
         transaction::watched(self.watched).for_each(|(_, _, key)| add(key, Mode::Shared));
         for call in calls {
-            let mode = match call.command.handler.is_write() {
-                true => Mode::Exclusive,
-                false => Mode::Shared,
-            };
             let keys = call.command.spec.key_positions(&call.args);
-            keys.for_each(|at| add(call.args[at], mode));
+            keys.for_each(|at| add(call.args[at], call.mode()));
         }
         // It would be refused for so many.
         self.claims.retain(|_, it| it.key_count() <= KEYS_MAX);
