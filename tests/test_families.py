@@ -192,6 +192,22 @@ def test_a_new_cluster_keeps_a_job_library_together_by_itself(make_cluster):
         assert counted == [0]
 
 
+def test_a_cluster_leaves_the_move_of_a_large_library_to_its_operator(make_cluster):
+    node = make_cluster(1, cluster__shards=2).start().nodes[0]
+    client = node.client()
+    for number in range(400):
+        client.setrange(f"rq:job:{number}", 400_000, "x")
+        client.setrange(f"other:{number}", 500_000, "x")
+    with node.connect(timeout=60) as connection:
+
+        def has_declined():
+            run_job(connection, "rq:")
+            return "run `piccolo shard resize 2`" in node.log_text()
+
+        wait_until(has_declined, "the log names the command", 60, interval=0.01)
+    assert not families(node)
+
+
 def test_the_cluster_port_stays_hashed_until_a_rule_is_added_and_then_forwards(make_cluster):
     cluster = with_ports(make_cluster(3, cluster__shards=3)).start().wait_until_balanced()
     node, keys = cluster.nodes[0], [f"rq:job:{number}".encode() for number in range(200)]
