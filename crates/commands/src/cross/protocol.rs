@@ -5,7 +5,7 @@
 //! | [`LOCK`] | participants, in order | queues for the locks; only after a conflict |
 //! | [`RENEW`] | participants | restarts the timeout of the locks while the transaction waits for others |
 //! | [`PREPARE`] | participants except the home | validates, locks, stages the work and reserves memory for it |
-//! | [`DECIDE`] | the home | validates and runs its own work, and records the commit |
+//! | [`DECIDE`] | the home; all, for a read under locks | validates and runs its own work, and records the commit |
 //! | [`COMMIT`], [`RELEASE`] | participants | runs or drops the staged work, and unlocks |
 //! | [`RESOLVE`] | the home | returns the decision; without one, ensures that there never will be one |
 //! | [`FORGET`] | the home | drops decisions that no participant needs |

@@ -1,6 +1,6 @@
 //! Commits a transaction across shards.
 //!
-//! The first attempt is optimistic: it waits for no lock. After a conflict, the transaction queues for the locks that its earlier
+//! As a rule, the first attempt is optimistic: it waits for no lock. After a conflict, the transaction queues for the locks that its earlier
 //! attempts needed, and then runs again. It never waits at one shard while it is queued at a higher one, so there is no deadlock.
 
 mod home;
@@ -290,11 +290,11 @@ impl<'t> Transaction<'t> {
         let voted = match only_reads {
             true if plan.is_valid() && self.watched.is_empty() => Ok(()),
             true => self.vote(context, &VALIDATE, *id, &mut plan).await,
-            false if !plan.has_writes() && plan.work.len() > 1 && self.holds_all(&plan) => {
-                self.read_and_release(context, *id, &mut plan).await
-            }
             false if plan.work.len() > 1 && self.all_vote(context) => {
-                self.commit_by_votes(context, *id, &mut plan).await
+                match !plan.has_writes() && self.holds_all(&plan) {
+                    true => self.read_and_release(context, *id, &mut plan).await,
+                    false => self.commit_by_votes(context, *id, &mut plan).await,
+                }
             }
             false => self.commit_at_home(context, *id, &mut plan).await,
         };

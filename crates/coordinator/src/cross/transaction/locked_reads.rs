@@ -1,4 +1,5 @@
-//! Ends a transaction that only reads, and has queued for all its locks.
+//! Ends a transaction that only reads, and has queued for all its locks. It needs format 3, in which a shard judges expiry by
+//! its own time too.
 //!
 //! It held them all at one moment, so each shard that still has its locks shows that moment. The shards need not agree on an
 //! outcome: each reads and unlocks in one entry, and none keeps its locks for a slower one.
