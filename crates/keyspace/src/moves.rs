@@ -67,7 +67,7 @@ impl Staging {
     }
 
     /// The memory of the keys that are decoded already.
-    pub(crate) fn decoded_bytes(&self) -> usize {
+    pub fn decoded_bytes(&self) -> usize {
         self.decoded.memory_bytes()
     }
 
@@ -205,6 +205,25 @@ impl ShardState {
     pub fn decode_staged(&mut self) {
         let pages = self.staging.records.len().saturating_sub(1);
         self.staging.decoded = self.staging.decode(pages, self.hasher).unwrap_or_default();
+    }
+
+    /// How much data a page of the locked pass may have to compare with its frozen copy.
+    pub fn frozen_bytes(&self) -> usize {
+        // A worker holds the lock while it compares.
+        (self.frozen.try_lock()).map_or(usize::MAX, |frozen| frozen.data_bytes())
+    }
+
+    /// A number that changes while a move goes on; 0 if this replica caches nothing for one.
+    pub fn move_progress(&self) -> usize {
+        lock(&self.frozen).pages + self.staging.decoded.pages
+    }
+
+    /// Discards the frozen and the decoded copies. A move that goes on afterwards only takes longer.
+    pub fn drop_move_caches(&mut self) {
+        let frozen = std::mem::take(&mut *lock(&self.frozen));
+        let decoded = std::mem::take(&mut self.staging.decoded).items;
+        self.discarded.extend(frozen.into_items());
+        self.discarded.extend(decoded.into_iter().map(|it| it.1));
     }
 
     /// Takes over slots that this shard does not own, and returns the number of their keys. `None` if the pages are incomplete;

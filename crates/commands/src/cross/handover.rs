@@ -27,7 +27,7 @@ use super::{Halt, Outcome};
 use crate::argument::owned;
 use crate::resize::LIMIT;
 use crate::table::internal;
-use crate::{Command, Handler, Reply, log};
+use crate::{Command, Flags, Handler, Reach, Reply, log};
 
 /// These bits are set in the nonce of every move. They make its decision and commit wait for a sync in every `fsync` mode: a
 /// power failure must not leave a slot with two owners or none.
@@ -71,12 +71,14 @@ pub static LEAVE: Command = internal(
 );
 /// Takes [`Batch::encode`], [`Pass::encode`] and a [`PageCursor`]. Returns the page; then the next cursor, or null and the
 /// [`Departure`].
-pub static PAGE: Command = internal(
-    463,
-    "slots-page",
-    4,
-    Handler::Read(|state, args, _| page(state, args).unwrap_or(MALFORMED)),
-);
+pub static PAGE: Command = {
+    let handler = Handler::Read(|state, args, _| page(state, args).unwrap_or(MALFORMED));
+    let mut command = internal(463, "slots-page", 4, handler);
+    // The comparison of a large value must not hold up heartbeats.
+    command.spec.flags = Flags::READONLY;
+    command.spec.reach = Reach::Of(|_, state, _| state.frozen_bytes());
+    command
+};
 /// Takes [`Batch::encode`]; the page's number, and 1 if it is of the early pass, which older nodes ignore; and the page.
 pub static STAGE: Command = internal(
     464,

@@ -22,6 +22,8 @@ const RUN_BYTES_MAX: usize = 64 << 20;
 pub(crate) struct Frozen {
     values: BTreeMap<(Db, Box<[u8]>), Value>,
     run_bytes: usize,
+    /// The number of pages that were read since the early pass began.
+    pub(super) pages: usize,
 }
 
 struct Value {
@@ -66,6 +68,12 @@ impl Frozen {
         let (_, patch) =
             compared.get_or_insert_with(|| (new, patch::diff(old, entry, keyspace.hasher)));
         Some((identity(keyspace, old), patch.as_deref()?))
+    }
+
+    /// The size of the values.
+    pub(super) fn data_bytes(&self) -> usize {
+        let values = self.values.values();
+        values.map(|it| it.item.occupied().data_bytes()).sum()
     }
 
     /// The copies, for the caller to drop.

@@ -192,7 +192,7 @@ impl Page {
 pub(super) struct Decoded {
     /// How many it has read.
     pub(super) pages: usize,
-    items: Vec<(Db, Item)>,
+    pub(super) items: Vec<(Db, Item)>,
     /// The memory of those items.
     items_bytes: usize,
     /// The keys of an earlier pass that are still there, by database and identity; with a patch if they have changed.
@@ -232,6 +232,7 @@ impl ShardState {
         if phase == Phase::Early && cursor == PageCursor::default() {
             *frozen = Frozen::default();
         }
+        frozen.pages += 1;
         let [first_db, first_slot, first_hash, _] = cursor.position;
         for db in Db::all().filter(|db| u64::from(db.number()) >= first_db) {
             let resumes = u64::from(db.number()) == first_db;

@@ -274,6 +274,16 @@ fn a_new_leader_and_format_2_send_changed_values_whole() {
 }
 
 #[test]
+fn a_move_survives_the_loss_of_its_caches() {
+    let (early, locked) = move_busy_values(|source| {
+        assert!(source.move_progress() > 0 && source.frozen_bytes() > 1_000_000);
+        source.drop_move_caches();
+        assert_eq!((source.move_progress(), source.frozen_bytes()), (0, 0));
+    });
+    assert!(locked > early * 9 / 10, "{locked} of {early}");
+}
+
+#[test]
 fn a_value_that_is_replaced_during_a_move_arrives_as_it_is() {
     move_busy_values(|source| {
         for (from, to) in [("set", "other"), ("hash", "set"), ("other", "hash")] {

@@ -38,6 +38,8 @@ const BEYOND_SHARE_BYTES: usize = 64 << 10;
 const YIELDED_DIVISOR: usize = 32;
 /// Freed data may show in the reported resident memory for this long.
 const RESIDENT_LAG: Duration = Duration::from_secs(5);
+/// A move that makes no progress for this long has most likely been given up.
+const MOVE_IDLE: Duration = Duration::from_secs(60);
 /// A burst that waits for another one tries again this often.
 pub(super) const BURST_RETRY: Duration = Duration::from_millis(1);
 
@@ -58,6 +60,8 @@ pub(super) struct Memory {
     recent_peak: (usize, Duration),
     /// [`Keyspace::data_bytes`] as of the last tick.
     pub(super) data_bytes: usize,
+    /// [`ShardState::move_progress`], and since when it has not changed.
+    move_progress: (usize, Duration),
     /// The last eviction entry.
     eviction: EntryId,
     /// The bytes that it frees. Other shards count them as free, so that they do not evict for the same excess.
@@ -87,6 +91,7 @@ impl Memory {
             retained_bytes: 0,
             recent_peak: (0, Duration::ZERO),
             data_bytes: 0,
+            move_progress: (0, Duration::ZERO),
             eviction: (0, 0),
             eviction_bytes: 0,
             evicted_keys: 0,
@@ -205,10 +210,11 @@ impl Memory {
         }
     }
 
-    /// What the snapshots of all shards here retain.
-    fn retained(&self, keyspace: &Keyspace) -> usize {
+    /// What the snapshots and moves of all shards here retain.
+    fn retained(&self, keyspace: &ShardState) -> usize {
         let all = self.node.retained_bytes();
-        keyspace.retained_bytes() + all.saturating_sub(self.retained_bytes)
+        let own = keyspace.retained_bytes() + keyspace.staging.decoded_bytes();
+        own + all.saturating_sub(self.retained_bytes)
     }
 
     /// Whether `writes` may reach the hard limit only because of the memory that snapshots retain, or the limit on resident memory
@@ -322,8 +328,22 @@ impl Turn {
         Limits::new(0, self.memory.capacity).map(|limits| limits.soft_bytes)
     }
 
+    /// Frees what an abandoned move has cached.
+    fn expire_move_caches(&mut self, outside: &mut impl Outside) {
+        let progress = outside.read_keyspace(ShardState::move_progress);
+        let (before, since) = self.memory.move_progress;
+        if progress != before {
+            self.memory.move_progress = (progress, outside.now().monotonic);
+        } else if progress > 0 && outside.now().monotonic > since + MOVE_IDLE {
+            outside.write_keyspace(ShardState::drop_move_caches);
+        }
+    }
+
     /// Exchanges measurements with the node, at the end of a turn.
     pub(super) fn account_memory(&mut self, tick: bool, outside: &mut impl Outside) {
+        if tick && self.worker != Worker::Busy {
+            self.expire_move_caches(outside);
+        }
         if tick && self.worker != Worker::Busy && outside.read_keyspace(|it| it.has_leftovers()) {
             self.effects
                 .discarded
@@ -351,7 +371,9 @@ impl Turn {
                 if let Some(now) = now {
                     state.speculations.expire(now);
                 }
-                let retained = state.retained_bytes() + state.speculations.size_bytes();
+                let retained = state.retained_bytes()
+                    + state.speculations.size_bytes()
+                    + state.staging.decoded_bytes();
                 (state.live_bytes(), retained)
             });
             if retained != memory.retained_bytes {
