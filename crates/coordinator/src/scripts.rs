@@ -13,9 +13,12 @@ use crate::host::{call, join_all};
 pub async fn ask(host: &impl Host, question: Question) -> Option<Reply<'static>> {
     let (mut answers, mut verdicts) = (Vec::new(), BTreeMap::new());
     for answer in ask_all(host, question).await {
-        let Reply::Map(each) = answer else {
-            answers.push(answer);
-            continue;
+        let each = match answer {
+            Reply::Map(each) if question != Question::Stats => each,
+            other => {
+                answers.push(other);
+                continue;
+            }
         };
         // A script that goes from shard to shard has written if any of them has seen that.
         for (seed, verdict) in each {
