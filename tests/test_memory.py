@@ -7,6 +7,7 @@ import pytest
 import redis
 from redis.crc import key_slot
 
+from support.cluster import voters
 from support.resp import ReplyError
 from support.waiting import wait_until
 
@@ -163,6 +164,16 @@ def used(node):
     return node.client().info("memory")["used_memory"]
 
 
+def fair_shares(status):
+    """Each shard's part of a node's memory. They are equal, except that a shard may use what the others cannot on its nodes."""
+    held = [{it["shard"] for it in status["shards"] if node["name"] in voters(it, status)} for node in status["nodes"]]
+    shares = {}
+    while rests := [(own - shares.keys(), own) for own in held if own - shares.keys()]:
+        level, rest = min(((1 - sum(shares.get(it, 0) for it in own)) / len(rest), sorted(rest)) for rest, own in rests)
+        shares |= dict.fromkeys(rest, level)
+    return shares
+
+
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_eviction_keeps_the_newest_keys_and_the_shards_even(make_cluster, nodes):
     cluster = make_cluster(nodes, cluster__shards=4).start()
@@ -176,7 +187,8 @@ def test_eviction_keeps_the_newest_keys_and_the_shards_even(make_cluster, nodes)
     shards = Counter(key_slot(name.encode()) // 4096 for name in kept)
     assert len(set(names[-500:]) - kept) <= 50
     assert len(kept) > 3500
-    assert max(shards.values()) <= 2 * min(shards[shard] for shard in range(4))
+    relative = [shards[shard] / share for shard, share in fair_shares(cluster.status()).items()]
+    assert len(relative) == 4 and max(relative) <= 2 * min(relative)
 
 
 def test_a_shard_with_unused_keys_yields_its_memory_to_a_busy_one(make_cluster):
