@@ -177,7 +177,7 @@ impl Shard {
         let found = raft.raft.raft_log.last_index();
         Shard {
             raft,
-            committed: ApplyQueue::new(found),
+            committed: ApplyQueue::new(if found > applied { found } else { 0 }),
             applied,
             applied_term: 0,
             in_flight: InFlight::default(),

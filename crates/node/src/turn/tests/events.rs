@@ -135,6 +135,17 @@ fn a_subscription_that_begins_after_clients_have_read_flushes() {
 }
 
 #[test]
+fn a_replica_that_starts_with_nothing_to_replay_flushes_nothing() {
+    let mut world = World::new(3, 3);
+    (0..3).for_each(|at| listen(&mut world, at, Topics::CHANGES));
+    let leader = world.elect();
+    set(&mut world, leader, "a");
+    for at in 0..3 {
+        assert_eq!(take(&mut world, at), ["set a"]);
+    }
+}
+
+#[test]
 fn a_node_that_loses_its_replica_flushes_and_subscribes() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
