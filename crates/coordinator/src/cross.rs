@@ -269,6 +269,22 @@ pub(crate) async fn ask(
     Ok(Outcome::of(step, reply))
 }
 
+/// Sends a command whose argument is the transaction's id to these shards.
+async fn tell(
+    host: &impl Host,
+    command: &Command,
+    id: TransactionId,
+    shards: &[ShardId],
+) -> Vec<Result<Outcome, Refusal>> {
+    let argument = protocol::ids_argument([id]);
+    join_all(
+        shards
+            .iter()
+            .map(|shard| ask(host, *shard, command, &argument)),
+    )
+    .await
+}
+
 /// As [`send_all`], for requests of one step.
 async fn ask_all(
     host: &impl Host,

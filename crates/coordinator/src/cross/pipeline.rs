@@ -371,7 +371,7 @@ impl Run<'_> {
                 client.no_touch && stretch.iter().any(is_write) && !stretch.iter().all(is_write);
             if rounds.sum::<usize>() > REQUESTS_MAX && !client.stale && !would_touch {
                 // Boxed here and below, so that transactions do not enlarge every connection's future.
-                return Box::pin(self.run_together(context, stretch)).await;
+                return Box::pin(self.run_together(context, stretch, false)).await;
             }
         }
         if self.halts >= HALTS_MAX && next >= self.queued_until {
@@ -379,7 +379,7 @@ impl Run<'_> {
             self.queued_until = next + count.min(*QUEUED.start());
             let has_votes = client.format.is_some_and(|it| it.has(Feature::BatchCommit));
             if QUEUED.contains(&count) && has_votes && !client.stale && !client.no_touch {
-                return Box::pin(self.run_queued(context, &calls[..count])).await;
+                return Box::pin(self.run_together(context, &calls[..count], true)).await;
             }
         }
         let reply = match scopes[0].shard().filter(|_| self.halts < HALTS_MAX) {
@@ -414,22 +414,9 @@ impl Run<'_> {
         &mut self,
         context: &mut Context<'_, H>,
         calls: &[Call<'_>],
+        queues: bool,
     ) -> Result<(), End> {
-        context.is_stretch = true;
-        let outcome = super::transaction::run_together(context, calls).await;
-        context.is_stretch = false;
-        self.take_outcome(context, calls, outcome)
-    }
-
-    /// The same for a stretch whose first command keeps meeting locks.
-    async fn run_queued<H: Host>(
-        &mut self,
-        context: &mut Context<'_, H>,
-        calls: &[Call<'_>],
-    ) -> Result<(), End> {
-        context.is_stretch = true;
-        let outcome = super::transaction::run_queued(context, calls).await;
-        context.is_stretch = false;
+        let outcome = super::transaction::run_stretch(context, calls, queues).await;
         if outcome.is_ok() {
             (self.halts, context.waits) = (0, 0);
         }

@@ -19,8 +19,7 @@ use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
 
 use super::plan::{Failure, Plan};
-use super::{Call, Context, ask, ask_all};
-use crate::host::join_all;
+use super::{Call, Context, ask_all, tell};
 use crate::{Event, Host, libraries, refusals};
 
 /// After this many attempts, the client gets `TRYAGAIN`.
@@ -68,28 +67,21 @@ pub(super) async fn run<H: Host>(
     Err(Refusal::Busy)
 }
 
-/// Tries independent commands as one transaction, once.
-pub(super) async fn run_together<H: Host>(
+/// Tries a stretch of a pipeline as one transaction, once. If it `queues`, it waits for the locks on the keys that it names, but only
+/// briefly: others may wait for those that it has.
+pub(super) async fn run_stretch<H: Host>(
     context: &mut Context<'_, H>,
     calls: &[Call<'_>],
+    queues: bool,
 ) -> Result<Vec<Reply<'static>>, Failure> {
-    Transaction::new(&[])
-        .attempt(context, || Body::of(calls))
-        .await
-}
-
-/// The same, but after a conflict they queue for their locks. They wait only briefly, as others may wait for the ones they have.
-pub(super) async fn run_queued<H: Host>(
-    context: &mut Context<'_, H>,
-    calls: &[Call<'_>],
-) -> Result<Vec<Reply<'static>>, Failure> {
-    let mut transaction = Transaction::new(&[]);
-    let waits = std::mem::replace(&mut context.waits, super::WAITS_MAX - 1);
-    let mut outcome = transaction.attempt(context, || Body::of(calls)).await;
-    if matches!(outcome, Err(Failure::Conflict)) {
-        outcome = transaction.attempt(context, || Body::of(calls)).await;
+    let (mut transaction, waits) = (Transaction::new(&[]), context.waits);
+    if queues {
+        transaction.claim_named_keys(calls, &context.slots);
+        context.waits = super::WAITS_MAX - 1;
     }
-    context.waits = waits;
+    context.is_stretch = true;
+    let outcome = transaction.attempt(context, || Body::of(calls)).await;
+    (context.is_stretch, context.waits) = (false, waits);
     outcome
 }
 
@@ -499,31 +491,18 @@ impl<'t> Transaction<'t> {
                         plan.expires_at = Some(plan.expires_at.map_or(at, |first| first.min(at)));
                     }
                 }
-                // Any other failure is final.
-                Err(failure) if matches!(result, Ok(()) | Err(Failure::Conflict)) => {
-                    result = Err(failure);
-                }
-                Err(_) => {}
+                Err(failure) => keep_worse(&mut result, failure),
             }
         }
         result
     }
 }
 
-/// Sends a command whose argument is the transaction's id to these shards.
-async fn tell(
-    host: &impl Host,
-    command: &commands::Command,
-    id: TransactionId,
-    shards: &[ShardId],
-) -> Vec<Result<Outcome, Refusal>> {
-    let argument = protocol::ids_argument([id]);
-    join_all(
-        shards
-            .iter()
-            .map(|shard| ask(host, *shard, command, &argument)),
-    )
-    .await
+/// Adds the failure of another participant. The first one that rules out a further attempt counts.
+fn keep_worse(result: &mut Result<(), Failure>, failure: Failure) {
+    if matches!(result, Ok(()) | Err(Failure::Conflict | Failure::Again)) {
+        *result = Err(failure);
+    }
 }
 
 /// A transaction without writes can run again, whether it has committed or not.

@@ -141,14 +141,13 @@ impl Run<'_> {
         let (next, calls) = (self.replies.len(), self.calls);
         let calls = &calls[next..][..count];
         let all: Vec<Call<'_>> = calls.iter().flat_map(flattened).collect();
-        context.is_stretch = true;
-        let outcome = transaction::run_together(context, &all).await;
-        context.is_stretch = false;
+        let outcome = transaction::run_stretch(context, &all, false).await;
         let stretches = &mut self.stretches;
         match &outcome {
             Ok(_) => (stretches.window, stretches.pause) = (CALLS_MAX.min(2 * count), 1),
             // A shorter one would wait for that shard again.
             Err(Failure::Refused(_)) => stretches.from = next + count,
+            // No script is killed in a stretch: each has only a slice there.
             Err(_) if count / 2 > REQUESTS_MIN => stretches.window = count / 2,
             Err(_) => {
                 stretches.from = next + stretches.pause;

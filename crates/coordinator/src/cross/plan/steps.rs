@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::{Feature, ShardId, SlotMap};
-use commands::cross::protocol::{self, RENEW};
+use commands::cross::protocol::RENEW;
 use commands::cross::step::{BYTES_MAX, Mode, Progress, Stop, put_forecast};
 use commands::cross::{self, Work};
 use commands::watch::KILLED;
@@ -18,8 +18,7 @@ use shard::Refusal;
 
 use super::{Failure, NOSCRIPT, Plan, TOO_LARGE, has};
 use crate::Host;
-use crate::cross::{Call, Context, ask, send, send_all};
-use crate::host::join_all;
+use crate::cross::{Call, Context, send, send_all, tell};
 use crate::refusals::text;
 
 /// In format 2, how often one command may move on to another shard.
@@ -330,9 +329,7 @@ impl Plan {
             && host.monotonic() >= held.renewed_at + RENEW_AFTER
         {
             held.renewed_at = host.monotonic();
-            let argument = protocol::ids_argument([held.id]);
-            let renew = |shard: &ShardId| ask(host, *shard, &RENEW, &argument);
-            join_all(held.shards.iter().map(renew)).await;
+            tell(host, &RENEW, held.id, &held.shards).await;
         }
         Ok(())
     }

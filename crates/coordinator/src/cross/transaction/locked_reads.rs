@@ -7,7 +7,7 @@
 use commands::cross::protocol::DECIDE;
 use keyspace::TransactionId;
 
-use super::{Transaction, failure_of_vote};
+use super::{Transaction, failure_of_vote, keep_worse};
 use crate::Host;
 use crate::cross::plan::{Failure, Plan};
 use crate::cross::{Context, ask_all};
@@ -43,11 +43,7 @@ impl Transaction<'_> {
                     self.holding.retain(|held| *held != shard);
                     plan.replies.insert(shard, replies);
                 }
-                // Any other failure is final.
-                Err(failure) if matches!(result, Ok(()) | Err(Failure::Conflict)) => {
-                    result = Err(failure);
-                }
-                Err(_) => {}
+                Err(failure) => keep_worse(&mut result, failure),
             }
         }
         result

@@ -10,11 +10,11 @@ use commands::cross::protocol::{PREPARE, RELEASE};
 use keyspace::TransactionId;
 use shard::{Commands, Refusal};
 
-use super::{Transaction, failure_of_lost_reply, failure_of_vote, tell};
+use super::{Transaction, failure_of_lost_reply, failure_of_vote, keep_worse};
 use crate::Host;
-use crate::cross::Context;
 use crate::cross::commit::{self, Fate};
 use crate::cross::plan::{Failure, Plan};
+use crate::cross::{Context, tell};
 use crate::host::{InFlight, join, join_all};
 
 /// A shard gets a further millisecond for its vote for so many bytes of commands.
@@ -137,10 +137,7 @@ impl Transaction<'_> {
                 Ok(Err(other)) => self.failure(context, other),
                 Err(refusal) => failure_of_vote(context, refusal),
             };
-            // Any other failure is final.
-            if matches!(result, Ok(()) | Err(Failure::Conflict | Failure::Again)) {
-                result = Err(failure);
-            }
+            keep_worse(&mut result, failure);
         }
         self.holding = held;
         result.map(|()| voters)
