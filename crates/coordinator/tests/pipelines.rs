@@ -13,9 +13,10 @@ mod speculation;
 mod support;
 
 use std::cell::{Cell, RefCell};
-use std::future::{pending, ready};
+use std::future::{pending, poll_fn, ready};
 use std::rc::Rc;
 use std::sync::LazyLock;
+use std::task::Poll;
 use std::time::Duration;
 
 use base::{Clock, Format, NodeId, Rng, ShardId, SlotMap, SlotRange, Timestamp};
@@ -47,6 +48,10 @@ struct Cluster {
     batcher: Batcher,
     contenders: Contenders,
     monotonic: Cell<Duration>,
+    /// Ends the waits of blocked clients.
+    has_timed_out: Cell<bool>,
+    /// A command for shard 0 that runs when a probe first waits, and wakes it.
+    pushed_in_wait: Cell<Option<&'static str>>,
     longest_sleep: Cell<Duration>,
     last_error: RefCell<String>,
     routing: RefCell<Rc<SlotMap>>,
@@ -73,6 +78,8 @@ impl Cluster {
             batcher: Batcher::default(),
             contenders: Contenders::default(),
             monotonic: Cell::default(),
+            has_timed_out: Cell::new(false),
+            pushed_in_wait: Cell::new(None),
             longest_sleep: Cell::default(),
             last_error: RefCell::default(),
             routing: RefCell::new(Rc::new(SlotMap::even(2))),
@@ -148,7 +155,13 @@ impl Cluster {
             let mut rest = round.finish(session);
             while let Some(mut batch) = rest {
                 match batch.blocks() {
-                    Some(_) => batch.wait(self, pending()).await,
+                    Some(_) => {
+                        let timeout = poll_fn(|_| match self.has_timed_out.get() {
+                            true => Poll::Ready(Reply::Simple("timeout")),
+                            false => Poll::Pending,
+                        });
+                        batch.wait(self, timeout).await;
+                    }
                     None => batch.submit(self).await,
                 }
                 let mut bytes = 0;
@@ -203,13 +216,21 @@ impl Host for Cluster {
         })
     }
 
-    fn wait(
-        &self,
-        _: ShardId,
-        _: Commands,
-        _: impl Future<Output = ()>,
-    ) -> impl Future<Output = Response> {
-        pending()
+    async fn wait(&self, _: ShardId, commands: Commands, _: impl Future<Output = ()>) -> Response {
+        let Some(call) = self.pushed_in_wait.take() else {
+            return pending().await;
+        };
+        let args = Vec::from_iter(call.split(' ').map(str::as_bytes));
+        let command = commands::by_name(args[0]).unwrap();
+        self.run(
+            ShardId(0),
+            &Commands::at_once(command, base::Db::default(), &args),
+        );
+        Response {
+            ticket: Ticket(0),
+            outcome: Ok(vec![Reply::Ok]),
+            commands,
+        }
     }
 
     fn broadcast(&self, _: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {

@@ -8,7 +8,7 @@
 //! the result, and one that hangs up ends the attempt unless it is decided.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Mutex;
@@ -50,6 +50,8 @@ struct Name {
     db: Db,
     /// Sorted.
     keys: Vec<Vec<u8>>,
+    /// The owners of all keys, also of destinations. A shard's trouble must not hold up those who do not use it.
+    shards: BTreeSet<ShardId>,
     no_touch: bool,
     marks_writes: Option<u64>,
 }
@@ -62,6 +64,8 @@ struct Member {
     traced: Option<usize>,
     /// That of the attempt which has taken it.
     taken_by: Option<HangUp>,
+    /// Its wait has ended during that attempt, so no other one may take it.
+    is_over: bool,
     waker: Option<Waker>,
 }
 
@@ -90,9 +94,11 @@ impl Contenders {
         over: impl Future<Output = ()>,
     ) -> Option<Answer> {
         let (host, client) = (context.host, context.client());
+        let owner = |at: usize| context.slots.owner_of_key(args[at]);
         let mut name = Name {
             db,
             keys: keys.iter().map(|key| key.to_vec()).collect(),
+            shards: command.spec.key_positions(args).map(owner).collect(),
             no_touch: client.no_touch,
             marks_writes: client.caller.marks_writes,
         };
@@ -102,6 +108,7 @@ impl Contenders {
             format: client.format,
             traced: host.traced_client(),
             taken_by: None,
+            is_over: false,
             waker: None,
         };
         log::encode(&mut member.call, command.id, db, &args[1..]);
@@ -158,7 +165,7 @@ impl Contenders {
         taken
     }
 
-    /// Ends an attempt. The members for whose tickets `answer` has nothing stay, and can leave again. Returns their number.
+    /// Ends an attempt. The members for whose tickets `answer` has nothing stay, unless their wait is over. Returns their number.
     fn settle(
         &self,
         name: &Name,
@@ -171,9 +178,10 @@ impl Contenders {
         } = &mut *state;
         let queue = queues.get_mut(name).expect("only its task removes it");
         queue.retain(|ticket, member| {
-            let (answer, was_taken) = (answer(*ticket), member.taken_by.take().is_some());
+            let answer = answer(*ticket).or(member.is_over.then_some(Ok(Reply::NullArray)));
             let stays = answer.is_none();
-            wakers.extend(member.waker.take_if(|_| was_taken || !stays));
+            member.taken_by = None;
+            wakers.extend(member.waker.take_if(|_| !stays));
             answers.extend(answer.map(|it| (*ticket, (it, written.to_vec()))));
             stays
         });
@@ -196,7 +204,7 @@ impl Place<'_> {
             queue.remove(&self.ticket);
             return Poll::Ready(None);
         }
-        member.waker = Some(waker.clone());
+        (member.is_over, member.waker) = (is_over, Some(waker.clone()));
         Poll::Pending
     }
 }
@@ -274,6 +282,13 @@ impl Task {
                     .collect(),
                 Err(Failure::Refused(why)) if !refusals::is_certain(why) => {
                     tickets.iter().map(|_| Err(why)).collect()
+                }
+                // The first member may find its element without the shard that has refused.
+                Err(Failure::Refused(_))
+                    if tickets.len() > 1 && !hang_up.is_set() && !has_moved =>
+                {
+                    (*limit, transaction) = (1, Transaction::shared());
+                    Vec::new()
                 }
                 Err(Failure::Refused(why)) if !hang_up.is_set() && !has_moved => {
                     answer = Err(why);

@@ -292,7 +292,10 @@ impl<'t> Transaction<'t> {
         };
         if let Err(Failure::Conflict) = voted {
             // Its keys differ from attempt to attempt, so only whole shards let it finish.
-            self.claim(&plan, locked_at.is_some() && plan.is_long());
+            self.claim(
+                &plan,
+                locked_at.is_some() && plan.is_long() && !self.is_shared,
+            );
         }
         voted?;
         if !plan.trace.is_empty()

@@ -1,7 +1,7 @@
 //! Blocked clients with the same keys are served together, and a pipeline gets past their locks.
 
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 
 use commands::cross::protocol::{self, LOCK, RELEASE};
 use keyspace::{Claim, Mode, TransactionId};
@@ -25,7 +25,7 @@ fn serve(cluster: &Rc<Cluster>, workers: &Workers, calls: &[&'static str]) -> Ve
     }
     let (mut batcher, mut replies) = (pin!(Batcher::run(&**cluster)), vec![None; calls.len()]);
     let context = &mut Context::from_waker(Waker::noop());
-    for _ in 0..3 {
+    for _ in 0..4 {
         for (at, reply) in replies.iter_mut().enumerate() {
             let Some(mut worker) = workers.borrow_mut()[at].take() else {
                 continue;
@@ -103,7 +103,48 @@ fn a_refusal_reaches_all_who_have_waited_for_it() {
         &["blpop {a}high {b}low 0"; 300],
     );
     assert_eq!(replies, vec![Some("TRYAGAIN".to_owned()); 300]);
-    assert_eq!(cluster.requests.borrow().len(), 1);
+    assert_eq!(cluster.requests.borrow().len(), 2);
+}
+
+#[test]
+fn a_shard_that_is_down_fails_only_the_workers_who_need_it() {
+    let down = Some("CLUSTERDOWN".to_owned());
+    let mut cluster = Cluster::new();
+    cluster.send("rpush {a}high 0 1 2");
+    cluster.fault = Box::new(|_, shard, _, _| (shard.0 == 0).then_some(Refusal::Unreachable));
+    let cluster = Rc::new(cluster);
+    let replies = serve(
+        &cluster,
+        &Workers::default(),
+        &["blpop {a}high {b}low 0"; 50],
+    );
+    let mut expected = Vec::from_iter((0..3).map(|job| Some(format!("{{a}}high {job}"))));
+    expected.resize(50, down);
+    assert_eq!(replies, expected);
+}
+
+#[test]
+fn a_worker_whose_wait_ends_during_a_failed_attempt_takes_nothing_later() {
+    let mut cluster = Cluster::new();
+    let (workers, has_failed) = (Workers::default(), Cell::new(false));
+    let connections = Rc::clone(&workers);
+    // The first attempt finds nothing. In the second one, the client times out and a vote is lost.
+    cluster.fault = Box::new(move |cluster, _, name, _| {
+        if name != "prepare" || has_failed.replace(true) {
+            return None;
+        }
+        cluster.has_timed_out.set(true);
+        let mut worker = connections.borrow_mut()[0].take().unwrap();
+        let context = &mut Context::from_waker(Waker::noop());
+        assert!(worker.as_mut().poll(context).is_pending());
+        connections.borrow_mut()[0] = Some(worker);
+        Some(Refusal::Uncertain)
+    });
+    cluster.pushed_in_wait = Cell::new(Some("rpush {b}low 1"));
+    let cluster = Rc::new(cluster);
+    let replies = serve(&cluster, &workers, &["blpop {a}high {b}low 0"]);
+    assert_eq!(replies, [Some("timeout".to_owned())]);
+    assert_eq!(cluster.send("llen {b}low"), ["1"]);
 }
 
 #[test]
