@@ -134,6 +134,11 @@ pub trait Host: Timers {
         None
     }
 
+    /// The same as [`Replicas::has_leader`].
+    fn is_led(&self, _shard: ShardId) -> bool {
+        true
+    }
+
     /// Those of this node, if it serves several clients.
     fn contenders(&self) -> Option<&Contenders> {
         None

@@ -52,7 +52,8 @@ struct Cluster {
     has_timed_out: Cell<bool>,
     /// A command for shard 0 that runs when a probe first waits, and wakes it.
     pushed_in_wait: Cell<Option<&'static str>>,
-    longest_sleep: Cell<Duration>,
+    /// While it is set, shard 1 does not vote and sleeps pass at once. The value tells whether that shard has a leader.
+    silence: Cell<Option<bool>>,
     last_error: RefCell<String>,
     routing: RefCell<Rc<SlotMap>>,
     transactions: Cell<usize>,
@@ -80,7 +81,7 @@ impl Cluster {
             monotonic: Cell::default(),
             has_timed_out: Cell::new(false),
             pushed_in_wait: Cell::new(None),
-            longest_sleep: Cell::default(),
+            silence: Cell::new(None),
             last_error: RefCell::default(),
             routing: RefCell::new(Rc::new(SlotMap::even(2))),
             transactions: Cell::new(0),
@@ -198,9 +199,11 @@ impl Timers for Cluster {
         self.monotonic.get()
     }
 
-    fn sleep(&self, time: Duration) -> impl Future<Output = ()> {
-        self.longest_sleep.update(|it| it.max(time));
-        pending()
+    async fn sleep(&self, time: Duration) {
+        match self.silence.get() {
+            Some(_) => self.monotonic.update(|it| it + time),
+            None => pending().await,
+        }
     }
 }
 
@@ -209,11 +212,19 @@ impl Host for Cluster {
         let name = commands.call().0.spec.name;
         self.requests.borrow_mut().push(name);
         let refusal = (self.fault)(self, shard, name, &commands);
-        ready(Response {
+        let mut response = Some(Response {
             ticket: Ticket(0),
             outcome: refusal.map_or_else(|| Ok(self.run(shard, &commands)), Err),
             commands,
+        });
+        poll_fn(move |_| match self.silence.get() {
+            Some(_) if (shard.0, name) == (1, "prepare") => Poll::Pending,
+            _ => Poll::Ready(response.take().unwrap()),
         })
+    }
+
+    fn is_led(&self, shard: ShardId) -> bool {
+        shard.0 == 0 || self.silence.get() != Some(false)
     }
 
     async fn wait(&self, _: ShardId, commands: Commands, _: impl Future<Output = ()>) -> Response {

@@ -127,6 +127,10 @@ impl Host for Core {
         calls.reaches(leader).then_some((calls, leader))
     }
 
+    fn is_led(&self, shard: ShardId) -> bool {
+        self.has_leader(shard)
+    }
+
     fn contenders(&self) -> Option<&coordinator::Contenders> {
         Some(&self.store().contenders)
     }

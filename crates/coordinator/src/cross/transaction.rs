@@ -130,7 +130,7 @@ pub(super) struct Transaction<'t> {
     holding: Vec<ShardId>,
     /// A shard still writes format 2, so a home decides.
     has_older_shard: bool,
-    /// The least time to wait for votes; it grows when a shard has been slower.
+    /// The least time to wait for the votes of shards that have leaders; it grows when one has been slower.
     vote_timeout: Duration,
 }
 

@@ -414,16 +414,36 @@ fn a_long_script_renews_its_locks() {
 }
 
 #[test]
-fn only_a_long_script_waits_for_votes_as_long_as_it_has_run() {
-    for (size, is_long) in [(100, false), (500, true)] {
+fn only_a_long_script_keeps_its_locks_for_a_late_vote_and_only_if_that_shard_has_a_leader() {
+    for (size, is_led, waits) in [(100, true, false), (500, true, true), (500, false, false)] {
         let (mut cluster, [setup, calls, _]) = (Cluster::new(), chase(size));
         cluster.send(&setup);
-        meter(&mut cluster, |cluster, _, name| {
-            let time = Duration::from_millis(if name == "step" { 5 } else { 0 });
-            cluster.monotonic.update(|it| it + time);
+        // When it first asked for votes, and when it released its locks.
+        let times = Rc::new(RefCell::new(Vec::new()));
+        let seen = Rc::clone(&times);
+        meter(&mut cluster, move |cluster, _, name| {
+            let mut times = seen.borrow_mut();
+            match (name, times.len()) {
+                ("step", 0) => cluster.monotonic.update(|it| it + Duration::from_millis(5)),
+                ("prepare", 0) | ("release", 1) => {
+                    cluster.silence.set(times.is_empty().then_some(is_led));
+                    times.push(cluster.monotonic());
+                }
+                _ => {}
+            }
         });
         cluster.send(&calls);
-        assert_eq!(cluster.longest_sleep.get() == cluster.monotonic(), is_long);
+        let (ran, locked) = (times.borrow()[0], times.borrow()[1] - times.borrow()[0]);
+        let expected = if waits {
+            ran
+        } else {
+            Duration::from_millis(100)
+        };
+        assert!(ran > Duration::from_millis(500) || !waits);
+        assert!(
+            (expected..expected + Duration::from_millis(60)).contains(&locked),
+            "{size}: {locked:?}"
+        );
     }
 }
 

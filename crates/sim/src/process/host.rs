@@ -205,6 +205,10 @@ impl Host for Port {
         self.calls.reaches(leader).then_some((&self.calls, leader))
     }
 
+    fn is_led(&self, shard: ShardId) -> bool {
+        self.node.borrow().leaders.contains_key(&shard)
+    }
+
     fn contenders(&self) -> Option<&coordinator::Contenders> {
         Some(&self.contenders)
     }

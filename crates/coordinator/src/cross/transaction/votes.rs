@@ -19,6 +19,8 @@ use crate::host::{InFlight, join, join_all};
 
 /// A shard gets a further millisecond for its vote for so many bytes of commands.
 const BYTES_PER_MS: usize = 20_000;
+/// How often a longer wait for votes looks whether it is still worth its locks.
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until those of these shards that were silent take writes again.
 pub(super) async fn await_silent<H: Host>(
@@ -100,8 +102,16 @@ impl Transaction<'_> {
             late.push(silence.ask(host, *shard, context.request(&PREPARE, &proposal)));
         }
         let usual = silence.timeout(&shards) + Duration::from_millis((bytes / BYTES_PER_MS) as u64);
-        let (start, timeout) = (host.monotonic(), usual.max(self.vote_timeout));
-        let mut votes = commit::collect(host, &mut late, timeout).await;
+        let start = host.monotonic();
+        let mut votes = commit::collect(host, &mut late, usual).await;
+        // A shard that is only slow has a leader.
+        while !late.is_empty()
+            && host.monotonic() < start + self.vote_timeout
+            && votes.iter().all(|(_, vote)| vote.is_ok())
+            && shards.iter().all(|shard| host.is_led(*shard))
+        {
+            votes.extend(commit::collect(host, &mut late, LOOK_INTERVAL).await);
+        }
         let mut result = Ok(());
         let mut held = std::mem::take(&mut self.holding);
         if !late.is_empty() {
