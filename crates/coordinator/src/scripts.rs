@@ -29,6 +29,12 @@ pub async fn ask(host: &impl Host, question: Question) -> Option<Reply<'static>>
             }
         }
     }
+    // The shard at which a script runs now has seen its latest writes, but does not name it.
+    let has_written =
+        |it: &Reply<'_>| matches!(it, Reply::Error(text) if text.starts_with("UNKILLABLE"));
+    if matches!(question, Question::Kill { force: false, .. }) && answers.iter().any(has_written) {
+        verdicts.clear();
+    }
     for (seed, verdict) in verdicts {
         match verdict {
             Reply::Ok => answers.extend(ask_all(host, Question::End(seed.cast_unsigned())).await),

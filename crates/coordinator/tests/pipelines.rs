@@ -54,6 +54,8 @@ struct Cluster {
     pushed_in_wait: Cell<Option<&'static str>>,
     /// While it is set, shard 1 does not vote and sleeps pass at once. The value tells whether that shard has a leader.
     silence: Cell<Option<bool>>,
+    /// Shard 1 answers a kill as it does while it runs a script that has written.
+    objects_to_kill: Cell<bool>,
     last_error: RefCell<String>,
     routing: RefCell<Rc<SlotMap>>,
     transactions: Cell<usize>,
@@ -82,6 +84,7 @@ impl Cluster {
             has_timed_out: Cell::new(false),
             pushed_in_wait: Cell::new(None),
             silence: Cell::new(None),
+            objects_to_kill: Cell::new(false),
             last_error: RefCell::default(),
             routing: RefCell::new(Rc::new(SlotMap::even(2))),
             transactions: Cell::new(0),
@@ -214,7 +217,13 @@ impl Host for Cluster {
         let refusal = (self.fault)(self, shard, name, &commands);
         let mut response = Some(Response {
             ticket: Ticket(0),
-            outcome: refusal.map_or_else(|| Ok(self.run(shard, &commands)), Err),
+            outcome: match refusal {
+                Some(refusal) => Err(refusal),
+                None if shard.0 == 1 && self.objects_to_kill.take() => {
+                    Ok(vec![Reply::refusal("UNKILLABLE it has written")])
+                }
+                None => Ok(self.run(shard, &commands)),
+            },
             commands,
         });
         poll_fn(move |_| match self.silence.get() {

@@ -338,6 +338,10 @@ fn a_long_script_finishes_although_its_keys_change_in_every_attempt() {
 
 /// The replies to SCRIPT KILL at some requests of a script that never ends, each after so many ms and perhaps with `FORCE`.
 fn kills(script: &str, at: &'static [(usize, u64, bool)]) -> Vec<String> {
+    kills_with(script, at, false)
+}
+
+fn kills_with(script: &str, at: &'static [(usize, u64, bool)], objects: bool) -> Vec<String> {
     let (mut cluster, answers) = (Cluster::new(), Rc::new(RefCell::new(Vec::new())));
     let (seen, steps) = (Rc::clone(&answers), Cell::new(0));
     cluster.fault = Box::new(move |cluster, _, name, _| {
@@ -347,6 +351,7 @@ fn kills(script: &str, at: &'static [(usize, u64, bool)]) -> Vec<String> {
         for shard in cluster.shards.borrow_mut().iter_mut() {
             shard.set_stamp(Timestamp::from_millis(NOW.millis() + after_ms));
         }
+        cluster.objects_to_kill.set(objects && !force);
         let of_function = false;
         let kill = coordinator::scripts::ask(cluster, Question::Kill { of_function, force });
         seen.borrow_mut()
@@ -367,6 +372,8 @@ fn a_script_that_goes_from_shard_to_shard_can_be_killed() {
     assert_eq!(kills(writes, at), ["NOTBUSY", "UNKILLABLE", "Ok"]);
     let reads = "while true do redis.call('echo',redis.call('exists','{a}n','{b}n')) end";
     assert_eq!(kills(reads, &[(12, 5000, false)]), ["Ok"]);
+    let at = &[(12, 5000, false), (14, 5000, true)];
+    assert_eq!(kills_with(reads, at, true), ["UNKILLABLE", "Ok"]);
 }
 
 #[test]
