@@ -110,7 +110,12 @@ impl Cluster {
         let (mut guard, mut replies) = (Guard::default(), Vec::new());
         commands.for_each(|command, db, args| {
             let (is_write, stamp) = (command.handler.is_write(), keyspace.stamp());
-            let context = WriteContext { db, stamp, seed: 1 };
+            let seed = if is_write {
+                1
+            } else {
+                self.rng.borrow_mut().draw()
+            };
+            let context = WriteContext { db, stamp, seed };
             let halt = match is_write {
                 true => guard.check(keyspace, command, args),
                 false => cross::blocked(keyspace, command, args),

@@ -13,7 +13,7 @@ mod kept;
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 
-use base::{Db, ShardId, SlotMap, Timestamp, varint};
+use base::{Db, Rng, ShardId, SlotMap, Timestamp, varint};
 use keyspace::{Keyspace, ShardState};
 
 pub use self::ahead::put_forecast;
@@ -258,6 +258,7 @@ impl<'a> Step<'a> {
             slots: slots.as_ref().unwrap_or(state.slots.map()),
             time,
             now: context.now,
+            random: context.random,
         };
         if self.mode != Mode::Alone && state.speculations.is_killed(self.seed) {
             state.speculations.remove(self.seed);
@@ -297,6 +298,7 @@ struct Place<'k> {
     time: Timestamp,
     /// See [`Progress::now`].
     now: Timestamp,
+    random: u64,
 }
 
 /// The progress of a step, or the reply that takes its place.
@@ -483,8 +485,10 @@ pub(crate) struct Speculation<'k> {
     /// See [`Progress::now`].
     now: Timestamp,
     pub(crate) seed: u64,
-    /// The seed for scripts and reads, which no commit repeats. It differs from `seed` only in bulk.
+    /// The seed for scripts, which no commit repeats. It differs from `seed` only in bulk.
     pub(crate) command_seed: u64,
+    /// For reads that pick at random. Later steps take their replies from the record.
+    picks: Rng,
     /// Present in [`Mode::RunAhead`].
     ahead: Option<Ahead<'k>>,
     /// How a script runs in this step.
@@ -538,6 +542,7 @@ impl<'k> Speculation<'k> {
             now: place.now,
             seed: step.seed,
             command_seed: step.seed,
+            picks: Rng::of(step.seed, place.random),
             ahead: None,
             manner: scripts::Manner::Plain,
             stopped: None,
@@ -694,22 +699,23 @@ impl<'k> Speculation<'k> {
         if self.depends_on_pending(command, args) {
             self.catch_up(None)?;
         }
-        let seed = match command.handler.is_write() {
-            true => self.seed,
-            false => self.command_seed,
-        };
-        let meter = Meter::start();
-        let reply = self.execute(
-            command,
-            args,
-            work::context(db, self.time, seed, self.staged.position),
-        )?;
+        let (context, meter) = (self.context(command, db), Meter::start());
+        let reply = self.execute(command, args, context)?;
         if command.handler.is_write() {
             self.push(shard, command, db, args);
             self.staged.position += 1;
         }
         self.note(command, args, meter.steps(), &reply)?;
         Ok(reply)
+    }
+
+    /// That of the next call on this shard. A write gets the same one at the commit.
+    fn context(&mut self, command: &Command, db: Db) -> WriteContext {
+        let seed = match command.handler.is_write() {
+            true => self.seed,
+            false => self.picks.draw(),
+        };
+        work::context(db, self.time, seed, self.staged.position)
     }
 
     /// Adds a write whose reply does not matter, without going to its shard.

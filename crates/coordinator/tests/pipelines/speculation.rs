@@ -307,6 +307,29 @@ fn scripts_in_bulk_draw_different_random_numbers() {
 }
 
 #[test]
+fn each_speculated_read_picks_anew() {
+    let cluster = Cluster::new();
+    let members = each(100, |at| format!(" {at}"));
+    cluster.send(&format!(
+        "sadd {{a}}set{members};sadd {{b}}set{members};set {{a}}x 1"
+    ));
+    let renames = "rename {a}x {b}x;rename {b}x {a}x;".repeat(10);
+    for set in ["{a}set", "{b}set"] {
+        let picks = format!("srandmember {set};").repeat(50);
+        let script = format!(
+            "local all={{}} redis.call('exists','{{a}}x','{{b}}x') \
+             for n=1,50 do all[n]=redis.call('srandmember','{set}') end return all"
+        );
+        let in_multi = format!("multi;{renames}{picks}exec");
+        for calls in [format!("{renames}{picks}"), in_multi, eval(&script)] {
+            let replies = cluster.send(&calls).join(" ");
+            let picked = std::collections::BTreeSet::from_iter(replies.rsplit(' ').take(50));
+            assert!(picked.len() > 20, "{calls}: {picked:?}");
+        }
+    }
+}
+
+#[test]
 fn a_long_script_finishes_although_its_keys_change_in_every_attempt() {
     let mut cluster = Cluster::new();
     let script = format!(

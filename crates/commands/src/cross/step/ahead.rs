@@ -14,7 +14,7 @@ use base::{Db, ShardId, varint};
 
 use super::{Finished, Speculation, Stop};
 use crate::cross::protocol::number;
-use crate::cross::work::{self, Work};
+use crate::cross::work::Work;
 use crate::cross::{decode, spans_keyspace};
 use crate::scripts::{Manner, watch};
 use crate::work::Meter;
@@ -250,7 +250,7 @@ pub(super) fn forecast(
     let all = Meter::start();
     while !calls.is_empty() && all.steps() < watch::SLICE_STEPS {
         let (command, db) = decode(&mut calls, &mut args)?;
-        let context = work::context(db, run.time, run.seed, run.staged.position);
+        let context = run.context(command, db);
         let meter = Meter::start();
         let fits = |reply: &Reply<'_>| (results.len() + reply.size_bytes()) as u64 <= limit_bytes;
         let Some(reply) = run.execute(command, &args, context).ok().filter(fits) else {
