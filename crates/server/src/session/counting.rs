@@ -12,7 +12,6 @@ use super::taking::{Outcome, Taking};
 use crate::clients::Client;
 use crate::settings::Number;
 use crate::shared::Shared;
-use crate::stats::slowlog::{SlowCall, shortened};
 use crate::stats::{Calls, Counted, Seen, Stats};
 
 /// The calls of one session that are not counted yet.
@@ -231,15 +230,9 @@ impl CallStats {
             // Of a transaction it is not known how long each of its commands took.
             && (!spec.flags.contains(Flags::SKIP_SLOWLOG) || spec.role == Role::Exec)
         {
-            let call = SlowCall {
-                id: 0,
-                at: now,
-                took,
-                args: shortened(args),
-                address: self.client.address,
-                client: self.client.described().name.clone(),
-            };
-            shared.slowlog.add(call, most);
+            let described = self.client.described();
+            let client = (self.client.address, &*described.name);
+            shared.slowlog.add(args, (now, took), client, most);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use base::{Timestamp, lock};
+use base::{Timestamp, lock, varint};
 
 use crate::stats::redacted::redacted;
 
@@ -22,9 +22,17 @@ pub(crate) struct SlowCall {
     pub(crate) id: u64,
     pub(crate) at: Timestamp,
     pub(crate) took: Duration,
-    pub(crate) args: Vec<Vec<u8>>,
+    /// What is kept of its arguments, each behind its length.
+    words: Vec<u8>,
     pub(crate) address: SocketAddr,
     pub(crate) client: String,
+}
+
+impl SlowCall {
+    pub(crate) fn args(&self) -> impl Iterator<Item = &[u8]> {
+        let mut words = &self.words[..];
+        std::iter::from_fn(move || varint::take_bytes(&mut words).ok())
+    }
 }
 
 /// The last slow calls, newest first.
@@ -38,10 +46,31 @@ struct Kept {
 }
 
 impl SlowLog {
-    /// Adds a call, numbers it, and keeps `most`.
-    pub(crate) fn add(&self, mut call: SlowCall, most: usize) {
+    /// Keeps a call of a client, and at most `most` in all. On an overloaded node every call is slow, so it takes over the memory of
+    /// the one that it displaces.
+    pub(crate) fn add(
+        &self,
+        args: &[&[u8]],
+        (at, took): (Timestamp, Duration),
+        (address, name): (SocketAddr, &str),
+        most: usize,
+    ) {
         let mut kept = lock(&self.0);
-        call.id = kept.next_id;
+        let oldest = (kept.calls.len() >= most)
+            .then(|| kept.calls.pop_back())
+            .flatten();
+        let (mut words, mut client) = oldest.map(|it| (it.words, it.client)).unwrap_or_default();
+        words.clear();
+        put_shortened(&mut words, args);
+        name.clone_into(&mut client);
+        let call = SlowCall {
+            id: kept.next_id,
+            at,
+            took,
+            words,
+            address,
+            client,
+        };
         kept.next_id += 1;
         kept.calls.push_front(call);
         kept.calls.truncate(most);
@@ -61,23 +90,24 @@ impl SlowLog {
 }
 
 /// The arguments of a call as they are kept: no secrets, and not too much.
-pub(crate) fn shortened(args: &[&[u8]]) -> Vec<Vec<u8>> {
+fn put_shortened(out: &mut Vec<u8>, args: &[&[u8]]) {
     let all = args.len();
-    // The last one that is kept tells how many there are beside it.
     let kept = if all > ARGS { ARGS - 1 } else { all };
-    let words = redacted(args).take(kept);
-    let mut words: Vec<Vec<u8>> = words
-        .map(|arg| match arg.split_at_checked(ARG_BYTES) {
+    for arg in redacted(args).take(kept) {
+        match arg.split_at_checked(ARG_BYTES) {
             Some((start, rest)) if !rest.is_empty() => {
-                [start, format!("... ({} more bytes)", rest.len()).as_bytes()].concat()
+                let more = format!("... ({} more bytes)", rest.len());
+                varint::put_bytes(out, &[start, more.as_bytes()].concat());
             }
-            _ => arg.to_vec(),
-        })
-        .collect();
-    if all > kept {
-        words.push(format!("... ({} more arguments)", all - kept).into_bytes());
+            _ => varint::put_bytes(out, arg),
+        }
     }
-    words
+    if all > kept {
+        varint::put_bytes(
+            out,
+            format!("... ({} more arguments)", all - kept).as_bytes(),
+        );
+    }
 }
 
 #[cfg(test)]
@@ -87,10 +117,12 @@ mod tests {
     #[test]
     fn what_is_kept_of_a_call_is_that_of_redis() {
         let (long, number) = ("A".repeat(129), "1".to_owned());
+        let (log, address) = (SlowLog::default(), SocketAddr::from(([127, 0, 0, 1], 1)));
         let shown = |args: &[&str]| -> Vec<String> {
             let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
-            let words = shortened(&args).into_iter();
-            words.map(|word| String::from_utf8(word).unwrap()).collect()
+            log.add(&args, Default::default(), (address, ""), 1);
+            let text = |word: &[u8]| String::from_utf8(word.to_vec()).unwrap();
+            log.newest(1)[0].args().map(text).collect()
         };
         let expected = format!("{}... (1 more bytes)", "A".repeat(128));
         assert_eq!(shown(&["sadd", &long]), ["sadd", &expected]);

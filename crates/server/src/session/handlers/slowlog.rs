@@ -98,7 +98,7 @@ fn told(call: SlowCall) -> Reply<'static> {
         Reply::Integer(call.id as i64),
         Reply::Integer((call.at.millis() / 1000) as i64),
         Reply::Integer(micros),
-        Reply::Array(call.args.into_iter().map(bulk).collect()),
+        Reply::Array(call.args().map(bulk).collect()),
         bulk(call.address.to_string()),
         bulk(call.client),
     ])

@@ -14,7 +14,7 @@ fn words(reply: &str) -> String {
 fn slow_calls(node: &Node) -> Vec<String> {
     let calls = node.server.shared().slowlog.newest(100).into_iter().rev();
     calls
-        .map(|call| String::from_utf8(call.args.join(&b' ')).unwrap())
+        .map(|call| String::from_utf8(Vec::from_iter(call.args()).join(&b' ')).unwrap())
         .collect()
 }
 
