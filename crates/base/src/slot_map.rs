@@ -109,6 +109,8 @@ struct Planes {
     default: Plane,
     /// Ascending by prefix.
     families: Vec<Family>,
+    /// Whether one of them begins with that byte. Most keys need no search then.
+    initials: [bool; 256],
 }
 
 #[derive(PartialEq, Eq)]
@@ -151,7 +153,9 @@ impl SlotMap {
     /// The prefixes must ascend.
     fn of_planes(default: Plane, planes: impl IntoIterator<Item = (Prefix, Plane)>) -> SlotMap {
         let (mut shards, mut epoch, mut families) = (default.shards, default.epoch, Vec::new());
+        let mut initials = [false; 256];
         for (prefix, plane) in planes {
+            (prefix.iter().take(1)).for_each(|byte| initials[usize::from(*byte)] = true);
             (shards, epoch) = (shards.max(plane.shards), epoch + plane.epoch);
             let parent = family_of(&families, &prefix);
             families.push(Family {
@@ -165,6 +169,7 @@ impl SlotMap {
             epoch,
             default,
             families,
+            initials,
         }))
     }
 
@@ -184,7 +189,14 @@ impl SlotMap {
 
     #[inline]
     fn plane(&self, name: &[u8]) -> &Plane {
-        family_of(&self.0.families, name).map_or(&self.0.default, |at| &self.0.families[at].plane)
+        let Planes {
+            default,
+            families,
+            initials,
+            ..
+        } = &*self.0;
+        let searched = name.first().filter(|byte| initials[usize::from(**byte)]);
+        (searched.and_then(|_| family_of(families, name))).map_or(default, |at| &families[at].plane)
     }
 
     fn planes(&self) -> impl Iterator<Item = &Plane> {
