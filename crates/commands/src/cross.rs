@@ -92,6 +92,14 @@ fn has_patterns(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
 }
 
+/// Whether a transaction can split a call whose keys are in several shards into a part for each.
+#[inline]
+pub fn splits_by_key(spec: &Spec, args: &[&[u8]]) -> bool {
+    matches!(spec.split, Split::ByKey(_))
+        || spec.has(Traits::SPLIT_IN_TRANSACTION)
+            && (args.len() - 1).is_multiple_of(spec.keys[0].step())
+}
+
 /// As [`split::route`], in a transaction. `None` if data flows between shards, so that the call needs [`step`].
 pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> Option<Route<'a>> {
     if runs_script(spec)
@@ -107,8 +115,7 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> 
                 true => Gather::AllOk,
                 false => Gather::InOrder,
             };
-            (args.len() - 1)
-                .is_multiple_of(step)
+            splits_by_key(spec, args)
                 .then(|| Route::Several(split::by_key(args, step, slots), gather))
         }
         // EVAL caches a script at one shard, and EVALSHA finds it at any.

@@ -92,7 +92,6 @@ const PATTERNS: Reply<'static> = Reply::refusal(
 
 /// Where a call that [`Spec::check`] has accepted goes, by this map.
 pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> Route<'a> {
-    let shard_of = |position: usize| slots.owner_of_key(args[position]);
     match spec.split {
         Split::Everywhere(gather) => {
             let part = |shard| Part {
@@ -111,9 +110,7 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> 
             None => ShardId(0),
         }),
         Split::Never | Split::ByPattern | Split::ByKey(_) => {
-            let mut keys = spec.key_positions(args);
-            let first = keys.next().map_or(ShardId(0), shard_of);
-            if keys.all(|position| shard_of(position) == first) {
+            if let Some(first) = only_owner(spec, args, slots) {
                 let stays =
                     |(_, pattern)| has_fixed_tag(pattern) && slots.owner_of_key(pattern) == first;
                 return if spec.split == Split::ByPattern && !sort::patterns(args).all(stays) {
@@ -128,6 +125,16 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> 
             }
         }
     }
+}
+
+/// The shard of all keys that a call names; shard 0 if it names none.
+#[inline]
+pub fn only_owner(spec: &Spec, args: &[&[u8]], slots: &SlotMap) -> Option<ShardId> {
+    let mut owners = spec
+        .key_positions(args)
+        .map(|at| slots.owner_of_key(args[at]));
+    let first = owners.next().unwrap_or(ShardId(0));
+    owners.all(|owner| owner == first).then_some(first)
 }
 
 /// Whether all keys that a pattern leads to have its hash tag, whatever takes the place of the `*`.
@@ -151,11 +158,12 @@ pub(crate) fn by_key<'a>(args: &[&'a [u8]], step: usize, slots: &SlotMap) -> Vec
     keys.chunk_by(|(one, _), (other, _)| one == other)
         .map(|keys| {
             let key = |&(_, place): &(ShardId, u32)| &args[1 + place as usize * step..][..step];
+            let mut own = Vec::with_capacity(1 + step * keys.len());
+            own.push(args[0]);
+            keys.iter().for_each(|it| own.extend_from_slice(key(it)));
             Part {
                 shard: keys[0].0,
-                args: std::iter::once(args[0])
-                    .chain(keys.iter().flat_map(key).copied())
-                    .collect(),
+                args: own,
                 places: keys.iter().map(|&(_, place)| place).collect(),
             }
         })

@@ -24,7 +24,7 @@ use crate::host::META;
 use crate::idle_time::IdleTime;
 use crate::local_reads::{LocalReads, Reads};
 use crate::read_index::{ReadHost, ReadIndexes};
-use crate::{Host, Replicas, libraries, refusals, scripts};
+use crate::{Freshness, Host, Replicas, libraries, refusals, scripts};
 
 /// Memory for batches that the connections of one thread share, so that an idle connection holds none.
 #[derive(Default)]
@@ -305,7 +305,14 @@ impl Batch {
     /// If the batch only reads, serves what this node's replicas may. While it returns true, call it again after
     /// [`Batch::await_read_indexes`]. [`Batch::submit`] does the rest.
     pub fn read_locally(&mut self, replicas: &impl Replicas, indexes: &ReadIndexes) -> bool {
+        let is_elsewhere = |shard| replicas.read(shard, Freshness::Stale).is_none();
         let (bytes, replies) = match &mut self.part {
+            // That saves decoding them.
+            None if self.pipeline.has_writes
+                || self.local_reads.is_new() && self.pipeline.shards().any(is_elsewhere) =>
+            {
+                return false;
+            }
             None if self.scatter.is_none() => self.pipeline.as_reads(),
             Some(Part {
                 commands,

@@ -23,6 +23,7 @@ mod silence;
 mod transaction;
 pub(crate) mod unlocked;
 
+use std::ops::{Deref, Range};
 use std::rc::Rc;
 
 use base::{Db, Format, Rng, ShardId, SlotMap, SlotRange, Timestamp};
@@ -48,9 +49,27 @@ const WAITS_MAX: u32 = 20;
 pub(crate) struct Call<'a> {
     command: &'static Command,
     db: Db,
-    args: Vec<&'a [u8]>,
+    args: Args<'a>,
     /// Its log encoding.
     bytes: &'a [u8],
+}
+
+/// The name and the arguments of a [`Call`]. Unlike a `Cow`, it is covariant.
+enum Args<'a> {
+    Own(Vec<&'a [u8]>),
+    Shared(&'a [&'a [u8]]),
+}
+
+impl<'a> Deref for Args<'a> {
+    type Target = [&'a [u8]];
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        match self {
+            Args::Own(args) => args,
+            Args::Shared(args) => args,
+        }
+    }
 }
 
 impl<'a> Call<'a> {
@@ -69,10 +88,34 @@ impl<'a> Call<'a> {
             Some(Call {
                 command,
                 db,
-                args,
+                args: Args::Own(args),
                 bytes: &start[..start.len() - bytes.len()],
             })
         })
+    }
+
+    /// As [`Call::all`] for so many commands, whose arguments share one allocation.
+    fn all_in(mut bytes: &'a [u8], count: usize, all: &'a mut Vec<&'a [u8]>) -> Vec<Call<'a>> {
+        let mut heads = Vec::with_capacity(count);
+        all.reserve((3 * count).max(16));
+        let (mut start, mut first) = (bytes, 0);
+        while let Some((command, db)) = commands::cross::decode_appending(&mut bytes, all) {
+            heads.push((
+                command,
+                db,
+                first..all.len(),
+                &start[..start.len() - bytes.len()],
+            ));
+            (start, first) = (bytes, all.len());
+        }
+        let all: &'a [&'a [u8]] = all;
+        let call = |(command, db, args, bytes): (_, _, Range<usize>, _)| Call {
+            command,
+            db,
+            args: Args::Shared(&all[args]),
+            bytes,
+        };
+        heads.into_iter().map(call).collect()
     }
 }
 

@@ -157,6 +157,11 @@ impl LocalReads {
         self.versions.shrink_to(KEPT);
     }
 
+    /// Whether no attempt has begun.
+    pub(crate) fn is_new(&self) -> bool {
+        self.sources.is_empty()
+    }
+
     /// Serves what the last [`LocalReads::confirm`] allows. Returns whether another one is to follow.
     pub(crate) fn advance(
         &mut self,

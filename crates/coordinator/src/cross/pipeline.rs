@@ -14,8 +14,8 @@ use std::ops::RangeInclusive;
 
 use base::{Db, Feature, ShardId, SlotMap};
 use bytes::Bytes;
-use commands::cross::{self, Halt};
-use commands::split::{Route, Split};
+use commands::cross::{self, Halt, batch};
+use commands::split::{self, Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
 use commands::{Command, Flags, Reply, Role, growth, returned};
 use shard::{Commands, HangUp, Refusal};
@@ -59,6 +59,14 @@ impl Scope {
         if command.id == EXEC.id {
             return Scope::of_transaction(args, slots);
         }
+        // The usual commands need no route, which would list their parts.
+        if batch::admits(command) && !growth::is_predicted(command) {
+            match split::only_owner(spec, args, slots) {
+                Some(shard) => return Scope::Shard(shard),
+                None if cross::splits_by_key(spec, args) => return Scope::Split,
+                None => {}
+            }
+        }
         match cross::route(spec, args, slots) {
             _ if spec.split == Split::ByCommand => Scope::Each,
             _ if spec.role == Role::Libraries
@@ -79,12 +87,10 @@ impl Scope {
             Some(_) if is_write && spec.subcommands.is_empty() => Scope::Transaction,
             Some(_) => Scope::Each,
             None if spec.split == Split::ByCursor => Scope::Each,
-            None if is_write && cross::runs_script(spec) => {
-                match commands::split::route(spec, args, slots) {
-                    Route::One(shard) => Scope::Apart(shard),
-                    _ => Scope::Transaction,
-                }
-            }
+            None if is_write && cross::runs_script(spec) => match split::route(spec, args, slots) {
+                Route::One(shard) => Scope::Apart(shard),
+                _ => Scope::Transaction,
+            },
             None => Scope::Transaction,
         }
     }
@@ -148,6 +154,8 @@ enum End {
 impl Pipeline {
     /// Memory for this many bytes of commands is kept between batches.
     const KEPT_BYTES: usize = 64 << 10;
+    /// And for so many replies.
+    const KEPT_REPLIES: usize = 256;
 
     pub(crate) fn is_empty(&self) -> bool {
         self.scopes.is_empty()
@@ -172,6 +180,19 @@ impl Pipeline {
         commands::log::encode(&mut self.bytes, command.id, db, &args[1..]);
         self.scopes.push(Scope::of(command, args, slots));
         self.has_writes |= command.handler.is_write();
+    }
+
+    /// The shards of the unanswered commands that have only one. One of the first 64 shards comes only once.
+    pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> {
+        let (scopes, mut seen) = (&self.scopes[self.replies.len()..], 0_u64);
+        scopes
+            .iter()
+            .filter_map(|it| it.shard())
+            .filter(move |shard| {
+                let (bit, before) = (1_u64.checked_shl(shard.0).unwrap_or(0), seen);
+                seen |= bit;
+                before & bit == 0
+            })
     }
 
     /// The encoded commands if none of them writes, and the replies so far.
@@ -217,10 +238,11 @@ impl Pipeline {
     pub(crate) fn take_replies(&mut self, mut show: impl FnMut(Option<&mut Reply<'static>>)) {
         let (done, missing) = (self.replies.len(), self.scopes.len() - self.replies.len());
         // Each is freed before the next one is copied.
-        for mut reply in std::mem::take(&mut self.replies) {
+        for mut reply in self.replies.drain(..) {
             show(Some(&mut reply));
             reply.discard();
         }
+        self.replies.shrink_to(Pipeline::KEPT_REPLIES);
         if self.is_paused {
             let done_bytes: usize = Call::all(&self.bytes)
                 .take(done)
@@ -255,7 +277,8 @@ impl Pipeline {
     }
 
     async fn run_calls<H: Host>(&mut self, bytes: &Bytes, context: &mut Context<'_, H>) {
-        let calls: Vec<Call<'_>> = Call::all(bytes).collect();
+        let mut args = Vec::new();
+        let calls = Call::all_in(bytes, self.scopes.len(), &mut args);
         assert_eq!(
             calls.len(),
             self.scopes.len(),

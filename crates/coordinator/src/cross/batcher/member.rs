@@ -85,7 +85,8 @@ pub(crate) async fn run<'c>(
     } else {
         &batcher.reads
     };
-    let (mut shapes, mut shards) = (Vec::with_capacity(calls.len()), Vec::new());
+    // Only the units that are not whole have a shape here, with their number.
+    let (mut units, mut shapes, mut shards) = (0, Vec::new(), Vec::new());
     let (count, mut calls) = (calls.len(), calls.peekable());
     let is_silent =
         |(call, shard): &(&Call<'_>, Option<ShardId>)| uses_silent(lane, call, *shard, slots);
@@ -103,13 +104,16 @@ pub(crate) async fn run<'c>(
         let draft = drafts.back_mut().expect("there is one");
         let mailbox = draft.add_member(count, seed, client);
         while let Some((call, shard)) = calls.next_if(|it| !draft.is_full() && !is_silent(it)) {
-            let unit = shapes.len();
             let mut uses = |shard| {
                 if !shards.iter().any(|(other, _)| *other == shard) {
-                    shards.push((shard, unit));
+                    shards.push((shard, units));
                 }
             };
-            shapes.push(add_unit(draft, call, shard, slots, &mut uses));
+            match add_unit(draft, call, shard, slots, &mut uses) {
+                Shape::Whole => {}
+                shape => shapes.push((units, shape)),
+            }
+            units += 1;
         }
         mailbox
     };
@@ -117,15 +121,24 @@ pub(crate) async fn run<'c>(
         batcher.wake();
     }
     let answer = mailbox.answer().await;
-    shapes.truncate(answer.units);
+    shapes.retain(|(unit, _)| *unit < answer.units);
     shards.retain(|(_, first_unit)| *first_unit < answer.units);
-    let commands = shapes.iter().map(Shape::commands).sum();
-    let mut parts = answer.replies.into_iter();
-    let replies = shapes
-        .into_iter()
-        .map(|shape| shape.reply(&mut parts, seed));
+    let commands =
+        answer.units - shapes.len() + shapes.iter().map(|it| it.1.commands()).sum::<usize>();
+    let mut replies = answer.replies;
+    if !shapes.is_empty() {
+        let (mut parts, mut shapes) = (replies.into_iter(), shapes.into_iter().peekable());
+        let reply = |unit| {
+            let shape = shapes
+                .next_if(|it| it.0 == unit)
+                .map_or(Shape::Whole, |it| it.1);
+            shape.reply(&mut parts, seed)
+        };
+        replies = (0..answer.units).map(reply).collect();
+    }
+    replies.truncate(answer.units);
     Progress {
-        replies: replies.collect(),
+        replies,
         verdict: answer.verdict,
         commands,
         shards: shards.into_iter().map(|(shard, _)| shard).collect(),

@@ -142,6 +142,7 @@ impl Run<'_> {
             self.batching.from = next + count;
             return self.take_incomplete(replies);
         }
+        self.replies.reserve(done);
         self.replies.extend(replies.into_iter().flatten());
         let batching = &mut self.batching;
         if done > 0 {
