@@ -17,7 +17,7 @@ const IN_FLIGHT_BYTES: usize = 64 << 20;
 
 /// While an entry is on its way to other replicas and back, writes gather for the next one, at most so long:
 /// what an entry costs all replicas in messages and syncs is shared by all that it holds.
-const GATHERING: Duration = Duration::from_millis(2);
+const GATHERING: Duration = Duration::from_millis(5);
 
 impl Turn {
     /// What requests take that wait here, for this leader or another one, or for the answer of one. `inputs` are those that the

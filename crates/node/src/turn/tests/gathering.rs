@@ -38,8 +38,8 @@ fn writes_gather_while_as_much_is_on_its_way() {
 
 #[test]
 fn a_write_does_not_wait_for_long() {
-    let (_, _, entries) = proposed(100, Duration::from_millis(1));
-    assert!(entries >= 50, "{entries} entries in 100 ms");
+    let (_, _, entries) = proposed(100, Duration::from_micros(2500));
+    assert!(entries >= 50, "{entries} entries in 250 ms");
 }
 
 #[test]
@@ -53,8 +53,8 @@ fn a_turn_is_asked_for_when_nothing_else_would_bring_one() {
     world.turn(leader);
     assert_eq!(last_index(&world, leader), before, "it gathers");
     let next_turn = world.nodes[leader].out.next_turn;
-    assert_eq!(next_turn, Some(world.now + Duration::from_millis(2)));
-    world.now += Duration::from_millis(2);
+    assert_eq!(next_turn, Some(world.now + Duration::from_millis(5)));
+    world.now += Duration::from_millis(5);
     world.turn(leader);
     assert_eq!(last_index(&world, leader), before + 1);
     let shard = world.nodes[leader].turn.shard().unwrap();
