@@ -19,6 +19,11 @@ static ALLOCATOR: Allocator = Allocator;
 /// so that 200 MiB in use can take up 1 GiB.
 struct Allocator;
 
+unsafe extern "C" {
+    /// mimalloc's `malloc`, whose blocks [`MiMalloc`] frees like its own.
+    fn mi_malloc(bytes: usize) -> *mut std::ffi::c_void;
+}
+
 const UNDECIDED: u8 = 0;
 const MIMALLOC: u8 = 1;
 const SYSTEM: u8 = 2;
@@ -61,6 +66,8 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe {
             match uses_system() {
                 true => System.alloc(layout),
+                // `MiMalloc` takes the longer way of aligned blocks for all. Each block is aligned to a word.
+                false if layout.align() <= size_of::<usize>() => mi_malloc(layout.size()).cast(),
                 false => MiMalloc.alloc(layout),
             }
         }
