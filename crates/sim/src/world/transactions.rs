@@ -154,13 +154,13 @@ impl World {
     /// Checks the history, and counts its outcomes.
     pub(super) fn check_transactions(&self) -> Result<Calls, Violation> {
         let mut history = self.transactions.history.clone();
-        // A kill is an error of one script, like `WRONGTYPE`: its pipeline goes on, even if the reply never arrives.
+        // A kill is an error of one script, like `WRONGTYPE`: its pipeline goes on, even if the reply never arrives. The script must have no effect.
         for transaction in &mut history {
             if let [Op::Append { value, .. }] = transaction.ops[..]
                 && self.scene.witness.killed_appends.contains(&value)
                 && !matches!(transaction.outcome, Outcome::Committed(_))
             {
-                transaction.pipeline = None;
+                (transaction.pipeline, transaction.outcome) = (None, Outcome::Aborted);
             }
         }
         if !self.scene.witness.may_have_lost_writes()
