@@ -26,9 +26,12 @@ KEYS = 2_000_000 if FULL else 50_000
 JOBS = 200 if FULL else 20
 """Of each application: at least so many before the cluster grows, and so many afterwards."""
 SECONDS = 900 if FULL else 120
+TIMEOUTS = {} if FULL else {"cluster__election_ms": 3000, "cluster__patience_ms": 30_000}
+"""The brief run has nine nodes of a debug build, beside other tests."""
 JUICEFS_DATABASE = 1
 HARMLESS_ERRORS = {"errorstat_NOSCRIPT", "errorstat_ERR"}
-"""Client libraries provoke these when they load scripts and probe for features. Any other ERR shows in the logs."""
+MAY_FAIL = ("cmdstat_evalsha", "cmdstat_client")
+"""Client libraries provoke these errors when they load scripts and probe for features."""
 MONITORED = re.compile(r'\S+ \[\d+ (?!lua\])[^]]*\] "([^"]+)"(?: "([^"]*)")?')
 
 
@@ -134,7 +137,7 @@ def count_requests(monitor, node):
 def test_applications_stay_in_one_shard_while_three_nodes_grow_to_nine(make_cluster, tool, tmp_path, bounded):
     bounded(4 * SECONDS)
     modules = tool("PICCOLO_NODE_MODULES")
-    cluster = make_cluster(3, cluster__election_ms=3000, cluster__patience_ms=30_000).start()
+    cluster = make_cluster(3, **TIMEOUTS).start()
     first = cluster.nodes[0]
     homes = dict(zip(APPLICATIONS, itertools.cycle(cluster.nodes.copy())))
     submitted = {application: [] for application in APPLICATIONS}
@@ -194,6 +197,10 @@ def test_applications_stay_in_one_shard_while_three_nodes_grow_to_nine(make_clus
 
     errors = {name for node in cluster.nodes for name in node.client().info("errorstats")}
     assert errors <= HARMLESS_ERRORS
+    for node in cluster.nodes:
+        calls = node.client().info("commandstats").items()
+        failed = [name for name, it in calls if it["failed_calls"] + it["rejected_calls"] and not name.startswith(MAY_FAIL)]
+        assert not failed
     for log in tmp_path.glob("logs/*/*"):
         assert not re.search(r"Error|ERR|Traceback", log.read_text()), log.read_text()[-3000:]
     assert all(map(has_run, submitted.values()))

@@ -171,10 +171,10 @@ impl Shard {
         let silent = slog::Logger::root(slog::Discard, slog::o!());
         let mut raft = RawNode::new(&settings, log, &silent)
             .expect("the settings are valid and the log store does not fail");
+        let found = raft.raft.raft_log.last_index();
         if sole_voter {
             raft.campaign().expect("a voter may campaign");
         }
-        let found = raft.raft.raft_log.last_index();
         Shard {
             raft,
             committed: ApplyQueue::new(if found > applied { found } else { 0 }),

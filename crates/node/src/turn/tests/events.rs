@@ -136,12 +136,14 @@ fn a_subscription_that_begins_after_clients_have_read_flushes() {
 
 #[test]
 fn a_replica_that_starts_with_nothing_to_replay_flushes_nothing() {
-    let mut world = World::new(3, 3);
-    (0..3).for_each(|at| listen(&mut world, at, Topics::CHANGES));
-    let leader = world.elect();
-    set(&mut world, leader, "a");
-    for at in 0..3 {
-        assert_eq!(take(&mut world, at), ["set a"]);
+    for nodes in [1, 3] {
+        let mut world = World::new(nodes, nodes);
+        (0..nodes).for_each(|at| listen(&mut world, at, Topics::CHANGES));
+        let leader = world.elect();
+        set(&mut world, leader, "a");
+        for at in 0..nodes {
+            assert_eq!(take(&mut world, at), ["set a"]);
+        }
     }
 }
 
