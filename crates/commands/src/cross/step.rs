@@ -15,6 +15,7 @@ use std::mem::take;
 
 use base::{Db, Rng, ShardId, SlotMap, Timestamp, varint};
 use keyspace::{Keyspace, ShardState};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::ahead::put_forecast;
 
@@ -28,7 +29,7 @@ use super::{
 };
 use crate::argument::owned;
 use crate::spec::{Flags, Reach, Role, Spec};
-use crate::split::Split;
+use crate::split::{Gather, Split};
 use crate::work::Meter;
 use crate::{
     Command, CommandId, Handler, ReadContext, Reply, WriteContext, geo, scripts, transient, wire,
@@ -680,7 +681,16 @@ impl<'k> Speculation<'k> {
                 self.call_at(part.shard, command, db, &part.args)?,
             ));
         }
-        Ok(merge(gather, replies, self.seed))
+        // The choice among random keys must vary, yet be the same when the call is repeated. Format 2 always makes the same one.
+        let mut seed = self.seed;
+        for (_, reply) in &replies {
+            if let (Some(Gather::AnyOne), Reply::Bulk(key), true) =
+                (gather, reply, self.copies_parts)
+            {
+                seed = xxh3_64_with_seed(key, seed);
+            }
+        }
+        Ok(merge(gather, replies, seed))
     }
 
     fn call_at(

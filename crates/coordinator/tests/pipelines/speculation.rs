@@ -330,6 +330,15 @@ fn each_speculated_read_picks_anew() {
 }
 
 #[test]
+fn a_script_draws_random_keys_of_all_shards() {
+    let cluster = Cluster::new();
+    cluster.send(&each(100, |at| format!("set {} 1;", key(at))));
+    let script = "local all={} for n=1,50 do all[n]=redis.call('randomkey') end return all";
+    let keys = cluster.send(&eval(script)).concat();
+    assert!(keys.contains("{a}") && keys.contains("{b}"), "{keys}");
+}
+
+#[test]
 fn a_long_script_finishes_although_its_keys_change_in_every_attempt() {
     let mut cluster = Cluster::new();
     let script = format!(
