@@ -59,6 +59,8 @@ struct Name {
 struct Member {
     /// Its command, in the log encoding.
     call: Vec<u8>,
+    /// The owners of its keys, in the order in which it looks at them.
+    route: Vec<ShardId>,
     format: Option<Format>,
     /// See [`Host::traced_client`].
     traced: Option<usize>,
@@ -82,6 +84,8 @@ struct Taken {
     tickets: Vec<u64>,
     calls: Vec<u8>,
     traced: Vec<Option<usize>>,
+    /// That of the last one.
+    route: Vec<ShardId>,
 }
 
 impl Contenders {
@@ -95,16 +99,18 @@ impl Contenders {
     ) -> Option<Answer> {
         let (host, client) = (context.host, context.client());
         let owner = |at: usize| context.slots.owner_of_key(args[at]);
+        let route: Vec<ShardId> = command.spec.key_positions(args).map(owner).collect();
         let mut name = Name {
             db,
             keys: keys.iter().map(|key| key.to_vec()).collect(),
-            shards: command.spec.key_positions(args).map(owner).collect(),
+            shards: route.iter().copied().collect(),
             no_touch: client.no_touch,
             marks_writes: client.caller.marks_writes,
         };
         name.keys.sort_unstable();
         let mut member = Member {
             call: Vec::new(),
+            route,
             format: client.format,
             traced: host.traced_client(),
             taken_by: None,
@@ -161,6 +167,7 @@ impl Contenders {
             taken.tickets.push(*ticket);
             taken.calls.extend(&member.call);
             taken.traced.push(member.traced);
+            taken.route.clone_from(&member.route);
         }
         taken
     }
@@ -170,7 +177,7 @@ impl Contenders {
         &self,
         name: &Name,
         written: &[ShardId],
-        mut answer: impl FnMut(u64) -> Option<Answer>,
+        mut answer: impl FnMut(u64, &Member) -> Option<Answer>,
     ) -> usize {
         let (mut state, mut wakers) = (lock(&self.0), Vec::new());
         let State {
@@ -178,7 +185,7 @@ impl Contenders {
         } = &mut *state;
         let queue = queues.get_mut(name).expect("only its task removes it");
         queue.retain(|ticket, member| {
-            let answer = answer(*ticket).or(member.is_over.then_some(Ok(Reply::NullArray)));
+            let answer = answer(*ticket, member).or(member.is_over.then_some(Ok(Reply::NullArray)));
             let stays = answer.is_none();
             member.taken_by = None;
             wakers.extend(member.waker.take_if(|_| !stays));
@@ -241,7 +248,8 @@ impl Task {
         }
     }
 
-    /// Runs one transaction, with at most `limit` members. A refusal is for those up to the ticket `last`, which have waited for it.
+    /// Runs one transaction, with at most `limit` members. A refusal is for those up to the ticket `last`, which have waited for it,
+    /// if they take the same route.
     async fn transact(
         &self,
         host: &impl Host,
@@ -254,7 +262,7 @@ impl Task {
             *limit = MEMBERS_MAX_IN_FORMAT_2.min(*limit);
         }
         let (name, mut transaction) = (&self.name, Transaction::shared());
-        let mut answer = Err(Refusal::Busy);
+        let (mut answer, mut route) = (Err(Refusal::Busy), None);
         for _ in 0..ATTEMPTS_MAX {
             let hang_up = HangUp::default();
             shared.client = Some(self.client(&hang_up, format));
@@ -285,13 +293,13 @@ impl Task {
                 }
                 // The first member may find its element without the shard that has refused.
                 Err(Failure::Refused(_))
-                    if tickets.len() > 1 && !hang_up.is_set() && !has_moved =>
+                    if *limit > 1 && tickets.len() != 1 && !hang_up.is_set() && !has_moved =>
                 {
                     (*limit, transaction) = (1, Transaction::shared());
                     Vec::new()
                 }
                 Err(Failure::Refused(why)) if !hang_up.is_set() && !has_moved => {
-                    answer = Err(why);
+                    (answer, route) = (Err(why), taken.get().map(|it| it.route.clone()));
                     break;
                 }
                 // No limit of the transaction shows in the reply to a command that fits by itself.
@@ -307,12 +315,15 @@ impl Task {
             };
             let mut answers = BTreeMap::from_iter(tickets.iter().copied().zip(answers));
             let (is_done, written) = (!answers.is_empty(), std::mem::take(&mut shared.written));
-            let staying = contenders.settle(name, &written, |ticket| answers.remove(&ticket));
+            let staying = contenders.settle(name, &written, |ticket, _| answers.remove(&ticket));
             if is_done || staying == 0 {
                 return;
             }
         }
-        contenders.settle(name, &[], |ticket| (ticket <= last).then(|| answer.clone()));
+        contenders.settle(name, &[], |ticket, member| {
+            let is_alike = route.as_ref().is_none_or(|it| *it == member.route);
+            (ticket <= last && is_alike).then(|| answer.clone())
+        });
     }
 
     /// Stands for the members of an attempt. It hangs up when one of them does.

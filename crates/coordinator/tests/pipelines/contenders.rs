@@ -108,19 +108,22 @@ fn a_refusal_reaches_all_who_have_waited_for_it() {
 
 #[test]
 fn a_shard_that_is_down_fails_only_the_workers_who_need_it() {
-    let down = Some("CLUSTERDOWN".to_owned());
-    let mut cluster = Cluster::new();
-    cluster.send("rpush {a}high 0 1 2");
-    cluster.fault = Box::new(|_, shard, _, _| (shard.0 == 0).then_some(Refusal::Unreachable));
-    let cluster = Rc::new(cluster);
-    let replies = serve(
-        &cluster,
-        &Workers::default(),
-        &["blpop {a}high {b}low 0"; 50],
-    );
-    let mut expected = Vec::from_iter((0..3).map(|job| Some(format!("{{a}}high {job}"))));
-    expected.resize(50, down);
-    assert_eq!(replies, expected);
+    // It is down from the start, or from its first vote on.
+    for is_down in [true, false] {
+        let (mut cluster, is_down) = (Cluster::new(), Cell::new(is_down));
+        cluster.send("rpush {a}high 0 1 2");
+        cluster.fault = Box::new(move |_, shard, name, _| match shard.0 {
+            0 if is_down.get() => Some(Refusal::Unreachable),
+            0 if name == "prepare" && !is_down.replace(true) => Some(Refusal::Uncertain),
+            _ => None,
+        });
+        let mut calls = vec!["blpop {a}high {b}low 0"; 50];
+        calls[0] = "blpop {b}low {a}high 0";
+        let replies = serve(&Rc::new(cluster), &Workers::default(), &calls);
+        let mut expected = vec![Some("CLUSTERDOWN".to_owned()); 50];
+        (0..3).for_each(|job| expected[1 + job] = Some(format!("{{a}}high {job}")));
+        assert_eq!(replies, expected);
+    }
 }
 
 #[test]
