@@ -30,6 +30,17 @@ fn is_separator(byte: &u8) -> bool {
     matches!(byte, b':' | b'|' | b'/')
 }
 
+/// Whether the text begins like a UUID or a token, in which letters follow digits again and again.
+fn is_random(text: &[u8]) -> bool {
+    let pairs = text
+        .windows(2)
+        .take_while(|it| it[1].is_ascii_alphanumeric() || it[1] == b'-');
+    pairs
+        .filter(|it| it[0].is_ascii_digit() && it[1].is_ascii_alphabetic())
+        .count()
+        >= 2
+}
+
 impl Prefix {
     /// The longest prefix.
     pub const BYTES_MAX: usize = 64;
@@ -83,7 +94,7 @@ impl Prefix {
     /// A guess at the family of a key: its start without what looks like an id. It is printable ASCII, and may be empty.
     ///
     /// That is up to three segments that end in `:`, `|` or `/`, such as `jobs:q1:` of `jobs:q1:42:lock`. A key without such a
-    /// segment is cut before its first digit, such as `i` of `i42`.
+    /// segment is cut before its first digit, such as `i` of `i42`. One that is a random id has no stem.
     pub fn stem_of(key: &[u8]) -> Prefix {
         let name = hash_tag(key);
         let is_plain = |byte: &&u8| byte.is_ascii_graphic() && **byte != b'{';
@@ -107,7 +118,8 @@ impl Prefix {
                 .map_or(name.len(), |digit| {
                     // The letters before the digit may belong to a hexadecimal id.
                     let joint = name[..digit].iter().rposition(|it| b"-_.".contains(it));
-                    joint.map_or(digit, |at| at + 1)
+                    let own = if is_random(&name[digit..]) { 0 } else { digit };
+                    joint.map_or(own, |at| at + 1)
                 });
         }
         Prefix::new(&name[..len]).expect("the name was cut")
@@ -270,6 +282,11 @@ mod tests {
             ("usedSpace", "usedSpace"),
             ("celery-task-meta-ab12", "celery-task-meta-"),
             ("7:x", ""),
+            ("f81d4fae7dec11d0a76500a0c91e6bf6", ""),
+            ("fae81d40-7dec-11d0-a765-00a0c91e6bf6", ""),
+            ("job_f81d4fae7dec", "job_"),
+            ("d12345678", "d"),
+            ("user1profile", "user"),
             ("x\u{1}y:", "x"),
         ] {
             assert_eq!(Prefix::stem_of(key.as_bytes()).to_string(), stem, "{key}");
