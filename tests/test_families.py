@@ -260,6 +260,7 @@ def test_bad_rules_are_refused(node):
             (["ADD", "{jobs}"], "without braces"),
             (["SPREAD", "jobs:*"], "not a pattern"),
             (["ADD", *map(str, range(257))], "the limit is 256"),
+            (["ADD", "jobs:", "DRYRUN"], "DRYRUN goes before"),
             (["ADD"], "syntax"),
             (["LIST", "a"], "syntax"),
         ]:

@@ -213,6 +213,12 @@ fn family(args: &[&[u8]]) -> Result<AdminCommand, Reply<'static>> {
                 word if is(word, "remove") => RuleChange::Remove,
                 _ => return Err(SYNTAX),
             };
+            // `SHARD RESIZE` takes the word last.
+            if prefixes.last().is_some_and(|last| is(last, "dryrun")) {
+                return Err(refusal(
+                    "ERR DRYRUN goes before ADD, SPREAD or REMOVE; nothing was changed",
+                ));
+            }
             if prefixes.len() > FAMILIES_MAX {
                 return Err(refusal("ERR too many prefixes: the limit is 256"));
             }
