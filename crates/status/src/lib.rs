@@ -143,6 +143,9 @@ pub struct Resize {
     pub slots_moved: u32,
     pub bytes: u64,
     pub bytes_moved: u64,
+    /// The moves of key families that are still to come. `slots` does not count them.
+    #[serde(default)]
+    pub family_moves_left: u64,
     pub step: String,
     pub waiting: Option<String>,
 }

@@ -88,7 +88,7 @@ pub(super) fn ask<T: DeserializeOwned>(
 
 /// Shows the progress until the resize has ended. Maps before `epoch` lack it.
 fn follow(asker: &Asker, shards: u32, epoch: u64) -> Result<()> {
-    let mut bar = None;
+    let (mut bar, mut family_moves) = (None, 0);
     loop {
         let status: Status = ask(asker, &["STATUS"], true).context(CONTINUES)?;
         if status.cluster.epoch >= epoch {
@@ -102,24 +102,30 @@ fn follow(asker: &Asker, shards: u32, epoch: u64) -> Result<()> {
                 return Ok(());
             };
             let bar = bar.get_or_insert_with(|| Progress::new(100));
-            bar.read(percent(resize));
+            family_moves = resize.family_moves_left.max(family_moves);
+            bar.read(percent(resize, family_moves));
             bar.show_text(|_| progress(resize));
         }
         thread::sleep(INTERVAL);
     }
 }
 
-/// By bytes, or by slots where that is less far: a few keys say little about the work.
-fn percent(resize: &Resize) -> u64 {
+/// By bytes, by slots, or by the moves of families out of so many, whichever is least far: a few keys say little about the work.
+fn percent(resize: &Resize, family_moves: u64) -> u64 {
     let share = |done: u64, all: u64| (100 * done).checked_div(all).unwrap_or(100);
     let of_slots = share(resize.slots_moved.into(), resize.slots.into());
-    share(resize.bytes_moved, resize.bytes).min(of_slots)
+    let of_families = share(family_moves - resize.family_moves_left, family_moves);
+    (share(resize.bytes_moved, resize.bytes).min(of_slots)).min(of_families)
 }
 
 fn progress(resize: &Resize) -> String {
     let waiting = resize.waiting.as_ref();
+    let families = match resize.family_moves_left {
+        0 => String::new(),
+        count => format!("; moves of families left: {}", thousands(count)),
+    };
     format!(
-        "{}: {} of {} slots, {} of {}{}",
+        "{}: {} of {} slots, {} of {}{families}{}",
         resize.step,
         thousands(resize.slots_moved.into()),
         thousands(resize.slots.into()),
@@ -132,7 +138,9 @@ fn progress(resize: &Resize) -> String {
 /// The line of `piccolo status` about a resize in progress, or one that would help.
 pub(super) fn status_line(status: &Status) -> Option<String> {
     if let Some(resize) = &status.resize {
-        let (shards, percent) = (counted(resize.shards.into()), percent(resize));
+        // The status lacks the number of families that have moved, so they count for the last percent.
+        let percent = percent(resize, 100 * resize.family_moves_left);
+        let shards = counted(resize.shards.into());
         let progress = progress(resize);
         return Some(format!("resizing to {shards}, {percent} %: {progress}"));
     }
@@ -272,6 +280,20 @@ mod tests {
              has no leader"
         );
         assert_eq!(status_line(&Status::default()), None);
+    }
+
+    #[test]
+    fn a_resize_is_not_complete_while_families_move() {
+        let status = json!({"resize": {
+            "shards": 4, "slots": 0, "slots_moved": 0, "bytes": 0, "bytes_moved": 0,
+            "family_moves_left": 150, "step": "moving slots",
+        }});
+        let status: Status = serde_json::from_value(status).unwrap();
+        assert_eq!(
+            status_line(&status).unwrap(),
+            "resizing to 4 shards, 99 %: moving slots: 0 of 0 slots, 0 B of 0 B; moves of families left: 150"
+        );
+        assert_eq!(percent(&status.resize.unwrap(), 200), 25);
     }
 
     #[test]

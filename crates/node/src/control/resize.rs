@@ -221,12 +221,14 @@ impl Control {
             true if map.shards > resize.shards => "removing shards",
             true => "finishing",
         };
+        let left = resize.remaining.iter().copied().chain(resize.moving());
         Some(status::Resize {
             shards: resize.shards,
             slots: resize.slots,
             slots_moved,
             bytes: resize.bytes,
             bytes_moved,
+            family_moves_left: left.filter(|it| !it.family.is_empty()).count() as u64,
             step: step.into(),
             waiting: self.why_resize_waits(map, resize),
         })
