@@ -4,6 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from support.cluster import shard_of, voters
 from support.waiting import wait_until
 
 KEYS = [f"key:{number}" for number in range(8)]
@@ -58,6 +59,29 @@ def test_every_node_serves_pipelines_and_sees_all_acknowledged_writes_in_order(m
         writing = pool.submit(write)
         list(pool.map(read, cluster.nodes))
     assert acknowledged == last, writing.exception()
+
+
+def test_a_node_without_a_replica_spreads_large_pipelines_over_the_voters(make_cluster):
+    cluster = make_cluster(5, cluster__shards=2).start().wait_until_balanced()
+    status = cluster.status()
+    serving = [cluster.named(name) for name in voters(shard_of(status, 0), status)]
+    client, leader = cluster.others(*serving)[0].client(), cluster.leader()
+    # `{b}` is in shard 0. The key of shard 1 makes it a batch, but counts as no hit.
+    keys = [f"{{b}}{number}" for number in range(100)]
+    values = iter(range(10**6))
+
+    def reads_latest():
+        value = next(values)
+        client.mset(dict.fromkeys(keys, value))
+        assert get_all(client, [*keys, "{a}absent"]) == [str(value)] * len(keys) + [None]
+        return True
+
+    before = [hits(node) for node in serving]
+    wait_until(lambda: reads_latest() and all(map(int.__gt__, map(hits, serving), before)), "each voter serves reads", 60)
+    follower = next(node for node in serving if node not in (leader, cluster.leader(1)))
+    for fault in (follower.pause, follower.kill):
+        fault()
+        assert all(reads_latest() for _ in range(6))
 
 
 def test_a_follower_serves_no_old_value_after_a_pause_and_reads_outlive_the_leader(make_cluster):

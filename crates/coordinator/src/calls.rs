@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use base::{NodeId, Timestamp, lock};
+use base::{NodeId, ShardId, Timestamp, lock};
 use node::Calls;
 use node::wire::{Item, Kind};
 
 use crate::capture::{self, Files};
-use crate::cross::batcher::arbiter;
+use crate::cross::batcher::{arbiter, followers};
 use crate::host::until;
 use crate::message::{Capture, Message, Pace, REFUSED};
 use crate::{replication, save};
@@ -269,6 +269,14 @@ impl Request {
         endpoint.answer(self.from, self.id, &answer);
     }
 
+    /// The shard that it reads, if it is a batch of reads. These may run on any thread and in any order.
+    pub fn read_shard(&self) -> Option<ShardId> {
+        match Message::decode(&self.message).filter(|_| self.pace == Pace::Task)? {
+            Message::Read(shard, _) => Some(shard),
+            _ => None,
+        }
+    }
+
     /// Answers any other call. The futures must be started in the order of arrival, and run to their end.
     pub async fn serve(self, host: &impl Files) {
         let (from, id, calls) = (self.from, self.id, host.calls());
@@ -285,6 +293,7 @@ impl Request {
             Some(Message::Batch(seed, client, commands)) => {
                 arbiter::serve(host, seed, client, commands).await
             }
+            Some(Message::Read(shard, argument)) => followers::serve(host, shard, argument).await,
             _ => REFUSED.to_vec(),
         };
         // The caller has no deadline, so a full send queue must not lose the answer.

@@ -15,7 +15,7 @@ use node::{Fsync, Position, ReadView, SnapshotFailure};
 use shard::{Commands, Response};
 
 use crate::calls::Endpoint;
-use crate::read_index::ReadHost;
+use crate::read_index::{ReadHost, ReadIndexes};
 use crate::{Batcher, Contenders, refusals};
 
 /// The shard whose log orders cluster-wide state.
@@ -129,9 +129,14 @@ pub trait Host: Timers {
     /// That of this thread.
     fn batcher(&self) -> &Batcher;
 
-    /// The node's calls and the leader of shard 0, if it can be called.
-    fn arbiter(&self) -> Option<(&Arc<Endpoint>, NodeId)> {
+    /// The node's calls and the leader of a shard, if that can be called.
+    fn leader_link(&self, _shard: ShardId) -> Option<(&Arc<Endpoint>, NodeId)> {
         None
+    }
+
+    /// The nodes of a shard's voters, as far as this one knows.
+    fn voters(&self, _shard: ShardId) -> Vec<NodeId> {
+        Vec::new()
     }
 
     /// The same as [`Replicas::has_leader`].
@@ -179,6 +184,14 @@ pub trait NodeHost: Host + ReadHost {
     fn leader_of(&self, shard: ShardId) -> Option<NodeId>;
     /// The last entry that the local replica has applied; 0 without one.
     fn applied_index(&self, shard: ShardId) -> u64;
+    /// Those of this thread.
+    fn read_indexes(&self) -> &ReadIndexes;
+    /// Runs `work` on the local replica with a random number, if its data may be [served](Freshness::Stale).
+    fn with_replica<T: 'static>(
+        &self,
+        shard: ShardId,
+        work: impl Fn(&ShardState, u64) -> Option<T> + 'static,
+    ) -> impl Future<Output = Option<T>>;
     /// The position of the local replica, if there is one, at some time after the call.
     fn position(&self, shard: ShardId) -> impl Future<Output = Option<Position>>;
     /// Waits until all that the log holds now is durable; false if the log has failed.

@@ -20,12 +20,10 @@ use commands::{Command, Handler, ReadContext, Reply, SHORT_BYTES, effort, hangs_
 use keyspace::{Keyspace, Located, LogPosition, Lookups, Policy, ShardState, Sought, Version};
 
 use crate::host::{join_all, within};
-use crate::read_index::{ReadHost, ReadIndex, ReadIndexes};
+use crate::read_index::{APPLY_WAIT, ReadHost, ReadIndex, ReadIndexes};
 use crate::round::no_touch;
 use crate::{Freshness, Replicas, View};
 
-/// How long reads wait for the replica here. Beyond that, the leader is faster.
-const APPLY_WAIT: Duration = Duration::from_millis(5);
 /// How long a shard's reads go to its leader after the replica here was too slow, and after the leader gave no index.
 const SUSPENDED_BY_LAG: Duration = Duration::from_millis(100);
 const SUSPENDED_BY_LEADER: Duration = Duration::from_secs(1);
@@ -273,9 +271,7 @@ impl LocalReads {
             false => (Some(replicas.leader(shard)?), Freshness::Stale),
         };
         let view = replicas.read(shard, freshness)?;
-        // The leader chooses what to evict, by the reads that it has seen.
-        let needs_uses = matches!(view.eviction().policy, Policy::Lru(_) | Policy::Lfu(_));
-        if leader.is_some() && (needs_uses || indexes.is_suspended(shard, view.now())) {
+        if leader.is_some() && (needs_uses(&view) || indexes.is_suspended(shard, view.now())) {
             return None;
         }
         self.sources.push(Source {
@@ -411,12 +407,16 @@ impl LocalReads {
 }
 
 impl Source {
-    /// Whether the keyspace has all that clients had seen. Equal terms rule out a log that has forked or was replaced.
+    /// Whether the keyspace has all that clients had seen, and was in that term when its versions were noted.
     fn is_reached(&self, keyspace: &ShardState) -> bool {
-        (self.index.zip(keyspace.position)).is_some_and(|(ReadIndex { position, .. }, own)| {
-            [self.began.term, own.term] == [position.term; 2] && own.index >= position.index
-        })
+        (self.index)
+            .is_some_and(|it| it.position.term == self.began.term && it.is_reached_by(keyspace))
     }
+}
+
+/// Whether the leader chooses what to evict by the reads that it has seen, so that followers may serve none.
+pub(crate) fn needs_uses(state: &ShardState) -> bool {
+    matches!(state.eviction().policy, Policy::Lru(_) | Policy::Lfu(_))
 }
 
 fn position_of(sources: &[Source], shard: ShardId) -> usize {

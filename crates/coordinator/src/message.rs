@@ -25,6 +25,7 @@ use crate::sentinel::Announcement;
 const POSITIONS: u8 = 32;
 const SAVE: u8 = 33;
 const BATCH: u8 = 35;
+const READ: u8 = 36;
 const SETTINGS: u8 = 64;
 const CLIENTS: u8 = 66;
 const SETTINGS_CHANGE: u8 = 82;
@@ -50,7 +51,7 @@ impl Pace {
     pub(crate) fn of(message: &[u8]) -> Pace {
         match message {
             [CLIENTS | SETTINGS | SETTINGS_CHANGE | USAGE, ..] => Pace::Blocking,
-            [POSITIONS | SAVE | BATCH, ..] => Pace::Task,
+            [POSITIONS | SAVE | BATCH | READ, ..] => Pace::Task,
             _ => Pace::Inline,
         }
     }
@@ -74,6 +75,8 @@ pub enum Message<'m> {
     /// Run these commands in your next batch; format 3. A seed, the traced client plus 1 or 0, and their log encoding. The module
     /// `arbiter` has the answer.
     Batch(u64, u64, &'m [u8]),
+    /// Serve this argument of a batch of reads from your replica of the shard; format 3. The module `followers` has the answer.
+    Read(ShardId, &'m [u8]),
     /// Adopt these settings, as [`keyspace::Settings::encode`] writes them.
     Settings(&'m [u8]),
     /// If your settings have this version, make these changes; format 3. Answer: 1 if the node has the result, or 0.
@@ -114,6 +117,7 @@ tagged!(Message<'a>, "call", {
     SAVE => Save(indexes: List),
     34 => ReadIndex(shards: Readable<Varint>),
     BATCH => Batch(seed, client, commands: Rest),
+    READ => Read(shard, argument: Rest),
     56 => Announce(announcement),
     57 => Referral(host: Mapped),
     SETTINGS => Settings(settings: Rest),
@@ -618,6 +622,7 @@ mod tests {
             Message::Batch(7, 8, b"commands"),
             Message::Usage,
             Message::Spanning(usage),
+            Message::Read(ShardId(3), b"argument"),
         ];
         check("calls", calls.map(|it| it.encode()), |bytes| {
             Some(Message::decode(bytes)?.encode())

@@ -20,6 +20,9 @@ use node::ReadView;
 use crate::host::{Timers, within};
 use crate::message::Message;
 
+/// How long reads wait for the replica here. Beyond that, the leader is faster.
+pub(crate) const APPLY_WAIT: Duration = Duration::from_millis(5);
+
 /// What a follower read needs of its node.
 pub trait ReadHost: Timers {
     /// Lets the other connections of this thread run.
@@ -50,6 +53,12 @@ impl ReadIndex {
     {
         let (position, now) = (view.position?, view.now());
         view.still_valid().then_some(ReadIndex { position, now })
+    }
+
+    /// Whether a replica has all that clients had seen. Equal terms rule out a log that has forked or was replaced.
+    pub(crate) fn is_reached_by(self, state: &ShardState) -> bool {
+        let LogPosition { term, index } = self.position;
+        (state.position).is_some_and(|own| own.term == term && own.index >= index)
     }
 }
 
@@ -123,6 +132,24 @@ impl ReadIndexes {
         let suspended = self.suspended.borrow();
         (suspended.get(&shard))
             .is_some_and(|&(since, time)| since <= now && now.since(since) < time)
+    }
+
+    /// Gets a shard's index from its leader, and gives the replica here a moment to reach it.
+    pub(crate) async fn reach(
+        &self,
+        host: &impl ReadHost,
+        leader: NodeId,
+        shard: ShardId,
+    ) -> Option<ReadIndex> {
+        let mut begun = Vec::new();
+        let question = self.join(leader, shard, &mut begun);
+        if let Some(unsent) = begun.pop() {
+            host.yield_now().await;
+            unsent.send(host).await;
+        }
+        let index = question.index_of(shard).await?;
+        within(host, APPLY_WAIT, host.applied(shard, index.position.index)).await;
+        Some(index)
     }
 
     /// Adds a shard to the next question for its leader. The caller that begins a question must send it.

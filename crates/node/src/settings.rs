@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use base::{Format, lock};
+use base::{Format, NodeId, ShardId, lock};
 use keyspace::Settings;
-use meta::ClusterMap;
+use meta::{ClusterMap, Role};
 use tracing::{debug, warn};
 
 use crate::dispatch::Driver;
@@ -30,6 +30,8 @@ pub struct KnownSettings {
     is_upgraded: AtomicBool,
     /// The number of shards in the low [`SHARD_BITS`], and above them the version of the resize that set it.
     shards: AtomicU64,
+    /// The epoch of the newest map, and the nodes of each shard's voters in it.
+    voters: Mutex<(u64, Vec<Vec<NodeId>>)>,
 }
 
 const SHARD_BITS: u32 = u16::BITS;
@@ -53,11 +55,26 @@ impl KnownSettings {
         u32::from(self.shards.load(Ordering::Acquire) as u16)
     }
 
-    /// Takes the owners of the slots, and then the number of shards, unless newer ones are known.
+    /// Takes the owners of the slots, and then the number of shards and their voters, unless newer ones are known.
     pub fn adopt_layout(&self, map: &ClusterMap) {
         self.slots.adopt(&map.slots);
         let shards = map.resizing.version << SHARD_BITS | u64::from(map.shards);
         self.shards.fetch_max(shards, Ordering::AcqRel);
+        let voters_of = |shard| {
+            let all = map.placements_of(shard).map(|(_, it)| it);
+            all.filter(|it| it.role == Role::Voter)
+                .map(|it| it.node)
+                .collect()
+        };
+        let mut voters = lock(&self.voters);
+        if map.epoch > voters.0 || voters.1.is_empty() {
+            *voters = (map.epoch, map.shard_ids().map(voters_of).collect());
+        }
+    }
+
+    /// The nodes of a shard's voters in the newest map.
+    pub fn voters(&self, shard: ShardId) -> Vec<NodeId> {
+        (lock(&self.voters).1.get(shard.0 as usize).cloned()).unwrap_or_default()
     }
 
     /// The newest settings.

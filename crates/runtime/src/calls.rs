@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use base::{Clock, NodeId};
+use base::{Clock, NodeId, ShardId};
 use coordinator::calls::{Link, own_item};
 use coordinator::message::{Message, Pace};
 use coordinator::read_index;
@@ -67,7 +67,8 @@ impl Store {
             let answer = move || request.answer(&store.calls, |it| store.answer(it));
             tokio::task::spawn_blocking(answer);
         } else {
-            self.spawn_on_core(async move |core| request.serve(core).await);
+            let shard = request.read_shard().unwrap_or(ShardId(0));
+            self.spawn_beside(shard, async move |core| request.serve(core).await);
         }
     }
 

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use base::{Clock, Format, NodeId, ShardId, SlotMap};
 use coordinator::calls::Endpoint;
 use coordinator::libraries::Repair;
-use coordinator::read_index::ReadHost;
+use coordinator::read_index::{ReadHost, ReadIndexes};
 use coordinator::{Batch, Batcher, Event, Freshness, Host, NodeHost, Recovery, Replicas, Timers};
-use keyspace::Settings;
+use keyspace::{Settings, ShardState};
 use node::{Fsync, Order, Position, SnapshotFailure};
 use shard::{Commands, Response};
 
@@ -122,9 +122,13 @@ impl Host for Core {
         &self.batcher
     }
 
-    fn arbiter(&self) -> Option<(&Arc<Endpoint>, NodeId)> {
-        let (calls, leader) = (&self.store().calls, self.leader(ShardId(0))?);
+    fn leader_link(&self, shard: ShardId) -> Option<(&Arc<Endpoint>, NodeId)> {
+        let (calls, leader) = (&self.store().calls, self.leader(shard)?);
         calls.reaches(leader).then_some((calls, leader))
+    }
+
+    fn voters(&self, shard: ShardId) -> Vec<NodeId> {
+        self.store().known.voters(shard)
     }
 
     fn is_led(&self, shard: ShardId) -> bool {
@@ -201,7 +205,19 @@ impl NodeHost for Core {
     }
 
     fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
-        self.leader(shard)
+        self.store().cell_of(shard)?.status().leader
+    }
+
+    fn read_indexes(&self) -> &ReadIndexes {
+        &self.read_indexes
+    }
+
+    async fn with_replica<T: 'static>(
+        &self,
+        shard: ShardId,
+        work: impl Fn(&ShardState, u64) -> Option<T> + 'static,
+    ) -> Option<T> {
+        work(&*self.read(shard, Freshness::Stale)?, self.random())
     }
 
     fn applied_index(&self, shard: ShardId) -> u64 {

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Mutex;
 
+use base::ShardId;
 use shard::Response;
 use tokio::sync::Notify;
 
@@ -33,10 +34,20 @@ impl std::fmt::Debug for Task {
 impl Store {
     /// Starts a task on the first core, from any thread. Tasks start in the order of the calls.
     pub(crate) fn spawn_on_core(&self, task: impl AsyncFnOnce(&Core) + Send + 'static) {
+        self.spawn_beside(ShardId(0), task);
+    }
+
+    /// The same on the core that looks after a shard.
+    pub(crate) fn spawn_beside(
+        &self,
+        shard: ShardId,
+        task: impl AsyncFnOnce(&Core) + Send + 'static,
+    ) {
         let spawn = move |core: Rc<Core>| {
             tokio::task::spawn_local(async move { task(&core).await });
         };
-        self.mailbox(0).post(Message::Spawn(Task(Box::new(spawn))));
+        self.mailbox_of(shard.0 as usize)
+            .post(Message::Spawn(Task(Box::new(spawn))));
     }
 }
 

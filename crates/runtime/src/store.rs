@@ -370,8 +370,12 @@ impl Store {
 
     /// The core that looks after the shard takes a turn of it.
     pub(crate) fn post_turn(&self, shard: usize) {
-        let active = self.active_cores.load(Ordering::Relaxed);
-        self.mailboxes[shard % active].post(Message::Turn(shard));
+        self.mailbox_of(shard).post(Message::Turn(shard));
+    }
+
+    /// That of the core that looks after a shard.
+    pub(crate) fn mailbox_of(&self, shard: usize) -> &Mailbox {
+        &self.mailboxes[shard % self.active_cores.load(Ordering::Relaxed)]
     }
 
     /// The shard, once this node has its shards. The cluster may lack it, or this node the map that adds it.

@@ -2,10 +2,11 @@
 //!
 //! Connections add their commands to a `draft` as its `member`s. One batch of `writes` at a time collects its votes, and one of
 //! `reads` is in flight. The next batch takes all that has arrived meanwhile, so no timer delays a request.
-//! Members with hot keys go to the `arbiter`.
+//! Members with hot keys go to the `arbiter`, and large batches of reads also to `followers`.
 
 pub(crate) mod arbiter;
 mod draft;
+pub(crate) mod followers;
 pub(super) mod member;
 mod reads;
 mod writes;
@@ -25,6 +26,7 @@ use shard::{Commands, HangUp};
 
 use self::arbiter::Contention;
 use self::draft::Draft;
+use self::followers::Followers;
 use super::commit::with_ids;
 use super::silence::Silence;
 use super::{contenders, send_all};
@@ -43,6 +45,7 @@ pub struct Batcher {
     pub(super) writes: Lane,
     pub(super) reads: Lane,
     pub(super) contention: Contention,
+    followers: Followers,
     /// The highest epoch that a shard has asked for.
     pub(super) epoch: Cell<u64>,
     /// The time of the last batch of writes.
@@ -87,6 +90,13 @@ impl Lane {
 }
 
 impl Batcher {
+    /// One that asks followers from so many reads of a shard on.
+    pub fn with_followers_from(commands_min: usize) -> Batcher {
+        let mut batcher = Batcher::default();
+        batcher.followers.commands_min = commands_min;
+        batcher
+    }
+
     /// Sends the batches of this host's [`Host::batcher`].
     pub async fn run(host: &impl Host) -> Infallible {
         let batcher = host.batcher();

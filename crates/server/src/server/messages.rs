@@ -74,7 +74,11 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
                 .change(now, |pauses| pauses.receive(announcement, now));
         }
         // These are about replicas, and never reach a front end.
-        Message::Positions(..) | Message::Save(_) | Message::ReadIndex(_) | Message::Batch(..) => {}
+        Message::Positions(..)
+        | Message::Save(_)
+        | Message::ReadIndex(_)
+        | Message::Batch(..)
+        | Message::Read(..) => {}
         Message::Monitor => shared.monitors.renew_remote(),
         Message::Call(line) => shared.monitors.push(line),
     }

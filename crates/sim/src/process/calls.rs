@@ -47,7 +47,7 @@ impl Link for Wire {
             && kind == Kind::Question
             && !matches!(
                 Message::decode(parts[1]),
-                Some(Message::ReadIndex(_) | Message::Batch(..))
+                Some(Message::ReadIndex(_) | Message::Batch(..) | Message::Read(..))
             );
         if !is_lost {
             self.lock().sent.push((to, kind, parts.concat()));

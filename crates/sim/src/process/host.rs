@@ -97,7 +97,8 @@ impl Port {
             queues: Rc::default(),
             reads: Rc::default(),
             read_indexes: Rc::default(),
-            batcher: Rc::default(),
+            // The workloads have short pipelines.
+            batcher: Rc::new(Batcher::with_followers_from(2)),
             contenders: Rc::default(),
             known: Arc::clone(known),
             blocking: None,
@@ -200,9 +201,13 @@ impl Host for Port {
         &self.batcher
     }
 
-    fn arbiter(&self) -> Option<(&Arc<Endpoint>, NodeId)> {
-        let leader = *self.node.borrow().leaders.get(&ShardId(0))?;
+    fn leader_link(&self, shard: ShardId) -> Option<(&Arc<Endpoint>, NodeId)> {
+        let leader = *self.node.borrow().leaders.get(&shard)?;
         self.calls.reaches(leader).then_some((&self.calls, leader))
+    }
+
+    fn voters(&self, shard: ShardId) -> Vec<NodeId> {
+        self.known.voters(shard)
     }
 
     fn is_led(&self, shard: ShardId) -> bool {

@@ -13,6 +13,8 @@ use coordinator::NodeHost;
 use coordinator::calls::Endpoint;
 use coordinator::capture::{FileId, Files};
 use coordinator::message::Capture;
+use coordinator::read_index::ReadIndexes;
+use keyspace::ShardState;
 use node::{Fsync, Position, SnapshotFailure};
 use wal::SnapshotReader;
 use wal::testing::MemDisk;
@@ -108,6 +110,22 @@ impl NodeHost for Port {
 
     fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
         self.node.borrow().leaders.get(&shard).copied()
+    }
+
+    fn read_indexes(&self) -> &ReadIndexes {
+        &self.read_indexes
+    }
+
+    async fn with_replica<T: 'static>(
+        &self,
+        shard: ShardId,
+        work: impl Fn(&ShardState, u64) -> Option<T> + 'static,
+    ) -> Option<T> {
+        self.on_process(move |process, _, now| {
+            let state = process.keyspace(shard);
+            Some(state.and_then(|state| work(state, now.as_nanos() as u64)))
+        })
+        .await
     }
 
     fn applied_index(&self, shard: ShardId) -> u64 {

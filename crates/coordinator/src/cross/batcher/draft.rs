@@ -34,6 +34,13 @@ pub(super) struct Part {
     items: Vec<(u32, Option<u32>)>,
 }
 
+impl Part {
+    /// The number of its commands and watched keys that have no reply yet.
+    pub(super) fn len(&self) -> usize {
+        self.items.len()
+    }
+}
+
 struct Unit {
     member: u32,
     /// Its shard, unless it has several.

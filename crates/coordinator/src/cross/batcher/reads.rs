@@ -17,15 +17,27 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
     let mut awaited: Vec<ShardId> = draft.parts.keys().copied().collect();
     let token = |shard: &ShardId| tokens.borrow().get(shard).copied().unwrap_or_default();
     let now = awaited.iter().map(|shard| token(shard).now).max();
-    let read = |shard: &ShardId| {
-        let argument =
-            (draft.parts[shard].units).read_argument(token(shard), now.unwrap_or_default());
-        let mut commands = request(&READ, &argument);
-        impatient(&mut commands);
-        lane.silence.ask(host, *shard, commands)
+    let (timeout, followers) = (lane.silence.timeout(&awaited), &host.batcher().followers);
+    followers.turn.update(|it| it.wrapping_add(1));
+    let read = |&shard: &ShardId| {
+        let part = &draft.parts[&shard];
+        let argument = (part.units).read_argument(token(&shard), now.unwrap_or_default());
+        let count = part.len();
+        async move {
+            // The leader has the other half of the time.
+            if let Some(reply) = followers
+                .read(host, shard, (&argument, count), timeout / 2)
+                .await
+            {
+                lane.silence.set(shard, false);
+                return (shard, Ok(reply));
+            }
+            let mut commands = request(&READ, &argument);
+            impatient(&mut commands);
+            lane.silence.ask(host, shard, commands).await
+        }
     };
     let mut requests: InFlight<_> = awaited.iter().map(read).collect();
-    let timeout = lane.silence.timeout(&awaited);
     let mut take_all = async |awaited: &mut Vec<ShardId>| {
         while !requests.is_empty() {
             for (shard, answer) in requests.next().await {

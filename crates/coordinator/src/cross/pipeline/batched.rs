@@ -12,6 +12,7 @@ use super::{End, Run, Scope};
 use crate::cross::Context;
 use crate::cross::batcher::arbiter;
 use crate::cross::batcher::member::{self, Progress};
+use crate::host::META;
 use crate::{Event, Host};
 
 /// The bounds of [`Batching::window`].
@@ -108,7 +109,7 @@ impl Run<'_> {
             verdict,
             commands,
             shards,
-        } = match is_hot.then(|| host.arbiter()).flatten() {
+        } = match is_hot.then(|| host.leader_link(META)).flatten() {
             Some(arbiter) => Box::pin(arbiter::forward(arbiter, calls, terms)).await,
             None => {
                 let shards = self.scopes[next..next + count].iter().map(|it| it.shard());

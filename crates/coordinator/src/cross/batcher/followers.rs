@@ -1,0 +1,121 @@
+//! Spreads large batches of reads over the voters of a shard, so that its leader does no more than they do. See ADR 37.
+//!
+//! A follower gets a read index, applies its log up to that, and then answers as its leader would. The tokens of all replicas are
+//! alike, because versions are part of the replicated state.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base::{Db, NodeId, ShardId};
+use commands::cross::batch::READ;
+use commands::{Handler, ReadContext, Reply, wire};
+use keyspace::{Lookups, ShardState};
+
+use crate::host::within;
+use crate::local_reads::needs_uses;
+use crate::message::{Message, REFUSED};
+use crate::{Host, NodeHost};
+
+/// A smaller part goes to the leader, which answers in one round trip instead of two.
+const COMMANDS_MIN: usize = 64;
+/// How long a shard's reads go to its leader after a follower has failed.
+const SUSPENSION: Duration = Duration::from_secs(1);
+
+/// How one thread chooses among the voters.
+pub(super) struct Followers {
+    pub(super) commands_min: usize,
+    /// Counts the batches of reads.
+    pub(super) turn: Cell<usize>,
+    suspended_until: RefCell<BTreeMap<ShardId, Duration>>,
+}
+
+impl Default for Followers {
+    fn default() -> Followers {
+        Followers {
+            commands_min: COMMANDS_MIN,
+            turn: Cell::new(0),
+            suspended_until: RefCell::default(),
+        }
+    }
+}
+
+impl Followers {
+    /// The reply to [`READ`] with that argument, which has so many commands. `None` if the leader is to be asked.
+    pub(super) async fn read(
+        &self,
+        host: &impl Host,
+        shard: ShardId,
+        (argument, commands): (&[u8], usize),
+        timeout: Duration,
+    ) -> Option<Reply<'static>> {
+        let until = self.suspended_until.borrow().get(&shard).copied();
+        if commands < self.commands_min || until.is_some_and(|it| host.monotonic() < it) {
+            return None;
+        }
+        let (calls, leader) = host.leader_link(shard)?;
+        let voter = choose(&host.voters(shard), calls.node, self.turn.get())?;
+        if voter == leader || !calls.reaches(voter) {
+            return None;
+        }
+        let call = calls.call_any(voter, &Message::Read(shard, argument).encode())?;
+        let answer = within(host, timeout, call).await.and_then(Result::ok);
+        let reply = answer.and_then(|it| wire::decode(&mut it.strip_prefix(&[1])?).ok());
+        if reply.is_none() {
+            let until = host.monotonic() + SUSPENSION;
+            self.suspended_until.borrow_mut().insert(shard, until);
+        }
+        reply
+    }
+}
+
+/// A node's own replica, and otherwise each in turn.
+fn choose(voters: &[NodeId], own: NodeId, turn: usize) -> Option<NodeId> {
+    match voters.contains(&own) {
+        true => Some(own),
+        false => Some(voters[turn.checked_rem(voters.len())?]),
+    }
+}
+
+/// The answer to [`Message::Read`]: 1 and the reply.
+pub(crate) async fn serve(host: &impl NodeHost, shard: ShardId, argument: &[u8]) -> Vec<u8> {
+    let answer = async {
+        let leader = host.leader_of(shard)?;
+        let index = host.read_indexes().reach(host, leader, shard).await?;
+        let argument = argument.to_vec();
+        let read = move |state: &ShardState, random| {
+            let may_serve = index.is_reached_by(state) && !needs_uses(state);
+            let (Handler::Read(read), true) = (READ.handler, may_serve) else {
+                return None;
+            };
+            let (db, now) = (Db::default(), index.now.max(state.stamp()));
+            let (args, before) = ([READ.spec.name.as_bytes(), &argument], Lookups::of_thread());
+            let mut out = vec![1];
+            wire::encode(
+                &read(state, &args, ReadContext { db, now, random }),
+                &mut out,
+            );
+            (state.metrics).note_lookups(Lookups::of_thread().since(before));
+            Some(out)
+        };
+        host.with_replica(shard, read).await
+    };
+    answer.await.unwrap_or_else(|| REFUSED.to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_voter_gets_its_own_reads_and_a_share_of_the_others() {
+        let (voters, mut served) = ([1, 2, 3].map(NodeId), BTreeMap::new());
+        for (node, turn) in (1..=9).flat_map(|node| (0..3).map(move |turn| (node, turn))) {
+            let voter = choose(&voters, NodeId(node), turn).unwrap();
+            assert!(node > 3 || voter == NodeId(node));
+            *served.entry(voter).or_insert(0) += 1;
+        }
+        assert_eq!(Vec::from_iter(served.into_values()), [9; 3]);
+        assert_eq!(choose(&[], NodeId(1), 0), None);
+    }
+}
