@@ -118,7 +118,12 @@ impl Prefix {
                 .map_or(name.len(), |digit| {
                     // The letters before the digit may belong to a hexadecimal id.
                     let joint = name[..digit].iter().rposition(|it| b"-_.".contains(it));
-                    let own = if is_random(&name[digit..]) { 0 } else { digit };
+                    let is_word = digit > 2 && !name[..digit].iter().all(u8::is_ascii_hexdigit);
+                    let own = if is_word || !is_random(&name[digit..]) {
+                        digit
+                    } else {
+                        0
+                    };
                     joint.map_or(own, |at| at + 1)
                 });
         }
@@ -285,6 +290,7 @@ mod tests {
             ("f81d4fae7dec11d0a76500a0c91e6bf6", ""),
             ("fae81d40-7dec-11d0-a765-00a0c91e6bf6", ""),
             ("job_f81d4fae7dec", "job_"),
+            ("session9f3a7c1e", "session"),
             ("d12345678", "d"),
             ("user1profile", "user"),
             ("x\u{1}y:", "x"),
