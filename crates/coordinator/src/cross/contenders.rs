@@ -276,6 +276,7 @@ impl Task {
                     sharers: &taken.traced,
                 }
             };
+            let has_claims = transaction.has_claims();
             let outcome = transaction.attempt(&mut context, body).await;
             let has_moved = context.learn(&Halt::Again);
             host.batcher().epoch.update(|it| it.max(shared.epoch));
@@ -293,7 +294,10 @@ impl Task {
                 }
                 // The first member may find its element without the shard that has refused.
                 Err(Failure::Refused(_))
-                    if *limit > 1 && tickets.len() != 1 && !hang_up.is_set() && !has_moved =>
+                    if (*limit > 1 || has_claims)
+                        && tickets.len() != 1
+                        && !hang_up.is_set()
+                        && !has_moved =>
                 {
                     (*limit, transaction) = (1, Transaction::shared());
                     Vec::new()

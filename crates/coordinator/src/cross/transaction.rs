@@ -157,6 +157,11 @@ impl<'t> Transaction<'t> {
         }
     }
 
+    /// Whether the next attempt begins by taking locks.
+    pub(super) fn has_claims(&self) -> bool {
+        !self.claims.is_empty()
+    }
+
     /// The last check before the decision.
     fn confirm<H>(&self, context: &Context<'_, H>) -> Result<(), Failure> {
         match self.is_shared && context.client().hang_up.is_set() {
