@@ -62,10 +62,10 @@ def test_every_node_serves_pipelines_and_sees_all_acknowledged_writes_in_order(m
 
 
 def test_a_node_without_a_replica_spreads_large_pipelines_over_the_voters(make_cluster):
-    cluster = make_cluster(5, cluster__shards=2).start().wait_until_balanced()
+    cluster = make_cluster(5, cluster__shards=2, cluster__election_ms=2000).start().wait_until_balanced()
     status = cluster.status()
     serving = [cluster.named(name) for name in voters(shard_of(status, 0), status)]
-    client, leader = cluster.others(*serving)[0].client(), cluster.leader()
+    client = cluster.others(*serving)[0].client()
     # `{b}` is in shard 0. The key of shard 1 makes it a batch, but counts as no hit.
     keys = [f"{{b}}{number}" for number in range(100)]
     values = iter(range(10**6))
@@ -76,9 +76,12 @@ def test_a_node_without_a_replica_spreads_large_pipelines_over_the_voters(make_c
         assert get_all(client, [*keys, "{a}absent"]) == [str(value)] * len(keys) + [None]
         return True
 
-    before = [hits(node) for node in serving]
-    wait_until(lambda: reads_latest() and all(map(int.__gt__, map(hits, serving), before)), "each voter serves reads", 60)
-    follower = next(node for node in serving if node not in (leader, cluster.leader(1)))
+    def each_serves():
+        before = [hits(node) for node in serving]
+        return all(reads_latest() for _ in serving) and all(map(int.__gt__, map(hits, serving), before))
+
+    wait_until(each_serves, "the voters take turns", 60)
+    follower = next(node for node in serving if node not in (cluster.leader(0), cluster.leader(1)))
     for fault in (follower.pause, follower.kill):
         fault()
         assert all(reads_latest() for _ in range(6))

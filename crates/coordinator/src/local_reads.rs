@@ -25,8 +25,8 @@ use crate::round::no_touch;
 use crate::{Freshness, Replicas, View};
 
 /// How long a shard's reads go to its leader after the replica here was too slow, and after the leader gave no index.
-const SUSPENDED_BY_LAG: Duration = Duration::from_millis(100);
-const SUSPENDED_BY_LEADER: Duration = Duration::from_secs(1);
+pub(crate) const SUSPENDED_BY_LAG: Duration = Duration::from_millis(100);
+pub(crate) const SUSPENDED_BY_LEADER: Duration = Duration::from_secs(1);
 /// After so many attempts that met changed keys, the rest of a batch goes to the leaders.
 const CONFLICTS_MAX: u32 = 3;
 /// The most keys of one attempt in a cluster with several shards. All their writers wait while its views are open.

@@ -13,21 +13,22 @@ use commands::{Handler, ReadContext, Reply, wire};
 use keyspace::{Lookups, ShardState};
 
 use crate::host::within;
-use crate::local_reads::needs_uses;
+use crate::local_reads::{SUSPENDED_BY_LAG, SUSPENDED_BY_LEADER, needs_uses};
 use crate::message::{Message, REFUSED};
 use crate::{Host, NodeHost};
 
 /// A smaller part goes to the leader, which answers in one round trip instead of two.
 const COMMANDS_MIN: usize = 64;
-/// How long a shard's reads go to its leader after a follower has failed.
-const SUSPENSION: Duration = Duration::from_secs(1);
+/// The answer of a replica that has not reached the read index in time.
+const LAGS: &[u8] = &[2];
 
 /// How one thread chooses among the voters.
 pub(super) struct Followers {
     pub(super) commands_min: usize,
     /// Counts the batches of reads.
     pub(super) turn: Cell<usize>,
-    suspended_until: RefCell<BTreeMap<ShardId, Duration>>,
+    /// The nodes that have failed, and whose turns the leaders take for now.
+    suspended_until: RefCell<BTreeMap<NodeId, Duration>>,
 }
 
 impl Default for Followers {
@@ -49,21 +50,33 @@ impl Followers {
         (argument, commands): (&[u8], usize),
         timeout: Duration,
     ) -> Option<Reply<'static>> {
-        let until = self.suspended_until.borrow().get(&shard).copied();
-        if commands < self.commands_min || until.is_some_and(|it| host.monotonic() < it) {
+        if commands < self.commands_min {
             return None;
         }
         let (calls, leader) = host.leader_link(shard)?;
         let voter = choose(&host.voters(shard), calls.node, self.turn.get())?;
-        if voter == leader || !calls.reaches(voter) {
+        let until = self.suspended_until.borrow().get(&voter).copied();
+        if voter == leader || until.is_some_and(|it| host.monotonic() < it) || !calls.reaches(voter)
+        {
             return None;
         }
         let call = calls.call_any(voter, &Message::Read(shard, argument).encode())?;
-        let answer = within(host, timeout, call).await.and_then(Result::ok);
-        let reply = answer.and_then(|it| wire::decode(&mut it.strip_prefix(&[1])?).ok());
+        let answer = within(host, timeout, call)
+            .await
+            .and_then(Result::ok)
+            .unwrap_or_default();
+        let reply = answer
+            .strip_prefix(&[1])
+            .and_then(|mut it| wire::decode(&mut it).ok());
         if reply.is_none() {
-            let until = host.monotonic() + SUSPENSION;
-            self.suspended_until.borrow_mut().insert(shard, until);
+            let time = if answer == LAGS {
+                SUSPENDED_BY_LAG
+            } else {
+                SUSPENDED_BY_LEADER
+            };
+            self.suspended_until
+                .borrow_mut()
+                .insert(voter, host.monotonic() + time);
         }
         reply
     }
@@ -77,16 +90,17 @@ fn choose(voters: &[NodeId], own: NodeId, turn: usize) -> Option<NodeId> {
     }
 }
 
-/// The answer to [`Message::Read`]: 1 and the reply.
+/// The answer to [`Message::Read`]: 1 and the reply, [`LAGS`] or [`REFUSED`].
 pub(crate) async fn serve(host: &impl NodeHost, shard: ShardId, argument: &[u8]) -> Vec<u8> {
     let answer = async {
         let leader = host.leader_of(shard)?;
+        // A wait for the index would make the leader hold nothing back, and all in vain.
+        (host.with_replica(shard, |state, _| (!needs_uses(state)).then_some(()))).await?;
         let index = host.read_indexes().reach(host, leader, shard).await?;
         let argument = argument.to_vec();
         let read = move |state: &ShardState, random| {
-            let may_serve = index.is_reached_by(state) && !needs_uses(state);
-            let (Handler::Read(read), true) = (READ.handler, may_serve) else {
-                return None;
+            let (Handler::Read(read), true) = (READ.handler, index.is_reached_by(state)) else {
+                return Some(LAGS.to_vec());
             };
             let (db, now) = (Db::default(), index.now.max(state.stamp()));
             let (args, before) = ([READ.spec.name.as_bytes(), &argument], Lookups::of_thread());
