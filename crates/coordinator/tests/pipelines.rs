@@ -225,7 +225,7 @@ impl Host for Cluster {
             outcome: match refusal {
                 Some(refusal) => Err(refusal),
                 None if shard.0 == 1 && self.objects_to_kill.take() => {
-                    Ok(vec![Reply::refusal("UNKILLABLE it has written")])
+                    Ok(vec![Reply::error("UNKILLABLE it has written")])
                 }
                 None => Ok(self.run(shard, &commands)),
             },
