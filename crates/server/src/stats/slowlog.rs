@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use base::{Timestamp, lock, varint};
+use base::{Timestamp, lock};
 
 use crate::stats::redacted::redacted;
 
@@ -22,16 +22,49 @@ pub(crate) struct SlowCall {
     pub(crate) id: u64,
     pub(crate) at: Timestamp,
     pub(crate) took: Duration,
-    /// What is kept of its arguments, each behind its length.
-    words: Vec<u8>,
+    words: Words,
     pub(crate) address: SocketAddr,
     pub(crate) client: String,
 }
 
 impl SlowCall {
     pub(crate) fn args(&self) -> impl Iterator<Item = &[u8]> {
-        let mut words = &self.words[..];
-        std::iter::from_fn(move || varint::take_bytes(&mut words).ok())
+        let mut rest = &self.words.bytes[..];
+        (self.words.lengths.iter()).map_while(move |length| rest.split_off(..*length))
+    }
+}
+
+/// What is kept of the arguments of a call, one behind the other.
+#[derive(Clone, Debug, Default)]
+struct Words {
+    bytes: Vec<u8>,
+    lengths: Vec<usize>,
+}
+
+impl Words {
+    /// Replaces them with these arguments: no secrets, and not too much.
+    fn set(&mut self, args: &[&[u8]]) {
+        self.bytes.clear();
+        self.lengths.clear();
+        let all = args.len();
+        let kept = if all > ARGS { ARGS - 1 } else { all };
+        for arg in redacted(args).take(kept) {
+            match arg.split_at_checked(ARG_BYTES) {
+                Some((start, rest)) if !rest.is_empty() => {
+                    let more = format!("... ({} more bytes)", rest.len());
+                    self.push(&[start, more.as_bytes()].concat());
+                }
+                _ => self.push(arg),
+            }
+        }
+        if all > kept {
+            self.push(format!("... ({} more arguments)", all - kept).as_bytes());
+        }
+    }
+
+    fn push(&mut self, word: &[u8]) {
+        self.bytes.extend_from_slice(word);
+        self.lengths.push(word.len());
     }
 }
 
@@ -60,8 +93,7 @@ impl SlowLog {
             .then(|| kept.calls.pop_back())
             .flatten();
         let (mut words, mut client) = oldest.map(|it| (it.words, it.client)).unwrap_or_default();
-        words.clear();
-        put_shortened(&mut words, args);
+        words.set(args);
         name.clone_into(&mut client);
         let call = SlowCall {
             id: kept.next_id,
@@ -86,27 +118,6 @@ impl SlowLog {
 
     pub(crate) fn clear(&self) {
         lock(&self.0).calls.clear();
-    }
-}
-
-/// The arguments of a call as they are kept: no secrets, and not too much.
-fn put_shortened(out: &mut Vec<u8>, args: &[&[u8]]) {
-    let all = args.len();
-    let kept = if all > ARGS { ARGS - 1 } else { all };
-    for arg in redacted(args).take(kept) {
-        match arg.split_at_checked(ARG_BYTES) {
-            Some((start, rest)) if !rest.is_empty() => {
-                let more = format!("... ({} more bytes)", rest.len());
-                varint::put_bytes(out, &[start, more.as_bytes()].concat());
-            }
-            _ => varint::put_bytes(out, arg),
-        }
-    }
-    if all > kept {
-        varint::put_bytes(
-            out,
-            format!("... ({} more arguments)", all - kept).as_bytes(),
-        );
     }
 }
 
