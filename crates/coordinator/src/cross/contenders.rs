@@ -59,8 +59,7 @@ struct Name {
 struct Member {
     /// Its command, in the log encoding.
     call: Vec<u8>,
-    /// The owners of its keys, in the order in which it looks at them.
-    route: Vec<ShardId>,
+    route: Route,
     format: Option<Format>,
     /// See [`Host::traced_client`].
     traced: Option<usize>,
@@ -69,6 +68,21 @@ struct Member {
     /// Its wait has ended during that attempt, so no other one may take it.
     is_over: bool,
     waker: Option<Waker>,
+}
+
+/// A member's keys with their owners, in the order in which it looks at them.
+#[derive(Clone, Default, PartialEq)]
+struct Route(Vec<(Vec<u8>, ShardId)>);
+
+impl Route {
+    /// Whether it would be refused too: it is the same, or it comes to a shard without a leader past keys that `refused` has passed.
+    fn fails_like(&self, refused: &Route, leaderless: &BTreeSet<ShardId>) -> bool {
+        let end = |route: &Route| (route.0.iter()).position(|(_, it)| leaderless.contains(it));
+        let Some((own, other)) = end(self).zip(end(refused)) else {
+            return self == refused;
+        };
+        (self.0[..own].iter()).all(|key| refused.0[..other].contains(key))
+    }
 }
 
 /// A member's place in its queue, which it leaves when this is dropped.
@@ -85,7 +99,7 @@ struct Taken {
     calls: Vec<u8>,
     traced: Vec<Option<usize>>,
     /// That of the last one.
-    route: Vec<ShardId>,
+    route: Route,
 }
 
 impl Contenders {
@@ -98,12 +112,12 @@ impl Contenders {
         over: impl Future<Output = ()>,
     ) -> Option<Answer> {
         let (host, client) = (context.host, context.client());
-        let owner = |at: usize| context.slots.owner_of_key(args[at]);
-        let route: Vec<ShardId> = command.spec.key_positions(args).map(owner).collect();
+        let owned = |at: usize| (args[at].to_vec(), context.slots.owner_of_key(args[at]));
+        let route = Route(command.spec.key_positions(args).map(owned).collect());
         let mut name = Name {
             db,
             keys: keys.iter().map(|key| key.to_vec()).collect(),
-            shards: route.iter().copied().collect(),
+            shards: route.0.iter().map(|(_, shard)| *shard).collect(),
             no_touch: client.no_touch,
             marks_writes: client.caller.marks_writes,
         };
@@ -121,7 +135,8 @@ impl Contenders {
         let (place, is_first) = self.enter(name, member);
         if is_first {
             let (name, seed) = (place.name.clone(), context.rng.draw());
-            host.batcher().start(Task { name, seed });
+            let waited = 0;
+            host.batcher().start(Task { name, seed, waited });
         }
         let (mut over, mut is_over) = (pin!(over), false);
         let answered = poll_fn(|task| {
@@ -149,10 +164,11 @@ impl Contenders {
         (place, is_first)
     }
 
-    /// The last ticket in a queue, with the format that its member has seen. An empty queue is removed.
-    fn last(&self, name: &Name) -> Option<(u64, Option<Format>)> {
+    /// The last ticket in a queue, with the format that its member has seen. Those up to `waited` go first. An empty queue is removed.
+    fn last(&self, name: &Name, waited: u64) -> Option<(u64, Option<Format>)> {
         let queues = &mut lock(&self.0).queues;
-        let last = queues.get(name)?.last_key_value();
+        let queue = queues.get(name)?;
+        let last = (queue.range(..=waited).next_back()).or_else(|| queue.last_key_value());
         let last = last.map(|(ticket, member)| (*ticket, member.format));
         if last.is_none() {
             queues.remove(name);
@@ -232,26 +248,28 @@ impl Drop for Place<'_> {
 pub(super) struct Task {
     name: Name,
     seed: u64,
+    /// The members up to this ticket have waited for a leader in vain, and do not wait again.
+    waited: u64,
 }
 
 impl Task {
-    pub(super) async fn run(self, host: &impl Host) {
+    pub(super) async fn run(mut self, host: &impl Host) {
         let contenders = host.contenders().expect("they have started it");
         let mut shared = Shared {
             seed: self.seed,
             ..Shared::default()
         };
         let mut limit = MEMBERS_MAX;
-        while let Some(last) = contenders.last(&self.name) {
+        while let Some(last) = contenders.last(&self.name, self.waited) {
             self.transact(host, contenders, &mut shared, last, &mut limit)
                 .await;
         }
     }
 
     /// Runs one transaction, with at most `limit` members. A refusal is for those up to the ticket `last`, which have waited for it,
-    /// if they take the same route.
+    /// if it [applies](Route::fails_like) to them.
     async fn transact(
-        &self,
+        &mut self,
         host: &impl Host,
         contenders: &Contenders,
         shared: &mut Shared,
@@ -268,6 +286,9 @@ impl Task {
             shared.client = Some(self.client(&hang_up, format));
             shared.epoch = shared.epoch.max(host.batcher().epoch.get());
             let mut context = shared.context(host, &host.routing());
+            if last <= self.waited {
+                context.timed_out.insert(HangUp::default()).set();
+            }
             let (taken, calls) = (OnceCell::new(), OnceCell::new());
             let body = || {
                 let taken = taken.get_or_init(|| contenders.take(name, *limit, &hang_up));
@@ -324,8 +345,14 @@ impl Task {
                 return;
             }
         }
+        let shards = name.shards.iter().copied();
+        let leaderless = BTreeSet::from_iter(shards.filter(|it| !host.is_led(*it)));
+        if route.is_some() && !leaderless.is_empty() {
+            self.waited = self.waited.max(last);
+        }
         contenders.settle(name, &[], |ticket, member| {
-            let is_alike = route.as_ref().is_none_or(|it| *it == member.route);
+            let is_alike =
+                (route.as_ref()).is_none_or(|it| member.route.fails_like(it, &leaderless));
             (ticket <= last && is_alike).then(|| answer.clone())
         });
     }

@@ -127,6 +127,31 @@ fn a_shard_that_is_down_fails_only_the_workers_who_need_it() {
 }
 
 #[test]
+fn workers_with_shuffled_queues_wait_once_for_a_shard_without_a_leader() {
+    let (mut cluster, waits) = (Cluster::new(), Rc::new(Cell::new(0)));
+    cluster.send("rpush {b}z job");
+    cluster.silence.set(Some(false));
+    let counted = Rc::clone(&waits);
+    cluster.fault = Box::new(move |_, shard, _, commands| {
+        counted.update(|it| it + u32::from(shard.0 == 1 && !commands.is_abandoned()));
+        (shard.0 == 1).then_some(Refusal::Unreachable)
+    });
+    let calls = [
+        "blpop {a}down {b}x {b}y {b}z 0",
+        "blpop {b}x {a}down {b}z {b}y 0",
+        "blpop {b}y {b}x {a}down {b}z 0",
+        "blpop {b}y {a}down {b}x {b}z 0",
+        "blpop {b}z {a}down {b}x {b}y 0",
+    ];
+    let replies = serve(&Rc::new(cluster), &Workers::default(), &calls);
+    let mut expected = vec![Some("CLUSTERDOWN".to_owned()); 4];
+    expected.push(Some("{b}z job".to_owned()));
+    assert_eq!(replies, expected);
+    // With all of them, and then with the first one alone.
+    assert_eq!(waits.get(), 2);
+}
+
+#[test]
 fn a_worker_whose_wait_ends_during_a_failed_attempt_takes_nothing_later() {
     let mut cluster = Cluster::new();
     let (workers, has_failed) = (Workers::default(), Cell::new(false));
