@@ -15,7 +15,6 @@ use std::mem::take;
 
 use base::{Db, Rng, ShardId, SlotMap, Timestamp, varint};
 use keyspace::{Keyspace, ShardState};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::ahead::put_forecast;
 
@@ -682,14 +681,10 @@ impl<'k> Speculation<'k> {
             ));
         }
         // The choice among random keys must vary, yet be the same when the call is repeated. Format 2 always makes the same one.
-        let mut seed = self.seed;
-        for (_, reply) in &replies {
-            if let (Some(Gather::AnyOne), Reply::Bulk(key), true) =
-                (gather, reply, self.copies_parts)
-            {
-                seed = xxh3_64_with_seed(key, seed);
-            }
-        }
+        let seed = match (gather, self.copies_parts) {
+            (Some(Gather::AnyOne), true) => Rng::of(self.seed, self.record_offset() as u64).draw(),
+            _ => self.seed,
+        };
         Ok(merge(gather, replies, seed))
     }
 

@@ -332,10 +332,12 @@ fn each_speculated_read_picks_anew() {
 #[test]
 fn a_script_draws_random_keys_of_all_shards() {
     let cluster = Cluster::new();
-    cluster.send(&each(100, |at| format!("set {} 1;", key(at))));
-    let script = "local all={} for n=1,50 do all[n]=redis.call('randomkey') end return all";
-    let keys = cluster.send(&eval(script)).concat();
-    assert!(keys.contains("{a}") && keys.contains("{b}"), "{keys}");
+    cluster.send("set {a}x first;set {b}x second");
+    let script = "local all={} for n=1,50 do all[n]=redis.call('get',redis.call('randomkey')) end return all";
+    for values in cluster.send(&eval(script).repeat(3)) {
+        let values = std::collections::BTreeSet::from_iter(values.split(' '));
+        assert_eq!(values, ["first", "second"].into());
+    }
 }
 
 #[test]
