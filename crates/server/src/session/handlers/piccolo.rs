@@ -214,7 +214,7 @@ fn family(args: &[&[u8]]) -> Result<AdminCommand, Reply<'static>> {
                 _ => return Err(SYNTAX),
             };
             // `SHARD RESIZE` takes the word last.
-            if prefixes.last().is_some_and(|last| is(last, "dryrun")) {
+            if !dry_run && matches!(prefixes, [_, .., last] if is(last, "dryrun")) {
                 return Err(refusal(
                     "ERR DRYRUN goes before ADD, SPREAD or REMOVE; nothing was changed",
                 ));
