@@ -9,7 +9,7 @@ import time
 import pytest
 
 from support.cluster import leader_name, shard_of, voters
-from support.node import free_port, run
+from support.node import ROOT, free_port, run
 from support.resp import Closed, ReplyError, command
 from support.waiting import wait_until
 
@@ -388,7 +388,8 @@ def test_a_node_is_removed_and_told_so_when_it_returns(make_cluster, piccolo):
     cluster.wait_for(lambda status: "n4" not in [node["name"] for node in status["nodes"]], "it is gone", node=cluster.nodes[1])
     cluster.wait_until_balanced()
     gone.spawn()
-    assert gone.wait(30) != 0
+    assert gone.wait(30) == 4
+    assert "RestartPreventExitStatus=2 4\n" in (ROOT / "deploy/piccolo.service").read_text()
     assert "removed" in gone.log_text()
     # One that is there is told at once.
     leaving = cluster.nodes[2]

@@ -23,6 +23,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use cli::admin::{self, Ended};
+use runtime::SteeringError;
 use tracing::{error, info, warn};
 
 use crate::args::{Arguments, Command, StartArguments};
@@ -30,6 +31,8 @@ use crate::args::{Arguments, Command, StartArguments};
 const FAILED: u8 = 1;
 const USAGE: u8 = 2;
 const NOT_OK: u8 = 3;
+/// No restart helps.
+const REFUSED: u8 = 4;
 
 fn main() -> ExitCode {
     allocator::configure();
@@ -122,7 +125,8 @@ fn start(arguments: &StartArguments) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             error!("{}", in_full(&error));
-            ExitCode::from(FAILED)
+            let is_refused = matches!(error.downcast_ref(), Some(SteeringError::Refused(_)));
+            ExitCode::from(if is_refused { REFUSED } else { FAILED })
         }
     }
 }

@@ -27,7 +27,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use base::{Clock, NodeId};
 use peer::Peers;
-use runtime::{Core, Helm, Steering, SteeringError, Store, SystemClock};
+use runtime::{Core, Helm, Steering, Store, SystemClock};
 use server::{Arrivals, Links, NodeFacts, Server};
 use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::watch;
@@ -186,10 +186,7 @@ pub(crate) fn run(
         let steered = steering.run(peers.clone(), config.cluster.heartbeat);
         let outcome = tokio::select! {
             outcome = live(&store, &server, &helm, &client_ports, &admission, stop) => outcome,
-            reason = steered => Err(match reason {
-                SteeringError::Stopped(reason) => anyhow!("shutting down: {reason}"),
-                other => other.into(),
-            }),
+            reason = steered => Err(reason.into()),
             failure = failure_of(failure) => Err(anyhow!(
                 "cannot write the log, so no more writes can be acknowledged: {failure}"
             )),

@@ -38,9 +38,12 @@ pub enum SteeringError {
     /// Its data cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The cluster does without it.
-    #[error("{0}")]
-    Stopped(String),
+    /// The cluster refuses it for good.
+    #[error("shutting down: {0}")]
+    Refused(String),
+    /// Another of its tasks has ended.
+    #[error("shutting down: {0}")]
+    Stopped(&'static str),
 }
 
 enum Input {
@@ -158,11 +161,11 @@ impl Steering {
             tokio::select! {
                 input = self.inputs.recv() => match input {
                     Some(input) => self.take(input),
-                    None => return SteeringError::Stopped("the cluster control task has stopped".into()),
+                    None => return SteeringError::Stopped("the cluster control task has stopped"),
                 },
                 change = changed.changed() => {
                     if change.is_err() {
-                        return SteeringError::Stopped("the peer transport has stopped".into());
+                        return SteeringError::Stopped("the peer transport has stopped");
                     }
                     self.look_at_hosts(&peers);
                 }
@@ -311,7 +314,7 @@ impl Steering {
                     // The caller may have gone.
                     drop(self.asked.remove(&ticket.0).map(|reply| reply.send(answer)));
                 }
-                Io::Stop(reason) => return Err(SteeringError::Stopped(reason)),
+                Io::Stop(reason) => return Err(SteeringError::Refused(reason)),
             }
         }
     }
