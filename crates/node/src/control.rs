@@ -351,7 +351,11 @@ impl Control {
             actions.push(Action::Forget(node));
         }
         self.conflicts.resolve(&info.address);
+        let name = info.name.clone();
         self.peers.greeted(info, now);
+        if let Some(warning) = self.shared_names().remove(&*name) {
+            self.log(true, warning, actions);
+        }
         self.hurry(now);
         if self.cluster.is_some() && !self.is_noted() {
             // As long as the map does not know this start, an older copy of the folder would pass for it.

@@ -262,6 +262,30 @@ impl Control {
         }
     }
 
+    /// A warning for each name that several running nodes have.
+    pub(super) fn shared_names(&self) -> BTreeMap<&str, String> {
+        let local = &self.config.local;
+        let peers = self
+            .peers
+            .alive()
+            .map(|(_, it)| (&it.info.name, &it.info.address));
+        let mut addresses: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (name, address) in peers.chain([(&local.name, &local.address)]) {
+            addresses.entry(name).or_default().push(address);
+        }
+        addresses.retain(|_, all| all.len() > 1);
+        let warning = |(name, mut all): (_, Vec<&str>)| {
+            all.sort_unstable();
+            let text = format!(
+                "the nodes at {} have the same name, {name}, so one that restarts counts as replaced and its replicas \
+                 are copied again; give each its own node.name",
+                all.join(", ")
+            );
+            (name, text)
+        };
+        addresses.into_iter().map(warning).collect()
+    }
+
     /// Answers those that have come into the map.
     pub(super) fn welcome(&mut self, actions: &mut Vec<Action>) {
         let Some(map) = &self.map else { return };

@@ -16,6 +16,7 @@ impl Control {
                 .collect()
         });
         let mut warnings = self.placement_warnings();
+        warnings.extend(self.shared_names().into_values());
         let busy = self.leaders.iter().filter(|(_, leader)| leader.is_busy);
         warnings.extend(busy.map(|(shard, _)| busy_warning(*shard)));
         Status {
