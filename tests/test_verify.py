@@ -5,6 +5,7 @@ import json
 import pytest
 
 from support.node import run
+from support.resp import ReplyError
 from support.waiting import wait_until
 
 VALUE = b"the balance of this account is one hundred"
@@ -76,6 +77,27 @@ def test_a_diverged_replica_is_reported_and_rebuilt_under_load(make_cluster, tmp
     assert "the data on n3 differed" in ask(asked, "status").stdout
     assert verify(bad) == (0, ["consistent"])
     load.judge(tmp_path)
+
+
+def test_a_quarantine_survives_a_restart(make_cluster):
+    cluster = start(make_cluster)
+    leader = cluster.leader()
+    diverged, other = cluster.others(leader)
+    corrupt(cluster, diverged)
+    cluster.wait_until_led()
+    with leader.connect() as connection:
+        connection.call("PICCOLO", "VERIFY")
+        diverged.wait_for_text("has diverged and will be replaced")
+    for node in (leader, other, diverged):
+        node.kill()
+    diverged.spawn().wait_for_text("loaded the snapshots")
+    cluster.wait_for(lambda status: status["cluster"]["state"] == "no_quorum", "it has started")
+    with pytest.raises(ReplyError, match="^CLUSTERDOWN"):
+        local_value(diverged)
+    for node in (leader, other):
+        node.spawn()
+    cluster.wait_until_ok()
+    wait_until(lambda: verify(leader) == (0, ["consistent"]), "it is rebuilt", 60)
 
 
 def test_periodic_checks_rebuild_only_the_shard_that_differs(make_cluster):

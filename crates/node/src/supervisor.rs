@@ -9,7 +9,7 @@ use std::time::Duration;
 use base::layout::Versioned;
 use base::{ClusterId, Incarnation, Moment, NodeId, ShardId};
 use meta::{ClusterMap, Task};
-use shard::Ticket;
+use shard::{Effects, Ticket};
 use thiserror::Error;
 use tracing::{info, warn};
 use wal::{DataDirError, Disk, Identity, KeptFile};
@@ -158,9 +158,9 @@ impl<D: Disk> Supervisor<D> {
             }
         };
         let holds = load_holds().unwrap_or_else(|error| {
-warn!(%error, "cannot read the file `holds`: forked standbys and paused consistency checks are forgotten");
-Holds::default()
-});
+            warn!(%error, "cannot read the file `holds`: forks, quarantines and paused consistency checks are forgotten");
+            Holds::default()
+        });
         control.restore_checks(&holds);
         // Clients authenticate while the data loads, and the replica of shard 0 may be behind the stored map.
         if let Some(map) = control.map() {
@@ -211,13 +211,17 @@ Holds::default()
         &self.view
     }
 
-    /// Restores the replicas' fork flags, and returns the map with which the shards start. Without any map the number of
+    /// Restores the replicas' forks and quarantines, and returns the map with which the shards start. Without any map the number of
     /// shards is unknown, and [`Io::StartShards`] comes again when another node has sent it.
     pub fn prepare_start(&mut self, recovered: &mut Recovered<D>) -> Option<ClusterMap> {
         for replica in &mut recovered.replicas {
             let shard = &mut replica.shard;
-            if self.holds.forks.contains(&(shard.id(), shard.replica())) {
+            let key = (shard.id(), shard.replica());
+            if self.holds.forks.contains(&key) {
                 shard.restore_fork();
+            }
+            if self.holds.quarantined.contains(&key) {
+                shard.quarantine(&mut Effects::default());
             }
         }
         let maps = self.control.map().into_iter().chain(recovered.map());
@@ -278,7 +282,7 @@ Holds::default()
             match KeptFile::HOLDS.store(&*self.disk, &self.dir, &holds.encode()) {
                 Ok(()) => self.holds = holds,
                 Err(error) => {
-                    warn!(%error, "cannot store a fork or a paused consistency check; retrying");
+                    warn!(%error, "cannot store a fork, a quarantine or a paused consistency check; retrying");
                 }
             }
         }

@@ -1,11 +1,11 @@
-//! Findings that protect a copy of the data until the operator decides, and must therefore survive a restart: forked
-//! standbys, and consistency checks without a majority.
+//! Findings about copies of the data that must survive a restart: forked standbys, consistency checks without a majority, and
+//! quarantined replicas.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::field::Fields;
-use base::layout::{Decoded, Layout, List, Pair, Record};
+use base::layout::{Decoded, Layout, List, Omitted, Pair, Record};
 use base::{ReplicaId, ShardId, converted, layout};
 use meta::{Member, Role};
 
@@ -16,9 +16,10 @@ use super::comparison::Comparison;
 pub(crate) struct Holds {
     pub(crate) forks: BTreeSet<(ShardId, ReplicaId)>,
     pub(super) checks: Vec<Comparison>,
+    pub(crate) quarantined: BTreeSet<(ShardId, ReplicaId)>,
 }
 
-layout!(Holds { forks: List<Pair>, checks: List });
+layout!(Holds { forks: List<Pair>, checks: List, quarantined: Omitted<List<Pair>> });
 layout!(Comparison { shard, begin, end, digests: List<(Held, Held)>; seen_at = Duration::ZERO });
 
 /// The layout of a member and of its digest in this file.
@@ -40,15 +41,24 @@ impl Layout<'_, Option<u64>> for Held {
 }
 
 impl Holds {
-    /// The holds after what control has found since. A replica that has not reported yet keeps its fork.
+    /// The holds after what control has found since. A replica that has not reported yet keeps its own.
     pub(crate) fn updated(&self, control: &Control) -> Holds {
-        let mut forks = self.forks.clone();
+        let (mut forks, mut quarantined) = (self.forks.clone(), self.quarantined.clone());
         for own in control.own.iter().flat_map(|own| &own.replicas) {
-            forks.retain(|(shard, _)| *shard != own.shard);
-            forks.extend(own.forked.then_some((own.shard, own.replica)));
+            for (held, is_held) in [
+                (&mut forks, own.forked),
+                (&mut quarantined, own.quarantined),
+            ] {
+                held.retain(|(shard, _)| *shard != own.shard);
+                held.extend(is_held.then_some((own.shard, own.replica)));
+            }
         }
         let checks = control.undecided_checks();
-        Holds { forks, checks }
+        Holds {
+            forks,
+            checks,
+            quarantined,
+        }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

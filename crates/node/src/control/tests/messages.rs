@@ -189,9 +189,14 @@ fn holds_keep_their_bytes() {
                 (member(11, 12, Role::Learner), Some(13)),
             ],
         }],
+        quarantined: [].into(),
     };
     assert_eq!(Holds::decode(&holds.encode(), seen_at), Ok(holds.clone()));
-    pins::check("holds", [holds.encode()], |bytes| {
+    let newer = Holds {
+        quarantined: [(ShardId(14), ReplicaId(15))].into(),
+        ..holds.clone()
+    };
+    pins::check("holds", [holds.encode(), newer.encode()], |bytes| {
         Some(Holds::decode(bytes, seen_at).ok()?.encode())
     });
 }
