@@ -111,8 +111,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # With /readyz, one shard without a majority would take all pods out of the service.
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /servez, port: http}
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 3

@@ -1,8 +1,9 @@
-"""The HTTP port, /livez, /readyz and `piccolo health`."""
+"""The HTTP port, /livez, /readyz, /servez and `piccolo health`."""
 
 import json
 import socket
 
+from support.cluster import shard_of, voters
 from support.node import environment, free_port, run
 from support.waiting import wait_until
 from support.web import fetch, wait_for_probe
@@ -48,6 +49,37 @@ def test_readiness_needs_a_cluster_and_a_quorum_but_not_every_node(make_cluster)
     assert fetch(survivor, "/get/a").status == 503
     leader.spawn()
     wait_for_probe(survivor)
+
+
+def test_nodes_serve_for_as_long_as_some_shard_has_a_quorum(make_cluster):
+    cluster = make_cluster(6, cluster__shards=2).start().wait_until_balanced()
+    status = cluster.status()
+    lost, healthy = ([cluster.named(name) for name in voters(shard_of(status, it), status)] for it in range(2))
+
+    def serves(node):
+        return fetch(node, "/servez", authorization=None).status == 200
+
+    for node in cluster.nodes:
+        wait_for_probe(node)
+        assert serves(node)
+    for node in lost[1:]:
+        node.kill()
+    for node in cluster.running():
+        wait_for_probe(node, "quorum")
+        assert serves(node)
+        assert fetch(node, "/incr/{a}").status == 200
+
+    restarted = healthy[0]
+    restarted.kill()
+    wait_until(lambda: fetch(lost[0], "/set/{a}/missed").status == 200, "a write", 60)
+    restarted.spawn()
+    wait_until(lambda: serves(restarted), "it serves", 60)
+    assert restarted.read_local("GET", "{a}") == b"missed"
+    assert fetch(restarted, "/readyz").status == 503
+
+    for node in healthy[1:]:
+        node.kill()
+    wait_until(lambda: not any(map(serves, cluster.running())), "none serves", 60)
 
 
 def test_a_restarted_node_is_ready_only_with_the_writes_that_it_missed(make_cluster):

@@ -49,6 +49,8 @@ pub struct ClusterView {
     pub is_ready: bool,
     /// See [`Control::is_caught_up`].
     pub is_caught_up: bool,
+    /// See [`Control::can_serve`].
+    pub can_serve: bool,
     /// Why the node has no cluster.
     pub forming: Option<String>,
     /// How many voters the shard has that has the fewest.
@@ -172,6 +174,7 @@ impl<D: Disk> Supervisor<D> {
                 state: ClusterState::Forming,
                 is_ready: false,
                 is_caught_up: false,
+                can_serve: false,
                 forming: None,
                 voters: 0,
                 members: 0,
@@ -262,6 +265,7 @@ impl<D: Disk> Supervisor<D> {
             self.store_holds();
         }
         self.view.is_caught_up = self.control.is_caught_up();
+        self.view.can_serve = self.control.can_serve();
         self.view.members = self.control.map().map_or(0, |map| map.nodes.len());
         self.view.resize_task = self.control.resize_task();
         self.view.wants_sizes = self.control.wants_sizes();

@@ -35,6 +35,7 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, warnings: Warnings, stop
                 members: 0,
                 is_stopping: false,
                 readiness: Err("the node is starting"),
+                can_serve: false,
             };
         };
         let view = helm.view();
@@ -57,6 +58,7 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, warnings: Warnings, stop
                 _ if !view.is_caught_up => Err("the node is catching up"),
                 ClusterState::Ok | ClusterState::Degraded => Ok(()),
             },
+            can_serve: view.can_serve && stop.borrow().is_none(),
         }
     };
     Links {

@@ -69,6 +69,8 @@ pub struct ClusterFacts {
     pub is_stopping: bool,
     /// Whether this node should get traffic, or why not.
     pub readiness: Result<(), &'static str>,
+    /// Whether it would be ready but for shards without a quorum, and there are others.
+    pub can_serve: bool,
 }
 
 /// The result of an admin request: JSON, or a refusal that starts with a word in capitals, such as `ERR`.

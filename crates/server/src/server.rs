@@ -61,6 +61,20 @@ impl Server {
         self.shared.readiness()
     }
 
+    /// As [`Server::readiness`], but it suffices that some shards have a quorum, and a shard may be busy.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn availability(&self) -> Result<(), &'static str> {
+        let (cluster, initial) = (self.shared.cluster(), &self.shared.config.initial_settings);
+        // Initial settings wait for all shards.
+        let is_storing = cluster.readiness.is_ok() && initial.is_pending();
+        match cluster.can_serve && !is_storing && !self.shared.loading.is_on() {
+            true => Ok(()),
+            false => self.readiness(),
+        }
+    }
+
     /// The JSON of `PICCOLO STATUS`, unless the node is loading or stopping.
     pub async fn cluster_status(&self) -> Option<String> {
         if self.shared.loading.is_on() {

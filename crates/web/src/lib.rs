@@ -114,6 +114,7 @@ fn routes(app: &Arc<App>) -> Router {
         .route("/dashboard/{*file}", get(dashboard::file))
         .route("/livez", get(probes::live))
         .route("/readyz", get(probes::ready))
+        .route("/servez", get(probes::serving))
         .layer(from_fn_with_state(Arc::clone(app), finish))
         .with_state(Arc::clone(app))
 }

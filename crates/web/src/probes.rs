@@ -1,4 +1,4 @@
-//! `/livez` and `/readyz`. They need no credentials, so they reveal no names or addresses.
+//! `/livez`, `/readyz` and `/servez`. They need no credentials, so they reveal no names or addresses.
 
 use std::sync::Arc;
 
@@ -13,7 +13,15 @@ pub(crate) async fn live() -> &'static str {
 }
 
 pub(crate) async fn ready(State(app): State<Arc<App>>) -> (StatusCode, String) {
-    match app.server.readiness() {
+    answer(app.server.readiness())
+}
+
+pub(crate) async fn serving(State(app): State<Arc<App>>) -> (StatusCode, String) {
+    answer(app.server.availability())
+}
+
+fn answer(readiness: Result<(), &str>) -> (StatusCode, String) {
+    match readiness {
         Ok(()) => (StatusCode::OK, "ready\n".into()),
         Err(reason) => (
             StatusCode::SERVICE_UNAVAILABLE,

@@ -4,6 +4,7 @@
 //! ([`meta::shards_awaiting`]). It stays ready until it stops. Clients are served before that, by forwarding.
 //!
 //! Probes also need [`Control::is_caught_up`]: a restarted voter is ready at once, though its log may be far behind.
+//! [`Control::can_serve`] is the same without the shards that have lost their quorum.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,11 @@ pub(super) struct Readiness {
     /// The shards in which this node had no vote, each with a log index that includes its promotion, once known.
     promotions: BTreeMap<ShardId, Option<u64>>,
     is_caught_up: bool,
-    /// The first commit index that each shard's leader reported since this node started or last lacked a quorum.
+    /// Some shards have a quorum, and the voters here have caught up with these.
+    is_partly_caught_up: bool,
+    /// It would be ready but for shards that have long had no leader.
+    is_partly_ready: bool,
+    /// The first commit index that each shard's leader reported since this node started or the shard last lacked a quorum.
     targets: BTreeMap<ShardId, u64>,
 }
 
@@ -38,28 +43,37 @@ impl Control {
         self.readiness.is_ready && self.readiness.is_caught_up
     }
 
+    /// Whether some shards have a quorum, and this node is ready and has caught up as far as these are concerned.
+    pub fn can_serve(&self) -> bool {
+        let readiness = &self.readiness;
+        readiness.is_partly_caught_up && (readiness.is_ready || readiness.is_partly_ready)
+    }
+
     fn check_catch_up(&mut self) {
-        if self.state == Some(ClusterState::NoQuorum) {
-            self.readiness.is_caught_up = false;
-            self.readiness.targets.clear();
-            return;
-        }
+        let has_all = self.state != Some(ClusterState::NoQuorum);
+        self.readiness.is_caught_up &= has_all;
         let Some(map) = self.map.as_ref().filter(|_| !self.readiness.is_caught_up) else {
             return;
         };
-        let (node, mut is_caught_up) = (self.node(), true);
+        let (node, mut is_caught_up, mut has_any) = (self.node(), true, false);
         for shard in map.serving_shards() {
+            if self.quorum_of(shard).is_none() {
+                self.readiness.targets.remove(&shard);
+                continue;
+            }
+            has_any = true;
             let placed = map.placed_on(shard, node);
             let Some((replica, _)) = placed.filter(|(_, placed)| placed.role == Role::Voter) else {
                 continue;
             };
             let applied = self.replica_on(node, shard, replica).map(|own| own.applied);
             let commit = self.leading(shard).map(|(_, leading)| leading.commit);
-            let target =
-                commit.map(|commit| *self.readiness.targets.entry(shard).or_insert(commit));
+            let target = self.readiness.targets.get(&shard).copied().or(commit);
+            self.readiness.targets.extend(target.map(|it| (shard, it)));
             is_caught_up &= target.is_some() && applied >= target;
         }
-        self.readiness.is_caught_up = is_caught_up;
+        self.readiness.is_caught_up = is_caught_up && has_all;
+        self.readiness.is_partly_caught_up = is_caught_up && has_any;
     }
 
     pub(super) fn check_readiness(&mut self, actions: &mut Vec<Action>) {
@@ -70,12 +84,19 @@ impl Control {
         let has_applied = self.has_applied_promotions();
         let Some(map) = &self.map else { return };
         let observed = self.observed(self.now);
-        if !(map.serving_shards()).all(|shard| observed.shards.contains_key(&shard)) {
+        let is_led = |shard| observed.shards.contains_key(&shard);
+        let has_leaders = map.serving_shards().all(is_led);
+        // A shard in an election may still need this node.
+        let is_settled = |shard| is_led(shard) || self.quorum_of(shard).is_none();
+        let has_waited = self.now >= self.started + self.election_grace();
+        if !(has_leaders || has_waited && map.serving_shards().all(is_settled)) {
+            self.readiness.is_partly_ready = false;
             return;
         }
         let config = PlanConfig::new(self.config.down_after);
         let awaiting = shards_awaiting(self.node(), map, &observed, &config).len();
-        if awaiting == 0 && has_applied {
+        self.readiness.is_partly_ready = awaiting == 0 && has_applied;
+        if self.readiness.is_partly_ready && has_leaders {
             self.readiness.is_ready = true;
             actions.push(Action::Ready);
         } else if awaiting > 0 && !std::mem::replace(&mut self.readiness.has_logged, true) {

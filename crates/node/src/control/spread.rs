@@ -464,15 +464,20 @@ impl Control {
 
     /// The members of a shard: as its leader tells, or as the last one told while another may be about to
     /// lead; a planned hand-over and an election are no loss of a quorum. `None` if there is none.
-    fn quorum_of(&self, shard: ShardId) -> Option<&Membership> {
+    pub(super) fn quorum_of(&self, shard: ShardId) -> Option<&Membership> {
         if let Some((_, leading)) = self.leading(shard) {
             return leading.membership.as_ref();
         }
         let (seen, membership) = self.led.get(&shard)?;
         let voters = membership.voters().count();
         let up = membership.voters().filter(|voter| self.is_up(voter.node));
-        let grace = LEADERLESS * self.config.election + NEWS;
-        (self.now.saturating_sub(*seen) < grace && 2 * up.count() > voters).then_some(membership)
+        let is_recent = self.now.saturating_sub(*seen) < self.election_grace();
+        (is_recent && 2 * up.count() > voters).then_some(membership)
+    }
+
+    /// See [`LEADERLESS`].
+    pub(super) fn election_grace(&self) -> Duration {
+        LEADERLESS * self.config.election + NEWS
     }
 
     /// How many voters the shard has that has the fewest, as the leaders told last; 0 if one told nothing yet.

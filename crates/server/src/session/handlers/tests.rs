@@ -117,6 +117,7 @@ impl Node {
                 members: 3,
                 is_stopping: false,
                 readiness: Ok(()),
+                can_serve: true,
             }),
             admin: Box::new(|request| {
                 Box::pin(async move { Err(format!("ERR asked: {request:?}")) })
