@@ -1,5 +1,7 @@
 """Disasters and operators' slips: copied and stopped data directories, lost passwords, changed secrets, shared names."""
 
+from support.web import wait_for_probe
+
 
 def test_nodes_that_share_a_name_are_reported(make_cluster):
     cluster = make_cluster(3)
@@ -15,3 +17,19 @@ def test_nodes_that_share_a_name_are_reported(make_cluster):
     renamed.settings["node.name"] = "n3"
     cluster.restart(renamed)
     assert cluster.wait_until_ok().status()["warnings"] == []
+
+
+def test_the_secret_changes_without_an_outage(make_cluster):
+    old, new = "the old secret of the cluster", "the new secret of the cluster"
+    cluster = make_cluster(3, discovery__secret=old).start()
+    for secrets in ({"secret": old, "other_secret": new}, {"secret": new, "other_secret": old}, {"secret": new}):
+        for node in cluster.nodes:
+            cluster.stop(node)
+            node.settings.pop("discovery.other_secret", None)
+            node.settings |= {f"discovery.{key}": value for key, value in secrets.items()}
+            cluster.others(node)[0].client().incr("restarts")
+            wait_for_probe(node.spawn())
+            cluster.wait_until_ok()
+            assert "discovery.secret" not in node.log_text(1000)
+    assert cluster.nodes[0].client().get("restarts") == "9"
+    cluster.add().spawn().wait_for_text("different values of discovery.secret")

@@ -10,6 +10,8 @@
 //! it. A greeting says whom it is for, where that is known, so that nobody who has got the address of a member that is gone can pass
 //! it on to another one.
 //!
+//! While the secret is changed, a node accepts a second one, and answers with the one that the other side has used.
+//!
 //! What follows the greetings is neither signed nor encrypted, and the hosts of the configuration are greeted whoever they are: this
 //! keeps out who can reach the port, not who stands between two nodes, or at an address of that list.
 
@@ -25,18 +27,29 @@ use crate::hang_up::{HangUp, Refusal};
 
 /// What all nodes of a cluster know and nobody else. It is not shown.
 #[derive(Clone)]
-pub struct Secret(Hmac<Sha256>);
+pub struct Secret {
+    key: Hmac<Sha256>,
+    /// Also accepted from nodes that dial.
+    other: Option<Hmac<Sha256>>,
+}
 
 impl Secret {
     /// Of a text, which can be guessed if it is short.
     pub fn new(text: &str) -> Secret {
-        Secret(Hmac::new_from_slice(text.as_bytes()).expect("a key of HMAC has any length"))
+        let key = Hmac::new_from_slice(text.as_bytes()).expect("a key of HMAC has any length");
+        Secret { key, other: None }
+    }
+
+    /// Also accepts nodes that dial with that one.
+    pub fn or(self, other: Option<&str>) -> Secret {
+        let other = other.map(|text| Secret::new(text).key);
+        Secret { other, ..self }
     }
 
     /// The nonce of a connection: whoever does not know the secret cannot foresee it, and it never comes again,
     /// because each process has a `run_nonce` of its own.
     pub fn nonce(&self, run_nonce: u64, connection: ConnectionId) -> Nonce {
-        let mut mac = self.0.clone();
+        let mut mac = self.key.clone();
         mac.update(&run_nonce.to_le_bytes());
         mac.update(&connection.0.to_le_bytes());
         let bytes = mac.finalize().into_bytes();
@@ -44,7 +57,7 @@ impl Secret {
     }
 
     fn mac(&self, challenge: &Nonce, greeting: &[u8]) -> Hmac<Sha256> {
-        let mut mac = self.0.clone();
+        let mut mac = self.key.clone();
         mac.update(challenge);
         mac.update(greeting);
         mac
@@ -106,7 +119,7 @@ impl Guard {
         payload: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Option<Greeting>, HangUp> {
-        let Some(secret) = &self.secret else {
+        let Some(secret) = &mut self.secret else {
             let greeting = read_greeting(kind, payload)?;
             return match greeting.nonce {
                 None => Ok(Some(greeting)),
@@ -126,6 +139,11 @@ impl Guard {
             }
             (Side::Accepted, Kind::PROOF, Some(_)) => {
                 let ours = own.nonce.as_ref().expect("who has a secret has a nonce");
+                if check(&secret.mac(ours, &self.kept), payload).is_err()
+                    && let Some(other) = secret.other.take()
+                {
+                    secret.key = other;
+                }
                 check(&secret.mac(ours, &self.kept), payload)?;
                 read_greeting(Kind::GREETING, &self.kept).map(Some)
             }

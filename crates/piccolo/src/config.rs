@@ -80,6 +80,10 @@ pub(crate) struct Discovery {
     pub(crate) secret: Option<Secret>,
     /// [`load`] reads it into `secret`.
     secret_file: Option<PathBuf>,
+    /// Also accepted from other nodes, while the secret is changed.
+    pub(crate) other_secret: Option<Secret>,
+    /// [`load`] reads it into `other_secret`.
+    other_secret_file: Option<PathBuf>,
     /// Mutual TLS between nodes.
     pub(crate) tls: TlsMode,
 }
@@ -291,6 +295,8 @@ impl Default for Discovery {
             advertise: None,
             secret: None,
             secret_file: None,
+            other_secret: None,
+            other_secret_file: None,
             tls: TlsMode::Off,
         }
     }

@@ -391,10 +391,11 @@ fn start_peers(
     store: &Arc<Store>,
 ) -> anyhow::Result<Peers> {
     let secret = config.discovery.secret.as_ref();
+    let other = (config.discovery.other_secret.as_ref()).map(|it| it.reveal());
     let settings = peer::Config {
         hosts: config.discovery.hosts.clone(),
         heartbeat: config.cluster.heartbeat,
-        secret: secret.map(|secret| peer::Secret::new(secret.reveal())),
+        secret: secret.map(|secret| peer::Secret::new(secret.reveal()).or(other)),
         tls: security::peer_tls(config, certificates),
     };
     let local = peer::LocalNode {

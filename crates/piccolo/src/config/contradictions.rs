@@ -95,16 +95,28 @@ fn discovery(config: &Config, found: &mut Found) {
             );
         }
     }
-    if let Some(secret) = &discovery.secret
-        && secret.reveal().len() < LEAST_SECRET
-    {
+    let secrets: [(&'static [&'static str], _); 2] = [
+        (&["discovery.secret"], &discovery.secret),
+        (&["discovery.other_secret"], &discovery.other_secret),
+    ];
+    for (keys, secret) in secrets {
+        if let Some(secret) = secret
+            && secret.reveal().len() < LEAST_SECRET
+        {
+            found.add(
+                keys,
+                format!(
+                    "{} bytes, expected at least {LEAST_SECRET}: a short secret can be guessed; generate one with \
+                     `openssl rand -hex 32`",
+                    secret.reveal().len()
+                ),
+            );
+        }
+    }
+    if discovery.other_secret.is_some() && discovery.secret.is_none() {
         found.add(
-            &["discovery.secret"],
-            format!(
-                "{} bytes, expected at least {LEAST_SECRET}: a short secret can be guessed; generate one with \
-                 `openssl rand -hex 32`",
-                secret.reveal().len()
-            ),
+            &["discovery.other_secret"],
+            "has no effect without discovery.secret".to_owned(),
         );
     }
     let far = discovery.hosts.iter().find(|host| is_far(host));
@@ -383,6 +395,10 @@ mod tests {
             ("discovery.advertise = '[::]:1'", "discovery.advertise"),
             ("discovery.hosts = ['192.0.2.1:1']", "discovery.bind_host"),
             ("discovery.secret = '123456789012345'", "discovery.secret"),
+            (
+                "discovery.other_secret = '1234567890123456'",
+                "discovery.other_secret",
+            ),
             ("redis.bind_port = 19919", "redis.bind_port"),
             ("redis.sentinel_port = 6379", "redis.sentinel_port"),
             ("redis.cluster_port = 6379", "redis.cluster_port"),

@@ -15,6 +15,8 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("discovery.advertise", Kind::Text),
     ("discovery.secret", Kind::Secret),
     ("discovery.secret_file", Kind::Path),
+    ("discovery.other_secret", Kind::Secret),
+    ("discovery.other_secret_file", Kind::Path),
     ("discovery.tls", Kind::TlsMode),
     ("redis.bind_host", Kind::BindHost),
     ("redis.bind_port", Kind::Integer),

@@ -73,7 +73,11 @@ fn load_with(
     for entry in entries.iter_mut().filter(|entry| entry.kind == Kind::Path) {
         warnings.extend(files::expand_home(entry)?);
     }
-    for key in ["discovery.secret", "redis.password"] {
+    for key in [
+        "discovery.secret",
+        "discovery.other_secret",
+        "redis.password",
+    ] {
         warnings.extend(files::read_secret(key, &mut entries)?);
     }
     let mut config = merge(&entries, PEER_PORT);
