@@ -1,5 +1,8 @@
 """Disasters and operators' slips: copied and stopped data directories, lost passwords, changed secrets, shared names."""
 
+import pytest
+
+from support.resp import ReplyError
 from support.web import wait_for_probe
 
 
@@ -33,3 +36,27 @@ def test_the_secret_changes_without_an_outage(make_cluster):
             assert "discovery.secret" not in node.log_text(1000)
     assert cluster.nodes[0].client().get("restarts") == "9"
     cluster.add().spawn().wait_for_text("different values of discovery.secret")
+
+
+@pytest.mark.parametrize("slip", [("CONFIG", "SET", "requirepass", "lost"), ("ACL", "SETUSER", "default", "off", "-@all")])
+def test_a_lost_password_is_reset(make_cluster, slip):
+    cluster = make_cluster(3).start()
+    with cluster.nodes[0].connect() as connection:
+        connection.call("SET", "key", "value")
+        connection.call("ACL", "SETUSER", "app", "on", ">its own", "~*", "+get")
+        connection.call(*slip)
+    first = cluster.nodes[0]
+    cluster.stop(first)
+    first.settings |= {"redis.password": "the new one", "redis.reset_password": True}
+    first.start()
+    for node in cluster.nodes:
+        with node.connect(authenticate=False) as connection:
+            with pytest.raises(ReplyError, match="^NOAUTH"):
+                connection.call("GET", "key")
+            with pytest.raises(ReplyError, match="^WRONGPASS"):
+                connection.call("AUTH", "lost")
+            connection.call("AUTH", "the new one")
+            assert connection.call("ACL", "USERS") == [b"app", b"default"]
+            connection.call("AUTH", "app", "its own")
+            assert connection.call("GET", "key") == b"value"
+    assert "the new one" not in first.log_text(1000)

@@ -155,6 +155,8 @@ pub(crate) struct Redis {
     pub(crate) password: Option<Secret>,
     /// [`load`] reads it into `password`.
     password_file: Option<PathBuf>,
+    /// Whether this start gives the cluster's default user `password` and all rights.
+    pub(crate) reset_password: bool,
     /// How many bytes a connection may have sent that are not yet executed.
     pub(crate) query_buffer_limit: ByteSize,
     /// How many bytes of replies may wait for a connection to read them.
@@ -318,6 +320,7 @@ impl Default for Redis {
             max_clients: 10_000,
             password: None,
             password_file: None,
+            reset_password: false,
             query_buffer_limit: ByteSize::from_bytes(GIB),
             output_buffer_limit: ByteSize::from_bytes(GIB),
             pubsub_buffer_limit: ByteSize::from_bytes(32 * MIB),

@@ -421,13 +421,10 @@ fn new_server(
     address: SocketAddr,
     links: Links,
 ) -> Server {
+    let password = config.redis.password.as_ref().map(|it| it.reveal());
     let settings = server::Config {
         max_clients: config.redis.max_clients as usize,
-        password: config
-            .redis
-            .password
-            .as_ref()
-            .map(|password| password.reveal().to_owned()),
+        password: password.map(str::to_owned),
         protected: Config::protected_mode(address),
         query_limit_bytes: at_most_of_memory(
             config.redis.query_buffer_limit.bytes(),
@@ -442,7 +439,10 @@ fn new_server(
         pubsub_limit_bytes: config.redis.pubsub_buffer_limit.bytes() as usize,
         process_bytes: runtime::MemoryLimit::detect(store.cores())
             .map_or(0, |limit| limit.bytes as usize),
-        initial_settings: server::InitialSettings::new(config.settings.clone()),
+        initial_settings: server::InitialSettings::new(
+            config.settings.clone(),
+            password.filter(|_| config.redis.reset_password),
+        ),
     };
     Server::new(settings, facts, Arc::clone(store), links)
 }

@@ -234,6 +234,12 @@ fn tls(config: &Config, found: &mut Found) {
 
 fn redis(config: &Config, found: &mut Found) {
     let redis = &config.redis;
+    if redis.reset_password && redis.password.is_none() {
+        found.add(
+            &["redis.reset_password"],
+            "needs the new password in redis.password",
+        );
+    }
     name(found, "redis.sentinel_name", &redis.sentinel_name);
     let clients = redis.max_clients.into();
     within(found, "redis.max_clients", clients, 1..=1_000_000);
@@ -394,6 +400,7 @@ mod tests {
             ("discovery.hosts = ['0.0.0.0:1']", "discovery.hosts"),
             ("discovery.advertise = '[::]:1'", "discovery.advertise"),
             ("discovery.hosts = ['192.0.2.1:1']", "discovery.bind_host"),
+            ("redis.reset_password = true", "redis.reset_password"),
             ("discovery.secret = '123456789012345'", "discovery.secret"),
             (
                 "discovery.other_secret = '1234567890123456'",

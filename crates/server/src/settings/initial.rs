@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use commands::Reply;
-use coordinator::settings::{Changes, change_at};
+use coordinator::acl::{DEFAULT, setting_of};
+use coordinator::settings::{Changes, change, change_at};
 use runtime::Core;
 use tokio::sync::watch;
 use tracing::warn;
@@ -67,14 +68,18 @@ impl ClusterSetting {
 #[derive(Clone, Debug, Default)]
 pub struct InitialSettings {
     values: BTreeMap<&'static str, String>,
+    /// The stored form of the password to which the default user is reset.
+    password: Option<String>,
     is_pending: watch::Sender<bool>,
 }
 
 impl InitialSettings {
-    /// Names and values are those that [`ClusterSetting`] returns.
-    pub fn new(values: BTreeMap<&'static str, String>) -> InitialSettings {
+    /// Names and values are those that [`ClusterSetting`] returns. With a `password`, the default user gets that and all rights,
+    /// whatever the cluster has stored.
+    pub fn new(values: BTreeMap<&'static str, String>, password: Option<&str>) -> InitialSettings {
         InitialSettings {
-            is_pending: watch::Sender::new(!values.is_empty()),
+            is_pending: watch::Sender::new(!values.is_empty() || password.is_some()),
+            password: password.and_then(|it| Form::Password.read(it.as_bytes()).ok()),
             values,
         }
     }
@@ -127,10 +132,30 @@ impl InitialSettings {
     }
 }
 
+async fn reset_default_user(password: &str, core: &Core) {
+    let (store, password) = (core.store(), Some(password.as_bytes().to_vec()));
+    let changes = vec![
+        (setting_of(DEFAULT), None),
+        ("requirepass".to_owned(), password),
+    ];
+    let reset = async || change(core, store.shards() as u32, &store.settings(), &changes).await;
+    while let Reply::Error(error) = reset().await {
+        warn!(%error, "cannot reset the default user yet; retrying");
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    warn!(
+        "the default user now has this node's redis.password and all rights, on all nodes; unset redis.reset_password \
+         before the next start"
+    );
+}
+
 /// Runs on one core until the cluster has a value for each initial setting.
 pub(crate) async fn initialize(initial: &InitialSettings, core: &Core, links: &Links) {
     while initial.is_pending() && (links.cluster)().readiness.is_err() {
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    if let Some(password) = &initial.password {
+        reset_default_user(password, core).await;
     }
     while let Err(error) = initial.store(core).await {
         // A full disk or a rolling upgrade must not keep the node from becoming ready.
