@@ -50,11 +50,35 @@ def test_a_dump_file_moves_into_a_cluster(make_redis, make_cluster, tmp_path):
     other.client().set("key:1", "changed")
     again = run("import", file, "--address", address(other), "--json", cwd=tmp_path)
     told = json.loads(again.stdout)
-    assert (again.returncode, told["keys"], told["not_taken"]) == (0, 0, [])
+    assert (again.returncode, told["keys"], [it["examples"] for it in told["not_taken"]]) == (3, 0, [["key:1"]])
     assert told["present"]["count"] == redis.client().dbsize() + 1
     assert other.client().get("key:1") == "changed"
     assert run("import", file, "--address", address(other), "--replace", cwd=tmp_path).returncode == 0
     assert other.client().get("key:1") == "value 1"
+
+
+@pytest.mark.parametrize("from_file", [False, True], ids=["server", "file"])
+def test_what_exists_in_another_state_is_reported(make_redis, node, tmp_path, from_file):
+    redis = make_redis()
+    source, target = redis.client(), node.client()
+    library = "#!lua name=lib\nredis.register_function('f', function() return {} end)"
+    for client, number in ((source, 9000), (target, 1)):
+        client.mset({"counter": number, "same": "x"})
+        client.set("session", "x", ex=1000 * number)
+        client.set("same session", "x", ex=1000)
+        client.sadd("same set", *range(number, number + 200), *range(10_000))
+        client.function_load(library.format(number))
+    source.set("new", 1)
+    origin = redis.save() if from_file else f"redis://127.0.0.1:{redis.port}"
+    done = run("import", origin, "--address", address(node), cwd=tmp_path)
+    assert done.returncode == 3 and target.mget("counter", "new") == ["1", "1"]
+    assert done.stdout.partition("not imported:\n")[2].splitlines() == [
+        "  function libraries that already exist, with different code (--replace overwrites them): 1 (lib)",
+        "  keys that already exist, with different TTLs (--replace overwrites them): 1 (session)",
+        "  keys that already exist, with different values (--replace overwrites them): 1 (counter)",
+    ]
+    for options in (["--replace"], []):
+        assert run("import", origin, "--address", address(node), *options, cwd=tmp_path).returncode == 0
 
 
 def test_a_running_redis_moves_while_a_leader_dies(make_redis, make_cluster, tmp_path):

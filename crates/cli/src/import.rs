@@ -65,7 +65,7 @@ const AFTERWARDS: &str =
 /// Import data from Redis or Valkey: a running server or cluster, an RDB file or an AOF.
 ///
 /// Keys keep their value, TTL and database. Existing keys are skipped, so running the same command again resumes an
-/// interrupted import. With --follow, the source stays in use until you cut over.
+/// interrupted import; those with other values are listed, and the exit code is 3. With --follow, the source stays in use until you cut over.
 #[derive(Args, Clone, Debug)]
 pub struct ImportArgs {
     /// An RDB file or AOF, plain or gzipped; an appendonlydir; - for standard input; or a server or any node of a Redis

@@ -88,11 +88,11 @@ impl fmt::Display for Comparison {
 }
 
 /// A key that exists on one side.
-struct Found {
+pub(super) struct Found {
     /// In Unix milliseconds, by this machine's clock.
-    expires_at: Option<u64>,
+    pub(super) expires_at: Option<u64>,
     /// `None` for a type that the target cannot hold.
-    value: Option<Vec<u8>>,
+    pub(super) value: Option<Vec<u8>>,
 }
 
 pub(super) fn now_millis() -> u64 {
@@ -135,7 +135,7 @@ fn difference(source: Option<&Found>, target: Option<&Found>, slack: u64) -> Opt
 }
 
 /// A connection to one side.
-struct Reader<'s> {
+pub(super) struct Reader<'s> {
     side: Side,
     server: &'s Target,
     link: Link<'s>,
@@ -149,7 +149,7 @@ struct Page {
 }
 
 impl<'s> Reader<'s> {
-    fn new(side: Side, server: &'s Target, stop: &'s AtomicBool) -> Result<Reader<'s>> {
+    pub(super) fn new(side: Side, server: &'s Target, stop: &'s AtomicBool) -> Result<Reader<'s>> {
         let link = side.of(Link::new(server, stop))?;
         Ok(Reader {
             side,
@@ -236,7 +236,23 @@ impl<'s> Reader<'s> {
         }
     }
 
-    fn libraries(&mut self) -> Result<BTreeSet<Vec<u8>>> {
+    /// How each of these keys of the source differs here, if it does.
+    pub(super) fn differences(
+        &mut self,
+        db: u64,
+        keys: &[Vec<u8>],
+        ours: &[Found],
+    ) -> Result<Vec<Option<&'static str>>> {
+        let start = Instant::now();
+        let theirs = self.read(db, keys, false)?.found;
+        let slack = start.elapsed().as_millis() as u64;
+        let pairs = ours.iter().zip(&theirs);
+        Ok(Vec::from_iter(pairs.map(|(ours, theirs)| {
+            difference(Some(ours), theirs.as_ref(), slack)
+        })))
+    }
+
+    pub(super) fn libraries(&mut self) -> Result<BTreeSet<Vec<u8>>> {
         Ok(self
             .side
             .of(source::libraries(&mut self.link))?

@@ -10,6 +10,7 @@ use resp::Value;
 use resp::client::request;
 
 use super::source::{NO_DATABASE, Server, Work};
+use super::verify::{Found, Reader, now_millis};
 use super::{News, Side};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
@@ -30,6 +31,7 @@ enum Expiry {
 }
 
 /// A key and the payload of its value.
+#[derive(Clone)]
 struct Item {
     key: Vec<u8>,
     expiry: Expiry,
@@ -47,8 +49,8 @@ pub(super) struct Worker<'s> {
     source: Option<(usize, Link<'s>)>,
     stop: &'s AtomicBool,
     replace: bool,
-    /// The target may have some of the keys: they are not fetched.
-    pub(super) looks_first: bool,
+    /// Reads the keys that the target has already.
+    reader: Option<Reader<'s>>,
     /// How many values to ask for at once.
     fetched: usize,
     /// How many databases the target has.
@@ -106,7 +108,7 @@ impl<'s> Worker<'s> {
             source: None,
             stop,
             replace,
-            looks_first: !replace,
+            reader: None,
             fetched: 16,
         })
     }
@@ -144,15 +146,13 @@ impl<'s> Worker<'s> {
                 db,
                 mut keys,
             } => {
-                self.leave_out_present(db, &mut keys, |key| key, tally)?;
                 while !keys.is_empty() {
                     let rest = keys.split_off(self.fetched.min(keys.len()));
                     let items = self.fetch(server, db, std::mem::replace(&mut keys, rest), tally);
                     self.restore(db, Side::Source.of(items)?, tally)?;
                 }
             }
-            Work::Entries { db, mut entries } => {
-                self.leave_out_present(db, &mut entries, |entry| &entry.key, tally)?;
+            Work::Entries { db, entries } => {
                 let items = entries.into_iter().map(|entry| {
                     let mut payload = entry.value;
                     rdb::seal(&mut payload, rdb::VERSION_READ);
@@ -173,28 +173,31 @@ impl<'s> Worker<'s> {
                 args.push(&code);
                 let mut bytes = Vec::new();
                 request(&mut bytes, &args);
-                self.load_library(&name, &bytes, tally)?;
+                if !self.load_library(&name, &bytes, tally)? {
+                    tally.present.add(&name);
+                    if !self.reader()?.libraries()?.contains(&code) {
+                        tally.refuse(&skipped("function libraries", "different code"), &name);
+                    }
+                }
             }
         }
         Ok(())
     }
 
-    /// Has the target load a library of functions, again and again until it says something that stays so.
-    fn load_library(&mut self, name: &[u8], request: &[u8], tally: &mut Tally) -> Result<()> {
+    /// Has the target load a library of functions, again and again until it says something that stays so. False if it had one of
+    /// that name.
+    fn load_library(&mut self, name: &[u8], request: &[u8], tally: &mut Tally) -> Result<bool> {
         let (mut patience, mut in_doubt) = (Patience::new(self.stop), false);
         loop {
             let mut answers = self.target.ask(0, request, 1)?;
             in_doubt |= answers.repeated;
             let Some(Value::Error(text)) = answers.replies.pop() else {
                 tally.libraries += 1;
-                return Ok(());
+                return Ok(true);
             };
             if text.starts_with("ERR Library ") && text.ends_with("already exists") {
-                match in_doubt {
-                    true => tally.libraries += 1,
-                    false => tally.present.add(name),
-                }
-                return Ok(());
+                tally.libraries += u64::from(in_doubt);
+                return Ok(in_doubt);
             }
             match verdict(&text) {
                 Verdict::Later { in_doubt: now } => in_doubt |= now,
@@ -203,37 +206,50 @@ impl<'s> Worker<'s> {
                         &format!("libraries of functions, refused with {text}"),
                         name,
                     );
-                    return Ok(());
+                    return Ok(true);
                 }
             }
             patience.wait(anyhow!("{} replied {text}", self.address))?;
         }
     }
 
-    /// Leaves out those whose keys the target has.
-    fn leave_out_present<T>(
-        &mut self,
-        db: u64,
-        items: &mut Vec<T>,
-        key: impl Fn(&T) -> &Vec<u8>,
-        tally: &mut Tally,
-    ) -> Result<()> {
-        if !self.looks_first {
-            return Ok(());
-        }
+    fn reader(&mut self) -> Result<&mut Reader<'s>> {
+        Ok(match &mut self.reader {
+            Some(reader) => reader,
+            none => none.insert(Reader::new(Side::Target, self.address, self.stop)?),
+        })
+    }
+
+    /// Takes out those whose keys the target has.
+    fn take_present(&mut self, db: u64, items: &mut Vec<Item>) -> Result<Vec<Item>> {
         let mut bytes = Vec::new();
         for item in &*items {
-            request(&mut bytes, &[b"EXISTS", key(item)]);
+            request(&mut bytes, &[b"EXISTS", &item.key]);
         }
-        let answers = self.target.ask(db, &bytes, items.len())?;
-        let mut replies = answers.replies.into_iter();
-        items.retain(|item| {
-            let is_present = replies.next() == Some(Value::Integer(1));
-            if is_present {
-                tally.present.add(key(item));
+        let mut replies = self
+            .target
+            .ask(db, &bytes, items.len())?
+            .replies
+            .into_iter();
+        let is_present = |_: &mut Item| replies.next() == Some(Value::Integer(1));
+        Ok(items.extract_if(.., is_present).collect())
+    }
+
+    /// Counts keys that the target has, and reports those that it has in another state.
+    fn compare(&mut self, db: u64, items: Vec<Item>, tally: &mut Tally) -> Result<()> {
+        if items.is_empty() {
+            return Ok(());
+        }
+        let (keys, ours): (Vec<_>, Vec<_>) = items.into_iter().map(Item::into_found).unzip();
+        for (key, difference) in keys
+            .iter()
+            .zip(self.reader()?.differences(db, &keys, &ours)?)
+        {
+            tally.present.add(key);
+            if let Some(difference) = difference {
+                tally.refuse(&skipped("keys", difference), key);
             }
-            !is_present
-        });
+        }
         Ok(())
     }
 
@@ -288,7 +304,10 @@ impl<'s> Worker<'s> {
 
     /// Restores keys, those that are not taken again and again.
     fn restore(&mut self, db: u64, mut items: Vec<Item>, tally: &mut Tally) -> Result<()> {
-        let mut patience = Patience::new(self.stop);
+        let (mut patience, mut present) = (Patience::new(self.stop), Vec::new());
+        if !self.replace {
+            present = self.take_present(db, &mut items)?;
+        }
         while !items.is_empty() {
             let mut bytes = Vec::new();
             // What has expired on the way is gone.
@@ -310,7 +329,7 @@ impl<'s> Worker<'s> {
                     if item.in_doubt {
                         tally.add_key(item.payload.len());
                     } else {
-                        tally.present.add(&item.key);
+                        present.push(item.clone());
                     }
                     return false;
                 }
@@ -335,14 +354,31 @@ impl<'s> Worker<'s> {
                 patience.wait(anyhow!("{} replied {text}", self.address))?;
             }
         }
-        Ok(())
+        self.compare(db, present, tally)
     }
 }
 
+fn skipped(what: &str, difference: &str) -> String {
+    format!("{what} that already exist, with {difference} (--replace overwrites them)")
+}
+
 impl Item {
+    fn into_found(self) -> (Vec<u8>, Found) {
+        let expires_at = match self.expiry {
+            Expiry::Never => None,
+            Expiry::At(at) => Some(at),
+            Expiry::After(since, ttl) => {
+                Some(now_millis().saturating_add(ttl) - since.elapsed().as_millis() as u64)
+            }
+        };
+        let value = rdb::open_value(&self.payload).ok().and_then(Result::ok);
+        let value = value.map(Vec::from);
+        (self.key, Found { expires_at, value })
+    }
+
     /// Appends the request that restores the key; false if it has expired.
     fn request(&self, replace: bool, out: &mut Vec<u8>) -> bool {
-        let now = super::verify::now_millis();
+        let now = now_millis();
         let (ttl, is_absolute) = match self.expiry {
             Expiry::Never => (0, false),
             Expiry::At(at) => (at, true),
