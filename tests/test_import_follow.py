@@ -224,6 +224,23 @@ def test_a_full_resync_deletes_only_what_the_import_wrote(make_redis, node, foll
     assert target.keys() == ["other"]
 
 
+@pytest.mark.parametrize("options", [[], ["--replace"], ["--flush"]], ids=str)
+def test_following_again_after_the_cut_over_is_refused(make_redis, node, follow, options):
+    server = make_redis(*OPTIONS)
+    source, target = server.client(), node.client()
+    source.set("session", "old")
+    if options:
+        target.set("own", 1)
+    # A pause without other writes is no cut-over.
+    for _ in range(2):
+        follow(url(server), [node], *options).wait_for("caught up").stop()
+    target.set("session", "new")
+    source.delete("session")
+    refusal = imports(url(server), node, "--follow", *options, code=1)
+    assert "since this import ended" in refusal and "--flush" not in refusal
+    assert target.get("session") == "new"
+
+
 def test_an_importer_that_dies_during_the_snapshot_starts_over(make_redis, node, follow):
     server = make_redis(*OPTIONS, "--client-output-buffer-limit", "replica 2mb 2mb 0", "--repl-backlog-size", "1mb")
     source, target = server.client(), node.client()

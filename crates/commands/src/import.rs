@@ -48,7 +48,7 @@ pub static IMPORTED: Command = Command {
         split: Split::Everywhere(Gather::Append),
         ..Spec::EMPTY
     },
-    handler: Handler::Read(|state, args, _| progress(&state.imports.get(args[2], state))),
+    handler: Handler::Read(|state, args, _| progress(state, args[2])),
 };
 
 /// Option: the import starts over; see [`Import::restart`].
@@ -148,8 +148,9 @@ fn cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
     costs.fold(0, usize::saturating_add)
 }
 
-/// `[[sequence, position, foreign databases, is stale, held until, [[reason, count, key] ...]]]`
-fn progress(import: &Import) -> Reply<'static> {
+/// `[[sequence, position, foreign databases, is stale, held until, [[reason, count, key] ...], databases written since the end]]`
+fn progress(state: &ShardState, name: &[u8]) -> Reply<'static> {
+    let import = state.imports.get(name, state);
     let bulk = |bytes: &[u8]| Reply::Bulk(bytes.to_vec().into());
     let refusals = import.refusals.iter().map(|(reason, (count, key))| {
         Reply::Array(vec![bulk(reason), Reply::Integer(*count as i64), bulk(key)])
@@ -161,6 +162,7 @@ fn progress(import: &Import) -> Reply<'static> {
         Reply::Integer(import.is_stale.into()),
         Reply::Integer(import.held_until.millis() as i64),
         Reply::Array(refusals.collect()),
+        Reply::Integer(import.written_since_end(state).into()),
     ])])
 }
 
@@ -192,10 +194,7 @@ fn import(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Appl
         Err(SYNTAX)
     };
     Applied {
-        reply: outcome.map_or_else(
-            |refusal| refusal,
-            |()| progress(&state.imports.get(name, state)),
-        ),
+        reply: outcome.map_or_else(|refusal| refusal, |()| progress(state, name)),
         discarded,
     }
 }

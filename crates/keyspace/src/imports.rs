@@ -69,6 +69,16 @@ impl Import {
         self.began = keyspace.versions.changes();
     }
 
+    /// A bit for each database that others have written to since the last batch, if the importer has ended or long been gone.
+    pub fn written_since_end(&self, keyspace: &Keyspace) -> u16 {
+        let has_ended = self.held_until <= keyspace.stamp;
+        let is_written = |db: &Db| has_ended && keyspace.versions.marks(*db).0 > self.seen;
+        Db::all()
+            .filter(is_written)
+            .map(|db| 1 << db.number())
+            .sum()
+    }
+
     /// Whether the key exists and was last changed before [`Import::restart`].
     pub fn predates(&self, keyspace: &Keyspace, db: Db, key: &[u8]) -> bool {
         let entry = keyspace.entry(db, key);

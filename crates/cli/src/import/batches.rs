@@ -31,6 +31,8 @@ pub(super) struct ShardState {
     pub(super) is_stale: bool,
     /// In Unix milliseconds; in the future while an importer runs.
     pub(super) held_until: u64,
+    /// A bit for each database that others have written to since the import ended.
+    pub(super) written_since_end: u16,
     refusals: Vec<(String, u64, Vec<u8>)>,
 }
 
@@ -45,7 +47,7 @@ impl ShardState {
             Integer(is_stale),
             Integer(held_until),
             Array(refusals),
-            ..,
+            newer @ ..,
         ] = &fields[..]
         else {
             return None;
@@ -67,6 +69,10 @@ impl ShardState {
             foreign: *foreign as u16,
             is_stale: *is_stale != 0,
             held_until: *held_until as u64,
+            written_since_end: match newer {
+                [Integer(databases), ..] => *databases as u16,
+                _ => 0,
+            },
             refusals: refusals.iter().map(refusal).collect::<Option<_>>()?,
         })
     }

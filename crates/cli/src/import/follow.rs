@@ -146,7 +146,9 @@ impl<'s> Follower<'s> {
         };
         // Refused before it costs the source a snapshot, or another importer its claim.
         let (position, _) = resume(&replay.batches);
-        if !position.has_offsets() && !is_own(&position) {
+        if is_own(&position) {
+            replay.check_no_cut_over()?;
+        } else if !position.has_offsets() {
             let occupied = replay.batches.occupied()?;
             replay.must_merge(occupied, true)?;
         }

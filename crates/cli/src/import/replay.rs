@@ -76,6 +76,24 @@ impl<'s> Replay<'s> {
         Ok(true)
     }
 
+    /// For a source that was followed before.
+    ///
+    /// # Errors
+    /// Clients have written to the target since. No flag overrides that, because the same command may have had it all along.
+    pub(super) fn check_no_cut_over(&self) -> Result<()> {
+        let shards = self.batches.shards.iter();
+        let written = shards.fold(0, |all, it| all | it.written_since_end) & self.scope;
+        if written != 0 {
+            bail!(
+                "clients have written to database {} of the target since this import ended, and following the source \
+                 again would overwrite or delete their data; nothing was imported. If the applications have moved, \
+                 the import is complete. Otherwise import into an empty cluster",
+                written.trailing_zeros()
+            );
+        }
+        Ok(())
+    }
+
     /// Starts the import over: removes what an earlier attempt left, or with `merges` keeps all keys until they are replaced.
     pub(super) fn restart(&mut self, merges: bool) {
         if !merges {
