@@ -1,9 +1,130 @@
 """Disasters and operators' slips: copied and stopped data directories, lost passwords, changed secrets, shared names."""
 
+import itertools
+import re
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
 import pytest
 
-from support.resp import ReplyError
+from support.cluster import shard_of, voters
+from support.keys import assert_same, fill
+from support.node import run
+from support.resp import Closed, ReplyError
+from support.waiting import wait_until
 from support.web import wait_for_probe
+
+
+def address(node):
+    return "{}:{}".format(*node.redis_address)
+
+
+def restore(target, *arguments, code=0):
+    done = run("import", *arguments, "--address", address(target), cwd=target.folder, timeout=120)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def files_of(nodes):
+    return {path: hash(path.read_bytes()) for node in nodes for path in node.data.rglob("*") if path.is_file()}
+
+
+def test_stopped_nodes_are_imported_whole_and_left_unchanged(make_cluster, make_node, make_redis):
+    cluster = make_cluster(3, cluster__shards=4, storage__segment_size="1MiB").start()
+    expected, source = make_redis().client(), cluster.nodes[0].client(decode_responses=False)
+    for client in (expected, source):
+        fill(client, 2000)
+        client.save()
+        client.rpush("after the snapshot", 1, 2)
+        client.function_load("#!lua name=lib\nredis.register_function('f', function() return 42 end)")
+    source.config_set("maxmemory-policy", "allkeys-lru")
+    source.acl_setuser("app", enabled=True, passwords="+its own", commands=["+@all"], keys="*")
+    source.config_set("requirepass", "lost")
+    target = make_node(cluster__shards=3).start()
+    assert "is running" in restore(target, cluster.nodes[0].data, code=1)
+    for node in cluster.nodes:
+        node.kill()
+    before = files_of(cluster.nodes)
+
+    restore(target, cluster.nodes[0].data.parent, cluster.nodes[2].data, "--settings")
+    assert_same(expected, target.client(decode_responses=False))
+    assert target.client().fcall("f", 0) == 42
+    assert target.client().config_get("maxmemory-policy") == {"maxmemory-policy": "allkeys-lru"}
+    assert "are equal" in restore(target, cluster.nodes[0].data, cluster.nodes[1].data, "--verify")
+    restore(target, cluster.nodes[0].data, cluster.nodes[1].data, "--users")
+    assert target.client(username="app", password="its own").llen("after the snapshot") == 2
+    assert files_of(cluster.nodes) == before
+
+
+def test_transfers_and_a_resize_in_progress_are_settled(make_cluster, make_node):
+    cluster = make_cluster(3, cluster__shards=4).start()
+    accounts, acknowledged = [f"account:{number}" for number in range(64)], [0] * 8
+    first = cluster.nodes[0].client()
+    first.mset(dict.fromkeys(accounts, 100) | {f"key:{number}": "x" * 1000 for number in range(10_000)})
+
+    def transfer(client):
+        with suppress(Closed, OSError, ReplyError), cluster.nodes[client % 3].connect() as connection:
+            for turn in itertools.count(client):
+                connection.call("MULTI")
+                connection.call("DECRBY", accounts[turn % 64], 7)
+                connection.call("INCRBY", accounts[turn * 5 % 61], 7)
+                connection.call("INCR", f"done:{client}")
+                acknowledged[client] = connection.call("EXEC")[2]
+
+    with ThreadPoolExecutor(len(acknowledged)) as pool:
+        try:
+            clients = [pool.submit(transfer, client) for client in range(len(acknowledged))]
+            wait_until(lambda: "true" in first.execute_command("PICCOLO SHARD RESIZE 2"), "the resize begins")
+            cluster.wait_for(lambda status: not shard_of(status, 0)["slots"] == [[0, 4095]], "slots move")
+            wait_until(lambda: all(acknowledged), "all clients are at work")
+            assert not any(client.done() for client in clients)
+        finally:
+            for node in cluster.nodes:
+                node.kill()
+
+    for pair in itertools.combinations(cluster.nodes, 2):
+        target = make_node().start()
+        assert "already exist" not in restore(target, *(node.data for node in pair))
+        restored = target.client()
+        assert sum(map(int, restored.mget(accounts))) == 6400
+        assert restored.dbsize() == 10_000 + len(accounts) + len(acknowledged)
+        for client, count in enumerate(acknowledged):
+            assert int(restored.get(f"done:{client}")) - count in (0, 1)
+
+
+def test_the_survivors_of_a_lost_majority_give_all_that_they_have(make_cluster, make_node):
+    cluster = make_cluster(5, cluster__shards=6).start().wait_until_balanced()
+    cluster.nodes[0].client().mset({f"key:{number}": number for number in range(600)})
+    status = cluster.wait_until_caught_up()
+    leader = cluster.leader(1)
+    leader.client().set("{last}", "synced")
+    gone = [cluster.named(name) for name in voters(shard_of(status, 1), status) if cluster.named(name) is not leader]
+    for node in cluster.nodes:
+        node.kill()
+    survivors, target = [node.data for node in cluster.others(*gone)], make_node().start()
+    assert re.search("whose majority is not among the directories: .*shard", restore(target, *survivors, code=3))
+    assert target.client().dbsize() == 601
+    assert "shards that none of the directories has" in restore(target, survivors[0], code=3)
+
+
+def test_a_directory_is_read_up_to_a_log_index(make_node):
+    source, target = make_node().start(), make_node().start()
+    for _ in range(10):
+        source.client().incr("counter")
+    source.kill()
+    first, last = map(int, re.search(r"log indexes (\d+) to (\d+)", restore(target, source.data)).groups())
+    assert target.client().get("counter") == "10"
+    restore(target, source.data, "--index", last - 3, "--replace")
+    assert target.client().get("counter") == "7"
+    assert f"they have {first} to {last}" in restore(target, source.data, "--index", f"0:{last + 1}", code=1)
+    assert "no replica" in restore(target, source.data, "--index", "1:5", code=1)
+    other = make_node().start()
+    other.kill()
+    assert "different clusters" in restore(target, source.data, other.data, code=1)
+    assert "not a readable data directory" in restore(target, source.data, "missing", code=1)
+    segment = min((source.data / "log").glob("log-*"))
+    segment.write_bytes(bytes(100) + segment.read_bytes()[100:])
+    assert segment.name in restore(target, source.data, code=1)
 
 
 def test_nodes_that_share_a_name_are_reported(make_cluster):

@@ -6,7 +6,7 @@
 //! Commands cannot be repeated like that. An AOF (`aof`) and `--follow` (`follow`) therefore go through `replay` and
 //! `batches`, which store a `position` in the target together with the writes.
 //!
-//! - `files`, `manifest`, `redis_cluster`: the parts of a source. `config`: users and settings.
+//! - `files`, `manifest`, `directories`, `redis_cluster`: the parts of a source. `config`: users and settings.
 //! - `replica`, `psync`, `spool`: a replication connection. `writes`: the commands in it or in an AOF.
 //! - `verify`, `content`: `--verify`.
 
@@ -14,6 +14,7 @@ mod aof;
 mod batches;
 mod config;
 mod content;
+mod directories;
 mod files;
 mod follow;
 mod manifest;
@@ -34,6 +35,7 @@ mod writes;
 
 use std::fmt;
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex};
@@ -41,6 +43,7 @@ use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use base::ShardId;
 use clap::Args;
 
 use crate::admin::{Ended, NodeToAsk, interrupt};
@@ -48,6 +51,7 @@ use crate::connection_args::SourceTlsArgs;
 use crate::control::Target;
 use crate::progress::Progress;
 use crate::tally::Tally;
+pub use directories::{Origin, Transcode};
 use files::Files;
 use source::Source;
 use verify::Comparison;
@@ -62,16 +66,22 @@ const GLANCE: Duration = Duration::from_millis(100);
 const AFTERWARDS: &str =
     "the import stopped: imported keys remain; run the same command again to resume";
 
-/// Import data from Redis or Valkey: a running server or cluster, an RDB file or an AOF.
+/// Import data from Redis or Valkey: a running server or cluster, an RDB file or an AOF; or from stopped Piccolo nodes.
 ///
 /// Keys keep their value, TTL and database. Existing keys are skipped, so running the same command again resumes an
 /// interrupted import; those with other values are listed, and the exit code is 3. With --follow, the source stays in use until you cut over.
 #[derive(Args, Clone, Debug)]
 pub struct ImportArgs {
-    /// An RDB file or AOF, plain or gzipped; an appendonlydir; - for standard input; or a server or any node of a Redis
+    /// An RDB file or AOF, plain or gzipped; an appendonlydir; a stopped node's data directory; - for standard input; or a server or any node of a Redis
     /// Cluster: HOST:PORT, redis[s]://[USER:PASSWORD@]HOST[:PORT][/DATABASE], unix:///PATH
     #[arg(value_name = "FILE|URL")]
     source: String,
+    /// The data directories of other stopped nodes of the same cluster
+    #[arg(value_name = "DIRECTORY")]
+    directories: Vec<PathBuf>,
+    /// With data directories: read a shard, by default 0, only up to this log index. May be repeated
+    #[arg(long, value_name = "[SHARD:]INDEX", value_parser = directories::parse_index)]
+    index: Vec<(ShardId, u64)>,
     /// Overwrite existing keys
     #[arg(long)]
     replace: bool,
@@ -157,7 +167,7 @@ pub(crate) enum News {
 ///
 /// # Errors
 /// The source cannot be read, or the target takes nothing for too long; what has arrived stays.
-pub fn import(args: &ImportArgs) -> Result<Ended> {
+pub fn import(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Ended> {
     if !args.follow {
         interrupt::say(
             if args.verify {
@@ -168,14 +178,6 @@ pub fn import(args: &ImportArgs) -> Result<Ended> {
             .to_owned(),
         )?;
     }
-    import_to(args, &mut io::stdout().lock())
-}
-
-/// As [`import`], but prints to `out`.
-///
-/// # Errors
-/// Those of [`import`], and those of `out`.
-pub fn import_to(args: &ImportArgs, out: &mut dyn Write) -> Result<Ended> {
     let start = Instant::now();
     let Report {
         source,
@@ -183,7 +185,7 @@ pub fn import_to(args: &ImportArgs, out: &mut dyn Write) -> Result<Ended> {
         comparison,
         users,
         settings,
-    } = run_mode(args)?;
+    } = run_mode(args, transcode)?;
     let mut text = Vec::new();
     if args.node.json {
         let mut json = serde_json::json!({ "source": source });
@@ -208,7 +210,7 @@ pub fn import_to(args: &ImportArgs, out: &mut dyn Write) -> Result<Ended> {
         }
     }
     // The exit code describes the import, whether the report is read or not.
-    if let Err(error) = out.write_all(&text)
+    if let Err(error) = io::stdout().write_all(&text)
         && error.kind() != io::ErrorKind::BrokenPipe
     {
         return Err(error.into());
@@ -222,14 +224,14 @@ pub fn import_to(args: &ImportArgs, out: &mut dyn Write) -> Result<Ended> {
     )
 }
 
-fn run_mode(args: &ImportArgs) -> Result<Report> {
+fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
     let target = Side::Target.of(args.node.target())?;
     if args.verify && !args.follow && (args.replace || args.flush) {
         bail!(
             "--verify without --follow only compares: run the import first, then --verify by itself"
         );
     }
-    let mut report = Report::default();
+    let (mut report, paths) = (Report::default(), directories::named(args)?);
     let source = match Side::Source.of(source::server(args))? {
         Some((seed, db)) if args.follow => {
             let (tally, comparison) = follow::follow(&seed, db, &target, args)?;
@@ -247,6 +249,9 @@ fn run_mode(args: &ImportArgs) -> Result<Report> {
         None if args.follow || args.rescue => {
             let flag = if args.follow { "--follow" } else { "--rescue" };
             bail!("{flag} needs a running server as its source: give redis://HOST:PORT");
+        }
+        None if !paths.is_empty() => {
+            Source::File(Side::Source.of(directories::read(&paths, args, transcode))?)
         }
         None => Source::File(Side::Source.of(Files::open(&args.source, args.allow_truncated))?),
     };

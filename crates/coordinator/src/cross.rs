@@ -37,7 +37,7 @@ pub use batcher::Batcher;
 pub use contenders::Contenders;
 pub use cut::Cut;
 pub(crate) use pipeline::Pipeline;
-pub use recovery::Recovery;
+pub use recovery::{Recovery, settle_stopped};
 
 use crate::host::{META, join_all};
 use crate::{Host, moves, refusals};

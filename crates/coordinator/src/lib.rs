@@ -43,7 +43,7 @@ pub mod settings;
 mod transaction;
 
 pub use batch::{Batch, Pool};
-pub use cross::{Batcher, Contenders, Cut, Recovery};
+pub use cross::{Batcher, Contenders, Cut, Recovery, settle_stopped};
 pub use fence::{Fence, Hold};
 pub use host::{Event, Freshness, Host, NodeHost, Replicas, Timers, View};
 pub use round::{Round, Taken};

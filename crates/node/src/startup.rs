@@ -17,6 +17,7 @@ mod found;
 mod load;
 mod recover;
 mod shards;
+mod stopped;
 mod unclean;
 
 use std::path::{Path, PathBuf};
@@ -27,6 +28,7 @@ pub use found::{empty_keyspace, found, join};
 pub use load::LoadError;
 pub(crate) use load::Loading;
 pub use recover::{Progress, Recovered, RecoveredReplica, recover};
+pub use stopped::{StoppedNode, StoredReplica};
 pub use unclean::UnsyncedMarker;
 
 /// Where a node's log and snapshots are.

@@ -17,13 +17,17 @@ mod security;
 mod signals;
 mod systemd;
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
+use base::ShardId;
 use clap::Parser;
 use cli::admin::{self, Ended};
-use runtime::SteeringError;
+use cli::import::Origin;
+use runtime::{Choice, SteeringError, StoppedCluster};
 use tracing::{error, info, warn};
 
 use crate::args::{Arguments, Command, StartArguments};
@@ -50,7 +54,7 @@ fn main() -> ExitCode {
         Some(Command::Family(arguments)) => ask(admin::family(&arguments, out)),
         Some(Command::Shard(arguments)) => ask(admin::shard(&arguments, out)),
         Some(Command::Export(arguments)) => transfer(cli::export::export(&arguments)),
-        Some(Command::Import(arguments)) => transfer(cli::import::import(&arguments)),
+        Some(Command::Import(arguments)) => transfer(cli::import::import(&arguments, &transcode)),
         Some(Command::Completions { shell }) => {
             ask(manual::print_completions(shell).map(|()| Ended::Well))
         }
@@ -61,6 +65,23 @@ fn main() -> ExitCode {
             ask(cli::bench::run(&arguments, out).map(|()| Ended::Well))
         }
     }
+}
+
+/// See [`cli::import::Transcode`].
+fn transcode(
+    paths: &[PathBuf],
+    indexes: &BTreeMap<ShardId, u64>,
+    out: &mut dyn io::Write,
+) -> anyhow::Result<BTreeMap<ShardId, Option<Origin>>> {
+    let cluster = StoppedCluster::open(paths, indexes)?;
+    server::export_stopped(&cluster, out)?;
+    let origin = |choice: Choice| Origin {
+        directory: choice.directory,
+        indexes: (choice.first, choice.index),
+        has_majority: choice.has_majority,
+    };
+    let shards = cluster.shards.into_iter();
+    Ok(shards.map(|(shard, it)| (shard, it.map(origin))).collect())
 }
 
 /// A node must not go on without one of its threads. The release profile aborts anyway; the dev profile, which the

@@ -39,6 +39,7 @@ mod shared_keyspace;
 mod snapshots;
 mod startup;
 mod steering;
+mod stopped;
 mod store;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -65,6 +66,7 @@ pub use shard::{Commands, Refusal, Response};
 pub use shared_keyspace::{KeyspaceGuard, KeyspaceMetrics};
 pub use startup::{OpenError, Opened};
 pub use steering::{Helm, Steering, SteeringError};
+pub use stopped::{Choice, StoppedCluster, StoppedError};
 pub use store::{Config, ReadGuard, Store};
 
 /// The newest formats that this version reads, as nodes tell each other: one number for all that replicas must

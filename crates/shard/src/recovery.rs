@@ -253,6 +253,19 @@ impl Recovery {
         Ok((shard, self.keyspace))
     }
 
+    /// The state after that entry, whether it is known to be committed or not.
+    ///
+    /// # Errors
+    /// [`RecoveryError::Gap`] or [`RecoveryError::Short`] when the log does not reach it.
+    pub fn into_state_at(mut self, index: u64) -> Result<ShardState, RecoveryError> {
+        self.log.set_hard_state(HardState {
+            commit: index,
+            ..HardState::default()
+        });
+        self.settle()?;
+        Ok(self.keyspace)
+    }
+
     /// What the log does not tell yet of the snapshot that the replica begins with: the process ended between the two.
     ///
     /// Without it the next start would take what the replica appends from now on for a part of what the snapshot contradicts, and

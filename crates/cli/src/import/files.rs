@@ -38,8 +38,8 @@ pub(crate) struct Files {
     pub(super) databases: u16,
     /// Of the uncompressed content.
     pub(super) checksum: Crc,
-    /// What is known to be missing.
-    pub(super) gap: Option<&'static str>,
+    /// What is known to be missing, each with the name of a file or shard.
+    pub(super) gaps: Vec<(&'static str, String)>,
 }
 
 /// One file.
@@ -153,17 +153,30 @@ impl Files {
             files.parts.push(part);
         }
         if manifest.is_none() && !is_whole_aof(path)? {
+            let file_name = path.file_name().unwrap_or_default().display().to_string();
             if is_base && !files.has_commands {
-                files.gap = Some(
-                    "any later writes of a multi-part AOF, of which only the base file is here",
-                );
+                let gap =
+                    "any later writes of a multi-part AOF, of which only the base file is here";
+                files.gaps.push((gap, file_name));
             } else if [".incr.aof", ".base.aof"]
                 .iter()
                 .any(|kind| name.contains(kind))
             {
-                files.gap = Some("the other files of a multi-part AOF, whose manifest is not here");
+                let gap = "the other files of a multi-part AOF, whose manifest is not here";
+                files.gaps.push((gap, file_name));
             }
         }
+        Ok(files)
+    }
+
+    /// Validates an RDB file that this process has written.
+    pub(super) fn of_rdb(name: String, file: File) -> Result<Files> {
+        let mut files = Files {
+            name,
+            ..Files::default()
+        };
+        let (part, _) = files.validate(file, &mut false)?;
+        files.parts.push(part);
         Ok(files)
     }
 

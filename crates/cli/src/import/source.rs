@@ -200,19 +200,8 @@ impl Source {
     /// # Errors
     /// A server cannot be asked.
     pub(crate) fn report_gaps(&self, tally: &mut Tally) -> Result<()> {
-        if let Source::File(Files {
-            gap: Some(gap),
-            name,
-            ..
-        }) = self
-        {
-            tally.refuse(
-                gap,
-                Path::new(name)
-                    .file_name()
-                    .unwrap_or_default()
-                    .as_encoded_bytes(),
-            );
+        if let Source::File(files) = self {
+            (files.gaps.iter()).for_each(|(gap, name)| tally.refuse(gap, name.as_bytes()));
         }
         for Server { target, state, .. } in self.servers() {
             let now =

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{Feature, ShardId};
+use base::{Db, Feature, Format, ShardId};
+use commands::WriteContext;
 use commands::cross::Outcome;
-use commands::cross::commit::{RUN, Standing};
+use commands::cross::commit::{RUN, Run, Standing};
 use commands::cross::protocol::{self, AWAIT, COMMIT, FORGET, HOLDING, RELEASE, RESOLVE};
-use keyspace::TransactionId;
+use keyspace::{Decision, ShardState, TransactionId};
 
 use super::commit::{seal, with_ids};
 use super::{ask, ask_all, request, send, send_all};
@@ -158,6 +159,26 @@ impl Sweep {
     }
 }
 
+/// Ends the transactions of a shard that does not run, as a `Sweep` would. `decisions` are those of all shards.
+pub fn settle_stopped(
+    state: &mut ShardState,
+    format: Format,
+    decisions: &BTreeMap<TransactionId, Decision>,
+) {
+    state.set_format(format);
+    for id in Vec::from_iter(state.locks.holders().map(|holder| holder.id)) {
+        let (command, argument) = match decisions.get(&id).map(|it| (it.time, it.skipped.clone())) {
+            Some((time, Some(skipped))) => (&RUN, Run { id, time, skipped }.encode(true, &[])),
+            Some((time, None)) => (&COMMIT, protocol::commit_argument(id, time)),
+            None => (&RELEASE, protocol::ids_argument([id])),
+        };
+        let (db, stamp) = (Db::default(), state.stamp());
+        let args = [command.spec.name.as_bytes(), &argument];
+        commands::apply(state, command, &args, WriteContext { db, stamp, seed: 0 });
+    }
+    state.reset_format();
+}
+
 /// Seals a transaction at all its `participants`. One decision makes `shard` run it, and none at all releases it there.
 async fn settle(host: &impl Host, id: TransactionId, shard: ShardId, participants: &[ShardId]) {
     host.note(Event::Recovered);
@@ -219,9 +240,8 @@ async fn resolve(host: &impl Host, id: TransactionId, shards: &[ShardId]) {
 mod tests {
     use std::rc::Rc;
 
-    use base::{Clock, Db, Format, SlotMap, Timestamp};
-    use commands::WriteContext;
-    use keyspace::{Claim, Decision, ShardState};
+    use base::{Clock, SlotMap, Timestamp};
+    use keyspace::Claim;
     use node::Lease;
 
     use super::*;

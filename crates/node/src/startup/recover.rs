@@ -288,7 +288,7 @@ fn forget_leftovers<D: Disk>(
     Ok(left_behind)
 }
 
-fn unfit((shard, replica): Key, source: RecoveryError) -> OpenError {
+pub(super) fn unfit((shard, replica): Key, source: RecoveryError) -> OpenError {
     OpenError::Recovery {
         shard,
         replica,
@@ -313,7 +313,7 @@ fn empty(
 }
 
 /// A recovery from the head of a snapshot, without its content yet.
-fn begin<D: Disk>(
+pub(super) fn begin<D: Disk>(
     snapshots: &Snapshots<D>,
     id: SnapshotId,
     config: &mut dyn FnMut(ShardId, ReplicaId) -> shard::Config,
@@ -329,7 +329,7 @@ fn begin<D: Disk>(
     Ok((recovery, meta, bytes))
 }
 
-fn load<D: Disk>(
+pub(super) fn load<D: Disk>(
     snapshots: &Snapshots<D>,
     id: SnapshotId,
     progress: &dyn Fn(Progress),

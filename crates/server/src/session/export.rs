@@ -15,7 +15,9 @@ use coordinator::acl::{DEFAULT, Users, setting_of};
 use coordinator::capture::CaptureError;
 use coordinator::refusals;
 use keyspace::Settings;
-use runtime::{CAPTURES_MAX, CapturedShard, Core, Store, SystemClock};
+use runtime::{
+    CAPTURES_MAX, CapturedShard, Core, StoppedCluster, StoppedError, Store, SystemClock,
+};
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tracing::{info, warn};
@@ -119,6 +121,26 @@ impl Export {
         out.write_all(marker.as_bytes())?;
         out.flush()
     }
+}
+
+/// Writes the file that an export of that cluster would give, with its users and settings. `out` should be buffered.
+///
+/// # Errors
+/// Those of [`StoppedCluster::read`] and of `out`.
+pub fn export_stopped(cluster: &StoppedCluster, out: impl Write) -> Result<(), StoppedError> {
+    let mut file = RdbFile::new(out, SystemClock.now())?;
+    cluster.read(&mut |shard, index, mut state| {
+        let mut snapshot = Vec::new();
+        state.begin_snapshot();
+        while !state.snapshot_step(usize::MAX, &mut snapshot) {}
+        file.shard(shard, index, io::Cursor::new(snapshot), |settings| {
+            ExportedConfig {
+                users: Some(users(settings)),
+                settings: Some(changed_settings(settings)),
+            }
+        })
+    })?;
+    Ok(file.finish()?.flush()?)
 }
 
 async fn dump_functions(core: &Core) -> Result<Vec<u8>, Reply<'static>> {

@@ -1,0 +1,199 @@
+//! The state of a cluster as the data directories of its stopped nodes have it.
+//!
+//! Each shard comes from the replica that would win an election, with all of its log. Open transactions end as after a restart.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use base::ShardId;
+use keyspace::ShardState;
+use meta::{ClusterMap, Role};
+use node::startup::{OpenError, StoppedNode, StoredReplica};
+use thiserror::Error;
+use wal::{DataDir, Holder, ReadOnlyDisk};
+
+/// Why the directories cannot be read.
+#[derive(Debug, Error)]
+pub enum StoppedError {
+    /// A process has it locked.
+    #[error("the node of {} is running: stop it, or give its address as the source", .0.display())]
+    Running(PathBuf),
+    /// A file is missing or damaged.
+    #[error("cannot read {}; leave it out if other directories have its shards", .0.display())]
+    Unreadable(PathBuf, #[source] Box<OpenError>),
+    /// Two of them have maps of different clusters.
+    #[error("{} and {} belong to different clusters", .0.display(), .1.display())]
+    Clusters(PathBuf, PathBuf),
+    /// None has a cluster map.
+    #[error("none of the directories belongs to a cluster")]
+    NoCluster,
+    /// No replica has that state.
+    #[error("no directory has shard {} at log index {index}; they have {}", shard.0, listed(ranges))]
+    Index {
+        /// As asked for.
+        shard: ShardId,
+        /// As asked for.
+        index: u64,
+        /// The first and last index of each replica.
+        ranges: Vec<(u64, u64)>,
+    },
+    /// The receiver of a state has failed.
+    #[error("cannot write a temporary file (see TMPDIR)")]
+    Output(#[from] io::Error),
+}
+
+fn listed(ranges: &[(u64, u64)]) -> String {
+    let ranges = ranges
+        .iter()
+        .map(|(first, last)| format!("{first} to {last}"));
+    ranges
+        .reduce(|all, next| format!("{all}, {next}"))
+        .unwrap_or("no replica of it".into())
+}
+
+/// Where a shard's state comes from.
+#[derive(Clone, Copy, Debug)]
+pub struct Choice {
+    /// The position of the directory.
+    pub directory: usize,
+    /// The log index of the oldest state that it has.
+    pub first: u64,
+    /// That of the state which is read.
+    pub index: u64,
+    /// Whether the directories have a majority of the shard's voters, and so each write that it has acknowledged.
+    pub has_majority: bool,
+}
+
+/// See the module.
+pub struct StoppedCluster {
+    nodes: Vec<(PathBuf, StoppedNode<ReadOnlyDisk>)>,
+    map: ClusterMap,
+    /// `None` for a shard of which no directory has a replica.
+    pub shards: BTreeMap<ShardId, Option<Choice>>,
+}
+
+impl StoppedCluster {
+    /// Chooses the replicas. A shard in `indexes` is read only up to that entry. Nothing is written to the directories.
+    ///
+    /// # Errors
+    /// [`StoppedError`].
+    pub fn open(
+        paths: &[PathBuf],
+        indexes: &BTreeMap<ShardId, u64>,
+    ) -> Result<StoppedCluster, StoppedError> {
+        let mut nodes = Vec::new();
+        for path in paths.iter().cloned() {
+            if DataDir::holder(&path) != Holder::Nobody {
+                return Err(StoppedError::Running(path));
+            }
+            match StoppedNode::open(Arc::new(ReadOnlyDisk), &path) {
+                Ok(node) => nodes.push((path, node)),
+                Err(error) => return Err(StoppedError::Unreadable(path, error.into())),
+            }
+        }
+        let maps = || {
+            nodes
+                .iter()
+                .filter_map(|(path, node)| Some((path, node.map.as_ref()?)))
+        };
+        let (newest, map) = maps()
+            .max_by_key(|(_, map)| map.epoch)
+            .ok_or(StoppedError::NoCluster)?;
+        if let Some((other, _)) = maps().find(|(_, other)| other.cluster != map.cluster) {
+            return Err(StoppedError::Clusters(newest.clone(), other.clone()));
+        }
+        let (map, shards) = (map.clone(), BTreeMap::new());
+        let mut cluster = StoppedCluster { nodes, map, shards };
+        for shard in cluster
+            .map
+            .shard_ids()
+            .chain(indexes.keys().copied())
+            .collect::<Vec<_>>()
+        {
+            let choice = cluster.choose(shard, indexes.get(&shard).copied())?;
+            if choice.is_some() || cluster.map.serving_shards().any(|it| it == shard) {
+                cluster.shards.insert(shard, choice);
+            }
+        }
+        Ok(cluster)
+    }
+
+    fn choose(&self, shard: ShardId, index: Option<u64>) -> Result<Option<Choice>, StoppedError> {
+        let stored = self.nodes.iter().enumerate();
+        let stored = stored.filter_map(|(at, (_, node))| Some((at, *node.replicas.get(&shard)?)));
+        let stored: Vec<_> = stored
+            .filter(|(_, it)| self.map.is_current(shard, it.snapshot.replica))
+            .collect();
+        let range = |it: &StoredReplica| (it.snapshot.index, it.last.1);
+        let fits = |it: &StoredReplica| {
+            index.is_none_or(|index| (it.snapshot.index..=it.last.1).contains(&index))
+        };
+        let best = stored
+            .iter()
+            .filter(|(_, it)| fits(it))
+            .max_by_key(|(_, it)| it.last);
+        if let (None, Some(index)) = (best, index) {
+            let ranges = stored.iter().map(|(_, it)| range(it)).collect();
+            return Err(StoppedError::Index {
+                shard,
+                index,
+                ranges,
+            });
+        }
+        let voters = self
+            .map
+            .placements_of(shard)
+            .filter(|(_, it)| it.role == Role::Voter);
+        let (present, missing): (Vec<_>, Vec<_>) = voters
+            .partition(|(replica, _)| stored.iter().any(|(_, it)| it.snapshot.replica == *replica));
+        Ok(best.map(|(directory, best)| Choice {
+            directory: *directory,
+            first: best.snapshot.index,
+            index: index.unwrap_or(best.last.1),
+            has_majority: present.len() > missing.len(),
+        }))
+    }
+
+    /// Passes on the state of each shard, with its log index. Only the shards of one directory, and those with open transactions,
+    /// are in memory at once.
+    ///
+    /// # Errors
+    /// [`StoppedError::Unreadable`], and those of `visit`.
+    pub fn read(
+        &self,
+        visit: &mut dyn FnMut(ShardId, u64, ShardState) -> io::Result<()>,
+    ) -> Result<(), StoppedError> {
+        let (mut decisions, mut open) = (BTreeMap::new(), Vec::new());
+        for (directory, (path, node)) in self.nodes.iter().enumerate() {
+            let chosen = self.shards.iter().filter_map(|(shard, choice)| {
+                Some((*shard, choice.filter(|it| it.directory == directory)?.index))
+            });
+            let indexes: BTreeMap<_, _> = chosen.collect();
+            if indexes.is_empty() {
+                continue;
+            }
+            let unreadable =
+                |error: OpenError| StoppedError::Unreadable(path.clone(), error.into());
+            for (shard, state) in node.states_at(&indexes).map_err(unreadable)? {
+                decisions.extend(
+                    state
+                        .locks
+                        .decisions
+                        .iter()
+                        .map(|(id, it)| (*id, it.clone())),
+                );
+                match state.locks.is_empty() {
+                    true => visit(shard, indexes[&shard], state)?,
+                    false => open.push((shard, indexes[&shard], state)),
+                }
+            }
+        }
+        for (shard, index, mut state) in open {
+            coordinator::settle_stopped(&mut state, self.map.format(), &decisions);
+            visit(shard, index, state)?;
+        }
+        Ok(())
+    }
+}
