@@ -2,6 +2,7 @@
 
 import itertools
 import re
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -75,7 +76,7 @@ def test_transfers_and_a_resize_in_progress_are_settled(make_cluster, make_node)
         try:
             clients = [pool.submit(transfer, client) for client in range(len(acknowledged))]
             wait_until(lambda: "true" in first.execute_command("PICCOLO SHARD RESIZE 2"), "the resize begins")
-            cluster.wait_for(lambda status: not shard_of(status, 0)["slots"] == [[0, 4095]], "slots move")
+            cluster.wait_for(lambda status: shard_of(status, 0)["slots"] != [[0, 4095]], "slots move")
             wait_until(lambda: all(acknowledged), "all clients are at work")
             assert not any(client.done() for client in clients)
         finally:
@@ -125,6 +126,55 @@ def test_a_directory_is_read_up_to_a_log_index(make_node):
     segment = min((source.data / "log").glob("log-*"))
     segment.write_bytes(bytes(100) + segment.read_bytes()[100:])
     assert segment.name in restore(target, source.data, code=1)
+
+
+def copy_directory(original, copy):
+    copy.settings["node.name"] = original.settings["node.name"]
+    path = copy.folder / "data" / f"node-{copy.settings['discovery.bind_port']}"
+    original.pause()
+    shutil.copytree(original.data, path)
+    original.resume()
+    return path
+
+
+@pytest.mark.parametrize("secret", [{}, {"discovery__secret": "the secret of the cluster"}], ids=["open", "secret"])
+def test_copies_of_running_nodes_are_refused_and_can_become_a_new_cluster(make_cluster, secret):
+    production, drill = make_cluster(3, **secret).start(), make_cluster(3, **secret)
+    production.nodes[0].client().set("key", "value")
+    before = production.wait_until_caught_up()
+    copies = list(map(copy_directory, production.nodes, drill.nodes))
+    for node in drill.nodes:
+        node.spawn()
+    for number, node in enumerate(drill.nodes):
+        assert node.wait() == 4 and f"which runs at {production.peer_address(number)}" in node.log_text()
+    after = production.wait_until_ok().status()
+    assert {it["address"] for it in after["nodes"]} == {it["address"] for it in before["nodes"]}
+    assert not any("empty data directory" in node.log_text(1000) for node in production.nodes)
+    fresh = make_cluster(3).start()
+    restore(fresh.nodes[0], *copies)
+    assert fresh.nodes[1].client().get("key") == "value"
+
+
+def test_peers_keep_a_running_node_and_accept_it_at_a_new_address_once_it_has_stopped(make_cluster):
+    cluster = make_cluster(3).start()
+    original = cluster.others(cluster.leader())[0]
+    original.client().set("key", "value")
+    cluster.wait_until_caught_up()
+    moved = cluster.add()
+    # Without its map, the copy does not know where to look for the original.
+    path = copy_directory(original, moved)
+    (path / "map").unlink()
+    moved.spawn().wait_for_text("is in use by another process")
+    moved.kill()
+    assert original.client().incr("counter") == 1
+    assert cluster.peer_address(3) not in str(cluster.wait_until_ok().status())
+
+    cluster.stop(original)
+    shutil.rmtree(path)
+    original.data.rename(path)
+    moved.start()
+    status = cluster.wait_for(lambda now: cluster.is_ok(now) and cluster.peer_address(3) in str(now), "it has moved")
+    assert len(status["nodes"]) == 3 and moved.client().get("key") == "value"
 
 
 def test_nodes_that_share_a_name_are_reported(make_cluster):

@@ -8,18 +8,22 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::{Moment, Timestamp};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep_until, timeout};
 use tracing::{Level, debug};
 
-use crate::HostAddr;
 use crate::connection::{self, Ended};
 use crate::dialling::{Dialling, Next};
-use crate::greeting::Side;
+use crate::directory::ConnectionId;
+use crate::greeting::{Greeting, Side};
 use crate::listener;
 use crate::own_address::is_own;
+use crate::session::{GREETING_TIMEOUT, Session};
 use crate::shared::{Shared, stopped};
 use crate::transport::{Tls, Transport};
+use crate::{Config, HangUp, HostAddr, LocalNode};
 
 /// How long a connection to one address may take to be made.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -77,7 +81,12 @@ enum Connected {
 }
 
 /// Resolves anew and tries all addresses. The error is that of the last.
-async fn connect(host: &HostAddr, shared: &Shared, is_quiet: bool) -> Result<Connected, DialError> {
+async fn connect(
+    host: &HostAddr,
+    bound: SocketAddr,
+    tls: Option<&Tls>,
+    is_quiet: bool,
+) -> Result<Connected, DialError> {
     let level = if is_quiet { Level::DEBUG } else { Level::INFO };
     log_at!(level, %host, "connecting");
     let addresses = match timeout(RESOLVE_TIMEOUT, lookup_host((host.host(), host.port()))).await {
@@ -85,16 +94,12 @@ async fn connect(host: &HostAddr, shared: &Shared, is_quiet: bool) -> Result<Con
         Ok(Err(error)) => return Err(DialError::NotResolved(error)),
         Ok(Ok(addresses)) => addresses.collect::<Vec<_>>(),
     };
-    if !addresses.is_empty()
-        && addresses
-            .iter()
-            .all(|&address| is_own(shared.bound, address))
-    {
+    if !addresses.is_empty() && addresses.iter().all(|&address| is_own(bound, address)) {
         return Ok(Connected::Myself);
     }
     let mut last = DialError::NoAddress;
     for address in addresses {
-        match open(address, shared.tls.as_ref()).await {
+        match open(address, tls).await {
             Ok((stream, tls)) => {
                 log_at!(level, %host, remote = %address, tls, "connected");
                 return Ok(Connected::To(stream, address));
@@ -136,6 +141,51 @@ async fn connect_to(address: SocketAddr) -> Result<TcpStream, DialError> {
     Ok(stream)
 }
 
+/// Whether another process with this node's id answers at `host`. It admits nobody and is not admitted. `bound` is this node's listener.
+pub async fn runs_at(
+    config: &Config,
+    local: &LocalNode,
+    bound: SocketAddr,
+    host: &HostAddr,
+) -> bool {
+    let connected = connect(host, bound, config.tls.as_ref(), true).await;
+    let Ok(Connected::To(
+        Transport {
+            mut reader,
+            mut writer,
+        },
+        _,
+    )) = connected
+    else {
+        return false;
+    };
+    let secret = config.secret.clone();
+    let own = Greeting {
+        to: Some(local.node_id),
+        nonce: (secret.as_ref()).map(|it| it.nonce(local.run_nonce, ConnectionId(u64::MAX))),
+        ..Greeting::of(local, local.cluster_id, 0, Side::Dialled)
+    };
+    let now = Moment {
+        wall: Timestamp::ZERO,
+        monotonic: Duration::ZERO,
+    };
+    let mut session = Session::with_secret(own, secret, config.heartbeat, now);
+    let refusal = async {
+        loop {
+            writer.write_all(&session.take_output()).await.ok()?;
+            writer.flush().await.ok()?;
+            (reader.read_buf(session.read_buffer()).await.ok()).filter(|count| *count > 0)?;
+            if let Some(answer) = session.poll(now).transpose() {
+                return answer.err();
+            }
+        }
+    };
+    matches!(
+        timeout(GREETING_TIMEOUT, refusal).await,
+        Ok(Some(HangUp::IdInUse(_)))
+    )
+}
+
 /// Follows a plan until it ends or the node stops.
 pub(crate) async fn dial(shared: Arc<Shared>, mut plan: Dialling) {
     let mut stop = shared.stop.subscribe();
@@ -160,7 +210,7 @@ pub(crate) async fn dial(shared: Arc<Shared>, mut plan: Dialling) {
             }
             Next::Connect(host) => {
                 tokio::select! {
-                    connected = connect(&host, &shared, plan.is_failing()) => {
+                    connected = connect(&host, shared.bound, shared.tls.as_ref(), plan.is_failing()) => {
                         follow(&shared, &mut plan, host, connected).await;
                     }
                     () = stopped(&mut stop) => return,

@@ -11,7 +11,7 @@
 //!   before, even where this side has not noticed yet.
 //! - A higher incarnation takes the place of a lower one, whose connections are hung up on. A lower one than
 //!   was ever seen or heard of is refused, and so is another process of the same: each start of a data
-//!   folder has an incarnation of its own, so that is a copy.
+//!   folder has an incarnation of its own, so that is a copy. A process that is alive keeps its id against one at another address.
 //! - A peer that is lost is forgotten when another takes its address, or when room is needed; its
 //!   incarnation is not.
 
@@ -189,7 +189,7 @@ impl Directory {
         remote: Option<SocketAddr>,
     ) -> Result<Admission, HangUp> {
         let node_id = greeting.node_id;
-        self.check_incarnation(greeting)?;
+        self.check_incarnation(greeting, remote)?;
         let index = match self.index(node_id) {
             Some(index) => index,
             None => {
@@ -240,11 +240,21 @@ impl Directory {
         Ok(admission)
     }
 
-    fn check_incarnation(&self, greeting: &Greeting) -> Result<(), HangUp> {
+    fn check_incarnation(
+        &self,
+        greeting: &Greeting,
+        remote: Option<SocketAddr>,
+    ) -> Result<(), HangUp> {
         let (node_id, theirs) = (greeting.node_id, greeting.incarnation);
         // One that turned out to be an old copy stands in nobody's way.
         let is_no_copy = |peer: &&Peer| self.incarnations.are_of(node_id, &peer.lineage);
         let known = self.peer(node_id).filter(is_no_copy);
+        let runs_elsewhere = known.is_some_and(|peer| {
+            let ips = peer.status.remote.zip(remote);
+            let has_moved = peer.status.address != greeting.advertised
+                || ips.is_some_and(|(a, b)| a.ip() != b.ip());
+            has_moved && peer.is_alive() && !peer.is_stopping
+        });
         let known = known.map(|peer| &peer.status);
         let remembered = self.incarnations.highest(node_id);
         let seen = remembered.max(known.map(|known| known.incarnation));
@@ -256,16 +266,17 @@ impl Directory {
                 seen,
             },
             _ if is_copy => Refusal::OldCopy { node_id },
-            _ if known.is_some_and(|known| {
-                known.incarnation == theirs && known.run_nonce != greeting.run_nonce
-            }) =>
-            {
-                Refusal::NodeIdInUse {
-                    node_id,
-                    incarnation: theirs,
+            _ => match known.filter(|known| known.run_nonce != greeting.run_nonce) {
+                Some(&PeerStatus { incarnation, .. })
+                    if incarnation == theirs || runs_elsewhere =>
+                {
+                    Refusal::NodeIdInUse {
+                        node_id,
+                        incarnation,
+                    }
                 }
-            }
-            _ => return Ok(()),
+                _ => return Ok(()),
+            },
         };
         Err(HangUp::Refused(refusal))
     }

@@ -13,6 +13,8 @@ use crate::message::{Goodbye, Refused};
 
 /// The code of [`Refusal::Stranger`].
 const STRANGER: u16 = 2;
+/// That of [`Refusal::NodeIdInUse`].
+const ID_IN_USE: u16 = 3;
 const COMPARE_CLUSTERS: &str = "either may hold data; compare them with `piccolo status`";
 
 /// Why this node does not want to be connected to another. The text is logged here and, in a frame, sent
@@ -37,8 +39,8 @@ pub enum Refusal {
     },
     /// The other says it has a node id that is in use.
     #[error(
-        "node id {node_id} is in use by another process (incarnation {}): was a data directory copied? Each node \
-         needs its own; start the copy with an empty data directory",
+        "node id {node_id} is in use by another process (incarnation {}): was a data directory copied? The running \
+         node keeps its id; stop the copy",
         incarnation.0
     )]
     NodeIdInUse {
@@ -103,7 +105,7 @@ impl Refusal {
         match self {
             Refusal::Version { .. } => 1,
             Refusal::Stranger { .. } => STRANGER,
-            Refusal::NodeIdInUse { .. } => 3,
+            Refusal::NodeIdInUse { .. } => ID_IN_USE,
             Refusal::TooManyPeers { .. } => 4,
             Refusal::TooManyConnections { .. } => 5,
             Refusal::OldIncarnation { .. } => 6,
@@ -138,6 +140,9 @@ pub enum HangUp {
     /// The other refused this node.
     #[error("refused by the peer: {0}")]
     RefusedBy(String),
+    /// The same, because another process has its id.
+    #[error("refused by the peer: {0}")]
+    IdInUse(String),
     /// No greeting came in time.
     #[error("no handshake within {0:?}")]
     NoGreeting(Duration),
@@ -199,6 +204,7 @@ pub enum HangUp {
 impl HangUp {
     pub(crate) fn refused_by(refused: Refused) -> HangUp {
         HangUp::RefusedBy(match refused.code {
+            ID_IN_USE => return HangUp::IdInUse(refused.text),
             // The text of protocol 1.0 advises emptying a data directory, whichever side reads it.
             STRANGER => format!("the two nodes belong to different clusters: {COMPARE_CLUSTERS}"),
             _ => refused.text,

@@ -66,6 +66,7 @@ mod shared;
 mod status;
 mod transport;
 
+pub use dialer::runs_at;
 pub use driver::{Peers, StartError, start};
 pub use foreign::{ClusterSummary, ForeignNode};
 pub use hang_up::{HangUp, Refusal};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::bail;
 use base::layout::Versioned;
 use base::{Incarnation, Lineage, NodeId};
-use runtime::ClusterMap;
+use runtime::{ClusterMap, SteeringError};
 use tracing::{info, warn};
 use wal::{DataDir, Holder, Identity, RunId};
 
@@ -212,8 +212,7 @@ fn start_identity(folder: &DataDir) -> anyhow::Result<Identity> {
 /// An identity that was restored from a copy does not know what the cluster has noted since of its folder, whose other files are no
 /// copy: the map among them tells.
 fn as_noted(mut identity: Identity, folder: &DataDir) -> Identity {
-    let map = folder.load_map().ok().flatten();
-    let map = map.and_then(|bytes| ClusterMap::decode(&bytes).ok());
+    let map = stored_map(folder);
     let noted = map.as_ref().and_then(|map| map.nodes.get(&identity.node));
     if let Some(noted) = noted
         && !identity.lineage.includes(noted.mark, noted.incarnation)
@@ -227,4 +226,34 @@ fn as_noted(mut identity: Identity, folder: &DataDir) -> Identity {
         identity.incarnation = identity.incarnation.max(noted.incarnation);
     }
     identity
+}
+
+fn stored_map(folder: &DataDir) -> Option<ClusterMap> {
+    ClusterMap::decode(&folder.load_map().ok()??).ok()
+}
+
+/// Keeps a copy of a running node's directory from taking part. Its peers refuse it too, but copies of a majority would accept each
+/// other, and replace any node that restarts.
+///
+/// # Errors
+/// This node has changed its address, and still runs at the former one.
+pub(crate) async fn refuse_copy(
+    folder: &DataDir,
+    config: &peer::Config,
+    local: &peer::LocalNode,
+    bound: SocketAddr,
+) -> Result<(), SteeringError> {
+    let entry = stored_map(folder).and_then(|mut map| map.nodes.remove(&local.node_id));
+    let former = entry.and_then(|entry| entry.address.parse().ok());
+    match former.filter(|former| *former != local.advertised) {
+        Some(former) if peer::runs_at(config, local, bound, &former).await => {
+            Err(SteeringError::Refused(format!(
+                "{} is a copy of the data directory of node {}, which runs at {former}. To move that node, stop it first. To \
+             make a new cluster of copies, start nodes with empty data directories and give the copies to `piccolo import`",
+                folder.path().display(),
+                local.node_id
+            )))
+        }
+        _ => Ok(()),
+    }
 }

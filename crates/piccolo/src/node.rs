@@ -5,7 +5,7 @@
 //! 1. the log, from the configuration (`logging.rs`, before this module);
 //! 2. the peer port, because it names the folder (`bind.rs`);
 //! 3. the folder `node-<peer port>` (`folder.rs`), locked, and the identity in it, with the next incarnation on disk
-//!    before anything is said to anybody;
+//!    before anything is said to anybody; a copy of a running node's folder ends here;
 //! 4. the port for clients, because other nodes are told where it is; nobody is let in yet;
 //! 5. the cores, which serve clients: the first on the main thread, the others on threads of their own;
 //! 6. recovery of what the node held, which logs its progress; if it takes long, clients can connect meanwhile (`loading.rs`);
@@ -17,7 +17,7 @@
 //! To stop, it hands over what it leads, then ends the cores, the log and the peers.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,7 +26,6 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use base::{Clock, NodeId};
-use peer::Peers;
 use runtime::{Core, Helm, Steering, Store, SystemClock};
 use server::{Arrivals, Links, NodeFacts, Server};
 use tokio::runtime::{LocalOptions, LocalRuntime};
@@ -111,6 +110,16 @@ pub(crate) fn run(
         "this node"
     );
 
+    let runtime = new_runtime()?;
+    let (peer_config, local) =
+        peer_settings(&config, certificates, &identity, &node_name, peer_address);
+    runtime.block_on(folder::refuse_copy(
+        &folder,
+        &peer_config,
+        &local,
+        peer_address,
+    ))?;
+
     let (client_ports, ports) = ClientPorts::bind(&mut config, certificates)?;
     let redis_address = client_ports.address;
     let (http_listener, http_address) = http::bind(&mut config)?.unzip();
@@ -154,11 +163,10 @@ pub(crate) fn run(
     }
     let (first_core, cores) = start_cores(&store, &server, ports, &opened, &end)?;
 
-    let runtime = new_runtime()?;
     let serving = runtime.spawn_local(first_core.serve());
     let load = {
         let control = control_config(&config, &identity, &node_name, peer_address, redis_address);
-        let (store, folder, identity) = (Arc::clone(&store), Arc::clone(&folder), identity.clone());
+        let (store, folder) = (Arc::clone(&store), Arc::clone(&folder));
         let on_failure = move |failure: &str| drop(failed.send_replace(Some(failure.to_owned())));
         move || Steering::start(store, folder, identity, control, on_failure)
     };
@@ -166,15 +174,13 @@ pub(crate) fn run(
     let (steering, helm) = runtime.block_on(admission.load(stop.clone(), load))??;
     let peers = {
         let _entered = runtime.enter();
-        start_peers(
-            &config,
-            certificates,
-            &identity,
-            node_name,
-            peer_listener,
-            peer_address,
-            &store,
-        )?
+        let (listener, store) = (
+            tokio::net::TcpListener::from_std(peer_listener)?,
+            Arc::clone(&store),
+        );
+        peer::start(peer_config, local, listener, move |event| {
+            store.on_peer_event(event);
+        })?
     };
     store.set_peers(peers.clone());
     linked.get_or_init(|| (peers.clone(), helm.clone()));
@@ -381,15 +387,13 @@ fn listens_first(config: &Config, peer: SocketAddr) -> Duration {
     }
 }
 
-fn start_peers(
+fn peer_settings(
     config: &Config,
     certificates: Option<&tls::Certificates>,
     identity: &Identity,
-    name: String,
-    listener: TcpListener,
+    name: &str,
     address: SocketAddr,
-    store: &Arc<Store>,
-) -> anyhow::Result<Peers> {
+) -> (peer::Config, peer::LocalNode) {
     let secret = config.discovery.secret.as_ref();
     let other = (config.discovery.other_secret.as_ref()).map(|it| it.reveal());
     let settings = peer::Config {
@@ -404,14 +408,11 @@ fn start_peers(
         incarnation: identity.incarnation,
         lineage: identity.lineage,
         cluster_id: identity.cluster,
-        name,
+        name: name.to_owned(),
         advertised: config.advertise(address),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    let listener = tokio::net::TcpListener::from_std(listener)?;
-    let store = Arc::clone(store);
-    let on_event = move |event| store.on_peer_event(event);
-    Ok(peer::start(settings, local, listener, on_event)?)
+    (settings, local)
 }
 
 fn new_server(
