@@ -105,6 +105,8 @@ pub struct Shard {
     routes: BTreeMap<u64, NodeId>,
     /// When other members last answered this replica, while it led.
     answered: BTreeMap<u64, Duration>,
+    /// The learner that is promoted if it answers before that time.
+    promoting: Option<(ReplicaId, Duration)>,
     /// For how long they refuse their votes, as they told.
     elections: BTreeMap<u64, Duration>,
     snapshots: snapshots::Snapshots,
@@ -206,6 +208,7 @@ impl Shard {
             now,
             routes: BTreeMap::new(),
             answered: BTreeMap::new(),
+            promoting: None,
             elections: BTreeMap::new(),
             snapshots: snapshots::Snapshots::default(),
             filling: filling::Filling::default(),

@@ -90,9 +90,19 @@ impl Shard {
 
     /// Proposes a change of members. One that is done already is none: so it can be asked for again.
     ///
+    /// A sole voter proposes a promotion only when the learner next answers.
+    ///
     /// # Errors
     /// [`ChangeRefused`].
     pub fn change_members(&mut self, change: MemberChange) -> Result<(), ChangeRefused> {
+        self.propose_members(change, false)
+    }
+
+    fn propose_members(
+        &mut self,
+        change: MemberChange,
+        is_on_answer: bool,
+    ) -> Result<(), ChangeRefused> {
         if !self.is_leader() {
             return Err(ChangeRefused::NotLeader);
         }
@@ -126,6 +136,12 @@ impl Shard {
                 if is_gone || needs_snapshot || matched + CAUGHT_UP_ENTRIES < self.last_index() {
                     return Err(ChangeRefused::NotCaughtUp);
                 }
+                // The second voter is indispensable until the third has come, so it must be alive at the last moment.
+                if self.membership().voter_count() == 1 && !is_on_answer {
+                    self.promoting = Some((replica, self.now + 2 * self.config.heartbeat));
+                    self.raft.ping();
+                    return Ok(());
+                }
             }
             MemberChange::Remove { replica } => {
                 if replica == self.config.replica {
@@ -140,6 +156,16 @@ impl Shard {
         self.raft
             .propose_conf_change(change.payload(), change.to_raft())
             .map_err(|_| ChangeRefused::InProgress)
+    }
+
+    /// Proposes the promotion that waits for this replica's answer, if one does.
+    pub(super) fn promote_on_answer(&mut self, sender: u64) {
+        if let Some((replica, until)) = self.promoting.take_if(|it| it.0 == ReplicaId(sender))
+            && self.now < until
+        {
+            // If it is refused, it is asked for again.
+            let _ = self.propose_members(MemberChange::Promote { replica }, true);
+        }
     }
 
     pub(super) fn apply_members(&mut self, change: MemberChange) {

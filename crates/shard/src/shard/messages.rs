@@ -112,6 +112,7 @@ impl Shard {
             self.thrift.heard(sender, progress.matched, is_watched);
             self.answered.insert(sender, now);
             self.disks.heard(sender, lowest_priority);
+            self.promote_on_answer(sender);
         }
         Ok(())
     }

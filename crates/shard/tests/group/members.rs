@@ -133,7 +133,13 @@ fn a_learner_that_is_gone_gets_no_vote() {
     assert_eq!(refused, Err(ChangeRefused::NotCaughtUp));
     world.restart(2, gone);
     world.run(Duration::from_millis(300));
+    // Its connection stays open, and its last answer is recent.
+    world.isolate(2);
     assert_eq!(world.replica(leader).shard.change_members(promote), Ok(()));
+    world.run(Duration::from_millis(300));
+    assert_eq!(role(&mut world, leader, 2), Some(Role::Learner));
+    world.write(leader, 1, &["set", "k", "v"]);
+    assert_eq!(world.outcome(leader, 1), Some(Ok(vec![Reply::Ok])));
 }
 
 #[test]
