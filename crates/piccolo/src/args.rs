@@ -137,6 +137,7 @@ Exit codes:
   3          `status`: the cluster state is not `ok`; `verify`: not all replicas were found equal;
              `import`: some data was not imported, or differs; `export`: the file is not a snapshot;
              `health`: the node is not ready
+  4          the node was removed, or its cluster refuses it for good
   130, 143   immediate exit on a second SIGINT or SIGTERM";
 
 #[cfg(test)]
