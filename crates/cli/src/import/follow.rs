@@ -146,9 +146,10 @@ impl<'s> Follower<'s> {
         };
         // Refused before it costs the source a snapshot, or another importer its claim.
         let (position, _) = resume(&replay.batches);
-        if is_own(&position) {
+        // The source may be reached at another address.
+        if is_own(&position) || position.has_offsets() {
             replay.check_no_cut_over()?;
-        } else if !position.has_offsets() {
+        } else {
             let occupied = replay.batches.occupied()?;
             replay.must_merge(occupied, true)?;
         }
