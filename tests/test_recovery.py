@@ -35,6 +35,9 @@ def test_stopped_nodes_are_imported_whole_and_left_unchanged(make_cluster, make_
     expected, source = make_redis().client(), cluster.nodes[0].client(decode_responses=False)
     for client in (expected, source):
         fill(client, 2000)
+        # The two servers are filled at different times.
+        for key in ("expires", "hash"):
+            client.expireat(key, 4_000_000_000)
         client.save()
         client.rpush("after the snapshot", 1, 2)
         client.function_load("#!lua name=lib\nredis.register_function('f', function() return 42 end)")
