@@ -164,7 +164,7 @@ impl Shard {
             && self.now < until
         {
             // If it is refused, it is asked for again.
-            let _ = self.propose_members(MemberChange::Promote { replica }, true);
+            let _refused = self.propose_members(MemberChange::Promote { replica }, true);
         }
     }
 
