@@ -153,6 +153,8 @@ def test_a_script_outlasts_every_timeout_without_an_election_or_an_error(make_cl
     with ExitStack() as stack:
         clients = [stack.enter_context(cluster.others(cluster.leader())[0].connect())]
         start_endless_script(cluster, clients[0], "EVAL")
+        # Until a follower has begun the script, it may rightly answer a read.
+        wait_until(lambda: all(node.busy_workers() for node in cluster.nodes), "the script runs on every node", 30)
         for node in cluster.nodes:
             for name in ("GET", "INCR"):
                 clients.append(stack.enter_context(node.connect()))
