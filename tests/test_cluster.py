@@ -317,17 +317,20 @@ def assert_done(cluster, holds):
 
 def test_status_is_told_by_any_node(make_cluster, piccolo):
     cluster = make_cluster(3, cluster__shards=4).start()
+
+    def settled_status(node):
+        """A shard has no term while its leadership is transferred, which can follow a status that looks balanced."""
+        status = json.loads(piccolo(cluster, node, "status", "--json").stdout)
+        leaders = {each["leader_name"] if each["term"] else None for each in status["shards"]}
+        return status if leaders == {"n1", "n2", "n3"} else None
+
     for node in cluster.nodes:
-        # While leaderships move, who leads is not known for moments.
-        spread = lambda status: {leader_name(status, shard) for shard in range(4)} == {"n1", "n2", "n3"}
-        heard = lambda status: all(each["term"] for each in status["shards"])
-        cluster.wait_for(lambda status: spread(status) and heard(status), "leaders are spread and tell of themselves", node=node)
+        status = wait_until(lambda: settled_status(node), "every node leads a shard, and every shard has a leader", 30)
         shown = piccolo(cluster, node, "status")
         assert shown.returncode == 0, shown.stderr
         assert ": ok" in shown.stdout.splitlines()[0]
         for words in ("n1", "n2", "n3", cluster.peer_address(0), "shard", "voters"):
             assert words in shown.stdout, shown.stdout
-        status = json.loads(piccolo(cluster, node, "status", "--json").stdout)
         assert [shard["shard"] for shard in status["shards"]] == [0, 1, 2, 3]
         for shard in status["shards"]:
             assert voters(shard, status) == ["n1", "n2", "n3"]
