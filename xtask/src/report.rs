@@ -173,11 +173,12 @@ impl fmt::Display for Report {
         }
         let elapsed = self.started.elapsed().as_secs_f64();
         writeln!(f, "{:width$}  {elapsed:39.1} s", "total")?;
-        for name in self.rows.iter().flat_map(|row| &row.counts.failed) {
-            writeln!(f, "FAILED {name}")?;
-        }
         for (name, reason) in self.rows.iter().flat_map(|row| &row.counts.skipped) {
             writeln!(f, "SKIPPED {name}: {reason}")?;
+        }
+        // Last, so that the end of a long log shows them.
+        for name in self.rows.iter().flat_map(|row| &row.counts.failed) {
+            writeln!(f, "FAILED {name}")?;
         }
         let passed: usize = self.rows.iter().map(|row| row.counts.passed).sum();
         let skipped: usize = self.rows.iter().map(|row| row.counts.skipped.len()).sum();
