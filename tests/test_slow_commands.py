@@ -153,8 +153,8 @@ def test_a_script_outlasts_every_timeout_without_an_election_or_an_error(make_cl
     with ExitStack() as stack:
         clients = [stack.enter_context(cluster.others(cluster.leader())[0].connect())]
         start_endless_script(cluster, clients[0], "EVAL")
-        # Until a follower has begun the script, it may rightly answer a read.
-        wait_until(lambda: all(node.busy_workers() for node in cluster.nodes), "the script runs on every node", 30)
+        # Between its slice and its trial, other commands rightly run. Only the trial lasts long enough to be reported.
+        cluster.wait_for(lambda status: status["shards"][0]["busy"], "the leader runs the script as a trial")
         for node in cluster.nodes:
             for name in ("GET", "INCR"):
                 clients.append(stack.enter_context(node.connect()))
