@@ -186,7 +186,9 @@ def test_a_long_read_costs_a_node_nothing_that_it_leads(make_cluster):
         once = time.monotonic() - began
     # Longer than it takes until others are elected, or until a silent peer is given up.
     times = int(3 / once) + 1
-    before = term()
+    # A slow disk can silence a node while it bootstraps.
+    losses = lambda: leader.log_text(last=1000).count("lost a peer")
+    before, lost_before = term(), losses()
     for node in (leader, follower):
         with node.connect(timeout=120) as reader, leader.connect(timeout=120) as other:
             reader.send(command("LCS", "{k}a", "{k}b", "LEN") * times)
@@ -197,7 +199,7 @@ def test_a_long_read_costs_a_node_nothing_that_it_leads(make_cluster):
             assert other.call("INCR", "counter") > 0
             assert [reader.reply() for _ in range(times)] == [10999] * times
     assert term() == before, "nobody else was elected"
-    assert "lost a peer" not in leader.log_text(last=1000)
+    assert losses() == lost_before
 
 
 def test_scan_gives_every_key_once_at_least(make_cluster):
