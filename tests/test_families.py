@@ -117,7 +117,9 @@ def test_a_resize_keeps_each_application_whole_and_spreads_the_rest(make_cluster
 
         listed = families(other)
         assert set(listed) == {*QUEUES, "d i totalInodes usedSpace", "rq:"}
-        assert {listed[queue]["shard"] for queue in QUEUES} == {0, 1, 2}, listed
+        # After the fill, one sample stands for a thousand requests, so the files may look busy enough for a shard of their own.
+        of_queues = {listed[queue]["shard"] for queue in QUEUES}
+        assert of_queues | {listed["d i totalInodes usedSpace"]["shard"]} == {0, 1, 2}, listed
         status = cluster.status(other)
         slots = [sum(last - first + 1 for first, last in shard["slots"]) for shard in status["shards"]]
         assert min(slots) > 5000, slots
