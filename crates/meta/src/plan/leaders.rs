@@ -125,6 +125,10 @@ impl Leaders {
         for edge in edges {
             by_source.entry(edge.from).or_default().push(edge);
         }
+        // A node with more would have to pass one on.
+        for edges in by_source.values_mut() {
+            edges.sort_by_key(|edge| self.of(edge.to));
+        }
         let mut most: Vec<NodeId> = view.serving().collect();
         most.retain(|&node| self.of(node) >= fewest + 2);
         most.sort_by_key(|&node| (Reverse(self.of(node)), node));

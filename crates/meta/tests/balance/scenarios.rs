@@ -445,6 +445,21 @@ fn leaderships_are_evened_out() {
 }
 
 #[test]
+fn a_leadership_goes_straight_to_the_node_with_the_fewest() {
+    for leaders in [[1, 1, 1, 2], [1, 1, 1, 3], [3, 3, 3, 1], [3, 3, 3, 2]] {
+        let mut model = Model::founded(3, 4, 3, 0);
+        model.settle();
+        for (state, node) in model.shards.values_mut().zip(leaders) {
+            let mut members = state.membership.members().iter();
+            state.leader = members.find(|it| it.node.0 == node).map(|it| it.replica);
+        }
+        let steps = model.pass(20);
+        assert!(matches!(steps[..], [Step::Lead { .. }]), "{steps:?}");
+        model.assert_settled(3);
+    }
+}
+
+#[test]
 fn leaderships_move_along_chains() {
     each(4, 8, 3, |model| {
         // Node 1 leads three shards and node 3 one, but none of the three has a voter on node 3.
