@@ -25,6 +25,7 @@ pub(crate) mod unlocked;
 
 use std::ops::{Deref, Range};
 use std::rc::Rc;
+use std::time::Duration;
 
 use base::{Db, Format, Rng, ShardId, SlotMap, SlotRange, Timestamp};
 use commands::cross::protocol::{self, AWAIT};
@@ -42,7 +43,9 @@ pub use recovery::{Recovery, settle_stopped};
 use crate::host::{META, join_all};
 use crate::{Host, moves, refusals};
 
-/// How often a command may wait for locks without the wait ending. A leader reports that every 500 ms.
+/// A leader reports after this time that a wait for locks has not ended.
+const WAIT: Duration = Duration::from_millis(500);
+/// How often a command may wait so long.
 const WAITS_MAX: u32 = 20;
 
 /// A decoded command.
@@ -272,11 +275,36 @@ impl<H: Host> Context<'_, H> {
             return Err(Refusal::Busy);
         }
         let argument = protocol::await_argument(id, or_granted);
-        let Outcome::Ready(now) = ask(self.host, shard, &AWAIT, &argument).await? else {
+        let Outcome::Ready(now) = self.ask(shard, &AWAIT, &argument).await? else {
             self.waits += 1;
             return Ok(None);
         };
         Ok(Some(now))
+    }
+
+    /// Runs a step on locks. It waits for a leader even if the client has hung up, but not after [`Context::timed_out`].
+    async fn ask(
+        &self,
+        shard: ShardId,
+        step: &Command,
+        argument: &[u8],
+    ) -> Result<Outcome, Refusal> {
+        let mut commands = request(step, argument);
+        if let Some(timed_out) = &self.timed_out {
+            commands.set_hang_up(timed_out);
+        }
+        Ok(Outcome::of(step, send(self.host, shard, commands).await?))
+    }
+
+    /// Sends a step whose argument is the transaction's id to these shards.
+    async fn tell(
+        &self,
+        step: &Command,
+        id: TransactionId,
+        shards: &[ShardId],
+    ) -> Vec<Result<Outcome, Refusal>> {
+        let argument = protocol::ids_argument([id]);
+        join_all(shards.iter().map(|shard| self.ask(*shard, step, &argument))).await
     }
 }
 
@@ -310,22 +338,6 @@ pub(crate) async fn ask(
 ) -> Result<Outcome, Refusal> {
     let reply = send(host, shard, request(step, argument)).await?;
     Ok(Outcome::of(step, reply))
-}
-
-/// Sends a command whose argument is the transaction's id to these shards.
-async fn tell(
-    host: &impl Host,
-    command: &Command,
-    id: TransactionId,
-    shards: &[ShardId],
-) -> Vec<Result<Outcome, Refusal>> {
-    let argument = protocol::ids_argument([id]);
-    join_all(
-        shards
-            .iter()
-            .map(|shard| ask(host, *shard, command, &argument)),
-    )
-    .await
 }
 
 /// As [`send_all`], for requests of one step.

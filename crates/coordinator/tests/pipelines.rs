@@ -54,6 +54,8 @@ struct Cluster {
     pushed_in_wait: Cell<Option<&'static str>>,
     /// While it is set, shard 1 does not vote and sleeps pass at once. The value tells whether that shard has a leader.
     silence: Cell<Option<bool>>,
+    /// The step that it does not answer meanwhile.
+    silent_step: &'static str,
     /// Shard 1 answers a kill as it does while it runs a script that has written.
     objects_to_kill: Cell<bool>,
     last_error: RefCell<String>,
@@ -84,6 +86,7 @@ impl Cluster {
             has_timed_out: Cell::new(false),
             pushed_in_wait: Cell::new(None),
             silence: Cell::new(None),
+            silent_step: "prepare",
             objects_to_kill: Cell::new(false),
             last_error: RefCell::default(),
             routing: RefCell::new(Rc::new(SlotMap::even(2))),
@@ -232,7 +235,7 @@ impl Host for Cluster {
             commands,
         });
         poll_fn(move |_| match self.silence.get() {
-            Some(_) if (shard.0, name) == (1, "prepare") => Poll::Pending,
+            Some(_) if (shard.0, name) == (1, self.silent_step) => Poll::Pending,
             _ => Poll::Ready(response.take().unwrap()),
         })
     }

@@ -265,8 +265,10 @@ impl Staging<'_> {
         let holder = blocker.and_then(|id| state.locks.holder(id));
         let is_recent = holder.is_some_and(|it| state.stamp().since(it.since) < RECENT);
         Err(match holder.and_then(|it| it.vote.as_ref()) {
-            // It is sealed, or has queued and needs several more rounds.
-            Some(vote) if vote.is_sealed || !vote.is_cast() && !is_recent => Verdict::Locked,
+            // It may wait for a shard that is down.
+            Some(vote) if vote.is_sealed => Verdict::Alone,
+            // It has queued, and needs several more rounds.
+            Some(vote) if !vote.is_cast() && !is_recent => Verdict::Locked,
             Some(vote) if is_recent && !vote.marks.is_empty() => Verdict::Contended,
             _ => Verdict::Conflict,
         })

@@ -2,12 +2,13 @@
 //!
 //! Connections add their commands to a `draft` as its `member`s. One batch of `writes` at a time collects its votes, and one of
 //! `reads` is in flight. The next batch takes all that has arrived meanwhile, so no timer delays a request.
-//! Members with hot keys go to the `arbiter`, and large batches of reads also to `followers`.
+//! Members with hot keys go to the `arbiter` and then are `queued` together, and large batches of reads also to `followers`.
 
 pub(crate) mod arbiter;
 mod draft;
 pub(crate) mod followers;
 pub(super) mod member;
+pub(super) mod queued;
 mod reads;
 mod writes;
 
@@ -55,6 +56,11 @@ pub struct Batcher {
     /// The transactions whose decisions each shard may drop, and since when.
     done: RefCell<BTreeMap<ShardId, (Duration, Vec<TransactionId>)>>,
     is_flushing: Cell<bool>,
+    /// They go next once the thread's transaction has left the queues of locks.
+    waiters: RefCell<Vec<queued::Waiter>>,
+    is_queued: Cell<bool>,
+    /// Until then, a transaction that only reads begins by taking locks, because a slow one has read in vain.
+    pub(super) reads_lock_until: Cell<Duration>,
     /// Those that have not begun.
     tasks: RefCell<VecDeque<contenders::Task>>,
     /// The number of batches of writes that have begun and not ended.
@@ -77,6 +83,7 @@ pub(super) struct Lane {
 enum Job {
     Write(Draft),
     Read(Draft),
+    Queue(Vec<queued::Waiter>),
     Contend(contenders::Task),
     Flush,
 }
@@ -106,6 +113,7 @@ impl Batcher {
                 writes::run(host, draft).await;
                 batcher.running.update(|it| it - 1);
             }
+            Job::Queue(waiters) => Box::pin(queued::run(host, waiters)).await,
             Job::Read(draft) => reads::run(host, draft).await,
             Job::Contend(task) => Box::pin(task.run(host)).await,
             Job::Flush => batcher.flush(host).await,
@@ -141,7 +149,9 @@ impl Batcher {
 
     fn next_job(&self) -> Option<Job> {
         let flushes = || !self.done.borrow().is_empty() && !self.is_flushing.replace(true);
+        let queues = || !self.waiters.borrow().is_empty() && !self.is_queued.replace(true);
         (self.writes.next().map(Job::Write))
+            .or_else(|| queues().then(|| Job::Queue(queued::take(&mut self.waiters.borrow_mut()))))
             .or_else(|| self.reads.next().map(Job::Read))
             .or_else(|| self.tasks.borrow_mut().pop_front().map(Job::Contend))
             .or_else(|| flushes().then_some(Job::Flush))

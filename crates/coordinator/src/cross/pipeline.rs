@@ -367,6 +367,11 @@ impl Run<'_> {
             return self.request(context, shard, &calls[..1]).await;
         }
         let limit = scopes.len();
+        if (self.halts > 0 || self.contended == Some(next))
+            && let Some(outcome) = Box::pin(self.run_hot(context)).await
+        {
+            return outcome;
+        }
         if let Some(count) = self.speculable(context, limit) {
             return Box::pin(self.run_speculated(context, count)).await;
         }

@@ -19,7 +19,7 @@ use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
 
 use super::plan::{Failure, Plan};
-use super::{Call, Context, ask_all, tell};
+use super::{Call, Context, ask_all};
 use crate::{Event, Host, libraries, refusals};
 
 /// After this many attempts, the client gets `TRYAGAIN`.
@@ -29,6 +29,12 @@ pub(super) const TIMEOUT_MS: u64 = 1500;
 const TIMEOUT_MS_MAX: u64 = 48_000;
 /// The most time that a long speculation adds to the timeouts of its commit.
 const ALLOWANCE_MAX: Duration = Duration::from_secs(10);
+/// A batch or an attempt that takes longer is slow.
+pub(super) const SLOW: Duration = Duration::from_millis(100);
+/// The longest time for which reads begin by taking locks after a slow one has met a conflict.
+const LOCKED_READS_MAX: Duration = Duration::from_secs(30);
+/// How many of a command's [waits](super::WAITS_MAX) a transaction of several clients may take.
+pub(super) const SHARED_WAITS: u32 = 2;
 /// So many shards are asked for their locks at once.
 const WINDOW: usize = 32;
 /// The most keys that a transaction locks on one shard.
@@ -49,17 +55,35 @@ pub(super) async fn run<H: Host>(
     let queued: Vec<Call<'_>> =
         Call::all(if is_exec { call.args[2] } else { call.bytes }).collect();
     let mut transaction = Transaction::new(if is_exec { call.args[1] } else { &[] });
-    if queues {
+    let (host, only_reads) = (
+        context.host,
+        queued.iter().all(|it| it.mode() == Mode::Shared),
+    );
+    let (start, lock_until) = (host.monotonic(), &host.batcher().reads_lock_until);
+    let mut is_cautious = !queues && only_reads && start < lock_until.get();
+    if queues || is_cautious {
         transaction.claim_named_keys(&queued, &context.slots);
     }
     for _ in 0..ATTEMPTS_MAX {
-        return match transaction.attempt(context, || Body::of(&queued)).await {
+        let is_optimistic = only_reads && !transaction.has_claims();
+        let outcome = transaction.attempt(context, || Body::of(&queued)).await;
+        // Slow reads hold up the entries of their shards, also those of the transactions that they lose against.
+        let took = host.monotonic().saturating_sub(start);
+        if is_optimistic && took >= SLOW && matches!(outcome, Err(Failure::Conflict)) {
+            lock_until.set(start + took + LOCKED_READS_MAX.min(4 * took));
+        }
+        return match outcome {
             Ok(replies) if is_exec => Ok(Reply::Array(replies)),
             Ok(mut replies) => Ok(replies.swap_remove(0)),
             Err(Failure::Conflict | Failure::Again | Failure::Halted(_)) => continue,
             Err(Failure::Watched) => Ok(Reply::NullArray),
             Err(Failure::Error(error)) if is_exec => Ok(refusals::exec_aborted(&error)),
             Err(Failure::Error(error)) => Ok(error),
+            // Locks take log entries, and the read may need none.
+            Err(Failure::Refused(Refusal::DiskFull)) if std::mem::take(&mut is_cautious) => {
+                transaction.claims.clear();
+                continue;
+            }
             Err(Failure::Refused(refusal)) => Err(refusal),
             Err(Failure::RepliesLost(_)) => Err(Refusal::Uncertain),
         };
@@ -83,6 +107,19 @@ pub(super) async fn run_stretch<H: Host>(
     let outcome = transaction.attempt(context, || Body::of(calls)).await;
     (context.is_stretch, context.waits) = (false, waits);
     outcome
+}
+
+/// Tries one command of each of several clients as one transaction, once, like a stretch that queues. `body` picks those of the `calls`
+/// that run once it has the locks of all.
+pub(super) async fn run_shared<'b, H: Host>(
+    context: &mut Context<'_, H>,
+    calls: &[Call<'_>],
+    body: impl FnOnce() -> Body<'b>,
+) -> Result<Vec<Reply<'static>>, Failure> {
+    let mut transaction = Transaction::shared();
+    transaction.claim_named_keys(calls, &context.slots);
+    (context.is_stretch, context.waits) = (true, super::WAITS_MAX - SHARED_WAITS);
+    transaction.attempt(context, body).await
 }
 
 /// The commands of an attempt.
@@ -115,7 +152,7 @@ impl<'b> Body<'b> {
 
 pub(super) struct Transaction<'t> {
     watched: &'t [u8],
-    /// Its commands are those of [blocked clients](super::contenders), for whom nothing is taken once they have hung up.
+    /// Its commands are those of several clients, such as [blocked ones](super::contenders), for whom nothing is done once they have hung up.
     is_shared: bool,
     /// The locks that earlier attempts needed.
     claims: BTreeMap<ShardId, Claim>,
@@ -196,13 +233,8 @@ impl<'t> Transaction<'t> {
             context.host.note(Event::Conflict);
         }
         // No decision was asked for, or it was a definite no.
-        tell(
-            context.host,
-            &RELEASE,
-            id,
-            &std::mem::take(&mut self.holding),
-        )
-        .await;
+        let holding = std::mem::take(&mut self.holding);
+        context.tell(&RELEASE, id, &holding).await;
         match outcome {
             Err(Failure::Halted(Halt::Again)) if self.all_vote(context) => {
                 self.has_older_shard = true;
@@ -243,6 +275,11 @@ impl<'t> Transaction<'t> {
         id: &mut TransactionId,
         body: impl FnOnce() -> Body<'b>,
     ) -> Result<Vec<Reply<'static>>, Failure> {
+        // It must not hold the locks of one shard while it waits for another's leader.
+        if self.claims.len() > 1 && self.all_vote(context) {
+            let leaderless = self.claims.keys().filter(|it| !context.host.is_led(**it));
+            leaderless.for_each(|it| context.host.batcher().writes.silence.set(*it, true));
+        }
         votes::await_silent(context, self.claims.keys().copied()).await?;
         let locked_at = self.lock(context, *id).await?;
         // Slots may have moved while it waited, and none can while it holds whole shards.
@@ -253,6 +290,9 @@ impl<'t> Transaction<'t> {
         let mut plan = Plan::new(id.nonce, self.watched, &context.slots, locked_at);
         plan.hold(context.host, *id, &self.holding);
         let (body, start) = (body(), context.host.monotonic());
+        if self.is_shared && body.calls.is_empty() {
+            return Err(Failure::Again);
+        }
         let built = plan.build(context, body.calls).await;
         // A read of all keys needs these locks anyway. Without them, each batch of a move would send it back to its start.
         let mut claims = plan.work.values().map(|it| it.claim_with(Mode::Shared));
@@ -380,7 +420,7 @@ impl<'t> Transaction<'t> {
             next = queued.map_or(end, |at| at + 1);
             if let Some(at) = queued {
                 // The attempt ends unless all are confirmed: a late release would drop a lock that it has taken again.
-                for outcome in tell(context.host, &RELEASE, id, &shards[next..end]).await {
+                for outcome in context.tell(&RELEASE, id, &shards[next..end]).await {
                     outcome.map_err(|refusal| failure_of_vote(context, refusal))?;
                 }
                 self.holding.truncate(next);
@@ -402,7 +442,7 @@ impl<'t> Transaction<'t> {
         let _timer = context.host.time_lock_wait();
         loop {
             if std::mem::replace(&mut has_waited, true) {
-                let renewed = tell(context.host, &RENEW, id, &self.holding).await;
+                let renewed = context.tell(&RENEW, id, &self.holding).await;
                 for vote in renewed.into_iter().flatten() {
                     self.accept(context, vote)?;
                 }

@@ -95,6 +95,95 @@ fn a_locked_key_holds_back_only_the_rest_of_its_own_pipeline() {
     assert_eq!(*seen.borrow(), [true, false, true]);
 }
 
+/// Another transaction holds `{b}hot` until someone waits in its queue.
+fn with_hot_key() -> Cluster {
+    let (mut cluster, mut claim) = (Cluster::new(), Claim::default());
+    claim.add(Some(b"{b}hot"), Mode::Exclusive);
+    cluster.step(0, &LOCK, &protocol::lock_argument(OTHER, 1500, &claim));
+    cluster.fault = Box::new(|cluster, _, name, _| {
+        if name == "await" && cluster.requests.borrow().contains(&"lock") {
+            cluster.step(0, &RELEASE, &protocol::ids_argument([OTHER]));
+        }
+        None
+    });
+    cluster
+}
+
+#[test]
+fn the_clients_of_a_hot_key_queue_for_it_as_one_transaction() {
+    let cluster = with_hot_key();
+    let pipelines = Vec::from_iter((0..20).map(|at| format!("mset {{b}}hot {at} a {at}")));
+    assert_eq!(cluster.send_all(&mut sessions(20), &pipelines), ["Ok"; 20]);
+    let requests = cluster.requests();
+    let queued = "lock await lock prepare prepare run run";
+    assert_eq!(&requests[requests.find("lock").unwrap()..], queued);
+    assert_eq!(cluster.send("mget {b}hot a"), ["19 19"]);
+    assert!(cluster.is_unlocked());
+}
+
+#[test]
+fn a_key_that_stays_locked_fails_only_its_own_clients_in_a_shared_queue() {
+    let (cluster, mut claim) = (with_hot_key(), Claim::default());
+    claim.add(Some(b"{a}stuck"), Mode::Exclusive);
+    cluster.step(1, &LOCK, &protocol::lock_argument(OTHER, 1500, &claim));
+    let pipelines = ["mset {b}hot 1 a 1", "mset b 2 {a}stuck 2"].map(String::from);
+    let replies = cluster.send_all(&mut sessions(2), &pipelines);
+    assert_eq!(replies, ["Ok", "TRYAGAIN"]);
+    assert_eq!(cluster.send("mget {b}hot a b"), ["1 1 Null"]);
+}
+
+#[test]
+fn a_shared_queue_leaves_out_a_client_that_has_timed_out() {
+    let (mut cluster, mut sessions) = (with_hot_key(), sessions(2));
+    let (release, hang_up) = (cluster.fault, sessions[1].hang_up.clone());
+    cluster.fault = Box::new(move |cluster, shard, name, commands| {
+        if name == "await" {
+            cluster.monotonic.update(|it| it + Duration::from_secs(1));
+            hang_up.give_up();
+            hang_up.set();
+        }
+        release(cluster, shard, name, commands)
+    });
+    let pipelines = ["mset {b}hot 1 a 1", "mset {b}hot 2 {a}late 2"].map(String::from);
+    let replies = cluster.send_all(&mut sessions, &pipelines);
+    assert_eq!(replies, ["Ok", "CLUSTERDOWN"]);
+    assert_eq!(cluster.send("mget {b}hot {a}late"), ["1 Null"]);
+}
+
+#[test]
+fn a_shared_queue_lets_its_clients_go_if_a_leader_does_not_answer() {
+    let mut cluster = with_hot_key();
+    let release = cluster.fault;
+    cluster.silent_step = "lock";
+    cluster.fault = Box::new(move |cluster, shard, name, commands| {
+        match (shard.0, name) {
+            (1, "lock") if !cluster.requests.borrow().contains(&"release") => {
+                cluster.silence.set(Some(true));
+            }
+            // Only a client that has left the queue sends this.
+            (_, "batch-stage") => cluster.silence.set(None),
+            _ => {}
+        }
+        release(cluster, shard, name, commands)
+    });
+    let pipelines = ["mset {b}hot 1 a 1", "mset {b}hot 1 {a}other 1"].map(String::from);
+    assert_eq!(cluster.send_all(&mut sessions(2), &pipelines), ["Ok"; 2]);
+    assert!(cluster.is_unlocked());
+}
+
+#[test]
+fn a_transaction_queues_for_no_lock_while_one_of_its_shards_has_no_leader() {
+    let mut cluster = with_hot_key();
+    cluster.silence.set(Some(false));
+    cluster.fault = Box::new(|_, shard, name, _| {
+        (shard == ShardId(1) && !name.starts_with("batch")).then_some(Refusal::Unreachable)
+    });
+    cluster.requests();
+    assert_eq!(cluster.send("mget {b}hot a"), ["CLUSTERDOWN"]);
+    let requests = cluster.requests();
+    assert!(!requests.contains("lock"), "{requests}");
+}
+
 #[test]
 fn of_two_transactions_that_watch_and_write_one_key_one_fails() {
     let (cluster, mut sessions) = (Cluster::new(), sessions(3));

@@ -46,7 +46,7 @@ impl Contention {
     }
 }
 
-/// As [`member::run`] for commands that write, in the arbiter's batch.
+/// As [`member::run`], in the arbiter's batch of writes.
 pub(crate) async fn forward(
     (calls, arbiter): (&Arc<Endpoint>, NodeId),
     commands: &[Call<'_>],

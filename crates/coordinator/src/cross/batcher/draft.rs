@@ -56,7 +56,7 @@ pub(super) struct Member {
     /// The number of replies that are neither here nor lost.
     awaited: usize,
     /// Taken when it gets its answer.
-    mailbox: Option<Rc<Mailbox>>,
+    mailbox: Option<Rc<Mailbox<Answer>>>,
     /// Random.
     pub(super) seed: u64,
     pub(super) trace: Option<Trace>,
@@ -75,14 +75,27 @@ pub(super) struct Answer {
     pub(super) replies: Vec<Option<Reply<'static>>>,
 }
 
-#[derive(Default)]
-pub(super) struct Mailbox {
-    answer: Cell<Option<Answer>>,
+pub(super) struct Mailbox<T> {
+    answer: Cell<Option<T>>,
     waker: Cell<Option<Waker>>,
 }
 
-impl Mailbox {
-    pub(super) async fn answer(&self) -> Answer {
+impl<T> Default for Mailbox<T> {
+    fn default() -> Mailbox<T> {
+        Mailbox {
+            answer: Cell::new(None),
+            waker: Cell::new(None),
+        }
+    }
+}
+
+impl<T> Mailbox<T> {
+    pub(super) fn put(&self, answer: T) {
+        self.answer.set(Some(answer));
+        self.waker.take().into_iter().for_each(Waker::wake);
+    }
+
+    pub(super) async fn answer(&self) -> T {
         poll_fn(|context| {
             self.answer.take().map_or_else(
                 || {
@@ -104,12 +117,11 @@ impl Member {
 
     fn answer(&mut self) {
         if let Some(mailbox) = self.mailbox.take() {
-            mailbox.answer.set(Some(Answer {
+            mailbox.put(Answer {
                 units: self.accepted().len(),
                 verdict: self.refused.map(|(_, verdict)| verdict),
                 replies: std::mem::take(&mut self.replies),
-            }));
-            mailbox.waker.take().into_iter().for_each(Waker::wake);
+            });
         }
     }
 }
@@ -125,8 +137,8 @@ impl Draft {
         commands: usize,
         seed: u64,
         client: Option<usize>,
-    ) -> Rc<Mailbox> {
-        let (mailbox, first) = (Rc::<Mailbox>::default(), self.units.len() as u32);
+    ) -> Rc<Mailbox<Answer>> {
+        let (mailbox, first) = (Rc::<Mailbox<_>>::default(), self.units.len() as u32);
         self.members.push(Member {
             units: first..first,
             refused: None,
@@ -196,9 +208,14 @@ impl Draft {
         (units.into_iter()).for_each(|unit| self.refuse(unit, verdict));
     }
 
-    /// The number of units that are skipped for contention, and that of all.
+    /// The number of units that are skipped for the locks of others, and that of all.
     pub(super) fn contention(&self) -> (usize, usize) {
-        let contended = |member: &&Member| matches!(member.refused, Some((_, Verdict::Contended)));
+        let contended = |member: &&Member| {
+            matches!(
+                member.refused,
+                Some((_, Verdict::Contended | Verdict::Locked))
+            )
+        };
         let skipped = |member: &Member| member.units.len() - member.accepted().len();
         (
             self.members.iter().filter(contended).map(skipped).sum(),

@@ -18,7 +18,7 @@ use shard::Refusal;
 
 use super::{Failure, NOSCRIPT, Plan, TOO_LARGE, has};
 use crate::Host;
-use crate::cross::{Call, Context, send, send_all, tell};
+use crate::cross::{Call, Context, send, send_all};
 use crate::refusals::text;
 
 /// In format 2, how often one command may move on to another shard.
@@ -329,7 +329,7 @@ impl Plan {
             && host.monotonic() >= held.renewed_at + RENEW_AFTER
         {
             held.renewed_at = host.monotonic();
-            tell(host, &RENEW, held.id, &held.shards).await;
+            context.tell(&RENEW, held.id, &held.shards).await;
         }
         Ok(())
     }

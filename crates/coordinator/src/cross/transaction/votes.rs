@@ -12,9 +12,9 @@ use shard::{Commands, Refusal};
 
 use super::{Transaction, failure_of_lost_reply, failure_of_vote, keep_worse};
 use crate::Host;
+use crate::cross::Context;
 use crate::cross::commit::{self, Fate};
 use crate::cross::plan::{Failure, Plan};
-use crate::cross::{Context, tell};
 use crate::host::{InFlight, join, join_all};
 
 /// A shard gets a further millisecond for its vote for so many bytes of commands.
@@ -125,7 +125,7 @@ impl Transaction<'_> {
                     votes.extend(late.next().await);
                 }
             };
-            join(tell(host, &RELEASE, id, &answered), rest).await;
+            join(context.tell(&RELEASE, id, &answered), rest).await;
             votes.retain(|(shard, vote)| !answered.contains(shard) || vote.is_err());
             self.vote_timeout = 2 * host.monotonic().saturating_sub(start);
             result = Err(Failure::Again);

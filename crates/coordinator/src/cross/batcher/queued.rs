@@ -1,0 +1,130 @@
+//! The commands of a thread that have lost against other clients for long queue for their locks as one transaction.
+//!
+//! Batches get no key for which somebody is queued, so their members must queue too. One by one they would keep the queue from ever
+//! draining, at one command per commit.
+
+use std::cell::OnceCell;
+use std::pin::pin;
+use std::rc::Rc;
+
+use base::{Format, ShardId};
+use commands::Reply;
+use keyspace::Mode;
+use shard::HangUp;
+
+use super::draft::Mailbox;
+use crate::cross::plan::Failure;
+use crate::cross::transaction::{self, Body, SHARED_WAITS};
+use crate::cross::{Call, Client, Context, Shared, WAIT};
+use crate::host::within;
+use crate::{Host, refusals};
+
+/// The most commands of one transaction, and their size above which it takes no further one.
+const WAITERS_MAX: usize = 1024;
+const BYTES_MAX: usize = 1 << 20;
+
+/// A command's reply, unless that is lost, with the shards that it has written to. `None` if it has not run.
+pub(crate) type Outcome = Option<(Option<Reply<'static>>, Vec<ShardId>)>;
+
+pub(super) struct Waiter {
+    /// In the log encoding.
+    call: Vec<u8>,
+    /// See [`Host::traced_client`].
+    traced: Option<usize>,
+    hang_up: HangUp,
+    format: Option<Format>,
+    seed: u64,
+    mailbox: Rc<Mailbox<Outcome>>,
+}
+
+/// Runs a command that a batch [admits](super::member::admit), other than an EXEC, in the thread's next transaction.
+pub(crate) async fn join<H: Host>(context: &mut Context<'_, H>, call: &Call<'_>) -> Outcome {
+    let (batcher, mailbox) = (context.host.batcher(), Rc::<Mailbox<_>>::default());
+    batcher.waiters.borrow_mut().push(Waiter {
+        call: call.bytes.to_vec(),
+        traced: context.host.traced_client(),
+        hang_up: context.client().hang_up.clone(),
+        format: context.client().format,
+        seed: context.rng.draw(),
+        mailbox: Rc::clone(&mailbox),
+    });
+    batcher.wake();
+    mailbox.answer().await
+}
+
+/// Takes those for one transaction.
+pub(super) fn take(waiters: &mut Vec<Waiter>) -> Vec<Waiter> {
+    let mut bytes = 0;
+    let fits = |it: &&Waiter| {
+        bytes += it.call.len();
+        bytes - it.call.len() < BYTES_MAX
+    };
+    let count = waiters.iter().take(WAITERS_MAX).take_while(fits).count();
+    waiters.drain(..count).collect()
+}
+
+pub(super) async fn run(host: &impl Host, waiters: Vec<Waiter>) {
+    let batcher = host.batcher();
+    let mut shared = Shared {
+        client: Some(Client {
+            format: waiters[0].format,
+            ..Client::default()
+        }),
+        seed: waiters[0].seed,
+        epoch: batcher.epoch.get(),
+        ..Shared::default()
+    };
+    let mut context = shared.context(host, &host.routing());
+    // Each waits for a leader by itself, for as long as its client is connected.
+    context.timed_out.insert(HangUp::default()).set();
+    // The first call decides who takes part, and answers the others. The next transaction does not wait for this one's commit.
+    let members: OnceCell<Vec<&Waiter>> = OnceCell::new();
+    let leave_queue = |takes_part: fn(&&Waiter) -> bool| {
+        members.get_or_init(|| {
+            batcher.is_queued.set(false);
+            batcher.wake();
+            let (members, others): (Vec<_>, Vec<_>) = waiters.iter().partition(takes_part);
+            others.iter().for_each(|it| it.mailbox.put(None));
+            members
+        })
+    };
+    let (calls, sharers) = (OnceCell::new(), OnceCell::new());
+    let body = || {
+        let members = leave_queue(|it| !it.hang_up.is_set());
+        Body {
+            calls: calls.get_or_init(|| calls_of(members.iter().copied())),
+            sharers: sharers.get_or_init(|| Vec::from_iter(members.iter().map(|it| it.traced))),
+        }
+    };
+    let outcome = {
+        let all = calls_of(waiters.iter());
+        let mut attempt = pin!(transaction::run_shared(&mut context, &all, body));
+        // A leader that has stopped answers no request for locks.
+        match within(host, SHARED_WAITS * WAIT, attempt.as_mut()).await {
+            Some(outcome) => outcome,
+            None => {
+                leave_queue(|_| false);
+                attempt.await
+            }
+        }
+    };
+    batcher.epoch.update(|it| it.max(*context.epoch));
+    let members = leave_queue(|_| false);
+    let mut replies = match outcome {
+        Ok(replies) => replies.into_iter().map(Some).collect(),
+        Err(Failure::RepliesLost(replies)) => replies,
+        Err(Failure::Refused(why)) if !refusals::is_certain(why) => vec![None; members.len()],
+        Err(_) => Vec::new(),
+    }
+    .into_iter();
+    for (waiter, call) in members.iter().zip(calls.get().into_iter().flatten()) {
+        let keys = call.command.spec.key_positions(&call.args);
+        let written = keys.filter(|_| call.mode() == Mode::Exclusive);
+        let shards = written.map(|at| context.slots.owner_of_key(call.args[at]));
+        (waiter.mailbox).put(replies.next().map(|it| (it, shards.collect())));
+    }
+}
+
+fn calls_of<'w>(waiters: impl Iterator<Item = &'w Waiter>) -> Vec<Call<'w>> {
+    waiters.flat_map(|it| Call::all(&it.call)).collect()
+}
