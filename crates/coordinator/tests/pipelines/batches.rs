@@ -153,13 +153,11 @@ fn a_shared_queue_leaves_out_a_client_that_has_timed_out() {
 #[test]
 fn a_shared_queue_lets_its_clients_go_if_a_leader_does_not_answer() {
     let mut cluster = with_hot_key();
-    let release = cluster.fault;
+    let (release, has_frozen) = (cluster.fault, Cell::new(false));
     cluster.silent_step = "lock";
     cluster.fault = Box::new(move |cluster, shard, name, commands| {
         match (shard.0, name) {
-            (1, "lock") if !cluster.requests.borrow().contains(&"release") => {
-                cluster.silence.set(Some(true));
-            }
+            (1, "lock") if !has_frozen.replace(true) => cluster.silence.set(Some(true)),
             // Only a client that has left the queue sends this.
             (_, "batch-stage") => cluster.silence.set(None),
             _ => {}
