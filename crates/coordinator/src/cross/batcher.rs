@@ -2,7 +2,7 @@
 //!
 //! Connections add their commands to a `draft` as its `member`s. One batch of `writes` at a time collects its votes, and one of
 //! `reads` is in flight. The next batch takes all that has arrived meanwhile, so no timer delays a request.
-//! Members with hot keys go to the `arbiter` and then are `queued` together, and large batches of reads also to `followers`.
+//! Members with hot keys go to the `arbiter`, and then are `queued` together. Large batches of reads also go to `followers`.
 
 pub(crate) mod arbiter;
 mod draft;
