@@ -54,7 +54,8 @@ def test_an_appendonlydir(version, preamble, make_redis, node):
     source.config_set("appendonly", "yes")
     pending = "aof_rewrite_in_progress", "aof_rewrite_scheduled"
     wait_until(lambda: not any(map(source.info("persistence").get, pending)), "the AOF is written")
-    source.pipeline().incr("n").rpush("list", "more").delete("key:1").execute()
+    # The source would otherwise remove the expired key at some later time, and the AOF would grow by itself.
+    source.pipeline().incr("n").rpush("list", "more").delete("key:1", "expired").execute()
     server.client(db=2).incr("n")
     (manifest,) = server.folder.rglob("*.manifest")
 
