@@ -33,6 +33,8 @@ const ALLOWANCE_MAX: Duration = Duration::from_secs(10);
 pub(super) const SLOW: Duration = Duration::from_millis(100);
 /// The longest time for which reads begin by taking locks after a slow one has met a conflict.
 const LOCKED_READS_MAX: Duration = Duration::from_secs(30);
+/// The longest pause between the attempts of a read that can take no locks. All of them outlast [`TIMEOUT_MS`].
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How many of a command's [waits](super::WAITS_MAX) a transaction of several clients may take.
 pub(super) const SHARED_WAITS: u32 = 2;
 /// So many shards are asked for their locks at once.
@@ -60,11 +62,17 @@ pub(super) async fn run<H: Host>(
         queued.iter().all(|it| it.mode() == Mode::Shared),
     );
     let (start, lock_until) = (host.monotonic(), &host.batcher().reads_lock_until);
-    let mut is_cautious = !queues && only_reads && start < lock_until.get();
-    if queues || is_cautious {
+    if queues || only_reads && start < lock_until.get() {
         transaction.claim_named_keys(&queued, &context.slots);
     }
+    // Locks take log entries. A read that a full disk refuses them pauses between optimistic attempts instead.
+    let mut pause: Option<Duration> = None;
     for _ in 0..ATTEMPTS_MAX {
+        if let Some(pause) = &mut pause {
+            transaction.claims.clear();
+            host.sleep(*pause).await;
+            *pause = PAUSE_MAX.min(2 * *pause);
+        }
         let is_optimistic = only_reads && !transaction.has_claims();
         let outcome = transaction.attempt(context, || Body::of(&queued)).await;
         // Slow reads hold up the entries of their shards, also those of the transactions that they lose against.
@@ -79,9 +87,8 @@ pub(super) async fn run<H: Host>(
             Err(Failure::Watched) => Ok(Reply::NullArray),
             Err(Failure::Error(error)) if is_exec => Ok(refusals::exec_aborted(&error)),
             Err(Failure::Error(error)) => Ok(error),
-            // Locks take log entries, and the read may need none.
-            Err(Failure::Refused(Refusal::DiskFull)) if std::mem::take(&mut is_cautious) => {
-                transaction.claims.clear();
+            Err(Failure::Refused(Refusal::DiskFull)) if only_reads && pause.is_none() => {
+                pause = Some(Duration::from_millis(1));
                 continue;
             }
             Err(Failure::Refused(refusal)) => Err(refusal),

@@ -95,11 +95,16 @@ fn a_locked_key_holds_back_only_the_rest_of_its_own_pipeline() {
     assert_eq!(*seen.borrow(), [true, false, true]);
 }
 
-/// Another transaction holds `{b}hot` until someone waits in its queue.
-fn with_hot_key() -> Cluster {
-    let (mut cluster, mut claim) = (Cluster::new(), Claim::default());
+fn hold_hot_key(cluster: &Cluster) {
+    let mut claim = Claim::default();
     claim.add(Some(b"{b}hot"), Mode::Exclusive);
     cluster.step(0, &LOCK, &protocol::lock_argument(OTHER, 1500, &claim));
+}
+
+/// Another transaction holds `{b}hot` until someone waits in its queue.
+fn with_hot_key() -> Cluster {
+    let mut cluster = Cluster::new();
+    hold_hot_key(&cluster);
     cluster.fault = Box::new(|cluster, _, name, _| {
         if name == "await" && cluster.requests.borrow().contains(&"lock") {
             cluster.step(0, &RELEASE, &protocol::ids_argument([OTHER]));
@@ -180,6 +185,48 @@ fn a_transaction_queues_for_no_lock_while_one_of_its_shards_has_no_leader() {
     assert_eq!(cluster.send("mget {b}hot a"), ["CLUSTERDOWN"]);
     let requests = cluster.requests();
     assert!(!requests.contains("lock"), "{requests}");
+}
+
+#[test]
+fn a_read_outwaits_a_lock_if_the_disk_is_too_full_to_queue() {
+    for (read, expected) in [("get {b}hot", "Null"), ("mget {b}hot a", "Null Null")] {
+        let mut cluster = with_hot_key();
+        cluster.silence.set(Some(true));
+        cluster.fault = Box::new(|cluster, _, name, commands| {
+            if cluster.monotonic.get() > Duration::from_secs(1) {
+                cluster.step(0, &RELEASE, &protocol::ids_argument([OTHER]));
+            }
+            // Each lock that it waits for is followed by another.
+            if name == "await" {
+                cluster.step(0, &RELEASE, &protocol::ids_argument([OTHER]));
+            } else if cluster.monotonic.get() <= Duration::from_secs(1) {
+                hold_hot_key(cluster);
+            }
+            commands.has_writes().then_some(Refusal::DiskFull)
+        });
+        assert_eq!(cluster.send(read), [expected]);
+    }
+}
+
+#[test]
+fn reads_begin_with_their_locks_for_a_while_after_a_slow_one_has_lost() {
+    let mut cluster = Cluster::new();
+    cluster.format = Format::V2;
+    cluster.fault = Box::new(|cluster, _, name, _| {
+        if name == "validate" && cluster.monotonic.get().is_zero() {
+            cluster.monotonic.set(Duration::from_secs(1));
+            let set = commands::by_name(b"set").unwrap();
+            let set = Commands::at_once(set, base::Db::default(), &[b"set", b"b", b"1"]);
+            cluster.run(ShardId(0), &set);
+        }
+        None
+    });
+    for (seconds, locks_first) in [(0, false), (4, true), (6, false)] {
+        cluster.monotonic.set(Duration::from_secs(seconds));
+        assert_eq!(cluster.send("mget a b"), ["Null 1"]);
+        let requests = cluster.requests();
+        assert_eq!(requests.starts_with("lock"), locks_first, "{requests}");
+    }
 }
 
 #[test]
