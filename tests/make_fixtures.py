@@ -5,6 +5,7 @@ Run it once per release, and never again for that format. It takes an optimized 
     PICCOLO_BIN=path/to/released/piccolo python tests/make_fixtures.py tests/fixtures/format2
 
 The fixtures of format 1 lack what that release could not do: field expiry, transactions across shards and resizes.
+The archives of continuous backups begin with format 3.
 """
 
 import json
@@ -19,6 +20,7 @@ from pathlib import Path
 
 import pytest
 
+from support.archive import Archive, wait_for_point
 from support.content import content
 from support.node import ROOT, Node, run
 from support.resp import Connection, ReplyError, command
@@ -282,8 +284,32 @@ def make(node: Node, shards: int, resizes: tuple[int, ...], stem: Path) -> None:
     Path(f"{stem}.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
+def make_archive(stem: Path) -> None:
+    """An encrypted archive with its key. Its newest point has snapshots, and a log with a resize."""
+    with tempfile.TemporaryDirectory() as directory:
+        (folder := Path(directory, "fixture")).mkdir()
+        (folder / "key").write_text("the key of a fixture, which guards nothing\n")
+        archive = Archive(folder / "archive", key_file=folder / "key")
+        node = Node(directory, node__name="fixture", cluster__shards=2)
+        try:
+            write_all(node.start(), "snapshot")
+            assert node.stop() == 0
+            node.settings |= archive.settings
+            wait_for_point(node.start())
+            resize(node, 3)
+            wait_for_point(node)
+            write_all(node, "tail")
+            wait_for_point(node)
+            Path(f"{stem}.json").write_text(json.dumps(content(node), indent=0) + "\n")
+        finally:
+            node.kill()
+        with tarfile.open(f"{stem}.tar.xz", "w:xz") as packed:
+            packed.add(folder, ".")
+
+
 def main(out: Path) -> None:
     out.mkdir(parents=True)
+    make_archive(out.parent / "archives" / out.name)
     small = {"storage__segment_size": "1MiB", "storage__snapshot_every": "1MiB"}
     for name, shards, resizes in (("shards-1", 1, ()), ("shards-4", 4, ()), ("resized", 2, (5, 3))):
         with tempfile.TemporaryDirectory() as directory:

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from make_fixtures import check_recovered_transactions
+from support.archive import Archive
 from support.content import content, format_of
 from support.releases import CURRENT_FORMAT, RELEASES
 from support.resp import ReplyError
@@ -60,3 +61,12 @@ def test_released_data_opens_with_equal_content(make_node, archive):
 @pytest.mark.parametrize("release", RELEASES[1:])
 def test_transactions_that_a_release_left_prepared_end_alike_on_all_shards(make_node, release):
     check_recovered_transactions(open_archive(make_node, FIXTURES / f"format{release}/shards-4.tar.xz"))
+
+
+@pytest.mark.parametrize("packed", sorted(FIXTURES.glob("archives/*.tar.xz")), ids=lambda path: path.name)
+def test_the_archive_of_a_continuous_backup_is_restored(node, tmp_path, packed):
+    shutil.unpack_archive(packed, tmp_path / "fixture")
+    archive = Archive(tmp_path / "fixture/archive", key_file=tmp_path / "fixture/key")
+    assert archive.run("backup", "verify", "--json")["faults"] == []
+    archive.restore(node)
+    assert content(node) == json.loads(packed.with_suffix("").with_suffix(".json").read_text())

@@ -41,9 +41,9 @@ def test_metrics_count_what_happened(node):
         assert grown[f"piccolo_{name}_duration_seconds_sum"] > 0, name
 
 
-def test_promtool_accepts_metrics_and_rules(make_node, ca, tool):
+def test_promtool_accepts_metrics_and_rules(make_node, ca, tool, tmp_path):
     promtool = tool("PICCOLO_PROMTOOL")
-    node = make_node(**ca.issue("node").settings).start()
+    node = make_node(**ca.issue("node").settings, backup__url=f"file://{tmp_path}/archive").start()
     fetch(node, "/", ["EVAL", "return redis.error_reply(ARGV[1])", 0, 'A"\\}B oops'])
     text = fetch(node, "/metrics").body
     assert b'err="A\\"\\\\}B"' in text

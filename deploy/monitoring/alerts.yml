@@ -88,6 +88,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes until disk space is freed."
 
+      - alert: PiccoloBackupStale
+        expr: min by (job) (piccolo_backup_age_seconds) > 60
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The newest restore point of {{ $labels.job }} is {{ $value | humanizeDuration }} old. piccolo status has the reason."
+
+      - alert: PiccoloBackupFailing
+        expr: max by (job) (piccolo_backup_failing) == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The continuous backup of {{ $labels.job }} reports an error. piccolo status shows it."
+
       - alert: PiccoloSnapshotsFailing
         expr: redis_rdb_last_bgsave_status == 0 and on (job, instance) piccolo_node_info
         for: 10m

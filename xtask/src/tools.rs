@@ -50,6 +50,10 @@ impl Tools {
             Ok(server) => others.push(("PICCOLO_VALKEY", server)),
             Err(error) => println!("valkey-server 9.1: not available: {error:#}"),
         }
+        match conda::bring(&folder, "rclone", "1.73") {
+            Ok(server) => others.push(("PICCOLO_RCLONE", server)),
+            Err(error) => println!("rclone, as an S3 server: not available: {error:#}"),
+        }
         match node::bring(workspace, &folder) {
             Ok(modules) => others.push(("PICCOLO_NODE_MODULES", modules)),
             Err(error) => println!("packages of Node.js: not to be had: {error:#}"),

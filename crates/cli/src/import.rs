@@ -8,7 +8,7 @@
 //!
 //! - `files`, `manifest`, `directories`, `redis_cluster`: the parts of a source. `config`: users and settings.
 //! - `replica`, `psync`, `spool`: a replication connection. `writes`: the commands in it or in an AOF.
-//! - `verify`, `content`: `--verify`.
+//! - `verify`, `content`: `--verify`. `restore`: `piccolo restore`.
 
 mod aof;
 mod batches;
@@ -27,6 +27,7 @@ mod psync;
 mod redis_cluster;
 mod replay;
 mod replica;
+mod restore;
 pub(crate) mod source;
 mod spool;
 mod verify;
@@ -53,6 +54,7 @@ use crate::progress::Progress;
 use crate::tally::Tally;
 pub use directories::{Origin, Transcode};
 use files::Files;
+pub use restore::{RestoreArgs, restore};
 use source::Source;
 use verify::Comparison;
 use worker::Worker;
@@ -63,8 +65,8 @@ const WORKERS: usize = 4;
 const GLANCE: Duration = Duration::from_millis(100);
 
 /// What becomes of an import that ends early.
-const AFTERWARDS: &str =
-    "the import stopped: imported keys remain; run the same command again to resume";
+const AFTERWARDS: &str = "the import stopped: imported keys remain";
+const AGAIN: &str = "run the same command again to resume";
 
 /// Import data from Redis or Valkey: a running server or cluster, an RDB file or an AOF; or from stopped Piccolo nodes.
 ///
@@ -169,59 +171,62 @@ pub(crate) enum News {
 /// The source cannot be read, or the target takes nothing for too long; what has arrived stays.
 pub fn import(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Ended> {
     if !args.follow {
-        interrupt::say(
-            if args.verify {
-                "the comparison stopped"
-            } else {
-                AFTERWARDS
-            }
-            .to_owned(),
-        )?;
+        interrupt::say(match args.verify {
+            true => "the comparison stopped".into(),
+            false => format!("{AFTERWARDS}; {AGAIN}"),
+        })?;
     }
     let start = Instant::now();
-    let Report {
-        source,
-        tally,
-        comparison,
-        users,
-        settings,
-    } = run_mode(args, transcode)?;
-    let mut text = Vec::new();
-    if args.node.json {
-        let mut json = serde_json::json!({ "source": source });
-        if let Some(tally) = &tally {
-            json = tally.json(&source, start.elapsed());
-            (json["users"], json["settings"]) = (users.into(), settings.into());
-            json["commands"] = tally.commands.into();
+    let report = run_mode(args, transcode)?;
+    report.print(args.node.json, args.users || args.settings, start)
+}
+
+impl Report {
+    fn print(self, as_json: bool, has_config: bool, start: Instant) -> Result<Ended> {
+        let Report {
+            source,
+            tally,
+            comparison,
+            users,
+            settings,
+        } = self;
+        let mut text = Vec::new();
+        if as_json {
+            let mut json = serde_json::json!({ "source": source });
+            if let Some(tally) = &tally {
+                json = tally.json(&source, start.elapsed());
+                (json["users"], json["settings"]) = (users.into(), settings.into());
+                json["commands"] = tally.commands.into();
+            }
+            if let Some(comparison) = &comparison {
+                json["verify"] = comparison.json();
+            }
+            writeln!(text, "{json}")?;
+        } else {
+            if let Some(tally) = &tally {
+                tally.write(&source, start.elapsed(), &mut text)?;
+            }
+            if has_config {
+                writeln!(text, "restored users: {users}, settings: {settings}")?;
+            }
+            if let Some(comparison) = &comparison {
+                write!(text, "{comparison}")?;
+            }
         }
-        if let Some(comparison) = &comparison {
-            json["verify"] = comparison.json();
+        // The exit code describes the import, whether the report is read or not.
+        if let Err(error) = io::stdout().write_all(&text)
+            && error.kind() != io::ErrorKind::BrokenPipe
+        {
+            return Err(error.into());
         }
-        writeln!(text, "{json}")?;
-    } else {
-        if let Some(tally) = &tally {
-            tally.write(&source, start.elapsed(), &mut text)?;
-        }
-        if args.users || args.settings {
-            writeln!(text, "restored users: {users}, settings: {settings}")?;
-        }
-        if let Some(comparison) = &comparison {
-            write!(text, "{comparison}")?;
-        }
+        let is_whole = tally.is_none_or(|tally| tally.is_whole());
+        Ok(
+            match is_whole && comparison.is_none_or(|comparison| comparison.is_equal()) {
+                true => Ended::Well,
+                false => Ended::NotOk,
+            },
+        )
     }
-    // The exit code describes the import, whether the report is read or not.
-    if let Err(error) = io::stdout().write_all(&text)
-        && error.kind() != io::ErrorKind::BrokenPipe
-    {
-        return Err(error.into());
-    }
-    let is_whole = tally.is_none_or(|tally| tally.is_whole());
-    Ok(
-        match is_whole && comparison.is_none_or(|comparison| comparison.is_equal()) {
-            true => Ended::Well,
-            false => Ended::NotOk,
-        },
-    )
 }
 
 fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
@@ -271,7 +276,7 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
         _ if args.flush => bail!(
             "--flush needs --follow or an AOF with commands; to overwrite keys, use --replace"
         ),
-        _ => copy(&source, &target, args)?,
+        _ => copy(&source, &target, args.replace, AGAIN)?,
     };
     Side::Source.of(source.report_gaps(&mut tally))?;
     if args.rescue {
@@ -286,8 +291,8 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
     Ok(report)
 }
 
-/// Copies the keys one by one.
-fn copy(source: &Source, target: &Target, args: &ImportArgs) -> Result<Tally> {
+/// Copies the keys one by one. `again` says what to do after a failure.
+fn copy(source: &Source, target: &Target, replaces: bool, again: &str) -> Result<Tally> {
     let stop = AtomicBool::new(false);
     let (work, waiting) = mpsc::sync_channel(WORKERS);
     let waiting = Arc::new(Mutex::new(waiting));
@@ -300,7 +305,7 @@ fn copy(source: &Source, target: &Target, args: &ImportArgs) -> Result<Tally> {
         for _ in 0..WORKERS {
             let waiting = Arc::clone(&waiting);
             run(scope, &news, move |news| {
-                let worker = Worker::connect(target, source.servers(), args.replace, stop);
+                let worker = Worker::connect(target, source.servers(), replaces, stop);
                 Side::Target.of(worker.and_then(|worker| worker.run(&waiting, news)))
             });
         }
@@ -309,7 +314,7 @@ fn copy(source: &Source, target: &Target, args: &ImportArgs) -> Result<Tally> {
         count(&heard, source, stop)
     });
     if failure.is_some() && tally.arrived() > 0 {
-        eprintln!("imported {}, then {AFTERWARDS}", tally.told());
+        eprintln!("imported {}, then {AFTERWARDS}; {again}", tally.told());
     }
     failure.map_or(Ok(tally), Err)
 }

@@ -15,7 +15,8 @@ use base::{NodeId, ShardId, Timestamp, lock};
 use node::Calls;
 use node::wire::{Item, Kind};
 
-use crate::capture::{self, Files};
+use crate::archive::{self, ArchiveHost};
+use crate::capture;
 use crate::cross::batcher::{arbiter, followers};
 use crate::host::until;
 use crate::message::{Capture, Message, Pace, REFUSED};
@@ -278,7 +279,7 @@ impl Request {
     }
 
     /// Answers any other call. The futures must be started in the order of arrival, and run to their end.
-    pub async fn serve(self, host: &impl Files) {
+    pub async fn serve(self, host: &impl ArchiveHost) {
         let (from, id, calls) = (self.from, self.id, host.calls());
         if self.pace == Pace::Capture
             && let Some(request) = Capture::decode(&self.message)
@@ -294,6 +295,7 @@ impl Request {
                 arbiter::serve(host, seed, client, commands).await
             }
             Some(Message::Read(shard, argument)) => followers::serve(host, shard, argument).await,
+            Some(Message::Archive(of, call)) => archive::serve(host, (from, id), of, call).await,
             _ => REFUSED.to_vec(),
         };
         // The caller has no deadline, so a full send queue must not lose the answer.

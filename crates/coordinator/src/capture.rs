@@ -319,7 +319,7 @@ impl<H: NodeHost, C: AsyncFn()> Attempt<'_, H, C> {
     }
 }
 
-fn refused(refusal: Refusal) -> CaptureError {
+pub(crate) fn refused(refusal: Refusal) -> CaptureError {
     let reason = match refusal {
         Refusal::DiskFull => {
             let reason = "a shard keeps changing, and its disk is too full to pause its writes";

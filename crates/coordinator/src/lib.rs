@@ -13,6 +13,7 @@
 //! [`NodeHost`] and [`calls::Link`], which the runtime and the simulator implement, and its futures wait for nothing else.
 
 pub mod acl;
+pub mod archive;
 mod batch;
 pub mod calls;
 pub mod capture;

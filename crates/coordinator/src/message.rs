@@ -26,6 +26,7 @@ const POSITIONS: u8 = 32;
 const SAVE: u8 = 33;
 const BATCH: u8 = 35;
 const READ: u8 = 36;
+const ARCHIVE: u8 = 37;
 const SETTINGS: u8 = 64;
 const CLIENTS: u8 = 66;
 const SETTINGS_CHANGE: u8 = 82;
@@ -51,7 +52,7 @@ impl Pace {
     pub(crate) fn of(message: &[u8]) -> Pace {
         match message {
             [CLIENTS | SETTINGS | SETTINGS_CHANGE | USAGE, ..] => Pace::Blocking,
-            [POSITIONS | SAVE | BATCH | READ, ..] => Pace::Task,
+            [POSITIONS | SAVE | BATCH | READ | ARCHIVE, ..] => Pace::Task,
             _ => Pace::Inline,
         }
     }
@@ -77,6 +78,8 @@ pub enum Message<'m> {
     Batch(u64, u64, &'m [u8]),
     /// Serve this argument of a batch of reads from your replica of the shard; format 3. The module `followers` has the answer.
     Read(ShardId, &'m [u8]),
+    /// Do this for the archive with this id; format 3. The module `archive::upload` has the calls and their answers.
+    Archive(u64, &'m [u8]),
     /// Adopt these settings, as [`keyspace::Settings::encode`] writes them.
     Settings(&'m [u8]),
     /// If your settings have this version, make these changes; format 3. Answer: 1 if the node has the result, or 0.
@@ -118,6 +121,7 @@ tagged!(Message<'a>, "call", {
     34 => ReadIndex(shards: Readable<Varint>),
     BATCH => Batch(seed, client, commands: Rest),
     READ => Read(shard, argument: Rest),
+    ARCHIVE => Archive(id, call: Rest),
     56 => Announce(announcement),
     57 => Referral(host: Mapped),
     SETTINGS => Settings(settings: Rest),
@@ -623,6 +627,7 @@ mod tests {
             Message::Usage,
             Message::Spanning(usage),
             Message::Read(ShardId(3), b"argument"),
+            Message::Archive(7, b"call"),
         ];
         check("calls", calls.map(|it| it.encode()), |bytes| {
             Some(Message::decode(bytes)?.encode())

@@ -23,6 +23,8 @@ pub(crate) struct ChangeTimes {
     removed_at: Vec<Timestamp>,
     /// The last flush, swap or arrival of slots, which counts as a change of all keys.
     pub(crate) all_changed_at: Timestamp,
+    /// The last flush.
+    pub(crate) flushed_at: Timestamp,
 }
 
 impl ChangeTimes {

@@ -85,7 +85,7 @@ pub(crate) struct Versions {
     /// The last number that was drawn for each database.
     written: [u64; Db::COUNT],
     /// What `written` was when a flush last took something out.
-    flushed: [u64; Db::COUNT],
+    pub(crate) flushed: [u64; Db::COUNT],
     /// The highest version that was removed, for each bucket; empty before the first.
     removed: Vec<u64>,
     /// The number that the last swap of each database drew.
@@ -185,6 +185,7 @@ impl Versions {
         let db = usize::from(db.number());
         self.flushed[db] = self.written[db];
         self.times.note_change_of_all();
+        self.times.flushed_at = self.times.all_changed_at;
     }
 
     /// The databases of these numbers are swapped.

@@ -397,6 +397,12 @@ impl Keyspace {
         }
     }
 
+    /// For each database a number that a flush of its keys raises, and the time of the last flush. That time is not replicated,
+    /// and zero if this replica has not applied one.
+    pub fn flushes(&self) -> ([u64; Db::COUNT], Timestamp) {
+        (self.versions.flushed, self.versions.times.flushed_at)
+    }
+
     /// Empties all databases, as [`Keyspace::flush_db`] does one.
     pub fn flush_all(&mut self) -> Discarded {
         let mut databases = std::mem::take(&mut self.leftovers);

@@ -170,6 +170,7 @@ pub struct Control {
     /// The highest term of shard 0 in which orders were heard.
     orders_term: u64,
     round_trips: BTreeMap<NodeId, Duration>,
+    archive: Option<crate::ArchiveStatus>,
     balancer: Balancer,
     resizer: resize::Resizer,
     /// The admin commands that were passed on to the leader of shard 0.
@@ -244,6 +245,7 @@ impl Control {
             applied_epoch: 0,
             orders_term: 0,
             round_trips: BTreeMap::new(),
+            archive: None,
             balancer: Balancer::default(),
             resizer: resize::Resizer::default(),
             asked: crate::Calls::new(now.wall),
@@ -309,6 +311,7 @@ impl Control {
             ControlInput::ChangeDone { ticket, outcome } => {
                 self.change_done(ticket, outcome, actions);
             }
+            ControlInput::Archive(status) => self.archive = Some(status),
             ControlInput::Spanning(usage) => self.note_spanning(&usage),
             ControlInput::Measured(sizes) => self.place_libraries(sizes, actions),
             ControlInput::TaskDone { number, outcome } => self.task_done(number, outcome),

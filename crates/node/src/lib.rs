@@ -1,6 +1,7 @@
 //! What a node decides, without clock, socket, thread or chance of its own: the turns that its shards
 //! take, the way to the leaders of others, founding, joining, balancing, snapshots on their way.
 
+mod archive;
 mod calls;
 mod control;
 pub mod dispatch;
@@ -22,6 +23,7 @@ pub mod transfer;
 mod turn;
 pub mod wire;
 
+pub use archive::{ArchiveStatus, read_committed};
 pub use calls::Calls;
 pub use control::{
     Action, AdminCommand, ClusterSide, ClusterState, Control, ControlConfig, ControlInput,
@@ -34,6 +36,7 @@ pub use memory::NodeMemory;
 pub use meta::{Task as ResizeTask, Work as ResizeWork};
 pub use replication::{Copies, Position, Tally};
 pub use settings::KnownSettings;
+pub use shard::LogError;
 pub use slots::KnownSlots;
 pub use snapshot_policy::{ReplayCost, SnapshotPolicy};
 pub use snapshotter::{SnapshotFailure, SnapshotStep, Snapshotter};
@@ -41,3 +44,4 @@ pub use supervisor::{ClusterView, Io, Supervisor, SupervisorError};
 pub use turn::{
     BusyThreshold, FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, Turn, TurnConfig,
 };
+pub use wal::StoredEntry;

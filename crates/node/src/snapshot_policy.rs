@@ -22,6 +22,8 @@ const SNAPSHOT_BASE_COST: Duration = Duration::from_millis(10);
 const SNAPSHOT_NANOS_PER_BYTE: u64 = 5;
 /// The next snapshot may be larger than the last one by one part in so many.
 const GROWTH: u64 = 4;
+/// The log grows by so many segments more while the continuous backup lags.
+const ARCHIVE_SEGMENTS: u64 = 16;
 
 /// See the module.
 #[derive(Debug)]
@@ -82,11 +84,19 @@ impl SnapshotPolicy {
     pub fn due_by_size(&self, pin: Option<Pin>, is_disk_full: bool) -> Option<ShardId> {
         // Entries that a snapshot already covers are kept for a replica that is catching up.
         let pin = pin.filter(|pin| !pin.has_snapshot)?;
+        (pin.log_bytes > self.log_bytes_max() || is_disk_full).then_some(pin.shard)
+    }
+
+    /// Whether the log is too long to keep entries that only the continuous backup needs.
+    pub fn is_too_long_for_archive(&self, pin: &Pin) -> bool {
+        let usual = self.log_bytes_max();
+        pin.log_bytes > usual.saturating_add(ARCHIVE_SEGMENTS * self.segment_size_bytes)
+    }
+
+    fn log_bytes_max(&self) -> u64 {
         let by_data = || (4 * self.segment_size_bytes).max(self.sizes.values().sum());
         // The segment in use cannot be removed anyway.
-        let limit = self.every_bytes.unwrap_or_else(by_data);
-        let is_long = pin.log_bytes > limit.saturating_add(self.segment_size_bytes);
-        (is_long || is_disk_full).then_some(pin.shard)
+        (self.every_bytes.unwrap_or_else(by_data)).saturating_add(self.segment_size_bytes)
     }
 
     /// The shard whose snapshot shortens a restart most, if one is worth it. Shards are replayed one after the other, so

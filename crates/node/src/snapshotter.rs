@@ -188,7 +188,12 @@ impl<D: Disk> Snapshotter<D> {
     }
 
     fn due_by_policy(&self, driver: &mut impl Storage) -> Option<ShardId> {
-        let pin = driver.with_wal(|wal| wal.pinned());
+        let (pin, room) = driver.with_wal(|wal| (wal.pinned(), wal.room_on_disk()));
+        if let Some(pin) = pin.filter(|pin| pin.has_snapshot)
+            && (self.policy.is_too_long_for_archive(&pin) || !room.fits(2 * room.segment_bytes()))
+        {
+            driver.order(pin.shard, Order::KeepLog(None));
+        }
         let by_size = self.policy.due_by_size(pin, driver.is_disk_full());
         by_size
             .filter(|shard| has_outgrown(*shard, driver))

@@ -32,6 +32,7 @@ pub use making::{Making, Step};
 pub use message::{Chunk, Content, Fetch, MessageError};
 pub use receiver::{Received, Receiver, TransferError, Wanted};
 pub use sender::Sender;
+pub(crate) use task::read_entries;
 pub use task::{InitialSnapshot, Input, Transfers};
 
 /// How snapshots travel.

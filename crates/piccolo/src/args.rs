@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use cli::admin::{FamilyArgs, NodeArgs, NodeToAsk, ReplicasArgs, ShardArgs, StatusArgs};
+use cli::backup::BackupArgs;
 use cli::bench::BenchArgs;
 use cli::export::ExportArgs;
-use cli::import::ImportArgs;
+use cli::import::{ImportArgs, RestoreArgs};
 
 /// More threads than this were asked for by mistake.
 const THREADS_MAX: usize = 1024;
@@ -51,6 +52,10 @@ pub(crate) enum Command {
     Import(ImportArgs),
     /// Export the cluster to an RDB file, for backup or migration to Redis
     Export(ExportArgs),
+    /// List or verify the archive of a continuous backup
+    Backup(BackupArgs),
+    /// Restore a continuous backup, at its newest point or an earlier one
+    Restore(RestoreArgs),
     /// Benchmark a server
     Bench(BenchArgs),
     /// Print a shell completion script
@@ -111,6 +116,8 @@ Examples:
   piccolo node remove NAME --address HOST:6379 remove a node; HOST is any member
   piccolo import redis://old:6379              import the keys of a Redis server or an RDB file
   piccolo export backup.rdb                    back up the cluster to an RDB file
+  piccolo restore s3://bucket/prefix --at \"10m ago\"
+                                               restore a continuous backup
   piccolo bench --pipeline 16                  run a benchmark; see `piccolo bench --help`
 
 All configuration keys are described in docs/configuration.md.
@@ -124,8 +131,10 @@ Signals:
 Environment:
   PICCOLO_<SECTION>_<KEY>
                     a configuration key, such as PICCOLO_REDIS_BIND_PORT=7000; overrides the file
-  PICCOLO_PASSWORD  password for `status`, `verify`, `node`, `shard`, `replicas`, `import`
-                    and `export`
+  PICCOLO_PASSWORD  password for `status`, `verify`, `node`, `shard`, `replicas`, `import`,
+                    `export` and `restore`
+  AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
+                    credentials for an archive in S3; see docs/backup.md
   REDISCLI_AUTH     password for the source of `import`, if its URL has none
   RUST_LOG          log filter that overrides log.level, such as RUST_LOG=info,peer=debug
   NO_COLOR          if set, disables colours in the log
@@ -135,8 +144,8 @@ Exit codes:
   1          failure; see the log
   2          invalid command line or configuration; see standard error
   3          `status`: the cluster state is not `ok`; `verify`: not all replicas were found equal;
-             `import`: some data was not imported, or differs; `export`: the file is not a snapshot;
-             `health`: the node is not ready
+             `import`, `restore`: some data was not imported, or differs; `export`: the file is not a
+             snapshot; `backup verify`: the archive has a fault; `health`: the node is not ready
   4          the node was removed, or its cluster refuses it for good
   130, 143   immediate exit on a second SIGINT or SIGTERM";
 

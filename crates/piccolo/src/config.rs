@@ -44,6 +44,7 @@ pub(crate) struct Config {
     pub(crate) storage: Storage,
     pub(crate) cluster: Cluster,
     pub(crate) transfer: Transfer,
+    pub(crate) backup: Backup,
     pub(crate) log: Log,
     /// Initial values of cluster settings, in their stored form.
     #[serde(skip)]
@@ -241,6 +242,19 @@ pub(crate) struct Transfer {
     pub(crate) catch_up_log: ByteSize,
 }
 
+/// The continuous backup.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub(crate) struct Backup {
+    /// `None` turns it off.
+    pub(crate) url: Option<String>,
+    pub(crate) endpoint: Option<String>,
+    pub(crate) region: Option<String>,
+    #[serde(deserialize_with = "values::count")]
+    pub(crate) retention_hours: u32,
+    pub(crate) key_file: Option<PathBuf>,
+}
+
 /// What is logged and how it looks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
@@ -374,6 +388,18 @@ impl Default for Transfer {
             window: ByteSize::from_bytes(256 * KIB),
             rate_limit: None,
             catch_up_log: ByteSize::from_bytes(1024 * MIB),
+        }
+    }
+}
+
+impl Default for Backup {
+    fn default() -> Backup {
+        Backup {
+            url: None,
+            endpoint: None,
+            region: None,
+            retention_hours: 7 * 24,
+            key_file: None,
         }
     }
 }

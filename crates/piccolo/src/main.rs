@@ -2,6 +2,7 @@
 //! store is here.
 
 mod allocator;
+mod archive;
 mod args;
 mod bind;
 mod client_ports;
@@ -27,7 +28,7 @@ use base::ShardId;
 use clap::Parser;
 use cli::admin::{self, Ended};
 use cli::import::Origin;
-use runtime::{Choice, SteeringError, StoppedCluster};
+use runtime::{Choice, SteeringError, StoppedCluster, StoppedError};
 use tracing::{error, info, warn};
 
 use crate::args::{Arguments, Command, StartArguments};
@@ -55,6 +56,12 @@ fn main() -> ExitCode {
         Some(Command::Shard(arguments)) => ask(admin::shard(&arguments, out)),
         Some(Command::Export(arguments)) => transfer(cli::export::export(&arguments)),
         Some(Command::Import(arguments)) => transfer(cli::import::import(&arguments, &transcode)),
+        Some(Command::Backup(arguments)) => {
+            ask(cli::backup::backup(&arguments, &archive::open, out))
+        }
+        Some(Command::Restore(arguments)) => {
+            transfer(cli::import::restore(&arguments, &archive::open))
+        }
         Some(Command::Completions { shell }) => {
             ask(manual::print_completions(shell).map(|()| Ended::Well))
         }
@@ -74,7 +81,9 @@ fn transcode(
     out: &mut dyn io::Write,
 ) -> anyhow::Result<BTreeMap<ShardId, Option<Origin>>> {
     let cluster = StoppedCluster::open(paths, indexes)?;
-    server::export_stopped(&cluster, out)?;
+    let mut file = server::StatesFile::new(out, None)?;
+    cluster.read(&mut |shard, index, state| file.add(shard, index, state))?;
+    file.finish().map_err(StoppedError::Output)?;
     let origin = |choice: Choice| Origin {
         directory: choice.directory,
         indexes: (choice.first, choice.index),
@@ -101,6 +110,10 @@ fn start(arguments: &StartArguments) -> ExitCode {
     };
     let certificates = match security::certificates(&loaded.config) {
         Ok(certificates) => certificates,
+        Err(error) => return refuse(error),
+    };
+    let archive = match archive::of_node(&loaded.config.backup) {
+        Ok(archive) => archive,
         Err(error) => return refuse(error),
     };
     if arguments.check {
@@ -137,6 +150,7 @@ fn start(arguments: &StartArguments) -> ExitCode {
             node::run(
                 loaded.config,
                 certificates.as_ref(),
+                archive,
                 arguments.threads,
                 config_file,
                 stop,

@@ -59,6 +59,7 @@ const GOODBYE: Duration = Duration::from_secs(2);
 pub(crate) fn run(
     mut config: Config,
     certificates: Option<&tls::Certificates>,
+    archive: Option<objects::Store>,
     threads: Option<NonZeroUsize>,
     config_file: String,
     stop: Stop,
@@ -125,6 +126,9 @@ pub(crate) fn run(
     let (http_listener, http_address) = http::bind(&mut config)?.unzip();
     let (failed, failure) = watch::channel(None);
     let store = Store::new(store_config(&config, identity.node, threads));
+    if let Some((objects, url)) = archive.zip(config.backup.url.clone()) {
+        store.set_archive(objects, url, config.backup.retention_hours);
+    }
     let advertised = config.advertise(peer_address);
     if Config::protected_mode(redis_address) && config.redis.password.is_none() {
         warn!(

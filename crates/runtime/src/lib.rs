@@ -16,6 +16,7 @@
 //!   snapshots.
 
 mod alarms;
+mod archive;
 mod calls;
 mod capture;
 mod cell;
@@ -47,9 +48,11 @@ mod traffic;
 mod transfers;
 mod worker;
 
+pub use archive::run_archiver;
 pub use capture::{CAPTURES_MAX, CapturedShard};
 pub use cell::ShardStatus;
 pub use clock::{SystemClock, ticks};
+pub use coordinator::archive::read as archive_reader;
 pub use core::Core;
 pub use host::{recover_transactions, repair_libraries};
 pub use memory_limit::{MemoryLimit, small_address_space};

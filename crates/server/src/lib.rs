@@ -46,7 +46,7 @@ pub use server::Server;
 pub use server::listener::{Arrivals, Listener, serve};
 pub use server::local::{CallError, CallLimits, Credentials, LocalClient};
 pub use server::statistics::{Load, Statistics};
-pub use session::export::export_stopped;
+pub use session::export::StatesFile;
 pub use settings::initial::{ClusterSetting, InitialSettings};
 pub use settings::node_passwords::password_warning;
 pub use settings::protection_warnings;

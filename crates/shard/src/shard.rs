@@ -48,7 +48,7 @@ pub use disks::Priority;
 pub(crate) use members::change as change_membership;
 pub use members::{ChangeRefused, Progress};
 pub use snapshots::Incoming;
-pub use stored::WantedEntries;
+pub use stored::{LogError, WantedEntries};
 
 /// After entries that free this much, the commit index is recorded at once. A restart then applies them before the
 /// entries of other shards that reuse the memory.
@@ -122,6 +122,8 @@ pub struct Shard {
     is_stopped: bool,
     /// Entries are being read from the disk for followers.
     reads_entries: bool,
+    /// See [`Shard::keep_log`].
+    archived: Option<u64>,
     map: Option<ClusterMap>,
     /// Whether the map changed and nobody was told yet.
     map_changed: bool,
@@ -218,6 +220,7 @@ impl Shard {
             takes_marked_entries: true,
             is_stopped: false,
             reads_entries: false,
+            archived: None,
             map_changed: map.is_some(),
             map,
             config,

@@ -69,6 +69,8 @@ pub enum Invariant {
     Monotonic,
     /// A replica's id is never used by another copy.
     ReplicaIdentity,
+    /// Each point of the archive restores the state that the shards had.
+    Archive,
     /// There is one cluster per list of hosts.
     OneCluster,
     /// Each slot has exactly one owner, which has its keys.
@@ -248,6 +250,12 @@ impl Witness {
     /// entry. Checks of what clients saw do not apply to such a run.
     pub fn may_have_lost_writes(&self) -> bool {
         self.machine.has_lost
+    }
+
+    /// Whether the replicas had this state after that entry; `None` if that is not known.
+    pub(crate) fn had_state(&self, shard: ShardId, index: u64, state: &ShardState) -> Option<bool> {
+        let known = self.machine.digest_after(shard, index)?;
+        (!self.may_have_lost_writes()).then(|| known == state_machine::digest(state))
     }
 
     /// A replica comes up: the records that were not durable may be gone.

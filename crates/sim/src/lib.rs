@@ -25,6 +25,7 @@
 //! What it leaves out: threads and locks (`runtime`), the Redis protocol (`server`), real disks and sockets.
 //! They are tested by killing real processes.
 
+pub mod archive;
 pub mod clock;
 pub mod fault;
 pub mod history;

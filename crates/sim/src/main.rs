@@ -21,7 +21,7 @@ use sim::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -33,6 +33,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --resizes     gives every seed that workload and resizes, instead of one in ten
   --table       gives every seed the workload of the whole command table, instead of one in ten
   --calls       gives every seed exports, saves, waits and broadcasts, instead of one in ten
+  --archive     gives every seed those and a continuous backup, instead of one in twenty
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
   --save FILE   writes the shortest failing plan to FILE
@@ -53,6 +54,7 @@ struct Options {
     resizes: bool,
     table: bool,
     calls: bool,
+    archive: bool,
     planted: Option<Planted>,
     trace: bool,
     keep_going: bool,
@@ -65,6 +67,7 @@ impl Options {
     fn plan_of(&self, seed: u64) -> Plan {
         match self.transactions {
             _ if self.table => Plan::with_table(seed),
+            _ if self.archive => Plan::with_archive(seed),
             _ if self.calls => Plan::with_calls(seed),
             _ if self.resizes => Plan::with_resizes(seed),
             true => Plan::with_transactions(seed),
@@ -83,6 +86,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         resizes: false,
         table: false,
         calls: false,
+        archive: false,
         planted: None,
         trace: false,
         keep_going: false,
@@ -116,6 +120,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--resizes" => options.resizes = true,
             "--table" => options.table = true,
             "--calls" => options.calls = true,
+            "--archive" => options.archive = true,
             "--trace" => options.trace = true,
             "--keep-going" => options.keep_going = true,
             _ => return None,

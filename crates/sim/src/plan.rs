@@ -55,6 +55,9 @@ pub struct Plan {
     /// If set, scripts that need more steps than these few run as trials, and some of those are killed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slice_steps: Option<u64>,
+    /// Whether nodes have a continuous backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub archive: bool,
     /// Where nodes run the [next version](crate::newer).
     pub newer: Machines,
     /// If there are any, the newest format that the other nodes support.
@@ -113,12 +116,13 @@ const APART: Duration = Duration::from_millis(1_500);
 const SETTLED: Duration = Duration::from_secs(3);
 
 impl Plan {
-    /// The plan of that seed. One in ten has resizes, one in ten the whole command table, one in ten calls between nodes, and one
-    /// in five of the others the multi-key workload.
+    /// The plan of that seed. One in ten has resizes, one in ten the whole command table, one in ten calls between nodes (half of
+    /// them with an archive), and one in five of the others the multi-key workload.
     pub fn of(seed: u64) -> Plan {
         match seed % 10 {
             3 => Plan::with_resizes(seed),
             7 => Plan::with_table(seed),
+            9 if seed % 20 == 19 => Plan::with_archive(seed),
             9 => Plan::with_calls(seed),
             _ => Plan::generate(seed, Rng::of(seed, 62).per_mille(200), false),
         }
@@ -150,6 +154,14 @@ impl Plan {
     pub fn with_calls(seed: u64) -> Plan {
         let mut plan = Plan::generate(seed, true, Rng::of(seed, 131).per_mille(250));
         calls::add_to(&mut plan);
+        plan
+    }
+
+    /// The same with a continuous backup. Half of them have resizes.
+    pub fn with_archive(seed: u64) -> Plan {
+        let mut plan = Plan::generate(seed, true, Rng::of(seed, 141).per_mille(500));
+        calls::add_to(&mut plan);
+        plan.archive = true;
         plan
     }
 
@@ -210,6 +222,7 @@ impl Plan {
             long_reads,
             apply_allowance: apply_allowance(seed).filter(|_| !long_reads),
             slice_steps: slice_steps(seed).filter(|_| apply_allowance(seed).is_none()),
+            archive: false,
             newer,
             older_format,
             patient: patient(seed),

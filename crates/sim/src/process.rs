@@ -1,6 +1,7 @@
 //! One run of a node: the parts that ship, driven by the simulated world instead of threads, sockets and
 //! clocks. What `runtime` does with threads and locks is done here one after the other.
 
+mod archive;
 mod calls;
 mod connection;
 mod driver;
@@ -74,6 +75,8 @@ pub struct Settings {
     pub has_transactions: bool,
     /// Whether the plan has exports, saves, waits and broadcasts. Otherwise every broadcast is lost.
     pub has_calls: bool,
+    /// Whether nodes have a continuous backup.
+    pub has_archive: bool,
     /// See [`Plan::oldest_format`](crate::plan::Plan::oldest_format).
     pub oldest_format: base::Format,
     /// How many shards a founder makes.

@@ -204,6 +204,8 @@ pub struct Scene {
     pub pipelines: Vec<Record>,
     /// The transactions that coordinators have proposed for the multi-key workloads.
     pub proposals: Proposals,
+    /// The archive of the continuous backup.
+    pub store: crate::archive::ObjectStore,
 }
 
 impl Scene {

@@ -124,6 +124,8 @@ pub struct Report {
     pub crashed_at: BTreeSet<(ProtocolStep, Victim)>,
     /// How many histories of keys were judged.
     pub finished: Finished,
+    /// How many states were restored from the archive, and how many of its bases compared with a replay.
+    pub restored: (u64, u64),
     /// See [`Witness::may_have_lost_writes`].
     pub lost_writes: bool,
     /// A number that two equal runs share.
@@ -170,6 +172,7 @@ impl World {
             processes: 0,
             pipelines: plan.pipelines.iter().enumerate().map(Record::of).collect(),
             proposals: BTreeMap::new(),
+            store: crate::archive::ObjectStore::new(plan.seed),
         };
         let settings = Settings {
             heartbeat: Duration::from_millis(100),
@@ -186,7 +189,8 @@ impl World {
             slice_steps: plan.slice_steps.unwrap_or(commands::watch::SLICE_STEPS),
             apply_stall: health::apply_stall(&plan),
             has_transactions: !plan.work.is_empty(),
-            has_calls: plan.has_calls(),
+            has_calls: plan.has_calls() || plan.archive,
+            has_archive: plan.archive,
             oldest_format: (planted.and_then(Planted::format)).unwrap_or(plan.oldest_format()),
             shards: plan.shards,
             replicas: plan.replicas,
@@ -281,6 +285,7 @@ impl World {
             apart: error,
             no_room: self.scene.no_room,
         };
+        self.check_archive()?;
         let transactions = self.check_transactions()?;
         let finished = match self.plan.has_table() {
             true => self.check_table()?,
@@ -311,6 +316,7 @@ impl World {
             transactions,
             crashed_at: self.scene.crashed_at.clone(),
             finished,
+            restored: self.scene.store.checked,
             lost_writes: self.scene.witness.may_have_lost_writes(),
             fingerprint: self.scene.chance.draw() ^ self.events,
         })

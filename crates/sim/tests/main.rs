@@ -1,5 +1,6 @@
 //! The integration tests of this crate, in one binary to keep the build short.
 
+mod archive;
 mod calls;
 mod moves;
 mod placement;

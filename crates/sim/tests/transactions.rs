@@ -27,6 +27,7 @@ fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duratio
         long_reads: faults.is_empty() && seed.is_multiple_of(2),
         apply_allowance: None,
         slice_steps: None,
+        archive: false,
         newer: Machines(if format == Format::LATEST { 0 } else { 2 }),
         older_format: format.number().into(),
         patient: Machines(0),

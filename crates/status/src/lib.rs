@@ -22,6 +22,8 @@ pub struct Status {
     pub resize: Option<Resize>,
     pub suggested_shards: Option<usize>,
     pub spanning: Vec<Spanning>,
+    /// None on a node without `backup.url`.
+    pub backup: Option<Backup>,
 }
 
 impl Status {
@@ -148,6 +150,17 @@ pub struct Resize {
     pub family_moves_left: u64,
     pub step: String,
     pub waiting: Option<String>,
+}
+
+/// The continuous backup.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Backup {
+    pub url: String,
+    pub newest_point_unix_ms: Option<u64>,
+    /// Without a point, the node's uptime.
+    pub age_seconds: u64,
+    pub error: Option<String>,
 }
 
 /// Prefixes whose requests keep spanning shards.

@@ -19,6 +19,7 @@ import { decode } from './text.js';
  * @typedef {{ shards: number, slots: number, slots_moved: number, bytes: number, bytes_moved: number, step: string,
  *   waiting: string | null }} Resize
  * @typedef {{ resize?: Resize | null, suggested_shards?: number | null,
+ *   backup?: { newest_point_unix_ms: number | null, age_seconds: number, error: string | null } | null,
  *   cluster: { id: string | null, state: keyof typeof STATES, forming: string | null }, node: string,
  *   nodes: Member[], shards: Shard[], conflicts: { message: string, advice: string }[], warnings?: string[] }} Status
  */

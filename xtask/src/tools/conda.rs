@@ -1,4 +1,4 @@
-//! The reference servers Redis 8.8 and Valkey 9.1: from the path, else from conda-forge if `micromamba` is installed.
+//! The reference servers Redis 8.8 and Valkey 9.1, and rclone: from the path, else from conda-forge if `micromamba` is installed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -47,6 +47,7 @@ pub(super) fn bring(folder: &Path, name: &str, version: &str) -> Result<PathBuf>
 }
 
 fn is_usable(server: &Path, version: &str) -> bool {
+    let forms = [format!("v={version}."), format!("rclone v{version}.")];
     output(program(server).arg("--version"))
-        .is_ok_and(|text| text.contains(&format!("v={version}.")))
+        .is_ok_and(|text| forms.iter().any(|it| text.contains(it)))
 }

@@ -67,6 +67,13 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     if let Some(resize) = status_line(status) {
         writeln!(out, "  {resize}")?;
     }
+    if let Some(backup) = &status.backup {
+        let newest = match backup.newest_point_unix_ms {
+            Some(_) => format!("the newest restore point is {} s old", backup.age_seconds),
+            None => "no restore point yet".into(),
+        };
+        writeln!(out, "  backup to {}: {newest}", backup.url)?;
+    }
     for it in &status.spanning {
         let (prefixes, command) = (it.prefixes.join(" "), &it.command);
         writeln!(

@@ -1,7 +1,7 @@
 //! The state of a whole shard in brief, from which a reader of all shards learns that it saw them at one moment.
 
 use base::{Db, SlotMap, Timestamp, varint};
-use keyspace::{ShardState, TransactionId};
+use keyspace::{LogPosition, ShardState, TransactionId};
 
 use super::protocol::{self, MALFORMED, number, time};
 use crate::argument::owned;
@@ -34,19 +34,33 @@ pub struct Mark {
     pub now: Timestamp,
     /// See [`keyspace::SlotOwnership::map`].
     pub slots: SlotMap,
+    /// The last entry that is applied. Like the next two, format 2 does not send it.
+    pub position: Option<LogPosition>,
+    /// See [`keyspace::Keyspace::flushes`].
+    pub flushed: [u64; Db::COUNT],
+    /// The same.
+    pub flushed_at: Timestamp,
 }
 
 impl Mark {
-    fn take(state: &ShardState, id: TransactionId, now: Timestamp) -> Mark {
-        let locks = &state.locks;
+    /// See [`Mark::version`].
+    pub fn version_of(state: &ShardState) -> (u64, u64) {
         let keys: usize = Db::all().map(|db| state.len(db)).sum();
+        (state.changes(), keys as u64)
+    }
+
+    fn take(state: &ShardState, id: TransactionId, now: Timestamp) -> Mark {
+        let (locks, (flushed, flushed_at)) = (&state.locks, state.flushes());
         Mark {
-            version: (state.changes(), keys as u64),
+            version: Mark::version_of(state),
             is_locked: locks.is_granted(id),
             has_prepared: locks.holders().any(|holder| !holder.staged.is_empty()),
             epoch: locks.epoch,
             now,
             slots: state.slots.map().clone(),
+            position: state.position,
+            flushed,
+            flushed_at,
         }
     }
 
@@ -64,6 +78,11 @@ impl Mark {
             varint::put(&mut out, field);
         }
         self.slots.encode(&mut out);
+        let (term, index) = self.position.map_or((0, 0), |it| (it.term, it.index));
+        let flushes = self.flushed.into_iter().chain([self.flushed_at.millis()]);
+        for field in [term, index].into_iter().chain(flushes) {
+            varint::put(&mut out, field);
+        }
         owned(out)
     }
 
@@ -80,6 +99,11 @@ impl Mark {
             epoch: number(bytes)?,
             now: time(bytes)?,
             slots: SlotMap::decode(bytes)?,
+            position: (number(bytes).zip(number(bytes)))
+                .map(|(term, index)| LogPosition { term, index })
+                .filter(|it| it.term > 0),
+            flushed: std::array::from_fn(|_| number(bytes).unwrap_or(0)),
+            flushed_at: time(bytes).unwrap_or_default(),
         })
     }
 }

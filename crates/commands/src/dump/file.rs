@@ -26,6 +26,8 @@ pub struct RdbFile<W> {
     /// The state of the next stream, if that has several fragments.
     next_stream: Option<StreamState>,
     now: Timestamp,
+    /// If set, the file gets nothing but the keys that match this glob pattern.
+    pub pattern: Option<Vec<u8>>,
 }
 
 impl<W: Write> RdbFile<W> {
@@ -39,6 +41,7 @@ impl<W: Write> RdbFile<W> {
             open: None,
             next_stream: None,
             now,
+            pattern: None,
         })
     }
 
@@ -62,7 +65,7 @@ impl<W: Write> RdbFile<W> {
                 self.next_stream = Some(stream_state(stream, self.now));
                 Ok(())
             }
-            _ if shard != ShardId(0) => Ok(()),
+            _ if shard != ShardId(0) || self.pattern.is_some() => Ok(()),
             Scanned::Library(source) => self.file.library(source),
             Scanned::Settings(settings) => self.config(config(settings)),
         })
@@ -94,6 +97,10 @@ impl<W: Write> RdbFile<W> {
 
     fn fragment(&mut self, fragment: &Fragment<'_>) -> io::Result<()> {
         let (db, key) = (fragment.db.number().into(), fragment.key);
+        if (self.pattern.as_ref()).is_some_and(|it| !crate::glob::matches(it, key)) {
+            self.next_stream = None;
+            return Ok(());
+        }
         let expires_at = fragment.expires_at.map(Timestamp::millis);
         if let View::String(string) = fragment.value {
             return self.file.string(db, key, expires_at, string);

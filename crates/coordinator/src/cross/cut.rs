@@ -1,4 +1,4 @@
-//! Reads all shards at one moment of the serial order, for `KEYS` and for exports. See ADR 21.
+//! Reads all shards at one moment of the serial order, for `KEYS`, exports and the continuous backup. See ADR 21.
 //!
 //! An attempt takes a [`Mark`] of each shard, lets the caller read, and takes the marks again. It *holds* if the shards own all
 //! slots, and each shard either was locked throughout, or has not changed and has no prepared transaction. Every shard then had
@@ -21,7 +21,7 @@ use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
 
 use super::{Call, Context, ask, ask_all, request, send_all};
-use crate::host::META;
+use crate::host::{META, within};
 use crate::{Event, Host, refusals};
 
 /// The first attempt, and those with locks.
@@ -71,6 +71,36 @@ impl Cut {
             before: Vec::new(),
             refusal: Refusal::Busy,
         }
+    }
+
+    /// The marks of all shards at one moment, and for how long that has paused writes. It makes one attempt without locks, and one
+    /// that holds them for at most `patience`.
+    ///
+    /// # Errors
+    /// A shard has no leader, or both attempts have failed.
+    pub(crate) async fn marks_within(
+        host: &impl Host,
+        seed: u64,
+        patience: Duration,
+    ) -> Result<(Vec<(ShardId, Mark)>, Duration), Refusal> {
+        let mut cut = Cut::new(host, seed, TIMEOUT);
+        let marks = cut.marks(host).await;
+        cut.before = cut.finish(host, marks).await?;
+        let mut paused = Duration::ZERO;
+        if !cut.holds(&cut.before, &cut.before) || !cut.end(host).await? {
+            cut.attempts = ATTEMPTS_MAX - 1;
+            let (start, attempt) = (host.monotonic(), async {
+                cut.begin(host).await?;
+                cut.end(host).await
+            });
+            let holds = within(host, patience, attempt).await;
+            cut.release(host, &cut.holding).await;
+            if !holds.transpose()?.unwrap_or(false) {
+                return Err(cut.refusal);
+            }
+            paused = host.monotonic().saturating_sub(start);
+        }
+        Ok((cut.shards.into_iter().zip(cut.before).collect(), paused))
     }
 
     /// The shards to read, in ascending order from shard 0. [`Cut::begin`] updates them, because slots move.

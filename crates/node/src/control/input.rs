@@ -77,6 +77,8 @@ pub enum ControlInput {
     },
     /// Some time has passed: about a heartbeat, at most a second.
     Tick,
+    /// The state of the continuous backup. Told each second, if this node has one.
+    Archive(crate::ArchiveStatus),
     /// These requests keep spanning shards on some node.
     Spanning(base::usage::Usage),
     /// The answer to [`ClusterView::wants_sizes`](crate::ClusterView::wants_sizes): the bytes of each slot and stem, unless a shard

@@ -19,7 +19,12 @@ impl Control {
         warnings.extend(self.shared_names().into_values());
         let busy = self.leaders.iter().filter(|(_, leader)| leader.is_busy);
         warnings.extend(busy.map(|(shard, _)| busy_warning(*shard)));
+        let uptime = self.now.saturating_sub(self.started);
+        let backup = (self.archive.as_ref()).map(|it| it.report(self.wall, uptime));
+        let (backup, warning) = backup.unzip();
+        warnings.extend(warning.flatten());
         Status {
+            backup,
             cluster: Cluster {
                 id: self.cluster.map(|cluster| cluster.to_string()),
                 state: self.cluster_state().to_string(),

@@ -9,11 +9,17 @@ use wal::{Disk, SnapshotError, SnapshotReader};
 /// as well can do it in between.
 pub(crate) struct Loading<D: Disk> {
     reader: SnapshotReader<D>,
+    decoder: SnapshotDecoder,
+    bytes_read: u64,
+}
+
+/// Takes the bytes of a snapshot file in pieces of any size.
+#[derive(Default)]
+pub struct SnapshotDecoder {
     /// What was read before the head was whole.
     head: Vec<u8>,
     meta: Option<SnapshotMeta>,
     loader: SnapshotLoader,
-    bytes_read: u64,
 }
 
 /// Why a snapshot cannot be loaded.
@@ -34,9 +40,7 @@ impl<D: Disk> Loading<D> {
     pub(crate) fn new(reader: SnapshotReader<D>) -> Loading<D> {
         Loading {
             reader,
-            head: Vec::new(),
-            meta: None,
-            loader: SnapshotLoader::new(),
+            decoder: SnapshotDecoder::default(),
             bytes_read: 0,
         }
     }
@@ -52,11 +56,32 @@ impl<D: Disk> Loading<D> {
             return Ok(false);
         };
         self.bytes_read += chunk.len() as u64;
+        self.decoder.feed(chunk)?;
+        Ok(true)
+    }
+
+    /// Reads no further than the head.
+    pub(crate) fn into_meta(mut self) -> Result<SnapshotMeta, LoadError> {
+        while self.decoder.meta.is_none() && self.step()? {}
+        Ok(self.decoder.meta.ok_or(SnapshotMetaError::Truncated)?)
+    }
+
+    /// What the snapshot holds.
+    pub(crate) fn finish(self) -> Result<(SnapshotMeta, ShardState), LoadError> {
+        self.decoder.finish()
+    }
+}
+
+impl SnapshotDecoder {
+    /// Takes the next bytes.
+    ///
+    /// # Errors
+    /// They cannot be understood.
+    pub fn feed(&mut self, bytes: &[u8]) -> Result<(), LoadError> {
         if self.meta.is_some() {
-            self.loader.feed(chunk)?;
-            return Ok(true);
+            return Ok(self.loader.feed(bytes)?);
         }
-        self.head.extend_from_slice(chunk);
+        self.head.extend_from_slice(bytes);
         match SnapshotMeta::decode(&self.head) {
             Ok((meta, length)) => {
                 self.loader.feed(&self.head[length..])?;
@@ -66,17 +91,14 @@ impl<D: Disk> Loading<D> {
             Err(SnapshotMetaError::Truncated) => {}
             Err(error) => return Err(error.into()),
         }
-        Ok(true)
-    }
-
-    /// Reads no further than the head.
-    pub(crate) fn into_meta(mut self) -> Result<SnapshotMeta, LoadError> {
-        while self.meta.is_none() && self.step()? {}
-        Ok(self.meta.ok_or(SnapshotMetaError::Truncated)?)
+        Ok(())
     }
 
     /// What the snapshot holds.
-    pub(crate) fn finish(self) -> Result<(SnapshotMeta, ShardState), LoadError> {
+    ///
+    /// # Errors
+    /// It is incomplete.
+    pub fn finish(self) -> Result<(SnapshotMeta, ShardState), LoadError> {
         let meta = self.meta.ok_or(SnapshotMetaError::Truncated)?;
         Ok((meta, self.loader.finish()?))
     }

@@ -92,8 +92,12 @@ impl<D: Disk> Transfers<D> {
     /// Does the work that is due, and returns when to poll again.
     pub fn poll(&mut self, now: Duration, driver: &mut impl Storage) -> Option<Duration> {
         for (shard, wanted) in self.reads.drain(..) {
-            let order = read_entries(driver, shard, &wanted);
-            driver.order(shard, order);
+            let entries = read_entries(driver, shard, &wanted).unwrap_or_else(|error| {
+                warn!(shard = shard.0, %error, "cannot read log entries for a follower; sending a snapshot instead");
+                Vec::new()
+            });
+            let replica = wanted.replica;
+            driver.order(shard, Order::EntriesRead { replica, entries });
         }
         self.write_initial(driver);
         if self.remove_at.is_some_and(|at| at <= now) {
@@ -210,21 +214,20 @@ fn report(received: Received, driver: &mut impl Storage) {
     }
 }
 
-/// Reads entries back for followers that need them.
-fn read_entries(driver: &mut impl Storage, shard: ShardId, wanted: &WantedEntries) -> Order {
+/// Reads entries back from the disk.
+pub(crate) fn read_entries(
+    driver: &mut impl Storage,
+    shard: ShardId,
+    wanted: &WantedEntries,
+) -> Result<Vec<wal::StoredEntry>, wal::WalError> {
     let replica = wanted.replica;
     let mut read = || match driver.with_wal(|wal| wal.entries(shard, replica, wanted.first)) {
         Some(reader) => reader.read(wanted.bytes, |index| wanted.term(index)),
         None => Ok(Vec::new()),
     };
-    let entries = match read() {
+    match read() {
         Ok(entries) if !entries.is_empty() => Ok(entries),
         // A full log may have moved them meanwhile.
         _ => read(),
-    };
-    let entries = entries.unwrap_or_else(|error| {
-        warn!(shard = shard.0, %error, "cannot read log entries for a follower; sending a snapshot instead");
-        Vec::new()
-    });
-    Order::EntriesRead { replica, entries }
+    }
 }

@@ -262,6 +262,8 @@ pub enum Order {
     },
     /// The cluster has this many shards now. A shard beyond them refuses all requests.
     Shards(u32),
+    /// See [`shard::Shard::keep_log`].
+    KeepLog(Option<u64>),
     /// Replaces [`TurnConfig::catch_up_bytes`](crate::TurnConfig::catch_up_bytes).
     CatchUpBytes(usize),
     /// A replica is to be no member any more, if so many vote as the leader knows.

@@ -44,6 +44,11 @@ impl Turn {
                     shard.request_check(request);
                 }
             }
+            Order::KeepLog(after) => {
+                if let Some(shard) = &mut self.shard {
+                    shard.keep_log(after);
+                }
+            }
             Order::ReadsWait => {
                 if let Some(shard) = &mut self.shard {
                     shard.note_waiting_reads(now);

@@ -38,6 +38,7 @@ pub(super) fn find(config: &Config) -> Vec<Contradiction> {
     storage(config, &mut found);
     cluster(config, &mut found);
     transfer(config, &mut found);
+    backup(config, &mut found);
     found.0
 }
 
@@ -321,6 +322,30 @@ fn transfer(config: &Config, found: &mut Found) {
         size_within(found, "transfer.rate_limit", rate, 64 * KIB..=TIB);
     }
     size_within(found, "transfer.catch_up_log", log, MIB..=64 * GIB);
+}
+
+fn backup(config: &Config, found: &mut Found) {
+    let backup = &config.backup;
+    let hours = backup.retention_hours.into();
+    within(found, "backup.retention_hours", hours, 1..=100_000);
+    let is_s3 = backup.url.as_ref().is_some_and(|it| it.starts_with("s3:"));
+    for (key, is_unused) in [
+        ("backup.endpoint", backup.endpoint.is_some() && !is_s3),
+        ("backup.region", backup.region.is_some() && !is_s3),
+    ] {
+        if is_unused {
+            found.add(
+                &[key],
+                "it has no effect, expected a backup.url that begins with s3://",
+            );
+        }
+    }
+    if backup.key_file.is_some() && backup.url.is_none() {
+        found.add(
+            &["backup.key_file"],
+            "it has no effect, expected backup.url too",
+        );
+    }
 }
 
 /// Names appear in the comma-separated fields of `INFO`.

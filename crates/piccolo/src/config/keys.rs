@@ -62,6 +62,11 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("transfer.window", Kind::Text),
     ("transfer.rate_limit", Kind::Text),
     ("transfer.catch_up_log", Kind::Text),
+    ("backup.url", Kind::Text),
+    ("backup.endpoint", Kind::Text),
+    ("backup.region", Kind::Text),
+    ("backup.retention_hours", Kind::Integer),
+    ("backup.key_file", Kind::Path),
     ("log.level", Kind::Word),
     ("log.format", Kind::Word),
 ];

@@ -165,6 +165,7 @@ fn start_tasks(server: &Rc<CoreServer>) {
         shared.password_survey.run(core, &shared.links).await;
     });
     tokio::task::spawn_local(runtime::repair_libraries(Rc::clone(&server.core)));
+    tokio::task::spawn_local(runtime::run_archiver(Rc::clone(&server.core)));
     tokio::task::spawn_local(runtime::run_resizes(Rc::clone(&server.core)));
     tokio::task::spawn_local(runtime::recover_transactions(Rc::clone(&server.core)));
     spawn(server, async |shared, core| {

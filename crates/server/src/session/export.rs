@@ -5,19 +5,17 @@
 //!
 //! Each export has a thread, which blocks when the client reads slowly.
 
-use std::io::{self, BufWriter, ErrorKind, Write};
+use std::io::{self, BufWriter, ErrorKind, Seek, Write};
 use std::sync::Arc;
 use std::time::Instant;
 
-use base::Clock;
+use base::{Clock, ShardId};
 use commands::{ExportedConfig, RdbFile, Reply};
 use coordinator::acl::{DEFAULT, Users, setting_of};
 use coordinator::capture::CaptureError;
 use coordinator::refusals;
-use keyspace::Settings;
-use runtime::{
-    CAPTURES_MAX, CapturedShard, Core, StoppedCluster, StoppedError, Store, SystemClock,
-};
+use keyspace::{Settings, ShardState};
+use runtime::{CAPTURES_MAX, CapturedShard, Core, Store, SystemClock};
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tracing::{info, warn};
@@ -123,24 +121,47 @@ impl Export {
     }
 }
 
-/// Writes the file that an export of that cluster would give, with its users and settings. `out` should be buffered.
-///
-/// # Errors
-/// Those of [`StoppedCluster::read`] and of `out`.
-pub fn export_stopped(cluster: &StoppedCluster, out: impl Write) -> Result<(), StoppedError> {
-    let mut file = RdbFile::new(out, SystemClock.now())?;
-    cluster.read(&mut |shard, index, mut state| {
-        let mut snapshot = Vec::new();
+/// The file that an export would give, with users and settings, of shards that do not run.
+pub struct StatesFile<W>(RdbFile<W>);
+
+impl<W: Write> StatesFile<W> {
+    /// With a pattern, it holds nothing but the keys that match. `out` should be buffered.
+    ///
+    /// # Errors
+    /// Those of `out`.
+    pub fn new(out: W, pattern: Option<&[u8]>) -> io::Result<StatesFile<W>> {
+        let mut file = RdbFile::new(out, SystemClock.now())?;
+        file.pattern = pattern.map(Vec::from);
+        Ok(StatesFile(file))
+    }
+
+    /// Adds a shard at that log index. Its snapshot passes through a temporary file, so that it is in memory only once.
+    ///
+    /// # Errors
+    /// Those of both files.
+    pub fn add(&mut self, shard: ShardId, index: u64, mut state: ShardState) -> io::Result<()> {
+        let (mut snapshot, mut chunk, mut is_done) = (tempfile::tempfile()?, Vec::new(), false);
         state.begin_snapshot();
-        while !state.snapshot_step(usize::MAX, &mut snapshot) {}
-        file.shard(shard, index, io::Cursor::new(snapshot), |settings| {
-            ExportedConfig {
-                users: Some(users(settings)),
-                settings: Some(changed_settings(settings)),
-            }
+        while !is_done {
+            chunk.clear();
+            is_done = state.snapshot_step(CHUNK_BYTES, &mut chunk);
+            snapshot.write_all(&chunk)?;
+        }
+        drop(state);
+        snapshot.rewind()?;
+        (self.0).shard(shard, index, snapshot, |settings| ExportedConfig {
+            users: Some(users(settings)),
+            settings: Some(changed_settings(settings)),
         })
-    })?;
-    Ok(file.finish()?.flush()?)
+    }
+
+    /// Ends the file.
+    ///
+    /// # Errors
+    /// Those of the output.
+    pub fn finish(self) -> io::Result<()> {
+        self.0.finish()?.flush()
+    }
 }
 
 async fn dump_functions(core: &Core) -> Result<Vec<u8>, Reply<'static>> {

@@ -198,7 +198,8 @@ impl Shard {
         if snapshot <= log.purged() || self.is_installing() {
             return;
         }
-        let needed = [self.filling.unneeded(), self.least_read_back()];
+        let archived = self.archived.filter(|_| !self.disks.is_full);
+        let needed = [self.filling.unneeded(), self.least_read_back(), archived];
         let index = needed.into_iter().flatten().fold(snapshot, u64::min);
         let outline = log.outline();
         let freed = || outline.bytes_after(log.purged()) - outline.bytes_after(index);

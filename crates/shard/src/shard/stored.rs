@@ -5,9 +5,12 @@
 //!    little on its way.
 //! 3. The driver reads them on another thread and hands them over: [`Shard::entries_read`]. They are sent at once, and not
 //!    kept.
+//!
+//! The continuous backup reads them too.
 
 use base::ReplicaId;
-use raft::ProgressState;
+use keyspace::LogPosition;
+use raft::{ProgressState, Storage};
 use wal::StoredEntry;
 
 use super::Shard;
@@ -40,7 +43,49 @@ impl WantedEntries {
     }
 }
 
+/// Why a replica cannot give committed entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogError {
+    /// It does not have the last one yet.
+    Lags,
+    /// Its log no longer has the first one, or has others.
+    Gone,
+}
+
 impl Shard {
+    /// The disk keeps the entries after this index for the continuous backup, unless it is full.
+    pub fn keep_log(&mut self, after: Option<u64>) {
+        self.archived = after;
+    }
+
+    /// Names the entries after `after` up to `last`, of which so many bytes are to be read.
+    ///
+    /// # Errors
+    /// [`LogError`].
+    pub fn committed_entries(
+        &self,
+        after: LogPosition,
+        last: LogPosition,
+        bytes: usize,
+    ) -> Result<WantedEntries, LogError> {
+        let log = self.raft.store();
+        let has = |it: LogPosition| log.term(it.index).is_ok_and(|term| term == it.term);
+        // Entries of a later term that end before it show that `last` is lost.
+        let may_come = self.applied_term <= last.term;
+        match self.persisted_index().min(self.committed()) >= last.index {
+            _ if after.index < log.purged() => Err(LogError::Gone),
+            false if may_come || has(last) => Err(LogError::Lags),
+            true if has(after) && has(last) => Ok(WantedEntries {
+                replica: self.config.replica,
+                first: after.index + 1,
+                last: last.index,
+                bytes,
+                terms: log.outline().terms(after.index + 1..last.index + 1),
+            }),
+            _ => Err(LogError::Gone),
+        }
+    }
+
     /// Entries that are to be read from the disk, if there are any. What came of it is for
     /// [`Shard::entries_read`]; until then there are no others.
     pub fn wanted_entries(&mut self) -> Option<WantedEntries> {

@@ -69,6 +69,11 @@ impl NodeCalls {
         self.exports.push(snapshots);
     }
 
+    /// The archive has a point of these entries. Like an export, it must show one moment.
+    pub(crate) fn archived(&mut self, indexes: Indexes) {
+        self.exports.push(indexes);
+    }
+
     /// A save that began at `before` has succeeded, with a leader for each shard.
     pub fn saved(&mut self, before: &Indexes) {
         self.completed.saves += 1;

@@ -83,6 +83,8 @@ impl Process {
         if self.settings.has_calls {
             (node.timeout, node.fsync) = (self.settings.patience, Some(self.fsync));
             node.shards = self.shard_count().unwrap_or(0);
+            let map = self.map().filter(|_| node.shards > 0);
+            node.cluster = map.map(|map| (map.cluster, map.format()));
         }
         if self.settings.has_calls || self.shards.len() > 1 {
             let hosts = self.shards.iter();

@@ -50,6 +50,7 @@ pub(super) struct Port {
     batcher: Rc<Batcher>,
     pub(super) known: Arc<KnownSettings>,
     contenders: Rc<coordinator::Contenders>,
+    pub(super) archive: Option<Rc<coordinator::archive::Archive<super::archive::Client>>>,
     /// The ticket of its blocking command, if the process ends that by an event.
     pub(super) blocking: Option<u64>,
     /// The number of its connection's multi-key work.
@@ -101,6 +102,7 @@ impl Port {
             batcher: Rc::new(Batcher::with_followers_from(2)),
             contenders: Rc::default(),
             known: Arc::clone(known),
+            archive: None,
             blocking: None,
             work: None,
         }

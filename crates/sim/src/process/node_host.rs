@@ -36,6 +36,9 @@ pub(super) struct NodeState {
     pub(super) shards: u32,
     pub(super) leaders: BTreeMap<ShardId, NodeId>,
     pub(super) files: BTreeMap<FileId, File>,
+    pub(super) cluster: Option<(base::ClusterId, base::Format)>,
+    pub(super) kept_logs: BTreeMap<ShardId, u64>,
+    pub(super) archive_error: Option<String>,
     errands: Vec<Errand>,
     pub(super) has_new_errands: bool,
     /// For [`Planted::StaleReadIndex`].
@@ -78,6 +81,7 @@ impl Port {
 impl Process {
     /// Returns whether one has ended.
     pub(super) fn run_errands(&mut self, now: Duration, scene: &mut Scene) -> bool {
+        self.order_kept_logs(scene);
         let mut errands = std::mem::take(&mut self.front.port.node.borrow_mut().errands);
         let before = errands.len();
         errands.retain_mut(|errand| !errand(self, scene, now));

@@ -202,7 +202,10 @@ impl Process {
             true => base::Timestamp::ZERO,
             false => now.wall,
         };
-        let port = super::host::Port::new(identity.node, started, &known);
+        let mut port = super::host::Port::new(identity.node, started, &known);
+        if settings.has_archive {
+            port.set_archive();
+        }
         port.wire.lock().loses_broadcasts = !settings.has_calls;
         let mut process = Process {
             home,
@@ -238,6 +241,9 @@ impl Process {
             halted: None,
             chance,
         };
+        if settings.has_archive {
+            process.start_archiver();
+        }
         if identity.cluster.is_some() {
             process.start_shards(clock, scene)?;
         }

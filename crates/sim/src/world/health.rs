@@ -22,6 +22,8 @@ const EQUAL_WITHIN: Duration = Duration::from_secs(30);
 const JOIN_RETRY: Duration = Duration::from_millis(1_250);
 /// How often recovery is checked.
 const EVERY: Duration = Duration::from_millis(250);
+/// The newest point of the archive is at most this old at the end.
+const POINT_WITHIN: Duration = Duration::from_secs(4);
 
 /// How recovery goes.
 #[derive(Debug, Default)]
@@ -103,6 +105,27 @@ impl World {
         }
         self.scene.after(EVERY, Event::Look);
         false
+    }
+
+    /// The archive can be restored, and has a recent point unless the format or a full disk prevents that.
+    pub(super) fn check_archive(&mut self) -> Result<(), crate::invariants::Violation> {
+        let scene = &mut self.scene;
+        scene.store.check(&scene.witness)?;
+        let since = scene.now().saturating_sub(POINT_WITHIN);
+        let lacked_room = scene.no_room.is_some_and(|(_, last)| last >= since);
+        let is_recent = scene.store.last_point >= Some(since);
+        let may_archive = |map: &ClusterMap| map.format().has(base::Feature::Archive);
+        if !self.plan.archive
+            || is_recent
+            || lacked_room
+            || !self.newest_map().is_some_and(may_archive)
+        {
+            return Ok(());
+        }
+        let mut processes = self.sites.iter().filter_map(|it| it.process.as_ref());
+        let error = processes.find_map(|it| it.archive_error());
+        let text = format!("the archive has got no point for {POINT_WITHIN:?}: {error:?}");
+        violated(Invariant::Liveness, text)
     }
 
     /// The newest map that a running node has.

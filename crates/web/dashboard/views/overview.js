@@ -3,7 +3,7 @@
 import { Chart } from '../chart.js';
 import { STATES, events, hasLeader, status } from '../cluster.js';
 import { card, h, notice, patch } from '../dom.js';
-import { bytes, clock, integer, plural } from '../format.js';
+import { bytes, clock, duration, integer, plural } from '../format.js';
 import { icon } from '../icons.js';
 import { CHARTS, pollHistory } from './metrics.js';
 import { nodesCard } from './nodes.js';
@@ -19,7 +19,7 @@ function stat(label, value, detail, isBad) {
 }
 
 /** @type {(status: import('../cluster.js').Status, latest?: import('../chart.js').Sample) => HTMLElement} */
-function healthCard({ cluster, nodes, shards }, latest) {
+function healthCard({ cluster, nodes, shards, backup }, latest) {
   const [label, tone, meaning] = STATES[cluster.state];
   const down = nodes.filter((node) => !node.alive).length;
   const led = shards.filter(hasLeader).length;
@@ -30,6 +30,7 @@ function healthCard({ cluster, nodes, shards }, latest) {
     stat('Live nodes', `${nodes.length - down} / ${nodes.length}`, `${down} down`, down > 0),
     stat('Shards led', `${led} / ${shards.length}`, `${short} under-replicated`, led < shards.length),
     stat('Highest lag', integer(lags.length ? Math.max(...lags) : null), 'log entries'),
+    backup && stat('Backup', backup.newest_point_unix_ms ? duration(backup.age_seconds) : 'none', 'age of the newest point', Boolean(backup.error)),
     stat('Keys on this node', integer(latest?.keys), `${bytes(latest?.memory)} in memory`));
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use runtime::METRICS;
 use server::Server;
-use status::{Node, Replica, Shard, Status};
+use status::{Backup, Node, Replica, Shard, Status};
 
 use super::exposition::Exposition;
 
@@ -49,6 +49,12 @@ const OWN_REPLICA: &[Gauge<Replica>] = &[
     ("piccolo_replica_quarantined", "1 if this node's replica differs from the majority.", |replica| replica.quarantined.map(f64::from)),
 ];
 
+#[rustfmt::skip]
+const BACKUP: &[Gauge<Backup>] = &[
+    ("piccolo_backup_age_seconds", "Age of the newest restore point; without one, the node's uptime.", |backup| Some(backup.age_seconds as f64)),
+    ("piccolo_backup_failing", "1 while the continuous backup reports an error.", |backup| Some(backup.error.is_some().into())),
+];
+
 pub(super) fn write(out: &mut Exposition, server: &Server, status: Option<&str>) {
     out.family("piccolo_ready", "1 if /readyz succeeds.");
     out.sample(&[], u8::from(server.readiness().is_ok()));
@@ -77,6 +83,7 @@ fn write_status(out: &mut Exposition, status: &Status) {
     for state in ["forming", "ok", "degraded", "no_quorum"] {
         out.sample(&[("state", state)], u8::from(status.cluster.state == state));
     }
+    write_gauges(out, BACKUP, &status.backup.iter().map(|it| ([], it)));
     let own = &status.node;
     let (this, peers): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.id == *own);
     write_gauges(out, OWN_NODE, &this.iter().map(|node| ([], *node)));

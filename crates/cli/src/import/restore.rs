@@ -1,0 +1,175 @@
+//! `piccolo restore`: turns a point of an archive into an RDB file, and imports that.
+//!
+//! The target is changed only after the whole point has been read.
+
+use std::cell::RefCell;
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail, ensure};
+use base::Timestamp;
+use clap::Args;
+use resp::Value;
+
+use super::files::Files;
+use super::source::{DATABASES, Source};
+use super::{Report, Side, config, copy};
+use crate::admin::{Ended, NodeToAsk, interrupt};
+use crate::backup::{self, Archive, ArchiveArgs, Open, shown};
+use crate::control::Target;
+use crate::link::Link;
+use crate::progress::{self, Progress};
+use crate::tally::size;
+
+/// Restore a continuous backup into a cluster with any number of shards, or into an RDB file.
+///
+/// It restores keys, functions, users and settings; with --match, only keys. A target that has keys is refused, unless --flush,
+/// --replace or --keep says what becomes of them.
+#[derive(Args, Clone, Debug)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    archive: ArchiveArgs,
+    /// Restore the last point before this time: RFC 3339, or such as "10m ago" [default: the newest point]
+    #[arg(long, value_name = "TIME", value_parser = backup::parse_time)]
+    at: Option<Timestamp>,
+    /// Restore only the keys that match this glob pattern
+    #[arg(long = "match", value_name = "PATTERN")]
+    pattern: Option<String>,
+    /// Write an RDB file instead of restoring into a cluster
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["flush", "keep", "address"])]
+    to: Option<PathBuf>,
+    /// Delete all keys and functions of the target first
+    #[arg(long, conflicts_with_all = ["replace", "keep", "pattern"])]
+    flush: bool,
+    /// Overwrite existing keys, and keep those that the backup lacks. With --to: overwrite the file
+    #[arg(long, conflicts_with = "keep")]
+    replace: bool,
+    /// Keep existing keys, and add the others; exits with 3 if some have other values than in the backup
+    #[arg(long)]
+    keep: bool,
+    #[command(flatten)]
+    node: NodeToAsk,
+}
+
+/// Restores, and prints what became of it.
+///
+/// # Errors
+/// The archive has no such point, an object of it is missing or damaged, or the target has keys or fails.
+pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
+    let (start, mut archive) = (Instant::now(), open(&args.archive)?);
+    let Some((time, bytes)) = archive.select(args.at)? else {
+        let oldest = archive.points()?.first().map(|it| shown(it.time));
+        let oldest = oldest.with_context(|| backup::no_points(&args.archive))?;
+        bail!("the archive has no point before that time: its oldest is {oldest}");
+    };
+    let name = format!("{} at {}", args.archive.url, shown(time));
+    let export = |file: &File| {
+        progress::note(&format!("reading {name}"));
+        write_file(&*archive, args, bytes, file)
+    };
+    if let Some(path) = &args.to {
+        let bytes = save(path, args.replace, export)?;
+        match args.node.json {
+            true => println!(
+                "{}",
+                serde_json::json!({ "source": name, "time": shown(time), "bytes": bytes })
+            ),
+            false => println!("wrote {} of {name} to {}", size(bytes), path.display()),
+        }
+        return Ok(Ended::Well);
+    }
+    let target = Side::Target.of(args.node.target())?;
+    check_target(&target, args)?;
+    let file = tempfile::tempfile().context("cannot create a temporary file (see TMPDIR)")?;
+    Side::Source.of(export(&file))?;
+    let files = Side::Source.of(Files::of_rdb(name.clone(), file))?;
+    let has_config = args.pattern.is_none();
+    let select =
+        |field: &Option<Vec<u8>>, name| config::select(field.as_deref(), field.is_some(), name);
+    let users = select(&files.fields.users, "users")?;
+    let settings = select(&files.fields.settings, "settings")?;
+    // Applications may have begun to write meanwhile.
+    check_target(&target, args)?;
+    let again = format!(
+        "run it again with --replace --at {}",
+        shown(Timestamp::from_millis(time.millis() + 1))
+    );
+    interrupt::say(format!("the restore stopped: to finish it, {again}"))?;
+    if args.flush {
+        Side::Target.of(flush(&target))?;
+    }
+    let mut tally = copy(&Source::File(files), &target, args.replace, &again)?;
+    let (users, settings) =
+        Side::Target.of(config::restore(&target, users, &settings, &mut tally))?;
+    let report = Report {
+        source: name,
+        tally: Some(tally),
+        comparison: None,
+        users,
+        settings,
+    };
+    report.print(args.node.json, has_config, start)
+}
+
+fn write_file(archive: &dyn Archive, args: &RestoreArgs, bytes: u64, file: &File) -> Result<()> {
+    let state = RefCell::new((Progress::new(bytes), 0));
+    let show = |bytes| {
+        let (progress, read) = &mut *state.borrow_mut();
+        *read += bytes as u64;
+        progress.read(*read);
+        progress.show_text(|_| format!("{} replayed", size(*read)));
+    };
+    let (pattern, mut out) = (args.pattern.as_ref(), BufWriter::new(file));
+    archive.export(pattern.map(String::as_bytes), &mut out, &show)?;
+    Ok(out.flush()?)
+}
+
+/// Has the file appear whole or not at all. Returns its size.
+fn save(path: &Path, replaces: bool, write: impl FnOnce(&File) -> Result<()>) -> Result<u64> {
+    let shown = path.display();
+    ensure!(
+        replaces || !path.exists(),
+        "{shown} exists; --replace overwrites it"
+    );
+    let directory = path.parent().filter(|it| !it.as_os_str().is_empty());
+    let directory = directory.unwrap_or(Path::new("."));
+    let unwritable = || format!("cannot write {shown}");
+    let file = tempfile::NamedTempFile::new_in(directory).with_context(unwritable)?;
+    write(file.as_file())?;
+    file.as_file().sync_all().with_context(unwritable)?;
+    let file = file.persist(path).with_context(unwritable)?;
+    File::open(directory)?.sync_all()?;
+    Ok(file.metadata()?.len())
+}
+
+/// Also shows that the target can be reached, before the archive is read.
+fn check_target(target: &Target, args: &RestoreArgs) -> Result<()> {
+    let stop = AtomicBool::new(false);
+    let count = || {
+        let (mut link, mut keys) = (Link::new(target, &stop)?, 0);
+        for db in 0..DATABASES {
+            match link.call(db, &[b"DBSIZE"])? {
+                Value::Integer(count) => keys += count,
+                _ => bail!("unexpected reply to DBSIZE"),
+            }
+        }
+        Ok(keys)
+    };
+    let keys = Side::Target.of(count())?;
+    ensure!(
+        keys == 0 || args.flush || args.replace || args.keep,
+        "{target} has {keys} keys, so nothing was restored. --flush deletes them first, --replace overwrites those that \
+         the backup has too, and --keep keeps them"
+    );
+    Ok(())
+}
+
+fn flush(target: &Target) -> Result<()> {
+    let stop = AtomicBool::new(false);
+    let mut link = Link::new(target, &stop)?;
+    link.call(0, &[b"FLUSHALL"])?;
+    link.call(0, &[b"FUNCTION", b"FLUSH"]).map(drop)
+}

@@ -1,0 +1,585 @@
+//! The task of each node that has an archive. Most of it runs only at the leader of shard 0, in four loops:
+//!
+//! - *Cuts* are taken on time, and queue while the store is slow.
+//! - *Points*: for each cut in turn, the logs are uploaded up to it, and then its point is stored.
+//! - *Upkeep* replaces bases, and deletes old objects.
+//! - *Reports* tell all nodes how far the archive is. Each keeps the rest of its logs, and shows the state.
+//!
+//! Nothing is stored outside the archive: a new leader continues from the newest point. A deposed one may still add points.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use base::layout::{Layout, Plain};
+use base::{ClusterId, Db, Feature, NodeId, Rng, ShardId, Timestamp, lock};
+use commands::cross::mark::Mark;
+use keyspace::LogPosition;
+use node::ArchiveStatus;
+use shard::Refusal;
+use tracing::{info, warn};
+
+use super::format::{self, Base, DATA, OWNERS, Owner, POINTS, Point, PointName, ShardPoint};
+use super::upload::{Answer, Call, unavailable};
+use super::{Archive, ArchiveError, ArchiveHost, Objects, Result, read, retention};
+use crate::host::{InFlight, META, join, join_all, within};
+use crate::message::Message;
+use crate::{Cut, capture};
+
+/// How often a loop looks for work.
+const POLL: Duration = Duration::from_millis(100);
+/// The pause after a failure, and between two reports.
+const SECOND: Duration = Duration::from_secs(1);
+/// A report that is older than this has no archiver behind it.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
+/// The bounds of the time for which a cut may pause writes.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_millis(1500);
+/// The most cuts that wait for the store. Older ones get no point.
+const CUTS_MAX: usize = 720;
+/// So many shards upload at once.
+const WINDOW: usize = 16;
+/// The pause of the upkeep after a failure, in intervals.
+const UPKEEP_RETRY: u32 = 12;
+
+/// All shards at one moment.
+#[derive(Clone)]
+struct Moment {
+    /// When it was asked for.
+    began: Duration,
+    marks: Vec<(ShardId, LogPosition, Mark)>,
+}
+
+/// What the archive has, as far as this archiver builds on it.
+struct Chain {
+    id: u64,
+    /// The time and the shards of the newest point.
+    newest: Option<(Timestamp, Vec<ShardPoint>)>,
+    /// The time in the newest name.
+    clock: Timestamp,
+    tracks: BTreeMap<ShardId, Track>,
+}
+
+/// A base, and the log after it without a gap.
+struct Track {
+    base: Base,
+    /// The last archived entry.
+    position: LogPosition,
+    log_bytes: u64,
+    /// A cut that began after this cannot be before `position`, unless the shard has lost entries.
+    since: Duration,
+    /// The last position of each term, in order.
+    ends: Vec<LogPosition>,
+    /// A newer base, whose entry the log has not been seen to reach.
+    next: Option<Base>,
+}
+
+impl Track {
+    fn new(base: Base, position: LogPosition, log_bytes: u64, since: Duration) -> Track {
+        Track {
+            base,
+            position,
+            log_bytes,
+            since,
+            ends: vec![position],
+            next: None,
+        }
+    }
+
+    /// The log is archived up to there.
+    fn advance(&mut self, position: LogPosition, bytes: u64) {
+        (self.position, self.log_bytes) = (position, self.log_bytes + bytes);
+        self.ends.pop_if(|last| last.term == position.term);
+        self.ends.push(position);
+        let Some(next) = self.next.take_if(|it| it.position.index <= position.index) else {
+            return;
+        };
+        // Otherwise its entry may have been lost since, as in a power cut without `fsync = always`.
+        let LogPosition { term, index } = next.position;
+        if (self.ends.iter()).any(|end| end.term == term && end.index >= index) {
+            *self = Track::new(next, position, 0, self.since);
+        }
+    }
+}
+
+/// Never ends. It does nothing on a node without an archive.
+pub async fn run<H: ArchiveHost>(host: &H, seed: u64) -> Infallible {
+    let Some(archive) = host.archive() else {
+        return std::future::pending().await;
+    };
+    let archiver = Archiver {
+        host,
+        archive,
+        rng: RefCell::new(Rng::new(seed)),
+        cuts: RefCell::default(),
+        chain: RefCell::default(),
+        errors: Default::default(),
+        last_cut: Cell::default(),
+    };
+    let writing = join(archiver.take_cuts(), archiver.store_points());
+    let (never, _) = join(writing, join(archiver.keep_up(), archiver.report())).await;
+    never.0
+}
+
+/// The loops, in the order of their errors' importance.
+#[derive(Clone, Copy)]
+enum Loop {
+    Points,
+    Cuts,
+    Reports,
+    Upkeep,
+}
+
+struct Archiver<'h, H: ArchiveHost> {
+    host: &'h H,
+    archive: &'h Archive<H::Objects>,
+    rng: RefCell<Rng>,
+    cuts: RefCell<VecDeque<Moment>>,
+    /// Only the loop of points sets and clears it.
+    chain: RefCell<Option<Chain>>,
+    /// The last failure of each [`Loop`], until it succeeds.
+    errors: [RefCell<Option<String>>; 4],
+    /// When the last cut began; `None` if the next is due at once.
+    last_cut: Cell<Option<Duration>>,
+}
+
+impl<H: ArchiveHost> Archiver<'_, H> {
+    /// The cluster, while this node is its archiver.
+    fn leads(&self) -> Option<ClusterId> {
+        let (cluster, format) = self.host.cluster()?;
+        let leads = self.host.leader_of(META) == Some(self.host.calls().node);
+        (leads && format.has(Feature::Archive)).then_some(cluster)
+    }
+
+    fn note<T>(&self, of: Loop, outcome: Result<T>) -> Option<T> {
+        let error = outcome.as_ref().err().map(ToString::to_string);
+        if self.errors[of as usize].replace(error.clone()).is_none()
+            && let Some(error) = error
+        {
+            warn!(%error, "the continuous backup has failed; trying again");
+        }
+        outcome.ok()
+    }
+
+    async fn take_cuts(&self) -> Infallible {
+        let (host, interval) = (self.host, self.archive.schedule.interval);
+        let (mut patience, mut late_since) = (PAUSE_MIN, None);
+        loop {
+            let began = host.monotonic();
+            let is_due = self.last_cut.get().is_none_or(|at| began >= at + interval);
+            if !is_due || self.leads().is_none() || self.chain.borrow().is_none() {
+                late_since = None;
+                host.sleep(POLL).await;
+                continue;
+            }
+            // A slow shard must not hold up the writes of the others, unless that keeps all points from being taken.
+            let late = began - *late_since.get_or_insert(began);
+            let limit = patience.max(late / 8).min(PAUSE_MAX);
+            let seed = self.rng.borrow_mut().draw();
+            let taken = Cut::marks_within(host, seed, limit).await;
+            let taken = taken.and_then(|(marks, paused)| {
+                let located = |(shard, mark): (_, Mark)| Some((shard, mark.position?, mark));
+                let marks: Option<_> = marks.into_iter().map(located).collect();
+                patience = PAUSE_MIN.max(2 * paused);
+                marks.ok_or(Refusal::Unreachable)
+            });
+            // Under load, single attempts fail.
+            if taken.is_ok() || late >= interval {
+                let refused = |why: &Refusal| unavailable(capture::refused(*why));
+                self.note(Loop::Cuts, taken.as_ref().map_err(refused));
+            }
+            let Ok(marks) = taken else {
+                host.sleep(3 * limit).await;
+                continue;
+            };
+            self.last_cut.set(Some(began));
+            let mut cuts = self.cuts.borrow_mut();
+            if cuts.len() == CUTS_MAX {
+                cuts.pop_front();
+            }
+            cuts.push_back(Moment { began, marks });
+        }
+    }
+
+    async fn store_points(&self) -> Infallible {
+        loop {
+            let Some(cluster) = self.leads() else {
+                drop((self.chain.take(), self.cuts.take()));
+                self.last_cut.set(None);
+                self.errors.iter().for_each(|error| drop(error.take()));
+                self.host.sleep(POLL).await;
+                continue;
+            };
+            let cut = self.cuts.borrow().front().cloned();
+            let is_open = self.chain.borrow().is_some();
+            let outcome = match cut {
+                _ if !is_open => self.open(cluster).await,
+                Some(cut) => self.store_point(cluster, &cut).await.map(|()| {
+                    self.cuts.borrow_mut().retain(|it| it.began > cut.began);
+                }),
+                None => {
+                    self.host.sleep(POLL).await;
+                    continue;
+                }
+            };
+            if self.note(Loop::Points, outcome).is_none() {
+                self.host.sleep(SECOND).await;
+            }
+        }
+    }
+
+    /// Claims the archive, and continues from its newest point.
+    async fn open(&self, cluster: ClusterId) -> Result<()> {
+        let (objects, own) = (&self.archive.objects, cluster.to_string());
+        let taken_by = |other: &str| {
+            let url = &self.archive.url;
+            unavailable(format_args!(
+                "{url} is the archive of cluster {other}; give this cluster another backup.url"
+            ))
+        };
+        let is_claimed = async || {
+            let owners = objects.list(OWNERS.into()).await?;
+            match owners.iter().find(|it| **it != own) {
+                Some(other) => Err(taken_by(other)),
+                None => Ok(!owners.is_empty()),
+            }
+        };
+        let is_new = !is_claimed().await?;
+        let last = read::last_before(objects, None).await?;
+        let point = match &last {
+            Some(last) => match last.fetch(objects).await {
+                Ok(point) if point.cluster != cluster => {
+                    return Err(taken_by(&point.cluster.to_string()));
+                }
+                // Without the owner's object, others may be gone too.
+                Ok(point) => Some(point).filter(|_| !is_new),
+                Err(error @ ArchiveError::Unavailable(_)) => return Err(error),
+                Err(_) => None,
+            },
+            None => None,
+        };
+        let name = format!("{OWNERS}/{own}");
+        if is_new {
+            let id = self.rng.borrow_mut().draw().max(1);
+            (objects.put(name.clone(), Plain::encode(&Owner { id }))).await?;
+            // Of two clusters that claim it at once, at least one sees the other.
+            is_claimed().await?;
+        }
+        let Owner { id } = format::fetch(objects, name).await?;
+        let (shards, now) = (point.map(|it| it.shards), self.host.monotonic());
+        let track = |it: &ShardPoint| {
+            let track = Track::new(it.base.clone(), it.position, it.log_bytes, now);
+            (it.shard, track)
+        };
+        let clock = last.map_or(Timestamp::ZERO, |it| it.name.time);
+        self.chain.replace(Some(Chain {
+            id,
+            tracks: shards.iter().flatten().map(track).collect(),
+            newest: shards.map(|shards| (clock, shards)),
+            clock,
+        }));
+        info!(
+            url = self.archive.url,
+            "this node runs the continuous backup"
+        );
+        Ok(())
+    }
+
+    /// Runs `work` with the chain, which the loop of points has opened.
+    fn with_chain<T>(&self, work: impl FnOnce(&mut Chain) -> T) -> T {
+        work(self.chain.borrow_mut().as_mut().expect("the chain is open"))
+    }
+
+    /// Stores none if the cut is before the base of a shard.
+    async fn store_point(&self, cluster: ClusterId, cut: &Moment) -> Result<()> {
+        let (objects, id) = (&self.archive.objects, self.with_chain(|it| it.id));
+        match format::fetch(objects, format!("{OWNERS}/{cluster}")).await {
+            Ok(Owner { id: found }) if found == id => {}
+            Err(error @ ArchiveError::Unavailable(_)) => return Err(error),
+            _ => {
+                self.chain.take();
+                return Err(unavailable("the archive was emptied or replaced"));
+            }
+        }
+        let time = self.with_chain(|chain| {
+            let times = cut.marks.iter().map(|(_, _, mark)| mark.now);
+            chain.clock = times.fold(Timestamp::from_millis(chain.clock.millis() + 1), Ord::max);
+            // A resize may use the id of a removed shard again.
+            let is_kept = |shard: &ShardId| cut.marks.iter().any(|it| it.0 == *shard);
+            chain.tracks.retain(|shard, _| is_kept(shard));
+            chain.clock
+        });
+        let mut uploads = (cut.marks.iter())
+            .map(|(shard, position, _)| self.upload_shard(*shard, *position, cut.began, time));
+        let mut in_flight: InFlight<_> = uploads.by_ref().take(WINDOW).collect();
+        let mut outcomes = Vec::new();
+        while !in_flight.is_empty() {
+            let ended = in_flight.next().await;
+            (uploads.by_ref().take(ended.len())).for_each(|it| in_flight.push(it));
+            outcomes.extend(ended);
+        }
+        if !outcomes
+            .into_iter()
+            .try_fold(true, |all, it| Ok(all & it?))?
+        {
+            self.last_cut.set(None);
+            return Ok(());
+        }
+        let (name, shards) = self.with_chain(|chain| chain.point(cut, time));
+        let format = (self.host.cluster()).map_or(0, |(_, format)| format.number().into());
+        let point = Point {
+            cluster,
+            format,
+            shards,
+        };
+        let directory = format::directory_of(POINTS, self.period_of(time));
+        (objects.put(format!("{directory}/{name}"), Plain::encode(&point))).await?;
+        self.with_chain(|chain| chain.newest = Some((time, point.shards)));
+        Ok(())
+    }
+
+    /// Has the archive reach `position`, with a new base if its log cannot. Returns false if the archive is past it already.
+    async fn upload_shard(
+        &self,
+        shard: ShardId,
+        position: LogPosition,
+        cut_began: Duration,
+        time: Timestamp,
+    ) -> Result<bool> {
+        let id = self.with_chain(|chain| chain.id);
+        let known = |chain: &mut Chain| chain.tracks.get(&shard).map(|it| (it.position, it.since));
+        if let Some((after, since)) = self.with_chain(known) {
+            let answer = if after == position {
+                Answer::Done(0)
+            } else if after.index < position.index {
+                let call = Call::Log(shard, self.stem(shard, time), after, position);
+                self.ask_replicas(shard, id, &mut || call.clone()).await?
+            } else if cut_began <= since {
+                return Ok(false);
+            } else {
+                Answer::Gone
+            };
+            if let Answer::Done(bytes) = answer {
+                self.with_chain(|chain| {
+                    (chain.tracks.entry(shard)).and_modify(|it| it.advance(position, bytes));
+                });
+                return Ok(true);
+            }
+            warn!(
+                shard = shard.0,
+                index = after.index,
+                "no replica has the log after the last archived entry; the backup continues from a new snapshot"
+            );
+            self.with_chain(|chain| chain.tracks.remove(&shard));
+        }
+        // The cut's index may be of a history that is lost, or of a shard that had this id before.
+        let base = self.new_base(shard, id, time, 0).await?;
+        let (at, now) = (base.position, self.host.monotonic());
+        self.with_chain(|chain| chain.tracks.insert(shard, Track::new(base, at, 0, now)));
+        Ok(at == position)
+    }
+
+    async fn new_base(&self, shard: ShardId, id: u64, time: Timestamp, index: u64) -> Result<Base> {
+        // The files of two replicas may differ, so each attempt has names of its own.
+        let call = &mut || {
+            let (stem, nonce) = (self.stem(shard, time), self.rng.borrow_mut().draw());
+            Call::Base(shard, format!("{stem}-base-{nonce:016x}"), time, index)
+        };
+        let Answer::Base(base) = self.ask_replicas(shard, id, call).await? else {
+            return Err(unavailable("unexpected reply"));
+        };
+        let (index, bytes) = (base.position.index, base.bytes);
+        info!(shard = shard.0, index, bytes, "archived a snapshot");
+        Ok(base)
+    }
+
+    /// Asks the leader, and then the other voters, until one has done it. [`Answer::Gone`] if all that can be reached say so.
+    async fn ask_replicas(
+        &self,
+        shard: ShardId,
+        id: u64,
+        call: &mut dyn FnMut() -> Call,
+    ) -> Result<Answer> {
+        let leader = self.host.leader_of(shard);
+        let others = self.host.voters(shard).into_iter();
+        let nodes = leader
+            .into_iter()
+            .chain(others.filter(|it| Some(*it) != leader));
+        let (mut failure, mut is_gone) = (None, false);
+        for node in nodes.filter(|it| self.host.calls().reaches(*it)) {
+            match self.ask(node, id, &call()).await {
+                Ok(Answer::Gone) => is_gone = true,
+                Ok(answer) => return Ok(answer),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        let unreachable = || unavailable(format_args!("shard {} cannot be reached", shard.0));
+        failure.map_or(is_gone.then_some(Answer::Gone).ok_or_else(unreachable), Err)
+    }
+
+    async fn ask(&self, node: NodeId, id: u64, call: &Call) -> Result<Answer> {
+        let message = Message::Archive(id, &Plain::encode(call)).encode();
+        let answer = match self.host.calls().call_any(node, &message) {
+            Some(call) => call.await.unwrap_or_default(),
+            None => Vec::new(),
+        };
+        match Plain::decode(&answer, "answer") {
+            Ok(Answer::Failed(reason)) => Err(unavailable(format_args!("node {node}: {reason}"))),
+            Ok(answer) => Ok(answer),
+            Err(_) => Err(unavailable(format_args!("node {node} does not answer"))),
+        }
+    }
+
+    fn period_of(&self, time: Timestamp) -> Timestamp {
+        let period = self.archive.schedule.period.as_millis() as u64;
+        Timestamp::from_millis(time.millis() / period * period)
+    }
+
+    /// The start of the names of a shard's objects.
+    fn stem(&self, shard: ShardId, time: Timestamp) -> String {
+        let directory = format::directory_of(DATA, self.period_of(time));
+        format!("{directory}/{}/{}", shard.0, format::digits(time))
+    }
+
+    async fn keep_up(&self) -> Infallible {
+        let mut pruned_in = None;
+        loop {
+            let outcome = async {
+                self.prune(&mut pruned_in).await?;
+                self.replace_base().await
+            };
+            let pause = match self.note(Loop::Upkeep, outcome.await) {
+                Some(()) => SECOND,
+                None => UPKEEP_RETRY * self.archive.schedule.interval,
+            };
+            self.host.sleep(pause).await;
+        }
+    }
+
+    /// Once in each period.
+    async fn prune(&self, pruned_in: &mut Option<Timestamp>) -> Result<()> {
+        let due = self.chain.borrow().as_ref().and_then(|chain| {
+            let (time, shards) = chain.newest.as_ref()?;
+            let oldest = shards.iter().map(|it| it.base.time).min()?;
+            Some((self.period_of(*time), oldest))
+        });
+        if let Some((period, oldest)) = due.filter(|it| Some(it.0) != *pruned_in) {
+            let (objects, schedule) = (&self.archive.objects, &self.archive.schedule);
+            retention::prune(objects, schedule.periods_kept, oldest).await?;
+            *pruned_in = Some(period);
+        }
+        Ok(())
+    }
+
+    /// Uploads the base that is most overdue, if any is due. Points use the old one meanwhile.
+    async fn replace_base(&self) -> Result<()> {
+        let schedule = &self.archive.schedule;
+        let due = self.chain.borrow().as_ref().and_then(|chain| {
+            let due = chain.tracks.iter().filter(|(_, it)| {
+                let is_long = it.log_bytes > it.base.bytes.max(schedule.base_log_bytes);
+                let is_old = chain.clock.since(it.base.time) >= schedule.base_age;
+                it.next.is_none() && (is_long || is_old)
+            });
+            let (shard, track) = due.min_by_key(|(_, it)| it.base.time)?;
+            let (old, index) = (track.base.name.clone(), track.position.index);
+            Some((*shard, chain.id, chain.clock, old, index))
+        });
+        let Some((shard, id, time, old, index)) = due else {
+            return Ok(());
+        };
+        let base = self.new_base(shard, id, time, index).await?;
+        if let Some(chain) = self.chain.borrow_mut().as_mut().filter(|it| it.id == id)
+            && let Some(track) = chain
+                .tracks
+                .get_mut(&shard)
+                .filter(|it| it.base.name == old)
+        {
+            track.next = Some(base);
+        }
+        Ok(())
+    }
+
+    async fn report(&self) -> Infallible {
+        let host = self.host;
+        loop {
+            if self.leads().is_some() {
+                let (id, call) = self.next_report();
+                let asked = host.calls().reachable();
+                let asked = asked.map(|node| within(host, SECOND, self.ask(node, id, &call)));
+                let mut answers = join_all(asked).await.into_iter().flatten();
+                self.note(Loop::Reports, answers.try_for_each(|it| it.map(drop)));
+            }
+            self.follow_report();
+            host.sleep(SECOND).await;
+        }
+    }
+
+    fn next_report(&self) -> (u64, Call) {
+        let (chain, heard) = (self.chain.borrow(), lock(&self.archive.heard));
+        let mut report = heard.as_ref().map(|it| it.1.clone()).unwrap_or_default();
+        report.error = self.errors.iter().find_map(|it| it.borrow().clone());
+        if let Some(chain) = &*chain {
+            // A successor continues from the newest point, whatever else has been uploaded.
+            let shards = chain.newest.iter().flat_map(|(_, shards)| shards);
+            report.archived = shards.map(|it| (it.shard, it.position.index)).collect();
+            report.newest = chain.newest.as_ref().map(|(time, _)| *time);
+        }
+        (chain.as_ref().map_or(0, |it| it.id), Call::Report(report))
+    }
+
+    fn follow_report(&self) {
+        let (host, heard) = (self.host, lock(&self.archive.heard).clone());
+        let is_recent = |(at, _): &(Duration, _)| host.monotonic() < *at + REPORT_AGE_MAX;
+        let has_archiver = heard.as_ref().is_some_and(is_recent);
+        let report = heard.map(|it| it.1).unwrap_or_default();
+        let is_upgraded = host.cluster().is_none_or(|it| it.1.has(Feature::Archive));
+        for shard in (0..host.shard_count()).map(ShardId).filter(|_| is_upgraded) {
+            host.keep_log(shard, report.archived.get(&shard).copied().unwrap_or(0));
+        }
+        host.show_archive(ArchiveStatus {
+            url: self.archive.url.clone(),
+            newest: report.newest,
+            error: match is_upgraded {
+                true => report.error.filter(|_| has_archiver),
+                false => Some("it begins once every node is upgraded".into()),
+            },
+            has_archiver,
+        });
+    }
+}
+
+impl Chain {
+    /// The point of a cut that all tracks have reached.
+    fn point(&self, cut: &Moment, time: Timestamp) -> (PointName, Vec<ShardPoint>) {
+        let shards = cut.marks.iter().map(|(shard, position, mark)| ShardPoint {
+            shard: *shard,
+            base: self.tracks[shard].base.clone(),
+            position: *position,
+            log_bytes: self.tracks[shard].log_bytes,
+            version: mark.version,
+            flushed: mark.flushed,
+        });
+        let shards = Vec::from_iter(shards);
+        let name = PointName {
+            time,
+            oldest: shards.iter().map(|it| it.base.time).fold(time, Ord::min),
+            flush: self.flush(cut, time),
+        };
+        (name, shards)
+    }
+
+    /// See [`PointName::flush`]. Its time is after that of the point before, so that a restore at this time takes that one.
+    fn flush(&self, cut: &Moment, time: Timestamp) -> Option<(Timestamp, u16)> {
+        let (before, shards) = self.newest.as_ref()?;
+        let flushes = cut.marks.iter().filter_map(|(shard, _, mark)| {
+            let known = shards.iter().find(|it| it.shard == *shard)?;
+            let flushed = (0..Db::COUNT).filter(|db| mark.flushed[*db] > known.flushed[*db]);
+            let databases: u16 = flushed.map(|db| 1 << db).sum();
+            (databases != 0).then_some((mark.flushed_at, databases))
+        });
+        let (at, databases) = flushes.reduce(|one, other| (one.0.min(other.0), one.1 | other.1))?;
+        let earliest = Timestamp::from_millis(before.millis() + 1);
+        Some((at.max(earliest).min(time), databases))
+    }
+}

@@ -1,0 +1,349 @@
+//! The names and contents of an archive's objects. This is a released format: see `tests/pins/archive.txt`.
+//!
+//! | name | content |
+//! | --- | --- |
+//! | `owners/CLUSTER` | an [`Owner`] |
+//! | `points/PERIOD/`[`PointName`] | a [`Point`] |
+//! | `data/PERIOD/SHARD/TIME-base-NONCE-PART` | a part of a snapshot file; see [`Base`] |
+//! | `data/PERIOD/SHARD/TIME-`[`LogName`] | entries; see [`encode_entries`] |
+//!
+//! Times are Unix milliseconds of 13 digits, and `PERIOD` is the start of the period that `TIME` is in. No object is ever changed.
+//! An index and a term name an entry and all before it, so an object is right whichever node wrote it, and whenever.
+
+use std::fmt;
+
+use base::field::DecodeError;
+use base::layout::{Layout, List, Plain, Record, Repeated};
+use base::{ClusterId, Db, ShardId, Timestamp, layout};
+use keyspace::LogPosition;
+use node::StoredEntry;
+
+use super::{ArchiveError, Objects, Result};
+
+pub(super) const OWNERS: &str = "owners";
+pub(super) const POINTS: &str = "points";
+pub(super) const DATA: &str = "data";
+
+/// The layout of a [`LogPosition`].
+pub(super) struct Position;
+layout!(LogPosition as Position { term, index });
+
+/// Marks the archive as that of one cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Owner {
+    /// Random, and not 0. It shows whether nodes see the same store, and whether that has been emptied.
+    pub id: u64,
+}
+
+layout!(Owner { id }, where "id": |it: &Owner| it.id != 0);
+
+/// A state of all shards that can be restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Point {
+    /// Whose it is.
+    pub cluster: ClusterId,
+    /// No snapshot or entry that it needs has a later format.
+    pub format: u32,
+    /// Shard 0 and the owners of slots, in ascending order.
+    pub shards: Vec<ShardPoint>,
+}
+
+layout!(Point {
+    cluster,
+    format,
+    shards: List
+});
+
+/// One shard of a [`Point`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardPoint {
+    /// Which.
+    pub shard: ShardId,
+    /// The snapshot to begin with.
+    pub base: Base,
+    /// The last entry to apply.
+    pub position: LogPosition,
+    /// The size of the entries between the two.
+    pub log_bytes: u64,
+    /// The [version](commands::cross::mark::Mark::version) of the state then.
+    pub version: (u64, u64),
+    /// Its [flush marks](keyspace::Keyspace::flushes).
+    pub flushed: [u64; Db::COUNT],
+}
+
+layout!(ShardPoint {
+    shard,
+    base: Record,
+    position: Position,
+    log_bytes,
+    version: (Plain, Plain),
+    flushed: [Plain; Db::COUNT]
+});
+
+/// An archived snapshot file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Base {
+    /// The names of its parts, up to their numbers.
+    pub name: String,
+    /// No object with a later entry has an earlier time.
+    pub time: Timestamp,
+    /// Its last entry.
+    pub position: LogPosition,
+    /// The number of its parts.
+    pub parts: u32,
+    /// Their size together, before compression.
+    pub bytes: u64,
+}
+
+layout!(Base {
+    name,
+    time,
+    position: Position,
+    parts,
+    bytes
+});
+
+impl Base {
+    /// The name of a part; the first is 0.
+    pub fn part(&self, number: u32) -> String {
+        format!("{}-{number}", self.name)
+    }
+}
+
+/// `TIME-OLDEST`, and after a flush `-flush-TIME-DATABASES`. Listing points and deleting old ones need nothing else.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PointName {
+    /// The point has no write of a later time.
+    pub time: Timestamp,
+    /// The time of its oldest base.
+    pub oldest: Timestamp,
+    /// When keys were flushed since the point before, and a bit for each of their databases.
+    pub flush: Option<(Timestamp, u16)>,
+}
+
+impl PointName {
+    /// `None` for any other name.
+    pub fn parse(name: &str) -> Option<PointName> {
+        let (time, oldest, flush) = match name.split('-').collect::<Vec<_>>()[..] {
+            [time, oldest] => (time, oldest, None),
+            [time, oldest, "flush", at, databases] => {
+                let databases = u16::from_str_radix(databases, 16).ok()?;
+                (time, oldest, Some((parse_time(at)?, databases)))
+            }
+            _ => return None,
+        };
+        let parsed = PointName {
+            time: parse_time(time)?,
+            oldest: parse_time(oldest)?,
+            flush,
+        };
+        (parsed.to_string() == name).then_some(parsed)
+    }
+}
+
+impl fmt::Display for PointName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", digits(self.time), digits(self.oldest))?;
+        match self.flush {
+            Some((at, databases)) => write!(f, "-flush-{}-{databases:04x}", digits(at)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// `log-INDEX-TERM-INDEX-TERM`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogName {
+    /// The entry before its first.
+    pub after: LogPosition,
+    /// Its last entry.
+    pub last: LogPosition,
+}
+
+impl LogName {
+    /// Takes the last part of an object's name, with its time. `None` for any other name.
+    pub fn parse(name: &str) -> Option<LogName> {
+        let numbers = name.split_once("-log-")?.1.split('-').map(str::parse);
+        let numbers: Vec<u64> = numbers.collect::<Result<_, _>>().ok()?;
+        let [after, last] = numbers.as_chunks().0 else {
+            return None;
+        };
+        let [after, last] = [after, last].map(|&[index, term]| LogPosition { term, index });
+        (numbers.len() == 4 && after.index < last.index).then_some(LogName { after, last })
+    }
+}
+
+impl fmt::Display for LogName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LogName { after, last } = self;
+        write!(f, "log-{}-{}-", after.index, after.term)?;
+        write!(f, "{}-{}", last.index, last.term)
+    }
+}
+
+/// The term and the payload of each entry.
+type Entries = Repeated<(Plain, Plain)>;
+
+/// The content of a log object.
+pub fn encode_entries(entries: &[StoredEntry]) -> Vec<u8> {
+    let entries = entries.iter().map(|it| (it.term, &it.payload[..]));
+    Entries::encode(&Vec::from_iter(entries))
+}
+
+/// The entries of the object of that name. `None` if they are malformed, or others than it says.
+pub fn decode_entries(name: LogName, content: &[u8]) -> Option<Vec<(LogPosition, &[u8])>> {
+    let entries: Vec<(u64, &[u8])> = Entries::decode(content, "entries").ok()?;
+    let count = name.last.index.checked_sub(name.after.index)?;
+    if entries.len() as u64 != count || entries.last()?.0 != name.last.term {
+        return None;
+    }
+    let numbered = (name.after.index + 1..=name.last.index).zip(entries);
+    let located = numbered.map(|(index, (term, payload))| (LogPosition { term, index }, payload));
+    Some(located.collect())
+}
+
+/// Fetches and decodes an [`Owner`] or a [`Point`]. Later versions may append fields.
+pub(super) async fn fetch<T>(objects: &impl Objects, name: String) -> Result<T>
+where
+    Plain: for<'a> Layout<'a, T>,
+{
+    let content = objects.get(name.clone()).await?;
+    let malformed = |error: DecodeError| ArchiveError::Unreadable(name, error.to_string());
+    Plain::decode(&content, "object").map_err(malformed)
+}
+
+pub(super) fn digits(time: Timestamp) -> String {
+    format!("{:013}", time.millis())
+}
+
+fn parse_time(digits: &str) -> Option<Timestamp> {
+    digits.parse().ok().map(Timestamp::from_millis)
+}
+
+/// The periods that have a directory in [`POINTS`] or [`DATA`], in ascending order.
+pub(super) async fn periods(objects: &impl Objects, directory: &str) -> Result<Vec<Timestamp>> {
+    let names = objects.list(directory.into()).await?;
+    let mut periods = Vec::from_iter(names.iter().filter_map(|name| parse_time(name)));
+    periods.sort_unstable();
+    Ok(periods)
+}
+
+pub(super) fn directory_of(directory: &str, period: Timestamp) -> String {
+    format!("{directory}/{}", digits(period))
+}
+
+/// Checks that whatever the parsers accept is written back alike. For tests and the fuzz target.
+///
+/// # Panics
+/// If it is not.
+pub fn check_parsers(bytes: &[u8]) {
+    if let Ok::<Point, _>(point) = Plain::decode(bytes, "point") {
+        assert_eq!(Plain::decode(&Plain::encode(&point), "point"), Ok(point));
+    }
+    let (name, content) = bytes.split_at(bytes.iter().take_while(|it| **it != b'\n').count());
+    let name = String::from_utf8_lossy(name);
+    if let Some(point) = PointName::parse(&name) {
+        assert_eq!(point.to_string(), name);
+    }
+    if let Some(log) = LogName::parse(&name) {
+        assert_eq!(LogName::parse(&format!("0-{log}")), Some(log));
+        if let Some(entries) = decode_entries(log, content.get(1..).unwrap_or_default()) {
+            assert_eq!(entries.last().map(|it| it.0), Some(log.last));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Rng;
+
+    use super::*;
+    use crate::pins::check;
+
+    fn at(index: u64, term: u64) -> LogPosition {
+        LogPosition { term, index }
+    }
+
+    fn samples() -> [Vec<u8>; 5] {
+        let time = Timestamp::from_millis;
+        let shard = ShardPoint {
+            shard: ShardId(2),
+            base: Base {
+                name: "data/1/2/3-base-4".into(),
+                time: time(3),
+                position: at(5, 6),
+                parts: 7,
+                bytes: 8,
+            },
+            position: at(9, 10),
+            log_bytes: 11,
+            version: (12, 13),
+            flushed: std::array::from_fn(|db| db as u64),
+        };
+        let point = Point {
+            cluster: ClusterId(1),
+            format: 3,
+            shards: vec![shard],
+        };
+        let name = |flush| PointName {
+            time: time(1_750_000_005_000),
+            oldest: time(7),
+            flush,
+        };
+        let (after, last) = (at(5, 1), at(7, 2));
+        let entries =
+            [(1, 6, vec![]), (2, 7, vec![8, 9])].map(|(term, index, payload)| StoredEntry {
+                term,
+                index,
+                payload,
+            });
+        let log = format!("3-{}\n", LogName { after, last });
+        [
+            Plain::encode(&Owner { id: 7 }),
+            Plain::encode(&point),
+            name(None).to_string().into(),
+            name(Some((time(8), 0x8001))).to_string().into(),
+            [log.into(), encode_entries(&entries)].concat(),
+        ]
+    }
+
+    #[test]
+    fn the_format_is_pinned() {
+        check("archive", samples(), |bytes| {
+            check_parsers(bytes);
+            Some(bytes.to_vec())
+        });
+    }
+
+    #[test]
+    fn a_log_object_must_hold_what_its_name_says() {
+        let sample = &samples()[4];
+        let content = sample.split(|it| *it == b'\n').nth(1).unwrap();
+        let decode = |name| decode_entries(LogName::parse(name)?, content);
+        let expected = vec![(at(6, 1), &[][..]), (at(7, 2), &[8, 9])];
+        assert_eq!(decode("3-log-5-1-7-2"), Some(expected));
+        for name in [
+            "3-log-5-1-8-2",
+            "3-log-5-1-7-3",
+            "3-log-7-1-5-2",
+            "3-log-5-1-7-2-9",
+            "3-log-5-1-7-2#1",
+        ] {
+            assert_eq!(decode(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn spoilt_objects_are_refused_or_read_back() {
+        let mut rng = Rng::new(1);
+        for mut sample in std::iter::repeat_n(samples(), 400).flatten() {
+            let at = rng.index(sample.len());
+            match rng.below(3) {
+                0 => sample.truncate(at),
+                1 => sample[at] = rng.draw() as u8,
+                _ => sample.insert(at, *rng.pick(b"-09f")),
+            }
+            check_parsers(&sample);
+        }
+    }
+}

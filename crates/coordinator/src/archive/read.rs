@@ -1,0 +1,403 @@
+//! Finds the points of an archive, replays shards up to them, and verifies all of them.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+
+use base::{Format, ShardId, Timestamp};
+use commands::cross::mark::Mark;
+use keyspace::{LogPosition, ShardState, StateDigest};
+use node::startup::{LoadError, SnapshotDecoder};
+use shard::Replay;
+
+pub use super::format::Point;
+use super::format::{self, Base, DATA, LogName, POINTS, PointName, ShardPoint};
+use super::{ArchiveError, Objects, Result};
+
+/// So many objects are fetched ahead.
+const PREFETCHED: usize = 8;
+
+/// A point that exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListedPoint {
+    period: Timestamp,
+    /// What its name says.
+    pub name: PointName,
+}
+
+impl ListedPoint {
+    fn path(&self) -> String {
+        let directory = format::directory_of(POINTS, self.period);
+        format!("{directory}/{}", self.name)
+    }
+
+    /// Its content.
+    ///
+    /// # Errors
+    /// Also if a later version wrote it.
+    pub async fn fetch(&self, objects: &impl Objects) -> Result<Point> {
+        let point: Point = format::fetch(objects, self.path()).await?;
+        if point.format > Format::LATEST.number().into() {
+            let reason = format!("it has format {}, so use a newer piccolo", point.format);
+            return Err(ArchiveError::Unreadable(self.path(), reason));
+        }
+        Ok(point)
+    }
+}
+
+pub(super) async fn points_in(
+    objects: &impl Objects,
+    period: Timestamp,
+) -> Result<Vec<ListedPoint>> {
+    let names = objects.list(format::directory_of(POINTS, period)).await?;
+    let names = names.iter().filter_map(|name| PointName::parse(name));
+    Ok(names.map(|name| ListedPoint { period, name }).collect())
+}
+
+/// All points, the oldest first.
+///
+/// # Errors
+/// Those of the store.
+pub async fn points(objects: &impl Objects) -> Result<Vec<ListedPoint>> {
+    let mut points = Vec::new();
+    for period in format::periods(objects, POINTS).await? {
+        points.extend(points_in(objects, period).await?);
+    }
+    Ok(points)
+}
+
+/// The last point before that time, or the newest.
+///
+/// # Errors
+/// Those of the store.
+pub async fn last_before(
+    objects: &impl Objects,
+    time: Option<Timestamp>,
+) -> Result<Option<ListedPoint>> {
+    let is_before = |at: Timestamp| time.is_none_or(|time| at < time);
+    let periods = format::periods(objects, POINTS).await?;
+    for period in periods.into_iter().rev().filter(|it| is_before(*it)) {
+        let mut points = points_in(objects, period).await?.into_iter();
+        if let Some(point) = points.rfind(|it| is_before(it.name.time)) {
+            return Ok(Some(point));
+        }
+    }
+    Ok(None)
+}
+
+/// The state of one shard of the point of that time. `progress` gets the size of each object that is read.
+///
+/// # Errors
+/// An object is missing or damaged, or the result is not the state that the point describes.
+pub async fn restore(
+    objects: &impl Objects,
+    point: &ShardPoint,
+    time: Timestamp,
+    progress: &dyn Fn(usize),
+) -> Result<ShardState> {
+    let mut reader = ShardReader::new(objects, point.shard, progress).await?;
+    let target = Target::of(point, time, Rc::new(point.base.clone()));
+    // Before the base, which may take long.
+    let path = reader.path(point.base.position, &target).await?;
+    let mut replay = reader.load(&point.base).await?;
+    reader
+        .replay(&mut replay, path, &target, &mut |_| {})
+        .await?;
+    Ok(replay.state)
+}
+
+/// The result of [`verify`].
+#[derive(Debug, Default)]
+pub struct Verified {
+    /// The number of points.
+    pub points: usize,
+    /// The number of bases whose digest equals that of the base before them with its log.
+    pub digests: usize,
+    /// Each with the time of the first point that it affects.
+    pub faults: Vec<(Timestamp, ArchiveError)>,
+}
+
+/// Replays each shard through all points. After a fault it continues at the shard's next base. `visit` sees each state that differs
+/// from the one before.
+///
+/// # Errors
+/// The store is unavailable.
+pub async fn verify(
+    objects: &impl Objects,
+    progress: &dyn Fn(usize),
+    visit: &mut dyn FnMut(ShardId, &Replay),
+) -> Result<Verified> {
+    let listed = points(objects).await?;
+    let mut verified = Verified {
+        points: listed.len(),
+        ..Verified::default()
+    };
+    let mut shards: BTreeMap<ShardId, Vec<Target>> = BTreeMap::new();
+    for chunk in listed.chunks(4 * PREFETCHED) {
+        let fetches = chunk.iter().map(async |it| (it, it.fetch(objects).await));
+        let mut fetched = crate::host::join_all(fetches).await;
+        fetched.sort_by_key(|(listed, _)| listed.name.time);
+        for (listed, point) in fetched {
+            let time = listed.name.time;
+            for shard in verified.note(time, point)?.iter().flat_map(|it| &it.shards) {
+                let targets = shards.entry(shard.shard).or_default();
+                let base = match targets.last().filter(|it| *it.base == shard.base) {
+                    Some(it) if (it.position, it.version) == (shard.position, shard.version) => {
+                        continue;
+                    }
+                    Some(last) => Rc::clone(&last.base),
+                    None => Rc::new(shard.base.clone()),
+                };
+                targets.push(Target::of(shard, time, base));
+            }
+        }
+    }
+    for (shard, targets) in shards {
+        let mut reader = ShardReader::new(objects, shard, progress).await?;
+        let mut runs = targets.chunk_by(|a, b| a.base == b.base).peekable();
+        let mut expected = None;
+        while let Some(run) = runs.next() {
+            let next = runs.peek().map(|it| &it[0]);
+            expected = (reader.verify(run, expected, next, &mut verified, visit)).await?;
+        }
+    }
+    verified.faults.sort_by_key(|(time, _)| *time);
+    Ok(verified)
+}
+
+impl Verified {
+    /// Records a fault of the archive, and returns that of the store.
+    fn note<T>(&mut self, time: Timestamp, outcome: Result<T>) -> Result<Option<T>> {
+        match outcome {
+            Err(error @ ArchiveError::Unavailable(_)) => return Err(error),
+            Err(fault) => self.faults.push((time, fault)),
+            Ok(value) => return Ok(Some(value)),
+        }
+        Ok(None)
+    }
+}
+
+/// What a replay needs of a [`ShardPoint`].
+struct Target {
+    base: Rc<Base>,
+    time: Timestamp,
+    position: LogPosition,
+    version: (u64, u64),
+}
+
+impl Target {
+    fn of(point: &ShardPoint, time: Timestamp, base: Rc<Base>) -> Target {
+        Target {
+            base,
+            time,
+            position: point.position,
+            version: point.version,
+        }
+    }
+}
+
+/// A log object.
+type Log = (String, LogName);
+
+struct ShardReader<'r, O> {
+    objects: &'r O,
+    shard: ShardId,
+    progress: &'r dyn Fn(usize),
+    periods: Vec<Timestamp>,
+    listed: BTreeSet<Timestamp>,
+    /// By the index and term of their last entry.
+    logs: BTreeMap<(u64, u64), Vec<Log>>,
+}
+
+impl<'r, O: Objects> ShardReader<'r, O> {
+    async fn new(objects: &'r O, shard: ShardId, progress: &'r dyn Fn(usize)) -> Result<Self> {
+        Ok(ShardReader {
+            objects,
+            shard,
+            progress,
+            periods: format::periods(objects, DATA).await?,
+            listed: BTreeSet::new(),
+            logs: BTreeMap::new(),
+        })
+    }
+
+    /// Lists the log objects that a target may need.
+    async fn list(&mut self, target: &Target) -> Result<()> {
+        let after = |time| self.periods.partition_point(|it| *it <= time);
+        let first = after(target.base.time).saturating_sub(1);
+        for period in self
+            .periods
+            .get(first..after(target.time))
+            .unwrap_or_default()
+        {
+            if !self.listed.insert(*period) {
+                continue;
+            }
+            let directory = format!("{}/{}", format::directory_of(DATA, *period), self.shard.0);
+            for name in self.objects.list(directory.clone()).await? {
+                if let Some(log @ LogName { last, .. }) = LogName::parse(&name) {
+                    let ending = self.logs.entry((last.index, last.term)).or_default();
+                    ending.push((format!("{directory}/{name}"), log));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The objects with the entries after `from` up to the target, in order. Retries and failovers leave some that lead nowhere, so
+    /// it searches backwards.
+    async fn path(&mut self, from: LogPosition, target: &Target) -> Result<Vec<Log>> {
+        self.list(target).await?;
+        let key = |it: LogPosition| (it.index, it.term);
+        let (mut open, mut next) = (BTreeSet::from([key(target.position)]), BTreeMap::new());
+        let mut lowest = key(target.position);
+        while let Some(end) = open.pop_last() {
+            if end.0 <= from.index {
+                let follow = |end: &(u64, u64)| next.get(end).copied();
+                let logs = std::iter::successors(follow(&end), |it: &&Log| follow(&key(it.1.last)));
+                return Ok(logs.cloned().collect());
+            }
+            lowest = end;
+            for log in self.logs.get(&end).into_iter().flatten() {
+                open.insert(key(log.1.after));
+                next.insert(key(log.1.after), log);
+            }
+        }
+        let (shard, (index, term)) = (self.shard.0, lowest);
+        let name = format!("{DATA}/*/{shard}/*-log-*-{index}-{term}");
+        Err(ArchiveError::Missing(name))
+    }
+
+    /// Passes the content of each object to `take`, in order, with its position.
+    async fn fetch(
+        &self,
+        names: impl Iterator<Item = String>,
+        mut take: impl FnMut(usize, &[u8]) -> Result<(), String>,
+    ) -> Result<()> {
+        let begin = |(at, name): (_, String)| (at, name.clone(), Box::pin(self.objects.get(name)));
+        let mut requests = names.enumerate().map(begin);
+        let mut ahead: VecDeque<_> = requests.by_ref().take(PREFETCHED).collect();
+        while let Some((at, name, request)) = ahead.pop_front() {
+            let content = request.await?;
+            ahead.extend(requests.next());
+            take(at, &content).map_err(|reason| ArchiveError::Unreadable(name, reason))?;
+            (self.progress)(content.len());
+        }
+        Ok(())
+    }
+
+    async fn load(&self, base: &Base) -> Result<Replay> {
+        let mut decoder = SnapshotDecoder::default();
+        let parts = (0..base.parts).map(|number| base.part(number));
+        let feed = |_, part: &[u8]| decoder.feed(part).map_err(|error| error.to_string());
+        self.fetch(parts, feed).await?;
+        let unreadable = |reason| ArchiveError::Unreadable(base.part(0), reason);
+        let finished = decoder.finish();
+        let (meta, state) = finished.map_err(|it: LoadError| unreadable(it.to_string()))?;
+        let replay = Replay::new(&meta, state);
+        match replay.position == base.position {
+            true => Ok(replay),
+            false => Err(unreadable(
+                "it is not the snapshot that the point names".into(),
+            )),
+        }
+    }
+
+    /// `visit` sees the state after each entry.
+    async fn replay(
+        &self,
+        replay: &mut Replay,
+        path: Vec<Log>,
+        target: &Target,
+        visit: &mut dyn FnMut(&mut Replay),
+    ) -> Result<()> {
+        let apply = |at: usize, content: &[u8]| {
+            let name = path[at].1;
+            let entries = format::decode_entries(name, content).ok_or("it is malformed")?;
+            let mut before = name.after;
+            for (position, payload) in entries {
+                if position.index > replay.position.index {
+                    if before != replay.position {
+                        return Err("it does not continue the entries before it".into());
+                    }
+                    replay.apply(position, payload);
+                    visit(replay);
+                }
+                before = position;
+            }
+            Ok(())
+        };
+        self.fetch(path.iter().map(|it| it.0.clone()), apply)
+            .await?;
+        if (replay.position, Mark::version_of(&replay.state)) == (target.position, target.version) {
+            return Ok(());
+        }
+        let name = path.last().map_or(target.base.part(0), |it| it.0.clone());
+        let reason = "its replay does not lead to the state that the shard had";
+        Err(ArchiveError::Unreadable(name, reason.into()))
+    }
+
+    /// Checks the targets of one base, whose digest may be `expected`. Returns the digest that the base of `next` must have, if the
+    /// log reaches it.
+    async fn verify(
+        &mut self,
+        run: &[Target],
+        expected: Option<u64>,
+        next: Option<&Target>,
+        verified: &mut Verified,
+        visit: &mut dyn FnMut(ShardId, &Replay),
+    ) -> Result<Option<u64>> {
+        let (base, time) = (&run[0].base, run[0].time);
+        let Some(mut replay) = verified.note(time, self.load(base).await)? else {
+            return Ok(None);
+        };
+        match expected.map(|it| it == digest(&mut replay.state)) {
+            Some(true) => verified.digests += 1,
+            Some(false) => {
+                let reason = "its digest differs from that of the snapshot and log before it";
+                let fault = ArchiveError::Unreadable(base.part(0), reason.into());
+                verified.faults.push((time, fault));
+            }
+            None => {}
+        }
+        let found = std::cell::Cell::new(None);
+        let mut look = |replay: &mut Replay| {
+            if next.is_some_and(|it| it.base.position == replay.position) {
+                found.set(Some(digest(&mut replay.state)));
+            }
+        };
+        look(&mut replay);
+        for target in run {
+            let outcome = async {
+                // The point of a deposed archiver may be behind the one before it, or in a history that was lost.
+                if let Ok(path) = self.path(replay.position, target).await
+                    && (self.replay(&mut replay, path, target, &mut look).await).is_ok()
+                {
+                    return Ok(());
+                }
+                let path = self.path(base.position, target).await?;
+                replay.state = ShardState::new(0);
+                replay = self.load(base).await?;
+                self.replay(&mut replay, path, target, &mut look).await
+            };
+            if verified.note(target.time, outcome.await)?.is_none() {
+                return Ok(found.get());
+            }
+            visit(self.shard, &replay);
+        }
+        // No point needs these entries, so they may be missing.
+        if let Some(next) = next.filter(|_| found.get().is_none())
+            && let Ok(path) = self.path(replay.position, next).await
+        {
+            self.replay(&mut replay, path, next, &mut look).await.ok();
+        }
+        Ok(found.get())
+    }
+}
+
+fn digest(state: &mut ShardState) -> u64 {
+    let mut digest = StateDigest::begin(state);
+    while !digest.is_complete() {
+        digest.step(state, usize::MAX);
+    }
+    digest.value()
+}

@@ -1,0 +1,39 @@
+//! Deletes old points, and the objects that only they need.
+//!
+//! It counts the periods that have points, not the time that has passed. So neither an outage nor a clock that jumps ahead
+//! shortens the archive.
+
+use base::Timestamp;
+
+use super::format::{DATA, POINTS, directory_of, periods};
+use super::{Objects, Result, read};
+
+/// Keeps the points of the newest period and of `periods_kept` before it, and all that is needed from the base of `in_use` on.
+pub(super) async fn prune(
+    objects: &impl Objects,
+    periods_kept: usize,
+    in_use: Timestamp,
+) -> Result<()> {
+    let all = periods(objects, POINTS).await?;
+    let (old, kept) = all.split_at(all.len().saturating_sub(periods_kept + 1));
+    if old.is_empty() {
+        return Ok(());
+    }
+    // Bases only get newer, except among the points that two archivers write around a failover.
+    let mut oldest = in_use;
+    for period in kept.iter().take(2) {
+        let points = read::points_in(objects, *period).await?;
+        if points.is_empty() {
+            return Ok(());
+        }
+        oldest = (points.iter()).fold(oldest, |oldest, it| oldest.min(it.name.oldest));
+    }
+    for period in old {
+        objects.delete_all(directory_of(POINTS, *period)).await?;
+    }
+    let data = periods(objects, DATA).await?;
+    for pair in data.windows(2).take_while(|pair| pair[1] <= oldest) {
+        objects.delete_all(directory_of(DATA, pair[0])).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! What a node does for the continuous backup, besides `coordinator::archive`: it reads its log, and shows the state.
+
+use std::time::Duration;
+
+use base::{ShardId, Timestamp};
+use keyspace::LogPosition;
+use shard::LogError;
+use tracing::warn;
+use wal::StoredEntry;
+
+use crate::dispatch::Storage;
+use crate::transfer::read_entries;
+
+/// The status warns once the newest point is this old.
+const AGE_MAX: Duration = Duration::from_secs(30);
+
+/// The first of a replica's committed entries after `after` up to `last`, until they have so many bytes; at least one. It reads
+/// the disk.
+///
+/// # Errors
+/// [`LogError`].
+pub fn read_committed(
+    driver: &mut impl Storage,
+    shard: ShardId,
+    (after, last): (LogPosition, LogPosition),
+    bytes: usize,
+) -> Result<Vec<StoredEntry>, LogError> {
+    let wanted = driver.between_turns(shard, |replica, _| {
+        (replica.ok_or(LogError::Gone)?).committed_entries(after, last, bytes)
+    })?;
+    let entries = read_entries(driver, shard, &wanted).unwrap_or_else(|error| {
+        warn!(shard = shard.0, %error, "cannot read log entries for the backup");
+        Vec::new()
+    });
+    (Some(entries).filter(|it| !it.is_empty())).ok_or(LogError::Gone)
+}
+
+/// The state of the continuous backup, as this node has heard it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArchiveStatus {
+    /// This node's `backup.url`.
+    pub url: String,
+    /// The time of the newest point.
+    pub newest: Option<Timestamp>,
+    /// What fails.
+    pub error: Option<String>,
+    /// Whether some node has lately reported that it archives.
+    pub has_archiver: bool,
+}
+
+impl ArchiveStatus {
+    /// For `PICCOLO STATUS`, with a warning if one is due.
+    pub(crate) fn report(
+        &self,
+        now: Timestamp,
+        uptime: Duration,
+    ) -> (status::Backup, Option<String>) {
+        let age = self.newest.map_or(uptime, |newest| now.since(newest));
+        let absent = "the leader of shard 0 does not archive; check that there is one, and that it has backup.url";
+        let absent = (!self.has_archiver && age >= AGE_MAX).then(|| absent.to_owned());
+        let error = self.error.clone().or(absent);
+        let seconds = age.as_secs();
+        let warning = match (&error, age >= AGE_MAX) {
+            (None, false) => None,
+            (None, true) => Some(format!(
+                "the backup has had no restore point for {seconds} s: the store is slow, or a snapshot is being uploaded"
+            )),
+            (Some(error), true) => Some(format!(
+                "the backup has had no restore point for {seconds} s: {error}"
+            )),
+            (Some(error), false) => Some(format!("the backup has a problem: {error}")),
+        };
+        let backup = status::Backup {
+            url: self.url.clone(),
+            newest_point_unix_ms: self.newest.map(Timestamp::millis),
+            age_seconds: seconds,
+            error,
+        };
+        (backup, warning)
+    }
+}

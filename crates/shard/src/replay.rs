@@ -1,0 +1,33 @@
+//! Applies committed entries to a snapshot, without a replica.
+
+use keyspace::{LogPosition, ShardState};
+
+use crate::effects::Effects;
+use crate::snapshot::SnapshotMeta;
+use crate::{apply, entry};
+
+/// See the module. It follows neither the members nor the cluster map.
+pub struct Replay {
+    /// The state after `position`.
+    pub state: ShardState,
+    /// The last entry that was applied.
+    pub position: LogPosition,
+}
+
+impl Replay {
+    /// Begins with a snapshot.
+    pub fn new(meta: &SnapshotMeta, state: ShardState) -> Replay {
+        let (term, index) = (meta.term, meta.index);
+        let position = LogPosition { term, index };
+        Replay { state, position }
+    }
+
+    /// Applies the next entry.
+    pub fn apply(&mut self, position: LogPosition, payload: &[u8]) {
+        if let Some(batch) = entry::batch_of(payload) {
+            let (state, effects) = (&mut self.state, &mut Effects::default());
+            apply::replay(position.index, batch, state, effects, &mut |_, rest| rest());
+        }
+        self.position = position;
+    }
+}
