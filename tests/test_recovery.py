@@ -180,6 +180,44 @@ def test_peers_keep_a_running_node_and_accept_it_at_a_new_address_once_it_has_st
     assert len(status["nodes"]) == 3 and moved.client().get("key") == "value"
 
 
+@pytest.mark.parametrize("shards", [1, 3])
+def test_a_replica_with_writes_that_its_leader_has_lost_is_set_aside(make_cluster, tmp_path, shards):
+    cluster = make_cluster(3, cluster__shards=shards).start()
+    good, behind, restored = cluster.nodes
+    cluster.stop(restored)
+    shutil.copytree(restored.data, tmp_path / "old")
+    restored.start()
+    cluster.wait_until_ok().stop(behind)
+    cluster.wait_until_led()
+    for _ in range(50):
+        good.client().incr("counter")
+    wait_until(lambda: good.read_local("GET", "counter") == b"50", "it has applied all")
+    restored.kill()
+    cluster.stop(good)
+    shutil.rmtree(restored.data)
+    (tmp_path / "old").rename(restored.data)
+    behind.spawn()
+    restored.start().client().set("later", 1)
+    good.spawn()
+
+    def is_rebuilt(status):
+        replicas = [it for shard in status["shards"] for it in shard["voters"] if it["alive"] and not it["quarantined"]]
+        return len(replicas) == 3 * shards and any("set-aside" in text for text in status["warnings"])
+
+    cluster.wait_for(is_rebuilt, "it is set aside and rebuilt", 60, behind)
+    good.kill()
+    good.start()
+    status = cluster.wait_for(is_rebuilt, "the warning outlasts a restart", 60, good)
+    assert status["cluster"]["state"] == "degraded"
+    assert good.client().mget("counter", "later") == [None, "1"]
+    (path,) = re.findall(r"`piccolo import (\S+) --verify`", str(status["warnings"]))
+    assert "counter" in restore(behind, path, "--verify", code=3)
+    restore(behind, path, "--replace")
+    assert good.client().mget("counter", "later") == ["50", "1"]
+    shutil.rmtree(path)
+    cluster.wait_until_ok()
+
+
 def test_nodes_that_share_a_name_are_reported(make_cluster):
     cluster = make_cluster(3)
     for node in cluster.nodes[1:]:

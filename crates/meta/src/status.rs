@@ -28,6 +28,8 @@ pub struct NodeStatus {
     pub refuses_writes: bool,
     /// Its replicas, each once, sorted by shard and replica.
     pub replicas: Vec<ReplicaStatus>,
+    /// The directory with the states of its forked replicas; empty while that has none.
+    pub set_aside: String,
 }
 
 /// The state of a replica, as its node sees it.
@@ -100,6 +102,7 @@ layout!(NodeStatus {
     epoch, incarnation, disk_free_bytes, disk_total_bytes, memory_bytes, refuses_writes,
     replicas: List,
     memory_limit_bytes: Appended,
+    set_aside: Omitted,
 }, where "order of replicas": |it| it.replicas.is_sorted_by(|a, b| (a.shard, a.replica) < (b.shard, b.replica)));
 layout!(ReplicaDigest { begin, end, value });
 layout!(ReplicaProgress {

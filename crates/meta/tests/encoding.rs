@@ -185,6 +185,7 @@ fn node_status() -> impl Strategy<Value = NodeStatus> {
             memory_bytes: numbers.4,
             memory_limit_bytes: !numbers.4,
             refuses_writes: numbers.1 % 2 == 1,
+            set_aside: String::new(),
             replicas: named.collect(),
         }
     })

@@ -191,6 +191,7 @@ fn statuses() {
         memory_bytes: 0x35,
         memory_limit_bytes: 0x36,
         refuses_writes: true,
+        set_aside: String::new(),
         replicas: (0..3).map(replica).collect(),
     };
     let mut busy = status.clone();

@@ -323,7 +323,9 @@ impl<D: Disk> Snapshotter<D> {
         }
         .encode(&mut records);
         // The log would keep a record of a removed replica for ever, and a received snapshot may have overtaken this one.
+        let mut sets_aside = false;
         let is_current = |here: &Shard| {
+            sets_aside = here.awaits_set_aside() && here.committed() == index;
             here.replica() == replica
                 && here.snapshot_meta().is_some()
                 && here.snapshot_index() <= index
@@ -348,6 +350,11 @@ impl<D: Disk> Snapshotter<D> {
         self.snapshots.remove_older(id).map_err(Failure::Snapshot)?;
         self.policy.note_snapshot(shard, bytes);
         driver.with_wal(|wal| wal.leave_free(self.policy.reserve_bytes()));
+        if sets_aside {
+            let path = self.snapshots.set_aside(id).map_err(Failure::Snapshot)?;
+            warn!(shard = shard.0, path = %path.display(), "this replica has committed writes that its leader has lost; saved its state");
+            driver.order(shard, Order::SetAside(replica));
+        }
         Ok(())
     }
 

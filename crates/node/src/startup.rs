@@ -28,7 +28,7 @@ pub use found::{empty_keyspace, found, join};
 pub(crate) use load::Loading;
 pub use load::{LoadError, SnapshotDecoder};
 pub use recover::{Progress, Recovered, RecoveredReplica, recover};
-pub use stopped::{StoppedNode, StoredReplica};
+pub use stopped::{StoppedNode, StoredReplica, read_snapshot};
 pub use unclean::UnsyncedMarker;
 
 /// Where a node's log and snapshots are.

@@ -220,11 +220,11 @@ impl<D: Disk> Supervisor<D> {
         for replica in &mut recovered.replicas {
             let shard = &mut replica.shard;
             let key = (shard.id(), shard.replica());
-            if self.holds.forks.contains(&key) {
-                shard.restore_fork();
-            }
             if self.holds.quarantined.contains(&key) {
                 shard.quarantine(&mut Effects::default());
+            }
+            if self.holds.forks.contains(&key) {
+                shard.restore_fork();
             }
         }
         let maps = self.control.map().into_iter().chain(recovered.map());

@@ -382,7 +382,8 @@ impl Turn {
             }
         }
         let is_free = matches!(self.worker, Worker::Idle | Worker::CaughtUp);
-        let may_obey = |order: &mut Order| is_free || !order.replaces_state();
+        let may_replace = is_free && !self.shard.as_ref().is_some_and(Shard::awaits_set_aside);
+        let may_obey = |order: &mut Order| may_replace || !order.replaces_state();
         for order in inputs.orders.extract_if(.., may_obey) {
             self.obey(order, &mut clock, outside, out);
         }

@@ -24,6 +24,7 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::Context;
 use base::ShardId;
 use clap::Parser;
 use cli::admin::{self, Ended};
@@ -80,8 +81,31 @@ fn transcode(
     indexes: &BTreeMap<ShardId, u64>,
     out: &mut dyn io::Write,
 ) -> anyhow::Result<BTreeMap<ShardId, Option<Origin>>> {
-    let cluster = StoppedCluster::open(paths, indexes)?;
     let mut file = server::StatesFile::new(out, None)?;
+    if paths.iter().any(|path| path.is_file()) {
+        let mut shards = BTreeMap::new();
+        for (directory, path) in paths.iter().enumerate() {
+            let state = runtime::read_set_aside(path)?.filter(|_| indexes.is_empty());
+            let (shard, index, state) = state
+                .context("snapshot files cannot be combined with data directories or --index")?;
+            let origin = Origin {
+                directory,
+                indexes: (index, index),
+                has_majority: true,
+            };
+            let is_first = shards.insert(shard, Some(origin)).is_none();
+            anyhow::ensure!(
+                is_first,
+                "several files have shard {}: import one at a time",
+                shard.0
+            );
+            file.add(shard, index, state)
+                .map_err(StoppedError::Output)?;
+        }
+        file.finish().map_err(StoppedError::Output)?;
+        return Ok(shards);
+    }
+    let cluster = StoppedCluster::open(paths, indexes)?;
     cluster.read(&mut |shard, index, state| file.add(shard, index, state))?;
     file.finish().map_err(StoppedError::Output)?;
     let origin = |choice: Choice| Origin {

@@ -283,6 +283,7 @@ impl Steering {
             memory_limit_bytes: limit_bytes.unwrap_or(0),
             refuses_writes: self.store.is_disk_full(),
             replicas: self.store.replica_statuses(),
+            set_aside: set_aside(self.folder.path()).unwrap_or_default(),
         }
     }
 
@@ -366,6 +367,17 @@ fn moment() -> Moment {
 /// Stands in for the age of a cluster that has not recorded its bootstrap.
 fn directory_age(path: &Path) -> Option<Duration> {
     path.metadata().ok()?.created().ok()?.elapsed().ok()
+}
+
+/// See [`NodeStatus::set_aside`].
+fn set_aside(folder: &std::path::Path) -> Option<String> {
+    let path = std::path::absolute(folder.join(wal::SET_ASIDE)).ok()?;
+    let mut names = std::fs::read_dir(&path)
+        .ok()?
+        .flatten()
+        .map(|it| it.file_name());
+    names.find_map(|it| wal::SnapshotId::parse_file_name(it.to_str()?))?;
+    Some(path.display().to_string())
 }
 
 /// The free and the total bytes of the disk that holds the folder; zero where the system does not tell.

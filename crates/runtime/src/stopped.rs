@@ -4,15 +4,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::ShardId;
 use keyspace::ShardState;
 use meta::{ClusterMap, Role};
-use node::startup::{OpenError, StoppedNode, StoredReplica};
+use node::startup::{OpenError, StoppedNode, StoredReplica, read_snapshot};
 use thiserror::Error;
-use wal::{DataDir, Holder, ReadOnlyDisk};
+use wal::{DataDir, Holder, ReadOnlyDisk, SnapshotId};
 
 /// Why the directories cannot be read.
 #[derive(Debug, Error)]
@@ -23,6 +23,9 @@ pub enum StoppedError {
     /// A file is missing or damaged.
     #[error("cannot read {}; leave it out if other directories have its shards", .0.display())]
     Unreadable(PathBuf, #[source] Box<OpenError>),
+    /// A snapshot file is damaged.
+    #[error("cannot read {}", .0.display())]
+    SetAside(PathBuf, #[source] Box<OpenError>),
     /// Two of them have maps of different clusters.
     #[error("{} and {} belong to different clusters", .0.display(), .1.display())]
     Clusters(PathBuf, PathBuf),
@@ -51,6 +54,21 @@ fn listed(ranges: &[(u64, u64)]) -> String {
     ranges
         .reduce(|all, next| format!("{all}, {next}"))
         .unwrap_or("no replica of it".into())
+}
+
+/// The shard, log index and state of a replica that was [set aside](wal::SET_ASIDE); `None` if the path is no such file.
+///
+/// # Errors
+/// [`StoppedError::SetAside`].
+pub fn read_set_aside(path: &Path) -> Result<Option<(ShardId, u64, ShardState)>, StoppedError> {
+    let name = path.file_name().and_then(|it| it.to_str());
+    let Some(id) = name.and_then(SnapshotId::parse_file_name) else {
+        return Ok(None);
+    };
+    let dir = Path::new(".").join(path).with_file_name("");
+    let state = read_snapshot(Arc::new(ReadOnlyDisk), &dir, id);
+    let state = state.map_err(|error| StoppedError::SetAside(path.into(), error.into()))?;
+    Ok(Some((id.shard, id.index, state)))
 }
 
 /// Where a shard's state comes from.

@@ -16,6 +16,9 @@ mod writer;
 pub use reader::SnapshotReader;
 pub use writer::{SealedSnapshot, SnapshotWriter};
 
+/// The directory beside that of the snapshots to which [`Snapshots::set_aside`] copies. Only an operator removes its files.
+pub const SET_ASIDE: &str = "set-aside";
+
 /// Which snapshot: whose, and up to where.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotId {
@@ -113,7 +116,8 @@ impl SnapshotId {
         Header(*self).seed()
     }
 
-    fn parse_file_name(name: &str) -> Option<SnapshotId> {
+    /// `None` unless it is the name of a finished snapshot.
+    pub fn parse_file_name(name: &str) -> Option<SnapshotId> {
         let mut parts = name
             .strip_prefix("snapshot-")?
             .strip_suffix(".snap")?
@@ -237,6 +241,28 @@ impl<D: Disk> Snapshots<D> {
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Version`], [`SnapshotError::Io`].
     pub fn read(&self, id: SnapshotId) -> Result<SnapshotReader<D>, SnapshotError> {
         SnapshotReader::open(&*self.disk, self.dir.join(id.file_name()), id)
+    }
+
+    /// Copies a finished one into [`SET_ASIDE`], and returns the path of the copy.
+    ///
+    /// # Errors
+    /// Those of reading and of writing one.
+    pub fn set_aside(&self, id: SnapshotId) -> Result<PathBuf, SnapshotError> {
+        let dir = self.dir.with_file_name(SET_ASIDE);
+        let mut reader = self.read(id)?;
+        let mut writer = Snapshots::open(Arc::clone(&self.disk), &dir)?.create(id)?;
+        let mut copy = || {
+            while let Some(chunk) = reader.next_chunk()? {
+                writer.write(chunk)?;
+            }
+            Ok(())
+        };
+        if let Err(error) = copy() {
+            // The first error counts; if this fails as well, the next attempt removes it.
+            writer.abandon().ok();
+            return Err(error);
+        }
+        writer.finish().map(|_| dir.join(id.file_name()))
     }
 
     /// Removes this replica's snapshots below `keep.index`.

@@ -49,7 +49,10 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
         )?;
     }
     let mut learners = status.shards.iter().flat_map(|shard| &shard.learners);
-    if let Some(node) = learners.find(|it| it.forked == Some(true)).map(name) {
+    if let Some(node) = learners
+        .find(|it| it.forked == Some(true) && it.quarantined != Some(true))
+        .map(name)
+    {
         writeln!(
             out,
             "  {node} has writes that the voter has lost, and no longer follows it: save them with \

@@ -36,10 +36,15 @@ pub(super) fn parse_index(text: &str) -> Result<(ShardId, u64), &'static str> {
     parsed.ok_or("expected a log index, or SHARD:INDEX")
 }
 
-/// That of a node, or those in a `node.data_dir`. Empty for any other path.
+/// That of a node, or those in a `node.data_dir`; or the snapshot files of replicas that were set aside. Empty for any other path.
 fn directories_at(path: &Path) -> Vec<PathBuf> {
-    let is_of_node =
-        |path: &PathBuf| path.join("snapshots").is_dir() || path.join("identity").is_file();
+    let is_snapshot = |path: &Path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with("snapshot-") && name.ends_with(".snap") && path.is_file()
+    };
+    let is_of_node = |path: &PathBuf| {
+        path.join("snapshots").is_dir() || path.join("identity").is_file() || is_snapshot(path)
+    };
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
     let mut inside: Vec<_> = entries
         .map(|entry| entry.path())

@@ -1,4 +1,4 @@
-//! Findings about copies of the data that must survive a restart: forked standbys, consistency checks without a majority, and
+//! Findings about copies of the data that must survive a restart: forked replicas, consistency checks without a majority, and
 //! quarantined replicas.
 
 use std::collections::BTreeSet;

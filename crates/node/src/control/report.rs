@@ -19,6 +19,14 @@ impl Control {
         warnings.extend(self.shared_names().into_values());
         let busy = self.leaders.iter().filter(|(_, leader)| leader.is_busy);
         warnings.extend(busy.map(|(shard, _)| busy_warning(*shard)));
+        for (node, entry) in map.iter().flat_map(|map| &map.nodes) {
+            let saved = self.status_of(*node).map(|status| &status.set_aside);
+            warnings.extend(saved.filter(|it| !it.is_empty()).map(|path| format!(
+                "{} had acknowledged writes that the other replicas have lost, as by a restored disk or a power failure. Its data of \
+                 that time is in {path}: `piccolo import {path} --verify` compares it. To clear this, move or delete those files",
+                entry.name
+            )));
+        }
         let uptime = self.now.saturating_sub(self.started);
         let backup = (self.archive.as_ref()).map(|it| it.report(self.wall, uptime));
         let (backup, warning) = backup.unzip();

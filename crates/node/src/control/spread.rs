@@ -528,7 +528,7 @@ impl Control {
         let wanted = map.wanted_voters();
         let is_impaired = |node| {
             let status = self.status_of(node);
-            status.is_some_and(|status| status.refuses_writes || has_forked(status))
+            status.is_some_and(|it| it.refuses_writes || has_forked(it) || !it.set_aside.is_empty())
         };
         let has_conflict = !self.conflicts.is_empty();
         let mut state = match has_conflict || map.nodes.keys().any(|node| is_impaired(*node)) {
@@ -613,7 +613,7 @@ fn has_only_advanced(before: &NodeStatus, now: &NodeStatus) -> bool {
             it.shard, it.replica, it.leader, it.term, it.digest, flags, members,
         )
     }
-    before.refuses_writes == now.refuses_writes
+    (before.refuses_writes, &before.set_aside) == (now.refuses_writes, &now.set_aside)
         && before
             .replicas
             .iter()
@@ -621,8 +621,12 @@ fn has_only_advanced(before: &NodeStatus, now: &NodeStatus) -> bool {
             .eq(now.replicas.iter().map(facts))
 }
 
+/// Whether it has a standby that is kept for a rescue.
 fn has_forked(status: &NodeStatus) -> bool {
-    status.replicas.iter().any(|replica| replica.forked)
+    status
+        .replicas
+        .iter()
+        .any(|it| it.forked && !it.quarantined)
 }
 
 /// Whether the voters or caught-up learners have changed in a shard that the node goes on leading. While another comes

@@ -148,6 +148,19 @@ impl<D: Disk> StoppedNode<D> {
     }
 }
 
+/// The state in a snapshot file of that directory.
+///
+/// # Errors
+/// It is missing or damaged.
+pub fn read_snapshot<D: Disk>(
+    disk: Arc<D>,
+    dir: &Path,
+    id: SnapshotId,
+) -> Result<ShardState, OpenError> {
+    let snapshots = Snapshots::open(disk, dir).map_err(OpenError::Snapshots)?;
+    load(&snapshots, id, &|_| {})
+}
+
 /// For a replica that never runs.
 fn config(shard: ShardId, replica: base::ReplicaId) -> shard::Config {
     shard::Config {

@@ -198,6 +198,8 @@ pub enum Order {
     ReadsWait,
     /// The state of this replica differs from the majority's: it stops serving.
     Quarantine(ReplicaId),
+    /// See [`shard::Shard::note_set_aside`].
+    SetAside(ReplicaId),
     /// A snapshot of the replica is complete on this node's disk.
     SnapshotMade {
         /// Whose.
@@ -284,7 +286,7 @@ pub enum Order {
 }
 
 impl Order {
-    /// Whether it replaces the state, and so has to wait for a job.
+    /// Whether it replaces the state, and so has to wait for a job, or until a forked one is set aside.
     pub(super) fn replaces_state(&self) -> bool {
         matches!(
             self,

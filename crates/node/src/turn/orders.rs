@@ -61,6 +61,13 @@ impl Turn {
                     shard.quarantine(&mut self.effects);
                 }
             }
+            Order::SetAside(replica) => {
+                if self.is_here(replica)
+                    && let Some(shard) = &mut self.shard
+                {
+                    shard.note_set_aside();
+                }
+            }
             Order::Settings(settings) => self.settings = Some(settings),
             Order::Change { ticket, change } => match &mut self.shard {
                 Some(shard) => shard.propose_change(ticket, &change, &mut self.effects),

@@ -8,7 +8,7 @@
 //!    leader campaigns again at once.
 //! 4. A suspect's votes carry its suspicion, and [`Ballot`] decides what they are worth.
 //! 5. If a majority lost committed entries, a replica that still has them is forked. It acknowledges nothing more, and is
-//!    quarantined and replaced.
+//!    quarantined. It is replaced once its state is set aside.
 
 use base::ReplicaId;
 use meta::Role;
@@ -37,6 +37,8 @@ pub(super) struct LostTail {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fork {
+    /// Its state may be the only copy of acknowledged writes, and is still to be saved.
+    SetAside,
     Replace,
     /// A standby whose voter lost synced entries holds their only copy.
     KeepForRescue,
@@ -68,15 +70,30 @@ impl Shard {
             .filter(|it| self.raft.raft.raft_log.last_term() <= it.term)
     }
 
-    /// Whether this standby has applied entries that its voter has lost from a synced log, as by a restored disk. It
-    /// keeps its state for a rescue and takes no further entries.
+    /// Whether this replica has committed entries that its leader has lost, as by a restored disk, and may hold their only copy.
+    /// It takes no further entries. A standby stays so for a rescue; any other is quarantined, and [set aside](Shard::awaits_set_aside).
     pub fn has_forked(&self) -> bool {
-        self.tail.fork == Some(Fork::KeepForRescue)
+        matches!(self.tail.fork, Some(Fork::SetAside | Fork::KeepForRescue))
     }
 
-    /// Restores [`Shard::has_forked`] after a restart, before the first message.
+    /// Restores [`Shard::has_forked`] after a restart: after the quarantine, and before the first message.
     pub fn restore_fork(&mut self) {
-        self.tail.fork = Some(Fork::KeepForRescue);
+        self.tail.fork = Some(match self.is_quarantined() {
+            true => Fork::SetAside,
+            false => Fork::KeepForRescue,
+        });
+    }
+
+    /// Whether the replica must stay until a snapshot with all its committed entries has been copied aside.
+    pub fn awaits_set_aside(&self) -> bool {
+        self.tail.fork == Some(Fork::SetAside)
+    }
+
+    /// That copy is durable.
+    pub fn note_set_aside(&mut self) {
+        if self.awaits_set_aside() {
+            self.tail.fork = Some(Fork::Replace);
+        }
     }
 
     /// Whether the records of `ready` must be synced in every mode. To be called before the store takes them.
@@ -239,7 +256,8 @@ impl Shard {
         let Ok(committed_term @ 1..) = log.term(log.committed) else {
             return;
         };
-        if message.term < self.term() || message.term <= committed_term {
+        if self.tail.fork.is_some() || message.term < self.term() || message.term <= committed_term
+        {
             return;
         }
         let first = offer.map_or((message.index, message.log_term), |it| (it.index, it.term));
@@ -252,7 +270,7 @@ impl Shard {
             term > committed_term || matches!(log.term(index), Ok(own @ 1..) if own != term)
         }) {
             self.tail.fork = Some(match self.is_voter() || message.reject_hint != 0 {
-                true => Fork::Replace,
+                true => Fork::SetAside,
                 false => Fork::KeepForRescue,
             });
         }
@@ -272,7 +290,7 @@ impl Shard {
 
     /// Carries out what [`Shard::intercept`] has decided.
     pub(super) fn repair_tail(&mut self, effects: &mut Effects) {
-        if self.tail.fork == Some(Fork::Replace) && !self.is_quarantined() {
+        if self.awaits_set_aside() && !self.is_quarantined() {
             self.quarantine(effects);
         }
         if self.tail.renews == Some(self.term()) && self.may_campaign() {

@@ -84,9 +84,11 @@ impl Shard {
         self.raft.store().want_no_snapshot();
     }
 
-    /// Whether a snapshot should be made now: a replica needs one, and none that is there will do.
+    /// Whether a snapshot should be made now: a replica needs one, and none that is there will do; or this one is to be
+    /// set aside.
     pub fn wants_snapshot(&self) -> bool {
         self.is_leader() && self.raft.store().is_snapshot_wanted()
+            || self.awaits_set_aside() && self.applied == self.committed() && !self.is_applying()
     }
 
     /// A snapshot of this replica is complete on its disk, and takes so many bytes.

@@ -24,6 +24,7 @@ impl Process {
             memory_bytes: 1 << 20,
             memory_limit_bytes: 0,
             refuses_writes: self.log.as_ref().is_some_and(|log| log.is_full()),
+            set_aside: String::new(),
             replicas: replicas.collect(),
         }
     }

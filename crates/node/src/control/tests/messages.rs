@@ -126,6 +126,7 @@ fn all() -> Vec<Message> {
             memory_bytes: 5,
             memory_limit_bytes: 6,
             refuses_writes: false,
+            set_aside: String::new(),
             replicas: Vec::new(),
         }),
         Message::Map(map()),

@@ -299,6 +299,7 @@ impl Network {
             memory_bytes: 5,
             memory_limit_bytes: 0,
             refuses_writes: false,
+            set_aside: String::new(),
             replicas: disk
                 .replicas
                 .iter()

@@ -36,6 +36,7 @@ pub(super) fn status(replicas: &[(u32, u64)]) -> NodeStatus {
         memory_bytes: 0,
         memory_limit_bytes: 0,
         refuses_writes: false,
+        set_aside: String::new(),
         replicas: replicas
             .iter()
             .map(|&(shard, replica)| ReplicaStatus {
