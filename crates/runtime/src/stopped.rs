@@ -151,7 +151,7 @@ impl StoppedCluster {
         let best = stored
             .iter()
             .filter(|(_, it)| fits(it))
-            .max_by_key(|(_, it)| it.last);
+            .max_by_key(|(_, it)| (!it.is_quarantined, it.last));
         if let (None, Some(index)) = (best, index) {
             let ranges = stored.iter().map(|(_, it)| range(it)).collect();
             return Err(StoppedError::Index {
@@ -164,8 +164,11 @@ impl StoppedCluster {
             .map
             .placements_of(shard)
             .filter(|(_, it)| it.role == Role::Voter);
-        let (present, missing): (Vec<_>, Vec<_>) = voters
-            .partition(|(replica, _)| stored.iter().any(|(_, it)| it.snapshot.replica == *replica));
+        let (present, missing): (Vec<_>, Vec<_>) = voters.partition(|(replica, _)| {
+            stored
+                .iter()
+                .any(|(_, it)| it.snapshot.replica == *replica && !it.is_quarantined)
+        });
         Ok(best.map(|(directory, best)| Choice {
             directory: *directory,
             first: best.snapshot.index,

@@ -13,6 +13,7 @@ use wal::{Body, Disk, KeptFile, Record, SnapshotId, Snapshots, Wal};
 
 use super::recover::{begin, load, unfit};
 use super::{Dirs, OpenError};
+use crate::control::holds::Holds;
 
 /// The log is never appended to, so any size will do.
 const OPTIONS: wal::Options = wal::Options {
@@ -26,6 +27,8 @@ pub struct StoredReplica {
     pub snapshot: SnapshotId,
     /// The term and index of its last entry. Among a majority, the replica with the highest has all committed entries.
     pub last: (u64, u64),
+    /// Its state was found to differ from the majority's.
+    pub is_quarantined: bool,
 }
 
 /// See the module.
@@ -74,6 +77,9 @@ impl<D: Disk> StoppedNode<D> {
             Body::Forget => drop(removed.insert((shard, replica))),
             _ => {}
         })?;
+        let holds = KeptFile::HOLDS.load(&*node.disk, path).ok().flatten();
+        let holds = holds.and_then(|bytes| Holds::decode(&bytes, Duration::ZERO).ok());
+        let quarantined = holds.unwrap_or_default().quarantined;
         // They ascend, so the newest snapshot of the newest replica stays.
         for snapshot in node.snapshots.list().map_err(OpenError::Snapshots)? {
             let (key, oldest) = (
@@ -83,8 +89,14 @@ impl<D: Disk> StoppedNode<D> {
             let end = ends.get(&key).filter(|(_, index)| *index > snapshot.index);
             let last = end.map_or(oldest, |end| oldest.max(*end));
             if !removed.contains(&key) {
-                node.replicas
-                    .insert(key.0, StoredReplica { snapshot, last });
+                node.replicas.insert(
+                    key.0,
+                    StoredReplica {
+                        snapshot,
+                        last,
+                        is_quarantined: quarantined.contains(&key),
+                    },
+                );
             }
         }
         if let Some(first) = node.replicas.get(&ShardId(0)) {
