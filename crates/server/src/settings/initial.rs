@@ -79,7 +79,7 @@ impl InitialSettings {
     pub fn new(values: BTreeMap<&'static str, String>, password: Option<&str>) -> InitialSettings {
         InitialSettings {
             is_pending: watch::Sender::new(!values.is_empty() || password.is_some()),
-            password: password.and_then(|it| Form::Password.read(it.as_bytes()).ok()),
+            password: password.and_then(|it| Some(super::Password::of(it.as_bytes())?.text())),
             values,
         }
     }
@@ -96,6 +96,18 @@ impl InitialSettings {
                 .wait_for(|is_pending| !is_pending)
                 .await,
         );
+    }
+
+    /// Repeats a change until it succeeds. A full disk or a rolling upgrade must not keep the node from becoming ready meanwhile.
+    async fn repeat(&self, what: &str, change: impl AsyncFn() -> Result<(), String>) {
+        let mut has_failed = false;
+        while let Err(error) = change().await {
+            self.is_pending.send_replace(false);
+            if !std::mem::replace(&mut has_failed, true) {
+                warn!(error, "cannot {what} yet; retrying");
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
     }
 
     /// Stores the values that the cluster lacks.
@@ -132,21 +144,22 @@ impl InitialSettings {
     }
 }
 
-async fn reset_default_user(password: &str, core: &Core) {
+async fn reset_default_user(password: &str, core: &Core) -> Result<(), String> {
     let (store, password) = (core.store(), Some(password.as_bytes().to_vec()));
     let changes = vec![
         (setting_of(DEFAULT), None),
         ("requirepass".to_owned(), password),
     ];
-    let reset = async || change(core, store.shards() as u32, &store.settings(), &changes).await;
-    while let Reply::Error(error) = reset().await {
-        warn!(%error, "cannot reset the default user yet; retrying");
-        tokio::time::sleep(RETRY_INTERVAL).await;
+    if let Reply::Error(error) =
+        change(core, store.shards() as u32, &store.settings(), &changes).await
+    {
+        return Err(error.to_string());
     }
     warn!(
         "the default user now has this node's redis.password and all rights, on all nodes; unset redis.reset_password \
          before the next start"
     );
+    Ok(())
 }
 
 /// Runs on one core until the cluster has a value for each initial setting.
@@ -155,15 +168,11 @@ pub(crate) async fn initialize(initial: &InitialSettings, core: &Core, links: &L
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     if let Some(password) = &initial.password {
-        reset_default_user(password, core).await;
+        let reset = async || reset_default_user(password, core).await;
+        initial.repeat("reset the default user", reset).await;
     }
-    while let Err(error) = initial.store(core).await {
-        // A full disk or a rolling upgrade must not keep the node from becoming ready.
-        if initial.is_pending.send_replace(false) {
-            warn!(error, "cannot store all of [settings] yet; retrying");
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
+    let store = async || initial.store(core).await;
+    initial.repeat("store all of [settings]", store).await;
     let current = core.store().settings();
     for (name, configured) in &initial.values {
         let stored = String::from_utf8_lossy(current.get(name).unwrap_or_default());
