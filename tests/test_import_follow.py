@@ -239,6 +239,11 @@ def test_following_again_after_the_cut_over_is_refused(make_redis, node, follow,
     refusal = imports(url(server), node, "--follow", *options, code=1)
     assert "since this import ended" in refusal and "--flush" not in refusal
     assert target.get("session") == "new"
+    assert run("shard", "resize", 3, "--address", "{}:{}".format(*node.redis_address), cwd=node.folder).returncode == 0
+    for address in url(server), url(server).replace("127.0.0.1", "localhost"):
+        refusal = imports(address, node, "--follow", *options, code=1)
+        assert "since this import ended" in refusal and "--flush" not in refusal
+    assert target.get("session") == "new"
 
 
 def test_an_importer_that_dies_during_the_snapshot_starts_over(make_redis, node, follow):

@@ -149,6 +149,8 @@ features! {
         Families,
         /// A move sends only the changes of a large value under its lock.
         MovedPatches,
+        /// An import remembers its source after slots have moved.
+        KeptImportSource,
         /// Nodes archive their snapshots and logs.
         Archive,
     }

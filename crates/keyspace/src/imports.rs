@@ -29,7 +29,7 @@ pub struct Import {
     pub position: Vec<u8>,
     /// Expired keys are not swept before this time.
     pub held_until: Timestamp,
-    /// Something may have expired while it was not held, so the source's later writes may not apply.
+    /// Something may have expired while it was not held, or slots have moved, so the source's later writes may not apply.
     pub is_stale: bool,
     /// A bit for each database that may hold keys which others wrote.
     pub foreign: u16,
@@ -140,11 +140,14 @@ impl Imports {
         holds.max().unwrap_or(Timestamp::ZERO)
     }
 
-    /// No importer can go on where it was.
-    pub(crate) fn invalidate(&mut self) {
+    /// No importer can go on where it was. The position names the source, so one that `keeps_source` only becomes stale.
+    pub(crate) fn invalidate(&mut self, keeps_source: bool) {
         for import in self.0.values_mut() {
             import.token.clear();
-            import.position.clear();
+            match keeps_source {
+                true => import.is_stale = true,
+                false => import.position.clear(),
+            }
         }
     }
 

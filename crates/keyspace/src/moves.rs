@@ -286,7 +286,8 @@ impl ShardState {
 
     fn change_owners(&mut self, slots: SlotMap) {
         // An import's position says which writes this shard has applied to the slots that it owned then.
-        self.imports.invalidate();
+        let keeps_source = self.logged_format.has(base::Feature::KeptImportSource);
+        self.imports.invalidate(keeps_source);
         self.slots.set_map(slots);
     }
 

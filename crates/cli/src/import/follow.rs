@@ -147,7 +147,8 @@ impl<'s> Follower<'s> {
         // Refused before it costs the source a snapshot, or another importer its claim.
         let (position, _) = resume(&replay.batches);
         // The source may be reached at another address.
-        if is_own(&position) || position.has_offsets() {
+        let mut stored = replay.batches.shards.iter().flat_map(|it| &it.position);
+        if is_own(&position) || stored.any(Position::has_offsets) {
             replay.check_no_cut_over()?;
         } else {
             let occupied = replay.batches.occupied()?;
@@ -262,7 +263,7 @@ impl<'s> Follower<'s> {
             .any(|shard| shard.is_stale);
         if is_stale && self.replay.position.has_offsets() {
             progress::note(
-                "keys may have expired on the target while no importer ran: loading a new snapshot",
+                "keys may have expired on the target while no importer ran, or it was resized: loading a new snapshot",
             );
             self.start_over();
         }

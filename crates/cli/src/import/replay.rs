@@ -85,7 +85,7 @@ impl<'s> Replay<'s> {
         let written = shards.fold(0, |all, it| all | it.written_since_end) & self.scope;
         if written != 0 {
             bail!(
-                "clients have written to database {} of the target since this import ended, and following the source \
+                "clients have written to database {} of the target since this import ended, or it was resized, and following the source \
                  again would overwrite or delete their data; nothing was imported. If the applications have moved, \
                  the import is complete. Otherwise import into an empty cluster",
                 written.trailing_zeros()
