@@ -158,6 +158,13 @@ def test_copies_of_running_nodes_are_refused_and_can_become_a_new_cluster(make_c
     assert fresh.nodes[1].client().get("key") == "value"
 
 
+def test_a_copy_that_advertises_the_address_of_its_original_is_refused(make_node):
+    original = make_node().start()
+    copy = make_node(discovery__advertise="{}:{}".format(*original.peer_address))
+    copy_directory(original, copy)
+    assert copy.spawn().wait() == 4 and "is a copy of the data directory" in copy.log_text()
+
+
 def test_peers_keep_a_running_node_and_accept_it_at_a_new_address_once_it_has_stopped(make_cluster):
     cluster = make_cluster(3).start()
     original = cluster.others(cluster.leader())[0]

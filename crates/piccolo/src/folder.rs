@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -236,24 +237,36 @@ fn stored_map(folder: &DataDir) -> Option<ClusterMap> {
 /// other, and replace any node that restarts.
 ///
 /// # Errors
-/// This node has changed its address, and still runs at the former one.
+/// Another process with this node's id runs at the address that the cluster knows.
 pub(crate) async fn refuse_copy(
     folder: &DataDir,
     config: &peer::Config,
     local: &peer::LocalNode,
-    bound: SocketAddr,
+    (listener, bound): (&std::net::TcpListener, SocketAddr),
 ) -> Result<(), SteeringError> {
     let entry = stored_map(folder).and_then(|mut map| map.nodes.remove(&local.node_id));
     let former = entry.and_then(|entry| entry.address.parse().ok());
-    match former.filter(|former| *former != local.advertised) {
-        Some(former) if peer::runs_at(config, local, bound, &former).await => {
-            Err(SteeringError::Refused(format!(
-                "{} is a copy of the data directory of node {}, which runs at {former}. To move that node, stop it first. To \
-             make a new cluster of copies, start nodes with empty data directories and give the copies to `piccolo import`",
-                folder.path().display(),
-                local.node_id
-            )))
+    let is_original = async |former: &peer::HostAddr| {
+        // An unchanged address usually leads to this listener, which accepts nobody yet.
+        let is_own = async {
+            (*former == local.advertised).then_some(())?;
+            // Only a stream can wait for a connection without taking it.
+            let socket = listener.as_fd().try_clone_to_owned().ok()?;
+            let socket = tokio::net::TcpStream::from_std(socket.into()).ok()?;
+            socket.readable().await.ok()
+        };
+        tokio::select! {
+            runs = peer::runs_at(config, local, bound, former) => runs,
+            Some(()) = is_own => false,
         }
+    };
+    match former {
+        Some(former) if is_original(&former).await => Err(SteeringError::Refused(format!(
+            "{} is a copy of the data directory of node {}, which runs at {former}. To move that node, stop it first. To \
+             make a new cluster of copies, start nodes with empty data directories and give the copies to `piccolo import`",
+            folder.path().display(),
+            local.node_id
+        ))),
         _ => Ok(()),
     }
 }

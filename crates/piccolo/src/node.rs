@@ -118,7 +118,7 @@ pub(crate) fn run(
         &folder,
         &peer_config,
         &local,
-        peer_address,
+        (&peer_listener, peer_address),
     ))?;
 
     let (client_ports, ports) = ClientPorts::bind(&mut config, certificates)?;
