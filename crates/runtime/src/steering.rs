@@ -155,9 +155,10 @@ impl Steering {
         self.look_at_hosts(&peers);
         self.tick(&peers);
         loop {
-            if let Err(error) = self.carry_out(&peers).await {
-                return error;
-            }
+            self = match self.carry_out(&peers).await {
+                Ok(steering) => steering,
+                Err(error) => return error,
+            };
             tokio::select! {
                 input = self.inputs.recv() => match input {
                     Some(input) => self.take(input),
@@ -287,18 +288,33 @@ impl Steering {
         }
     }
 
-    async fn carry_out(&mut self, peers: &Peers) -> Result<(), SteeringError> {
+    /// Runs work that may create and open the log. That waits for the disk, so it leaves the thread of the heartbeats.
+    async fn set_up<T: Send + 'static>(
+        mut self,
+        work: fn(&mut Steering) -> Result<T, SteeringError>,
+    ) -> Result<(Steering, T), SteeringError> {
+        let may_block = self.store.shards() == 0 && self.store.has_peers();
+        let run = move || work(&mut self).map(|output| (self, output));
+        if !may_block {
+            return run();
+        }
+        let task = tokio::task::spawn_blocking(run).await;
+        task.unwrap_or(Err(SteeringError::Stopped("the node is stopping")))
+    }
+
+    async fn carry_out(mut self, peers: &Peers) -> Result<Steering, SteeringError> {
         loop {
-            let io = self.supervisor.next_io()?;
+            let io;
+            (self, io) = self.set_up(|it| Ok(it.supervisor.next_io()?)).await?;
             self.publish_view();
-            let Some(io) = io else { return Ok(()) };
+            let Some(io) = io else { return Ok(self) };
             match io {
                 Io::Write(write) => {
                     if let Err(error) = tokio::task::spawn_blocking(write).await {
                         warn!(%error, "cannot write to the data directory");
                     }
                 }
-                Io::StartShards => self.start_shards()?,
+                Io::StartShards => (self, ()) = self.set_up(|it| Ok(it.start_shards()?)).await?,
                 Io::OrderSettings => self.store.known.order_shards(&mut self.store.driver()),
                 Io::Order(shard, order) => self.store.order(shard, order.into()),
                 Io::Send(to, body) => {
