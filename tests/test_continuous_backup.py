@@ -16,6 +16,7 @@ from support.archive import CREDENTIALS, Archive, S3Server, backup_status, secon
 from support.keys import assert_same, fill
 from support.node import run
 from support.resp import Closed, ReplyError
+from support.sizes import FULL
 from support.waiting import wait_until
 from support.web import metrics
 
@@ -89,7 +90,9 @@ def test_every_point_has_the_total_through_kills_a_resize_and_the_loss_of_all_di
         client.result()
 
     listed, target = archive.list(), make_node(cluster__shards=5).start()
-    assert listed["gaps"] == [] and listed["flushes"] == [], listed
+    # The spacing of 10 s is a matter of speed, so only the full run asks for it.
+    longest = max((seconds_of(gap["to"]) - seconds_of(gap["from"]) for gap in listed["gaps"]), default=0)
+    assert longest <= (0 if FULL else 30) and listed["flushes"] == [], listed
     points = [point for point in listed["points"] if seconds_of(point) > funded]
     assert len(points) >= 5
     for point in points:
@@ -230,6 +233,22 @@ def test_the_log_is_bounded_while_the_store_is_gone(make_node, tmp_path):
     archive.restore(target)
     assert target.client().get("last") == "1"
     assert archive.run("backup", "verify", "--json")["faults"] == []
+
+
+def test_points_continue_after_a_shrink_while_the_store_is_frozen(s3, make_node):
+    archive = s3.archive()
+    node = make_node(cluster__shards=3, **archive.settings).start()
+    wait_for_point(node)
+    s3.process.send_signal(signal.SIGSTOP)
+    node.client().mset(dict.fromkeys(ACCOUNTS, 1))
+    wait_until(lambda: backup_status(node)["age_seconds"] >= 11, "cuts of three shards wait", 60, interval=0.1)
+    done = run("shard", "resize", 2, "--address", "{}:{}".format(*node.redis_address), cwd="/", timeout=120)
+    assert done.returncode == 0, done
+    s3.process.send_signal(signal.SIGCONT)
+    wait_for_point(node, 40)
+    target = make_node().start()
+    archive.restore(target)
+    assert target.client().mget(ACCOUNTS) == ["1"] * len(ACCOUNTS)
 
 
 def test_an_archive_has_one_cluster_and_begins_again_if_it_is_emptied(make_node, tmp_path):

@@ -159,7 +159,7 @@ def test_copies_of_running_nodes_are_refused_and_can_become_a_new_cluster(make_c
 
 
 def test_a_copy_that_advertises_the_address_of_its_original_is_refused(make_node):
-    original = make_node().start()
+    original = make_node(node__name="n1").start()
     copy = make_node(discovery__advertise="{}:{}".format(*original.peer_address))
     copy_directory(original, copy)
     assert copy.spawn().wait() == 4 and "is a copy of the data directory" in copy.log_text()
@@ -191,14 +191,16 @@ def test_peers_keep_a_running_node_and_accept_it_at_a_new_address_once_it_has_st
 def test_a_replica_with_writes_that_its_leader_has_lost_is_set_aside(make_cluster, tmp_path, shards):
     cluster = make_cluster(3, cluster__shards=shards).start()
     good, behind, restored = cluster.nodes
-    cluster.stop(restored)
+    restored.pause()
     shutil.copytree(restored.data, tmp_path / "old")
-    restored.start()
+    restored.resume()
     cluster.wait_until_ok().stop(behind)
     cluster.wait_until_led()
     for _ in range(50):
         good.client().incr("counter")
-    wait_until(lambda: good.read_local("GET", "counter") == b"50", "it has applied all")
+    # A replica records with each entry that those before it are committed.
+    good.client().set("{counter}:marker", 1)
+    wait_until(lambda: good.read_local("GET", "{counter}:marker"), "it has applied all")
     restored.kill()
     cluster.stop(good)
     shutil.rmtree(restored.data)

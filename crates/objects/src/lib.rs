@@ -215,7 +215,15 @@ fn failed(error: &dyn Error) -> ArchiveError {
     if let Some(cause) = (causes.last().map(ToString::to_string)).filter(|it| !text.contains(it)) {
         text = format!("{text}: {cause}");
     }
-    ArchiveError::Unavailable(Vec::from_iter(text.split_whitespace()).join(" "))
+    ArchiveError::Unavailable(Vec::from_iter(without_body(&text).split_whitespace()).join(" "))
+}
+
+/// Keeps only the code and the message of an S3 error. Its other elements can repeat a session token.
+fn without_body(text: &str) -> String {
+    let (head, body) = text.split_once('<').unwrap_or((text, ""));
+    let element = |name| Some(body.split_once(name)?.1.split_once('<')?.0);
+    let kept = ["<Code>", "<Message>"].into_iter().filter_map(element);
+    format!("{head} {}", Vec::from_iter(kept).join(": "))
 }
 
 /// `rest` follows `s3://`.
@@ -316,6 +324,14 @@ mod tests {
             let error = Store::open(at(url)).err().unwrap().to_string();
             assert!(error.contains("s3://BUCKET") && !error.contains("secret"));
         }
+    }
+
+    #[test]
+    fn an_error_of_s3_loses_its_token() {
+        let text = "400 Bad Request: <?xml?>\n<Error><Code>ExpiredToken</Code><Message>It is old.</Message>\
+                    <Token-0>secret</Token-0></Error>";
+        let shown = failed(&io::Error::other(text)).to_string();
+        assert_eq!(shown, "400 Bad Request: ExpiredToken: It is old.");
     }
 
     #[test]

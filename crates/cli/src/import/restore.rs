@@ -94,7 +94,8 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
     // Applications may have begun to write meanwhile.
     check_target(&target, args)?;
     let again = format!(
-        "run it again with --replace --at {}",
+        "run it again with {} --at {}",
+        if args.keep { "--keep" } else { "--replace" },
         shown(Timestamp::from_millis(time.millis() + 1))
     );
     interrupt::say(format!("the restore stopped: to finish it, {again}"))?;

@@ -8,7 +8,7 @@
 //! Nothing is stored outside the archive: a new leader continues from the newest point. A deposed one may still add points.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(1500);
 /// The most cuts that wait for the store. Older ones get no point.
 const CUTS_MAX: usize = 720;
+/// The time that a replica has for the entries between two cuts.
+const LOG_TIMEOUT: Duration = Duration::from_secs(150);
 /// So many shards upload at once.
 const WINDOW: usize = 16;
 /// The pause of the upkeep after a failure, in intervals.
@@ -116,6 +118,7 @@ pub async fn run<H: ArchiveHost>(host: &H, seed: u64) -> Infallible {
         chain: RefCell::default(),
         errors: Default::default(),
         last_cut: Cell::default(),
+        failing: RefCell::default(),
     };
     let writing = join(archiver.take_cuts(), archiver.store_points());
     let (never, _) = join(writing, join(archiver.keep_up(), archiver.report())).await;
@@ -142,6 +145,8 @@ struct Archiver<'h, H: ArchiveHost> {
     errors: [RefCell<Option<String>>; 4],
     /// When the last cut began; `None` if the next is due at once.
     last_cut: Cell<Option<Duration>>,
+    /// The nodes whose upload has failed in this period. They are asked last.
+    failing: RefCell<BTreeSet<NodeId>>,
 }
 
 impl<H: ArchiveHost> Archiver<'_, H> {
@@ -291,7 +296,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         work(self.chain.borrow_mut().as_mut().expect("the chain is open"))
     }
 
-    /// Stores none if the cut is before the base of a shard.
+    /// Stores none if the cut is before the base of a shard, or needs one that is gone.
     async fn store_point(&self, cluster: ClusterId, cut: &Moment) -> Result<()> {
         let (objects, id) = (&self.archive.objects, self.with_chain(|it| it.id));
         match format::fetch(objects, format!("{OWNERS}/{cluster}")).await {
@@ -339,7 +344,8 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         Ok(())
     }
 
-    /// Has the archive reach `position`, with a new base if its log cannot. Returns false if the archive is past it already.
+    /// Has the archive reach `position`, with a new base if its log cannot. Returns false if the archive is past it already,
+    /// or the shard is gone.
     async fn upload_shard(
         &self,
         shard: ShardId,
@@ -349,7 +355,12 @@ impl<H: ArchiveHost> Archiver<'_, H> {
     ) -> Result<bool> {
         let id = self.with_chain(|chain| chain.id);
         let known = |chain: &mut Chain| chain.tracks.get(&shard).map(|it| (it.position, it.since));
-        if let Some((after, since)) = self.with_chain(known) {
+        let known = self.with_chain(known);
+        // A resize has removed it since the cut, with its log.
+        if shard.0 >= self.host.shard_count() {
+            return Ok(known.is_some_and(|(after, _)| after == position));
+        }
+        if let Some((after, since)) = known {
             let answer = if after == position {
                 Answer::Done(0)
             } else if after.index < position.index {
@@ -406,12 +417,23 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         let nodes = leader
             .into_iter()
             .chain(others.filter(|it| Some(*it) != leader));
+        let mut nodes = Vec::from_iter(nodes.filter(|it| self.host.calls().reaches(*it)));
+        nodes.sort_by_key(|it| self.failing.borrow().contains(it));
         let (mut failure, mut is_gone) = (None, false);
-        for node in nodes.filter(|it| self.host.calls().reaches(*it)) {
-            match self.ask(node, id, &call()).await {
+        for node in nodes {
+            let call = call();
+            let answer = match call {
+                Call::Log(..) => within(self.host, LOG_TIMEOUT, self.ask(node, id, &call)).await,
+                _ => Some(self.ask(node, id, &call).await),
+            };
+            let late = || Err(unavailable(format_args!("node {node} uploads too slowly")));
+            match answer.unwrap_or_else(late) {
                 Ok(Answer::Gone) => is_gone = true,
                 Ok(answer) => return Ok(answer),
-                Err(error) => failure = failure.or(Some(error)),
+                Err(error) => {
+                    self.failing.borrow_mut().insert(node);
+                    failure = failure.or(Some(error));
+                }
             }
         }
         let unreachable = || unavailable(format_args!("shard {} cannot be reached", shard.0));
@@ -468,6 +490,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             let (objects, schedule) = (&self.archive.objects, &self.archive.schedule);
             retention::prune(objects, schedule.periods_kept, oldest).await?;
             *pruned_in = Some(period);
+            self.failing.take();
         }
         Ok(())
     }
