@@ -15,7 +15,7 @@ import pytest
 from support.archive import CREDENTIALS, Archive, S3Server, backup_status, seconds_of, wait_for_point
 from support.keys import assert_same, fill
 from support.node import run
-from support.resp import Closed, ReplyError
+from support.resp import Closed, Connection, ReplyError
 from support.sizes import FULL
 from support.waiting import wait_until
 from support.web import metrics
@@ -44,8 +44,8 @@ def key_file(tmp_path):
 def transfer(cluster, number, stop):
     """Moves money between shards until it is stopped. `clock` gets the time of each transfer."""
     for step in itertools.takewhile(lambda _: not stop.wait(0.005), itertools.count(number)):
-        node = cluster.nodes[step % len(cluster.nodes)]
-        with suppress(Closed, OSError, ReplyError), node.connect() as connection:
+        address = cluster.addresses()[step % len(cluster.nodes)]
+        with suppress(Closed, OSError, ReplyError), Connection(address) as connection:
             for at in range(step, step + 20):
                 connection.call("MULTI")
                 connection.call("DECRBY", ACCOUNTS[at % 20], at)

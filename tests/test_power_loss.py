@@ -85,6 +85,15 @@ def converges(cluster, **values):
     wait_for_copies(cluster.nodes, early=b"1", after=b"1", **values)
 
 
+def drop_set_aside(cluster, node):
+    """The status is degraded until the operator has removed what the node has saved."""
+    node.wait_for_text("has diverged and will be replaced", SECONDS)
+    node.wait_for_text("saved its state", SECONDS)
+    status = cluster.wait_for(lambda now: "set-aside" in str(now["warnings"]), "the status names the files", node=node)
+    assert status["cluster"]["state"] != "ok"
+    shutil.rmtree(node.data / "set-aside")
+
+
 def assert_no_leader(cluster, nodes):
     for node in nodes:
         cluster.wait_for(lambda now: sum(each["alive"] for each in now["nodes"]) >= 2, "two nodes meet", node=node)
@@ -165,7 +174,7 @@ def test_a_majority_returns_alone_and_the_survivor_is_rebuilt(make_cluster):
         node.spawn()
     assert call(victims[0], "MGET", "early", key) == [b"1", None]
     survivor.resume()
-    survivor.wait_for_text("has diverged and will be replaced", SECONDS)
+    drop_set_aside(cluster, survivor)
     converges(cluster, **{key: None})
 
 
@@ -176,7 +185,7 @@ def test_a_standby_is_rebuilt_after_its_voter_lost_power(make_cluster):
     key = write_unsynced(cluster, [voter])
     cut_power(voter)
     voter.spawn()
-    cluster.others(voter)[0].wait_for_text("has diverged and will be replaced", SECONDS)
+    drop_set_aside(cluster, cluster.others(voter)[0])
     converges(cluster, **{key: None})
 
 

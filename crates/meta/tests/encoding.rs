@@ -185,7 +185,8 @@ fn node_status() -> impl Strategy<Value = NodeStatus> {
             memory_bytes: numbers.4,
             memory_limit_bytes: !numbers.4,
             refuses_writes: numbers.1 % 2 == 1,
-            set_aside: String::new(),
+            // A later version writes it before its own fields, even if it is empty.
+            set_aside: format!("/{}", numbers.1),
             replicas: named.collect(),
         }
     })
