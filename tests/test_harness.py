@@ -97,7 +97,7 @@ def test_a_history_is_judged(tmp_path, wrong):
 def test_a_load_writes_down_what_it_was_told(node, tmp_path):
     load = history.Load(lambda: [node.redis_address], clients=4, pause=0.0).start()
     load.acknowledged_after(0)
-    load.run_for(0.5)
+    wait_until(lambda: {call["op"] for call in list(load.calls)} == set(history.WORDS), "all kinds of calls ran", 30)
     load.judge(tmp_path)
     lines = [json.loads(line) for line in (tmp_path / "history-k.jsonl").read_text().splitlines()]
     assert {line["outcome"] for line in lines} == {"answered"}
