@@ -4,7 +4,7 @@
 //! format 1 a [`Scatter`]. If the only shard has begun to give slots away, or the replies have grown too large, the unanswered
 //! commands go to a pipeline. Replies come back in the order of the commands.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
@@ -35,8 +35,6 @@ pub struct Pool {
         reason = "a batch is large, and each request moves one several times"
     )]
     batches: RefCell<Vec<Box<Batch>>>,
-    /// See [`Shared::epoch`].
-    epoch: Cell<u64>,
 }
 
 impl Pool {
@@ -46,7 +44,7 @@ impl Pool {
     #[inline]
     pub(crate) fn take_batch(&self, slots: &Rc<SlotMap>) -> Box<Batch> {
         let mut batch = self.batches.borrow_mut().pop().unwrap_or_default();
-        (batch.kind, batch.shared.epoch) = (Kind::Plain, self.epoch.get());
+        batch.kind = Kind::Plain;
         (batch.slots, batch.needs_all_slots) = (Rc::clone(slots), false);
         batch
     }
@@ -54,7 +52,6 @@ impl Pool {
     #[inline]
     pub(crate) fn give_batch(&self, batch: Box<Batch>) {
         debug_assert!(batch.is_empty());
-        self.epoch.set(self.epoch.get().max(batch.shared.epoch));
         Pool::give(&self.batches, batch);
     }
 

@@ -152,8 +152,6 @@ pub(crate) struct Shared {
     /// Set while the batch is in flight.
     pub(crate) client: Option<Client>,
     pub(crate) seed: u64,
-    /// The highest epoch that a shard has asked for.
-    pub(crate) epoch: u64,
     /// The shards that were written to.
     pub(crate) written: Vec<ShardId>,
 }
@@ -163,7 +161,6 @@ impl Shared {
         let Shared {
             client,
             seed,
-            epoch,
             written,
         } = self;
         // A batch that pauses gets another context, whose transactions need other ids.
@@ -173,7 +170,6 @@ impl Shared {
             client: client.as_ref(),
             slots: Rc::clone(slots),
             rng,
-            epoch,
             written,
             waits: 0,
             needs_leader: false,
@@ -190,7 +186,6 @@ pub(crate) struct Context<'c, H> {
     /// The map by which commands are routed now.
     pub(crate) slots: Rc<SlotMap>,
     rng: Rng,
-    epoch: &'c mut u64,
     written: &'c mut Vec<ShardId>,
     /// The waits of the current command that have timed out.
     waits: u32,

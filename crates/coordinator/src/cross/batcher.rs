@@ -47,7 +47,7 @@ pub struct Batcher {
     pub(super) reads: Lane,
     pub(super) contention: Contention,
     followers: Followers,
-    /// The highest epoch that a shard has asked for.
+    /// The highest epoch that a shard has asked any transaction of this thread for.
     pub(super) epoch: Cell<u64>,
     /// The time of the last batch of writes.
     time: Cell<Timestamp>,

@@ -284,7 +284,6 @@ impl Task {
         for _ in 0..ATTEMPTS_MAX {
             let hang_up = HangUp::default();
             shared.client = Some(self.client(&hang_up, format));
-            shared.epoch = shared.epoch.max(host.batcher().epoch.get());
             let mut context = shared.context(host, &host.routing());
             if last <= self.waited {
                 context.timed_out.insert(HangUp::default()).set();
@@ -300,7 +299,6 @@ impl Task {
             let has_claims = transaction.has_claims();
             let outcome = transaction.attempt(&mut context, body).await;
             let has_moved = context.learn(&Halt::Again);
-            host.batcher().epoch.update(|it| it.max(shared.epoch));
             let tickets = taken.get().map_or(&[][..], |taken| &taken.tickets);
             let answers: Vec<Answer> = match outcome {
                 Ok(replies) => {

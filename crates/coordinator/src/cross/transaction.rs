@@ -230,7 +230,7 @@ impl<'t> Transaction<'t> {
         let mut id = TransactionId {
             nonce: context.rng.draw(),
             home: home.unwrap_or(ShardId(0)),
-            epoch: *context.epoch,
+            epoch: context.host.batcher().epoch.get(),
         };
         let outcome = self.commit(context, &mut id, body).await;
         if std::mem::take(&mut self.has_expired) {
@@ -460,9 +460,9 @@ impl<'t> Transaction<'t> {
         }
     }
 
-    fn accept<H>(
+    fn accept<H: Host>(
         &mut self,
-        context: &mut Context<'_, H>,
+        context: &Context<'_, H>,
         vote: Outcome,
     ) -> Result<(Timestamp, Vec<Reply<'static>>), Failure> {
         match vote {
@@ -472,10 +472,10 @@ impl<'t> Transaction<'t> {
     }
 
     /// Takes note of a vote that is no yes.
-    fn failure<H>(&mut self, context: &mut Context<'_, H>, vote: Outcome) -> Failure {
+    fn failure<H: Host>(&mut self, context: &Context<'_, H>, vote: Outcome) -> Failure {
         match vote {
             Outcome::Conflict => {}
-            Outcome::Stale(epoch) => *context.epoch = epoch.max(*context.epoch),
+            Outcome::Stale(epoch) => context.host.batcher().epoch.update(|it| it.max(epoch)),
             Outcome::Expired => self.has_expired = true,
             Outcome::Expiring => self.read_mode = Mode::Exclusive,
             Outcome::Watched => return Failure::Watched,

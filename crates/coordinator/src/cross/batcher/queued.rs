@@ -71,7 +71,6 @@ pub(super) async fn run(host: &impl Host, waiters: Vec<Waiter>) {
             ..Client::default()
         }),
         seed: waiters[0].seed,
-        epoch: batcher.epoch.get(),
         ..Shared::default()
     };
     let mut context = shared.context(host, &host.routing());
@@ -108,7 +107,6 @@ pub(super) async fn run(host: &impl Host, waiters: Vec<Waiter>) {
             }
         }
     };
-    batcher.epoch.update(|it| it.max(*context.epoch));
     let members = leave_queue(|_| false);
     let mut replies = match outcome {
         Ok(replies) => replies.into_iter().map(Some).collect(),
