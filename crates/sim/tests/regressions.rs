@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use sim::plan::file;
+use sim::plan::{Plan, file};
 use sim::run::run;
 
 #[track_caller]
@@ -109,4 +109,12 @@ fn a_sole_founder_that_has_lost_its_disk_joins_those_who_came_since() {
 #[test]
 fn a_function_whose_load_was_refused_may_be_missing() {
     holds("refused_function_load");
+}
+
+#[test]
+fn hot_pipelines_end_in_format_2_and_a_busy_cluster_gets_its_cut() {
+    for seed in [1034, 4219] {
+        let result = run(&Plan::of(seed), None, false).result;
+        assert!(result.is_ok(), "seed {seed}: {:?}", result.err());
+    }
 }

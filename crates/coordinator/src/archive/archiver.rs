@@ -180,7 +180,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             }
             // A slow shard must not hold up the writes of the others, unless that keeps all points from being taken.
             let late = began - *late_since.get_or_insert(began);
-            let limit = patience.max(late / 8).min(PAUSE_MAX);
+            let limit = patience.max(late / 3).min(PAUSE_MAX);
             let seed = self.rng.borrow_mut().draw();
             let taken = Cut::marks_within(host, seed, limit).await;
             let taken = taken.and_then(|(marks, paused)| {
