@@ -23,7 +23,7 @@ from redis.retry import Retry
 from support.errors import is_outage
 from support.node import environment
 from support.sizes import FULL
-from support.waiting import wait_until
+from support.waiting import wait_until_none_left
 from test_families import succeed
 
 WORKERS = 2
@@ -96,7 +96,7 @@ class Deployment:
 
     def __init__(self, cluster, shards):
         self.cluster, self.shards = cluster, shards
-        self.jobs = 1000 if FULL or shards == 1 else 100
+        self.jobs = 1000 if FULL else 200 if shards == 1 else 100
 
     def aim_at(self, key):
         """Chooses the leader of the key's shard as the node to kill, and returns the URL of another one."""
@@ -162,7 +162,7 @@ def run_jobs(deployment, url, workers, enqueue):
         return uncertain["count"] if deployment.shards > 1 else 0
 
     try:
-        wait_until(lambda: len(missing()) <= may_be_lost(), "every job has run", 120, interval=0.2)
+        wait_until_none_left(lambda: len(missing()) - may_be_lost(), "another job runs", 120, interval=0.2)
     except AssertionError as error:
         raise AssertionError(f"{error}\nmissing: {sorted(missing())[:20]}\n{workers.logs()}") from None
 

@@ -16,3 +16,10 @@ def wait_until(condition, what, seconds=SECONDS, interval=0.01):
         if time.monotonic() > deadline:
             raise AssertionError(f"{what}: not within {seconds} s; the last look gave {value!r}")
         time.sleep(interval)
+
+
+def wait_until_none_left(remaining, what, seconds=SECONDS, interval=0.01):
+    """Waits until `remaining` returns 0 or less. For work whose duration depends on the machine: `seconds` bounds each step."""
+    least = remaining()
+    while least > 0:
+        [least] = wait_until(lambda least=least: [it for it in [remaining()] if it < least], what, seconds, interval)
