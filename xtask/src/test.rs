@@ -1,7 +1,7 @@
 //! `cargo xtask test`: every test there is.
 //!
-//! One build in the dev profile serves the Rust tests and the end-to-end tests. The latter mostly wait, so they run in
-//! parallel, and the Rust tests are compiled in the CPU time that they leave.
+//! One build in the dev profile serves the Rust tests and the end-to-end tests. The latter run in parallel, and never beside a
+//! compiler, whose writes delay the syncs of the nodes under test.
 
 use std::path::Path;
 use std::thread;
@@ -12,7 +12,7 @@ use crate::report::{Counts, Report};
 use crate::run::{self, Cargo};
 use crate::tools::releases::{Build, RELEASES};
 use crate::tools::{self, Tools};
-use crate::workspace::{self, Workspace};
+use crate::workspace::Workspace;
 
 /// How much of each scenario is run.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,11 +41,11 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report, size: Size) -> Res
         return Ok(());
     };
     let releases = bring_releases(workspace, report, size);
-    let (listed, built) = report.overlap(
-        |report| end_to_end(workspace, &tools, &releases, report, size),
-        |report| report.check("build Rust tests", || build_tests(workspace)),
-    );
-    if built {
+    let listed = end_to_end(workspace, &tools, &releases, report, size);
+    let tests = ["test", "--workspace", "--locked", "--no-run", "--quiet"];
+    if report.check("build Rust tests", || {
+        Cargo::new(workspace).succeeds(&tests)
+    }) {
         let (variable, value) = size.variable();
         let mut cargo = Cargo::new(workspace).with(variable, value);
         let binary = workspace.target.join("debug/piccolo");
@@ -108,17 +108,6 @@ fn bring_releases(
 /// How many tests run at once: more than there are cores, because many wait for timers and disks.
 fn parallelism() -> usize {
     thread::available_parallelism().map_or(1, usize::from) + 1
-}
-
-/// At the lowest priority, so that it does not delay the nodes under test.
-fn build_tests(workspace: &Workspace) -> Result<bool> {
-    run::succeeds(
-        run::program("nice")
-            .current_dir(&workspace.root)
-            .args(["-n", "19"])
-            .arg(workspace::cargo())
-            .args(["test", "--workspace", "--locked", "--no-run", "--quiet"]),
-    )
 }
 
 fn end_to_end(
