@@ -198,9 +198,7 @@ def test_a_replica_with_writes_that_its_leader_has_lost_is_set_aside(make_cluste
     cluster.wait_until_led()
     for _ in range(50):
         good.client().incr("counter")
-    # A replica records with each entry that those before it are committed.
-    good.client().set("{counter}:marker", 1)
-    wait_until(lambda: good.read_local("GET", "{counter}:marker"), "it has applied all")
+    wait_until(lambda: good.read_local("GET", "counter") == b"50", "it has applied all")
     restored.kill()
     cluster.stop(good)
     shutil.rmtree(restored.data)

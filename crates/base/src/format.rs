@@ -153,6 +153,8 @@ features! {
         KeptImportSource,
         /// Nodes archive their snapshots and logs.
         Archive,
+        /// Lost quorums can be restored in place.
+        Recovery,
     }
 }
 

@@ -9,6 +9,7 @@
 mod family;
 mod health;
 pub(crate) mod interrupt;
+mod recover;
 mod replicas;
 mod resize;
 mod table;
@@ -25,6 +26,7 @@ use crate::connection_args::ConnectionArgs;
 use crate::control::{self, Control, Target};
 pub use family::{FamilyArgs, family};
 pub use health::health;
+pub use recover::{RecoverArgs, recover};
 pub use replicas::{ReplicasArgs, replicas};
 pub use verify::verify;
 

@@ -8,7 +8,7 @@
 //!
 //! - `files`, `manifest`, `directories`, `redis_cluster`: the parts of a source. `config`: users and settings.
 //! - `replica`, `psync`, `spool`: a replication connection. `writes`: the commands in it or in an AOF.
-//! - `verify`, `content`: `--verify`. `restore`: `piccolo restore`.
+//! - `verify`, `content`: `--verify`. `rescue`: `--rescue`. `restore`: `piccolo restore`.
 
 mod aof;
 mod batches;
@@ -27,6 +27,7 @@ mod psync;
 mod redis_cluster;
 mod replay;
 mod replica;
+mod rescue;
 mod restore;
 pub(crate) mod source;
 mod spool;
@@ -99,8 +100,8 @@ pub struct ImportArgs {
     /// Import an AOF that ends inside a command, as one can after a crash, up to that command
     #[arg(long)]
     allow_truncated: bool,
-    /// Read the local data of a Piccolo node whose cluster has permanently lost its quorum; the latest writes may be
-    /// missing
+    /// Read each shard of a Piccolo cluster that has lost a quorum from its newest surviving replica; the latest writes
+    /// may be missing
     #[arg(long)]
     rescue: bool,
     /// Also restore the users saved by `piccolo export`, replacing those of the same names
@@ -250,6 +251,15 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
             report.source = seed.to_string();
             return Ok(report);
         }
+        Some((seed, db))
+            if args.rescue
+                && let Some(files) = Side::Source.of(rescue::read(&seed, transcode))? =>
+        {
+            Source::File(Files {
+                only_db: db,
+                ..files
+            })
+        }
         Some((seed, db)) => Side::Source.of(Source::of_server(seed, db))?,
         None if args.follow || args.rescue => {
             let flag = if args.follow { "--follow" } else { "--rescue" };
@@ -279,9 +289,9 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
         _ => copy(&source, &target, args.replace, AGAIN)?,
     };
     Side::Source.of(source.report_gaps(&mut tally))?;
-    if args.rescue {
+    if args.rescue && matches!(source, Source::Server { .. }) {
         eprintln!(
-            "--rescue copies only keys: recreate functions, users and settings on the new cluster"
+            "from this version, --rescue copies only keys: recreate functions, users and settings on the new cluster"
         );
     }
     // After the keys, which a restored password or memory limit could lock out.

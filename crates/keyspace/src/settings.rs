@@ -242,6 +242,15 @@ impl Settings {
         Ok(changed)
     }
 
+    /// The same settings, with versions beyond those of any changes that shard 0 has lost and others still know.
+    #[must_use]
+    pub fn reissued(&self) -> Settings {
+        let version = self.version + (1 << 32);
+        let mut reissued = Builder::new(version, version);
+        reissued.copy(self, 0..self.starts.len());
+        reissued.finish()
+    }
+
     /// Both versions, and for each setting the lengths of name and text, and both. Numbers are LEB128.
     pub fn encoded(&self) -> &Arc<Vec<u8>> {
         &self.encoded

@@ -152,7 +152,8 @@ impl ShardState {
         }
     }
 
-    pub(crate) fn set_settings(&mut self, settings: Settings) {
+    /// Replaces all settings.
+    pub fn set_settings(&mut self, settings: Settings) {
         self.keyspace.limits = Limits::of(&settings);
         self.keyspace.eviction = Eviction::of(&settings);
         self.settings = settings;

@@ -35,6 +35,7 @@ impl ClusterMap {
             } => self.place(*shard, *replica, *role)?,
             Change::Unplace { shard, replica } => self.unplace(*shard, *replica)?,
             Change::SetReplicas { replicas } => self.set_replicas(*replicas)?,
+            Change::Recover { lost, newest } => self.recover(lost, newest),
         };
         self.epoch += u64::from(changed);
         Ok(Outcome::Done)
@@ -127,6 +128,24 @@ impl ClusterMap {
         self.removed.insert(node, incarnation);
         self.raise_formats();
         Ok(true)
+    }
+
+    fn recover(&mut self, lost: &[NodeId], newest: &ClusterMap) -> bool {
+        if newest.cluster == self.cluster && newest.epoch >= self.epoch {
+            self.clone_from(newest);
+        }
+        self.next_replica = self.next_replica.max(newest.next_replica);
+        let before = self.nodes.len();
+        let gone = self.nodes.extract_if(.., |node, _| lost.contains(node));
+        (self.removed).extend(gone.map(|(node, entry)| (node, entry.incarnation)));
+        for placed in self.placements.values_mut() {
+            placed.retain(|_, it| !lost.contains(&it.node));
+        }
+        // Some node must take the replicas.
+        if (self.nodes.values()).all(|it| it.state != NodeState::Member) {
+            (self.nodes.values_mut()).for_each(|it| it.state = NodeState::Member);
+        }
+        self.raise_formats() || self.nodes.len() < before
     }
 
     fn allocate(&mut self, shard: ShardId, node: NodeId) -> Result<ReplicaId, Rejected> {

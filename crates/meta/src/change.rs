@@ -1,10 +1,13 @@
 //! Changes to the map: what they are, how they stand in the log, and what comes of them.
 
-use base::layout::{Appended, OrZero, Versioned};
+use base::field::Fields;
+use base::layout::{Appended, Decoded, Layout, List, OrZero, Versioned, WithVersion};
 use base::{Incarnation, NodeId, ReplicaId, ShardId, layout, tagged};
 use thiserror::Error;
 
-use crate::{Founder, NODES_MAX, NodeState, REMOVED_MAX, REPLICAS_MAX, ResizeChange, Role};
+use crate::{
+    ClusterMap, Founder, NODES_MAX, NodeState, REMOVED_MAX, REPLICAS_MAX, ResizeChange, Role,
+};
 
 /// A change to the map. It is proposed to shard 0 and applied with
 /// [`ClusterMap::apply`](crate::ClusterMap::apply) once it is committed.
@@ -62,6 +65,13 @@ pub enum Change {
         /// The replication factor.
         replicas: u32,
     },
+    /// Nodes are lost for good: they are removed with their placements. Needs format 3.
+    Recover {
+        /// The nodes.
+        lost: Vec<NodeId>,
+        /// The newest map of the survivors. It first replaces an older one, whose shard has lost the end of its log.
+        newest: Box<ClusterMap>,
+    },
 }
 
 impl Versioned for Change {
@@ -78,7 +88,20 @@ tagged!(Change, Change::WHAT, {
     6 => Unplace { shard, replica },
     7 => SetReplicas { replicas },
     15 => Resize { version, change },
+    16 => Recover { lost: List, newest: Boxed },
 }, records: _);
+
+struct Boxed;
+
+impl Layout<'_, Box<ClusterMap>> for Boxed {
+    fn put(map: &Box<ClusterMap>, out: &mut Vec<u8>) {
+        WithVersion::put(&**map, out);
+    }
+
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<Box<ClusterMap>> {
+        WithVersion::read(fields, name).map(Box::new)
+    }
+}
 
 // Format 1 nodes neither write nor read the zone.
 layout!(Founder { node, incarnation, lineage, name, address, redis, version, formats, zone: Appended<OrZero> });

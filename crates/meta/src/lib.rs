@@ -34,4 +34,4 @@ pub use plan::{
 pub use resize::{
     AddedShard, Group, Layout, Next, Resize, ResizeChange, Resizing, SlotMove, Task, Wait, Work,
 };
-pub use status::{NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};
+pub use status::{LogEnd, NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};

@@ -199,6 +199,7 @@ impl Step {
                 | Change::SetState { .. }
                 | Change::Remove { .. }
                 | Change::SetReplicas { .. }
+                | Change::Recover { .. }
                 | Change::Resize { .. },
             ) => None,
         }

@@ -5,7 +5,7 @@ use base::layout::{
     Appended, Decoded, Layout, List, MayBeZero, Omitted, Optional, OrZero, Plain, Record,
     Versioned, WithVersion,
 };
-use base::{Incarnation, ReplicaId, ShardId, layout};
+use base::{Incarnation, ReplicaId, ShardId, Timestamp, layout};
 
 use crate::{Membership, ObservedShard, Role};
 
@@ -69,6 +69,21 @@ pub struct ReplicaStatus {
     pub data_bytes: u64,
     /// If it leads: the keys that are locked by transactions whose outcome is not known, as printable text.
     pub keys_in_doubt: Vec<String>,
+    /// Present once it has had no leader for an election timeout.
+    pub end: Option<LogEnd>,
+}
+
+/// What a shard would continue from, if it were recovered from one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogEnd {
+    /// The term of the last entry.
+    pub term: u64,
+    /// The time of the last write.
+    pub time: Timestamp,
+    /// A checksum of the slots that it owns.
+    pub share: u32,
+    /// Whether the replica is a member by its own log, and so can lead.
+    pub is_member: bool,
 }
 
 /// One replica's result of a consistency check.
@@ -104,6 +119,12 @@ layout!(NodeStatus {
     memory_limit_bytes: Appended,
     set_aside: Omitted,
 }, where "order of replicas": |it| it.replicas.is_sorted_by(|a, b| (a.shard, a.replica) < (b.shard, b.replica)));
+layout!(LogEnd {
+    term,
+    time,
+    share,
+    is_member
+});
 layout!(ReplicaDigest { begin, end, value });
 layout!(ReplicaProgress {
     replica,
@@ -176,7 +197,13 @@ impl Layout<'_, ReplicaStatus> for Plain {
         <List>::put(&status.progress, out);
         <Optional>::put(&status.digest, out);
         Plain::put(&status.data_bytes, out);
-        <Omitted<List>>::put(&status.keys_in_doubt, out);
+        match &status.end {
+            None => <Omitted<List>>::put(&status.keys_in_doubt, out),
+            Some(end) => {
+                <List>::put(&status.keys_in_doubt, out);
+                Plain::put(end, out);
+            }
+        }
     }
 
     fn read(fields: &mut Fields<'_>, _: &'static str) -> Decoded<ReplicaStatus> {
@@ -199,6 +226,7 @@ impl Layout<'_, ReplicaStatus> for Plain {
             digest: has(HAS_DIGEST).then(|| fields.read("digest")).transpose()?,
             data_bytes: <Appended>::read(fields, "size of the data")?,
             keys_in_doubt: <Omitted<List>>::read(fields, "key in doubt")?,
+            end: <Optional>::read(fields, "end of the log")?,
             leads: has(LEADS),
             change_pending: has(CHANGE_PENDING),
             quarantined: has(QUARANTINED),

@@ -181,6 +181,7 @@ fn statuses() {
             busy: has(0),
             data_bytes: 0x2f,
             keys_in_doubt: Vec::new(),
+            end: None,
         }
     };
     let status = NodeStatus {

@@ -81,6 +81,7 @@ mod peers;
 mod placement;
 mod proposal;
 mod readiness;
+pub(crate) mod recovery;
 mod report;
 mod resize;
 mod shard_set;
@@ -153,6 +154,8 @@ pub struct Control {
     dialled: BTreeMap<NodeId, Dialled>,
     /// Where the turns were told that replicas are.
     placed: BTreeMap<ShardId, Vec<NodeId>>,
+    /// The members that an operator has declared lost.
+    lost: BTreeSet<NodeId>,
     /// Names of nodes that were seen to leave the map.
     former_names: BTreeMap<NodeId, String>,
     /// What this node told of itself last.
@@ -235,6 +238,7 @@ impl Control {
             map_is_current: false,
             dialled: BTreeMap::new(),
             placed: BTreeMap::new(),
+            lost: BTreeSet::new(),
             former_names: BTreeMap::new(),
             own: None,
             local: BTreeSet::new(),
@@ -347,11 +351,10 @@ impl Control {
     fn greeted(&mut self, info: PeerInfo, now: Duration, actions: &mut Vec<Action>) {
         let node = info.node;
         self.warn_of_shared_address(&info, actions);
-        if let Some(map) = &self.map
-            && map.removed.contains_key(&node)
-        {
-            // It is told that it was removed, and is not dialled when it has gone.
+        if self.is_fenced(node) {
+            // It is not dialled when it has gone.
             actions.push(Action::Forget(node));
+            return self.turn_away(&info, actions);
         }
         self.conflicts.resolve(&info.address);
         let name = info.name.clone();
@@ -425,6 +428,7 @@ impl Control {
             // What follows is among members alone.
             _ if !is_fellow => {}
             Message::Status(status) => self.hear_status(from, status, actions),
+            Message::Map(map) if self.fences_sender(from, &map, actions) => {}
             Message::Map(map) => {
                 self.map_is_current |= map.epoch >= self.epoch();
                 self.adopt(map, actions);
@@ -436,6 +440,7 @@ impl Control {
                 let answer = self.execute(command, now, actions);
                 self.send(from, &Message::Answer { id, answer }, actions);
             }
+            Message::Recover(lost) => self.pursue_recovery(&lost, actions),
             Message::Answer { id, answer } => {
                 let ticket = self.asked.end(from, id);
                 actions.extend(ticket.map(|ticket| Action::AdminReply { ticket, answer }));

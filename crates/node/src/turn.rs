@@ -50,6 +50,7 @@ use meta::{ReplicaProgress, ReplicaStatus};
 use shard::{Effects, Job, JobDone, Mark, Origin, Priority, Refusal, Request, Response, Shard};
 use wal::WalError;
 
+use crate::control::recovery::log_end;
 use crate::transfer::Wanted;
 use events::{Subscribers, Subscription};
 use guests::{Guests, is_guest};
@@ -134,6 +135,8 @@ pub struct Turn {
     seen: Option<(Option<NodeId>, u64)>,
     /// See [`ReplicaStatus::keys_in_doubt`]; as of the last tick.
     keys_in_doubt: Vec<String>,
+    /// See [`ReplicaStatus::end`]; likewise.
+    log_end: Option<meta::LogEnd>,
 }
 
 struct Unpersisted {
@@ -218,6 +221,7 @@ impl Turn {
             held: None,
             seen: None,
             keys_in_doubt: Vec::new(),
+            log_end: None,
             config,
         }
     }
@@ -314,6 +318,7 @@ impl Turn {
             busy: self.is_busy(),
             data_bytes: self.memory.data_bytes as u64,
             keys_in_doubt: self.keys_in_doubt.clone(),
+            end: self.log_end,
         })
     }
 
@@ -404,6 +409,7 @@ impl Turn {
                 true => outside.read_keyspace(keys_in_doubt),
                 false => Vec::new(),
             };
+            self.log_end = (self.shard.as_ref()).and_then(|shard| log_end(shard, outside));
         }
         if self.routes.has_waiting() && self.leads() {
             self.routes

@@ -4,7 +4,9 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use cli::admin::{FamilyArgs, NodeArgs, NodeToAsk, ReplicasArgs, ShardArgs, StatusArgs};
+use cli::admin::{
+    FamilyArgs, NodeArgs, NodeToAsk, RecoverArgs, ReplicasArgs, ShardArgs, StatusArgs,
+};
 use cli::backup::BackupArgs;
 use cli::bench::BenchArgs;
 use cli::export::ExportArgs;
@@ -48,6 +50,8 @@ pub(crate) enum Command {
     Family(FamilyArgs),
     /// Change the replication factor, and wait until every shard has it
     Replicas(ReplicasArgs),
+    /// Restore the quorums after a majority of nodes is lost for good; the latest writes may be lost
+    Recover(RecoverArgs),
     /// Import or follow a Redis or Valkey server, or import its RDB or AOF files
     Import(ImportArgs),
     /// Export the cluster to an RDB file, for backup or migration to Redis

@@ -53,6 +53,7 @@ fn main() -> ExitCode {
         Some(Command::Verify(node)) => ask(admin::verify(&node)),
         Some(Command::Node(arguments)) => ask(admin::node(&arguments, out)),
         Some(Command::Replicas(arguments)) => ask(admin::replicas(&arguments)),
+        Some(Command::Recover(arguments)) => ask(admin::recover(&arguments, out)),
         Some(Command::Family(arguments)) => ask(admin::family(&arguments, out)),
         Some(Command::Shard(arguments)) => ask(admin::shard(&arguments, out)),
         Some(Command::Export(arguments)) => transfer(cli::export::export(&arguments)),

@@ -24,6 +24,7 @@ mod cells;
 mod clock;
 mod core;
 mod crashes;
+mod directory;
 mod driver;
 mod host;
 mod job_gate;

@@ -99,7 +99,10 @@ impl Store {
         let mut told = started;
         // Snapshots load in the middle of the replay, and their time is not part of its cost.
         let (mut loading, mut last_step) = (Duration::ZERO, None);
-        let crashes = Arc::new(Crashes::open(dirs.log.parent().unwrap_or(&dirs.log)));
+        let directory = dirs.log.parent().unwrap_or(&dirs.log);
+        let crashes = Arc::new(Crashes::open(
+            self.directory.get_or_init(|| directory.into()),
+        ));
         crashes.follow_panics();
         let mut recovered = startup::recover(
             &Arc::new(RealDisk),

@@ -72,6 +72,8 @@ pub struct Store {
     pub calls: Arc<Endpoint>,
     pub(crate) answerer: OnceLock<Answerer>,
     pub(crate) files: OpenFiles,
+    /// The data directory, once it has been opened.
+    pub(crate) directory: OnceLock<std::path::PathBuf>,
     pub(crate) archive: OnceLock<crate::archive::Archive>,
     pub(crate) notices: Notices,
     pub(crate) contenders: coordinator::Contenders,
@@ -122,6 +124,7 @@ impl Store {
             answerer: OnceLock::new(),
             contenders: coordinator::Contenders::default(),
             files: OpenFiles::default(),
+            directory: OnceLock::new(),
             archive: OnceLock::new(),
             notices: Notices::default(),
             known: Arc::default(),

@@ -112,6 +112,11 @@ pub(crate) fn meta_payload(change: &Change) -> Vec<u8> {
     out
 }
 
+/// The change to the map that a payload holds.
+pub(crate) fn change_of(payload: &[u8]) -> Option<Change> {
+    Change::decode(payload.strip_prefix(&[META])?).ok()
+}
+
 /// What an entry holds. What cannot be read is found out here, since no replica may go on that understands less than
 /// another.
 pub(crate) enum Content<'e> {

@@ -57,6 +57,8 @@ pub use origins::Origin;
 pub use recovery::{Recovery, RecoveryError, Replayed, SlowEntries};
 pub use replay::Replay;
 pub use request::{Caller, Commands, CommandsError, HangUp, Refusal, Request, Response, Ticket};
-pub use shard::{ChangeRefused, Incoming, LogError, Priority, Progress, Shard, WantedEntries};
+pub use shard::{
+    ChangeRefused, Incoming, LogError, Priority, Progress, Shard, Survivors, WantedEntries,
+};
 pub use snapshot::{SnapshotMeta, SnapshotMetaError};
 pub use trial::Trial;

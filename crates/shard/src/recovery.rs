@@ -302,7 +302,12 @@ impl Recovery {
                 Content::Meta(bytes) => {
                     if let Some(map) = &mut self.map {
                         // A change that the map did not allow was refused then as now.
-                        drop(shard::apply_change(map, entry.index, bytes));
+                        drop(shard::apply_change(
+                            map,
+                            entry.index,
+                            bytes,
+                            &mut self.keyspace,
+                        ));
                     }
                 }
             }

@@ -4,7 +4,7 @@ use keyspace::{LogPosition, ShardState};
 
 use crate::effects::Effects;
 use crate::snapshot::SnapshotMeta;
-use crate::{apply, entry};
+use crate::{apply, entry, shard};
 
 /// See the module. It follows neither the members nor the cluster map.
 pub struct Replay {
@@ -27,6 +27,8 @@ impl Replay {
         if let Some(batch) = entry::batch_of(payload) {
             let (state, effects) = (&mut self.state, &mut Effects::default());
             apply::replay(position.index, batch, state, effects, &mut |_, rest| rest());
+        } else if let Some(change) = entry::change_of(payload) {
+            shard::restore_settings(&change, &mut self.state);
         }
         self.position = position;
     }

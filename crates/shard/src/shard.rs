@@ -4,6 +4,7 @@ mod disks;
 mod filling;
 mod follower_reads;
 mod lost_tail;
+mod lost_voters;
 mod members;
 mod messages;
 mod reading;
@@ -45,6 +46,8 @@ use crate::reads::Reads;
 use crate::request::{Commands, Refusal, Request, Ticket};
 use crate::snapshot::SnapshotMeta;
 pub use disks::Priority;
+pub use lost_voters::Survivors;
+pub(crate) use lost_voters::restore_settings;
 pub(crate) use members::change as change_membership;
 pub use members::{ChangeRefused, Progress};
 pub use snapshots::Incoming;
@@ -83,6 +86,8 @@ pub struct Shard {
     /// See [`Shard::quarantine`].
     is_quarantined: bool,
     tail: lost_tail::LostTail,
+    /// During a [recovery](Shard::recover).
+    lost_voters: Option<Box<lost_voters::LostVoters>>,
     /// What was last handed out to be persisted, and what of it is.
     handed_out: Mark,
     persisted: Mark,
@@ -197,6 +202,7 @@ impl Shard {
             check: Check::default(),
             is_quarantined: false,
             tail: lost_tail::LostTail::default(),
+            lost_voters: None,
             handed_out: Mark(0),
             persisted: Mark(0),
             commit_unrecorded: false,
@@ -332,11 +338,15 @@ impl Shard {
             }
             self.offer_snapshots_again();
             self.watch_filling();
-        } else if self.election.is_due(now) && self.is_voter() && self.may_campaign() {
+        } else if self.election.is_due(now)
+            && (self.is_voter() || self.lost_voters.is_some())
+            && self.may_campaign()
+        {
             self.tail.ballot.clear();
             // Raft refuses while a change of members that is committed is yet to be applied.
             drop(self.raft.campaign());
         }
+        self.stand_in_for_lost();
         self.pacing.tick();
         self.record_standby_commit(effects);
         // Entries behind a long apply may well be committed.
@@ -712,7 +722,7 @@ impl Shard {
                     effects.discarded.extend(keyspace.take_discarded());
                 }
                 Content::Meta(bytes) => {
-                    let outcome = self.apply_change(entry.index, bytes);
+                    let outcome = self.apply_change(entry.index, bytes, keyspace);
                     if let Some(Waiting::Change(ticket)) = waiting {
                         effects.changes.push((ticket, Ok(outcome)));
                     }
@@ -791,12 +801,17 @@ impl Shard {
         effects.map_changed |= std::mem::take(&mut self.map_changed);
     }
 
-    fn apply_change(&mut self, index: u64, bytes: &[u8]) -> Result<Outcome, Rejected> {
+    fn apply_change(
+        &mut self,
+        index: u64,
+        bytes: &[u8],
+        state: &mut ShardState,
+    ) -> Result<Outcome, Rejected> {
         let map = self
             .map
             .as_mut()
             .unwrap_or_else(|| panic!("log entry {index} changes a map, and there is none"));
-        let outcome = apply_change(map, index, bytes);
+        let outcome = apply_change(map, index, bytes, state);
         self.map_changed |= outcome.is_ok();
         outcome
     }
@@ -916,10 +931,15 @@ pub(crate) fn apply_change(
     map: &mut ClusterMap,
     index: u64,
     bytes: &[u8],
+    state: &mut ShardState,
 ) -> Result<Outcome, Rejected> {
     let change = Change::decode(bytes)
         .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
-    map.apply(&change)
+    let outcome = map.apply(&change);
+    if restore_settings(&change, state) {
+        follow_settings(Some(map), state);
+    }
+    outcome
 }
 
 /// Has a request that takes most of its entry, whose payload is `data`, give up its own copy of its writes. A smaller one

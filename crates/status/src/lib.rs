@@ -1,4 +1,4 @@
-//! The JSON of `PICCOLO STATUS` and `PICCOLO VERIFY`: the cluster as one node sees it.
+//! The JSON of `PICCOLO STATUS`, `VERIFY` and `RECOVER`: the cluster as one node sees it.
 //!
 //! Field names are released and never change. An unknown value is null: most of a shard without a leader, and the metrics of a
 //! node that is down. The writer may be of another version, so a missing field gets its default, an unknown one is ignored,
@@ -40,6 +40,37 @@ impl Status {
         }
         json.to_string()
     }
+}
+
+/// The reply to `PICCOLO RECOVER`.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Recovery {
+    /// Whether nothing is left to do.
+    pub done: bool,
+    /// The members that are down.
+    pub lost: Vec<LostNode>,
+    /// The shards without a quorum.
+    pub shards: Vec<Survivor>,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub struct LostNode {
+    pub id: String,
+    pub name: String,
+    pub address: String,
+}
+
+/// The newest surviving replica of a shard.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub struct Survivor {
+    pub shard: u32,
+    /// Of its node.
+    pub name: String,
+    /// Its last log index.
+    pub last: u64,
+    /// Unix time.
+    pub last_write_ms: Option<u64>,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]

@@ -11,6 +11,9 @@ use base::ShardId;
 use super::ImportArgs;
 use super::files::Files;
 
+pub(super) const NO_MAJORITY: &str =
+    "any later writes of shards whose majority is not among the directories";
+
 /// Writes the content of these directories as an RDB file, each shard in the map only up to that log index. Returns where each
 /// shard came from, or `None` if no directory has it.
 pub type Transcode<'t> = &'t dyn Fn(
@@ -89,10 +92,21 @@ pub(super) fn read(
         indexes.len() == args.index.len(),
         "--index is given twice for one shard"
     );
+    let names = Vec::from_iter(paths.iter().map(|path| path.display().to_string()));
+    replay(paths, &names, &indexes, transcode)
+}
+
+/// The same, with a name for each directory.
+pub(super) fn replay(
+    paths: &[PathBuf],
+    names: &[String],
+    indexes: &BTreeMap<ShardId, u64>,
+    transcode: Transcode<'_>,
+) -> Result<Files> {
     let file = tempfile::tempfile().context("cannot create a temporary file (see TMPDIR)")?;
-    let shards = transcode(paths, &indexes, &mut BufWriter::new(&file))?;
-    let name = match paths {
-        [path] => path.display().to_string(),
+    let shards = transcode(paths, indexes, &mut BufWriter::new(&file))?;
+    let name = match names {
+        [name] => name.clone(),
         _ => format!("{} data directories", paths.len()),
     };
     let mut files = Files::of_rdb(name, file)?;
@@ -104,11 +118,10 @@ pub(super) fn read(
                 .push(("shards that none of the directories has", name));
             continue;
         };
-        let ((first, last), path) = (origin.indexes, paths[origin.directory].display());
+        let ((first, last), path) = (origin.indexes, &names[origin.directory]);
         eprintln!("{name}: log indexes {first} to {last} of {path}");
         if !origin.has_majority && !indexes.contains_key(shard) {
-            let reason = "any later writes of shards whose majority is not among the directories";
-            files.gaps.push((reason, name));
+            files.gaps.push((NO_MAJORITY, name));
         }
     }
     if shards.len() > 1 && !indexes.is_empty() {

@@ -36,6 +36,8 @@ pub(crate) struct Files {
     pub(super) has_commands: bool,
     /// A bit for each database that is used.
     pub(super) databases: u16,
+    /// The keys of other databases are left out.
+    pub(super) only_db: Option<u64>,
     /// Of the uncompressed content.
     pub(super) checksum: Crc,
     /// What is known to be missing, each with the name of a file or shard.

@@ -317,6 +317,7 @@ pub(super) fn read_entries(
     let (mut db, mut entries, mut bytes) = (0, Vec::new(), 0);
     while let Some(part) = file.next_part()? {
         let entry = match part {
+            Part::Entry(entry) if files.only_db.is_some_and(|db| db != entry.db) => continue,
             Part::Entry(entry) => entry,
             Part::Functions(code) => {
                 let name = library_name(&code).to_vec();
@@ -421,7 +422,7 @@ fn read_libraries(
                 pieces.hand_out(Work::Functions { name, code }, 0);
             }
         }
-        // Only keys are rescued, which is said.
+        // A released version rescues only keys, which is said.
         Err(_) if target.is_alone() => {}
         Err(error) if once => return Err(error),
         Err(error) => pieces.refuse(&format!("libraries of functions: {error:#}"), b"all"),

@@ -4,7 +4,7 @@ use std::fmt;
 
 use base::{ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
 use meta::{Change, ClusterMap};
-use shard::{CheckRequest, SnapshotMeta, Ticket};
+use shard::{CheckRequest, SnapshotMeta, Survivors, Ticket};
 
 /// Something to be done. Actions are carried out in their order, each completely before the next: what
 /// follows one that persists something relies on its being on disk.
@@ -162,6 +162,8 @@ pub enum ShardOrder {
     Check(CheckRequest),
     /// The state of this replica differs from the majority's: it stops serving.
     Quarantine(ReplicaId),
+    /// The shard is to regain its quorum with these replicas.
+    Recover(Survivors),
 }
 
 /// How a cluster is doing, as a node sees it.

@@ -11,11 +11,13 @@
 //! | `ShardLead` | `shard`, `leader`, `leader_name`, `wanted` |
 //! | `Replicas` | `replicas`, `voters`: per shard with the present nodes, `remaining_shards` |
 //! | `Resize`, `Families` | see `resize/request.rs` |
+//! | `Recover` | see [`status::Recovery`] |
 //! | `Verify` | `after`: the log indexes to ask again with; `shards`: the finished checks |
 //!
 //! A refusal begins with a code word: `ERR` (it is wrong as it is), `CLUSTERDOWN` or `TRYAGAIN` (it may be
 //! asked again as it is).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::{NodeId, ShardId};
@@ -94,6 +96,8 @@ pub enum AdminCommand {
     },
     /// The replication factor changes.
     Replicas(u32),
+    /// Restores lost quorums without these nodes; with `None`, only answers with the plan. Answered by the node that is asked.
+    Recover(Option<BTreeSet<NodeId>>),
 }
 
 impl Control {
@@ -115,6 +119,8 @@ impl Control {
             Err(format!("CLUSTERDOWN this node has no cluster: {reason}"))
         } else if let AdminCommand::Verify(after) = command {
             self.verify(after, actions)
+        } else if let AdminCommand::Recover(lost) = command {
+            self.recover(lost, actions)
         } else if self.leads_meta() {
             self.execute(command, now, actions)
         } else {
@@ -186,6 +192,7 @@ impl Control {
         let answer = match command {
             AdminCommand::Status => return Ok(self.report().to_json()),
             AdminCommand::Verify(after) => return self.verify(after, actions),
+            AdminCommand::Recover(lost) => return self.recover(lost, actions),
             AdminCommand::Resize {
                 shards,
                 dry_run,

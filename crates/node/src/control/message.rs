@@ -1,5 +1,7 @@
 //! What the controls of two nodes say to each other.
 
+use std::collections::BTreeSet;
+
 use base::field::Fields;
 use base::layout::{
     Appended, Decoded, Layout, List, Optional, OrZero, Pair, Plain, Readable, Record, WithVersion,
@@ -61,6 +63,8 @@ pub(super) enum Message {
         id: u64,
         answer: Result<String, String>,
     },
+    /// An operator has declared these nodes lost.
+    Recover(BTreeSet<NodeId>),
 }
 
 /// What a node without a cluster tells of itself.
@@ -114,6 +118,7 @@ tagged!(Message, WHAT, {
     10 => Order { term, shard, order },
     11 => Command { id, command },
     12 => Answer { id, answer: Answered },
+    13 => Recover(lost: List),
 }, records: _);
 
 tagged!(ShardOrder, "order", {
@@ -122,7 +127,7 @@ tagged!(ShardOrder, "order", {
     3 => Remove { replica, voters },
     4 => Lead { to },
     5 => Check(request),
-}, local: Create | Found | Shards | Destroy | Change | Hint | Busy | Quarantine | Format | Placed);
+}, local: Create | Found | Shards | Destroy | Change | Hint | Busy | Quarantine | Format | Placed | Recover);
 
 tagged!(AdminCommand, "command", {
     1 => NodeRemove(node: Name),
@@ -133,7 +138,7 @@ tagged!(AdminCommand, "command", {
     6 => Replicas(replicas),
     14 => Resize { shards, dry_run, slot_bytes: Record<Readable>, workload: base::layout::Omitted },
     90 => Families { dry_run, slot_bytes: Record<Readable>, workload, change: Optional },
-}, local: Status | Verify);
+}, local: Status | Verify | Recover);
 
 layout!(Introduction { local: Record<Introduced>, is_founder, hosts: List<Name>, agreed: OrZero, shape: Optional },
     where "number of hosts": |it| it.hosts.len() <= HOSTS_MAX

@@ -198,6 +198,8 @@ pub enum Order {
     ReadsWait,
     /// The state of this replica differs from the majority's: it stops serving.
     Quarantine(ReplicaId),
+    /// The shard is to regain its quorum with these replicas.
+    Recover(shard::Survivors),
     /// See [`shard::Shard::note_set_aside`].
     SetAside(ReplicaId),
     /// A snapshot of the replica is complete on this node's disk.
@@ -318,6 +320,7 @@ impl From<ShardOrder> for Order {
             ShardOrder::Format(format) => Order::Format(format),
             ShardOrder::Check(request) => Order::Check(request),
             ShardOrder::Quarantine(replica) => Order::Quarantine(replica),
+            ShardOrder::Recover(survivors) => Order::Recover(survivors),
         }
     }
 }

@@ -61,6 +61,11 @@ impl Turn {
                     shard.quarantine(&mut self.effects);
                 }
             }
+            Order::Recover(survivors) => {
+                if let Some(shard) = &mut self.shard {
+                    shard.recover(survivors);
+                }
+            }
             Order::SetAside(replica) => {
                 if self.is_here(replica)
                     && let Some(shard) = &mut self.shard

@@ -1,5 +1,6 @@
 //! Commands that others answer: other nodes, the replicas, or the owner of this node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::Feature;
@@ -35,6 +36,8 @@ pub(crate) enum Asked {
     Configure(Configure),
     /// A replica of each shard. The connection streams the reply itself.
     Export(Export),
+    /// This node's disk, for the list of its files, or for the name, offset and length of a part of one.
+    File(Option<(String, u64, u64)>),
     /// The node that Sentinel discovery names.
     Sentinel(SentinelLookup),
     /// The shards that this node answers for on the cluster port.
@@ -61,6 +64,7 @@ impl Asked {
                 Err(text) => Reply::error(text),
             },
             Asked::Export(_) => Reply::error("ERR SYNC needs a connection of its own"),
+            Asked::File(part) => read_files(server, part).await,
             Asked::FanOut(_) => {
                 Reply::error("ERR this command needs a connection to the cluster port")
             }
@@ -109,6 +113,25 @@ impl Asked {
             Asked::Exec(exec) => Box::pin(exec.carry_out(server)).await,
         }
     }
+}
+
+async fn read_files(server: &CoreServer, part: Option<(String, u64, u64)>) -> Reply<'static> {
+    let store = Arc::clone(server.core.store());
+    let read = tokio::task::spawn_blocking(move || match part {
+        Some((name, offset, length)) => {
+            (store.read_file(&name, offset, length)).map(|bytes| Reply::Bulk(bytes.into()))
+        }
+        None => store.list_files().map(|files| {
+            let pairs = files.into_iter().flat_map(|(name, length)| {
+                let name = Reply::Bulk(name.into_bytes().into());
+                [name, Reply::Integer(length.cast_signed())]
+            });
+            Reply::Array(pairs.collect())
+        }),
+    });
+    (read.await.unwrap_or_else(|error| Err(error.into()))).unwrap_or_else(|error| {
+        Reply::error(format_args!("ERR cannot read the data directory: {error}"))
+    })
 }
 
 async fn administer(server: &CoreServer, mut request: AdminCommand) -> Result<String, String> {

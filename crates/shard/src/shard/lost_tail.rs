@@ -273,6 +273,15 @@ impl Shard {
                 true => Fork::SetAside,
                 false => Fork::KeepForRescue,
             });
+            // Its last writes may have been acknowledged too, and no leader will tell. Other changes would affect the cluster.
+            let is_data = |it: &_| {
+                !(entry::is_of_members(it) || entry::changes_map(it) || entry::moves_slots(it))
+            };
+            let tail = self.committed() + 1..=self.persisted_index();
+            let data = tail.take_while(|index| self.raft.store().get(*index).is_some_and(is_data));
+            if let Some(last) = data.last() {
+                self.raft.raft.raft_log.commit_to(last);
+            }
         }
     }
 

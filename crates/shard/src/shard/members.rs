@@ -106,7 +106,7 @@ impl Shard {
         if !self.is_leader() {
             return Err(ChangeRefused::NotLeader);
         }
-        if self.change_pending() {
+        if self.change_pending() || self.lost_voters.is_some() {
             return Err(ChangeRefused::InProgress);
         }
         let known = self.membership().get(change.replica());
@@ -190,6 +190,7 @@ impl Shard {
         // Nobody proposes to remove a leader, yet one may come to lead with its own removal in its log. Raft
         // would have it lead on, and panics at the next entry that is committed.
         let is_removed = self.membership().get(self.config.replica).is_none();
+        self.lost_voters.take_if(|_| is_removed);
         if is_removed && self.is_leader() {
             let term = self.term();
             self.raft.raft.become_follower(term, 0);

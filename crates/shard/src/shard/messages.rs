@@ -35,7 +35,7 @@ impl Shard {
         if self.routes.len() < ROUTES_LIMIT || self.routes.contains_key(&message.from) {
             self.routes.insert(message.from, from);
         }
-        if self.intercept(&message, offer.as_ref()) {
+        if self.intercept_in_recovery(&message) || self.intercept(&message, offer.as_ref()) {
             return Ok(());
         }
         match message.get_msg_type() {
@@ -196,7 +196,8 @@ impl Shard {
             if kind == MessageType::MsgHeartbeat && outgoing[at + 1..].iter().any(is_repeated) {
                 continue;
             }
-            let Some(node) = self.node_of(message.to) else {
+            let node = self.node_of(message.to);
+            let Some(node) = node.filter(|_| !self.is_lost(ReplicaId(message.to))) else {
                 continue;
             };
             let mut bytes = Vec::new();

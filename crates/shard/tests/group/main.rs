@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
 
 mod leadership;
+mod lost_voters;
 mod members;
 mod reads;
 mod replication;

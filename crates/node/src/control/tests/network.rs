@@ -438,6 +438,7 @@ impl Network {
             ShardOrder::Check(_)
             | ShardOrder::Busy(_)
             | ShardOrder::Quarantine(_)
+            | ShardOrder::Recover(_)
             | ShardOrder::Format(_)
             | ShardOrder::Placed(_) => {}
             ShardOrder::Change { ticket, change } => {

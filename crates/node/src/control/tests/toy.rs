@@ -133,6 +133,7 @@ impl Toy {
             | ShardOrder::Busy(_)
             | ShardOrder::Check(_)
             | ShardOrder::Quarantine(_)
+            | ShardOrder::Recover(_)
             | ShardOrder::Format(_)
             | ShardOrder::Found { .. }
             | ShardOrder::Shards(_)
@@ -167,6 +168,7 @@ impl Toy {
             busy: false,
             data_bytes: 0,
             keys_in_doubt: Vec::new(),
+            end: None,
             shard,
             replica,
             leads,

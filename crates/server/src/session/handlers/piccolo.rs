@@ -6,6 +6,7 @@ use runtime::{AdminCommand, RuleChange, Workload};
 
 use super::argument::{SYNTAX, is, refusal};
 use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
+use crate::access::may_run;
 use crate::session::{Asked, Session};
 
 const SUBCOMMAND: Spec = Spec {
@@ -51,6 +52,19 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             Ok(request) => session.ask(Asked::Admin(request)),
             Err(refusal) => refusal,
         },
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|file",
+            arity: -2,
+            flags: SUBCOMMAND.flags.with(Flags::NO_MULTI),
+            summary: "Lists or reads the node's log and snapshot files; used by `piccolo import --rescue`.",
+            complexity: "O(N), N being the length",
+            syntax: "[name offset length]",
+            is_audited: Some(|args| args.len() == 2),
+            ..SUBCOMMAND
+        },
+        run: file,
     },
     SessionCommand {
         spec: Spec {
@@ -106,6 +120,17 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             ..SUBCOMMAND
         },
         run: node,
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|recover",
+            arity: -2,
+            summary: "Returns the plan to restore lost quorums as JSON, or carries it out without the nodes with these ids.",
+            syntax: "[CONFIRM [id [id ...]]]",
+            is_audited: Some(|args| args.len() > 2),
+            ..SUBCOMMAND
+        },
+        run: recover,
     },
     SessionCommand {
         spec: Spec {
@@ -185,6 +210,40 @@ fn shard(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     }
 }
 
+fn recover(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
+    let lost = match &args[2..] {
+        [] => None,
+        [word, ids @ ..] if is(word, "confirm") => match ids.iter().map(|it| parse(it)).collect() {
+            None => return refusal("ERR invalid node: expected an id of 16 hexadecimal digits"),
+            ids => ids,
+        },
+        _ => return SYNTAX,
+    };
+    session.ask(Asked::Admin(AdminCommand::Recover(lost)))
+}
+
+fn file(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
+    // The files hold all keys, password hashes and settings.
+    let needed: [&[&[u8]]; 3] = [&[b"sync"], &[b"acl", b"list"], &[b"config", b"get", b"*"]];
+    if !(needed.iter()).all(|it| may_run(session.state.access.user(), &super::CATALOG, it)) {
+        return refusal("NOPERM reading the files also needs SYNC, ACL LIST and CONFIG GET");
+    }
+    match args[2..] {
+        [] => session.ask(Asked::File(None)),
+        [name, offset, length] => match (parse(name), parse(offset), parse(length)) {
+            (Some(name), Some(offset), Some(length)) => {
+                session.ask(Asked::File(Some((name, offset, length))))
+            }
+            _ => refusal("ERR expected a file name, and two non-negative integers"),
+        },
+        _ => SYNTAX,
+    }
+}
+
+fn parse<T: std::str::FromStr>(arg: &[u8]) -> Option<T> {
+    std::str::from_utf8(arg).ok()?.parse().ok()
+}
+
 fn replicas(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match number(args[2]) {
         Ok(count) => session.ask(Asked::Admin(AdminCommand::Replicas(count))),
@@ -258,8 +317,7 @@ fn prefix(arg: &[u8]) -> Result<Prefix, Reply<'static>> {
 }
 
 fn verify(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
-    let index = |arg: &&[u8]| std::str::from_utf8(arg).ok()?.parse().ok();
-    match args[2..].iter().map(index).collect() {
+    match args[2..].iter().map(|it| parse(it)).collect() {
         Some(after) => session.ask(Asked::Admin(AdminCommand::Verify(after))),
         None => refusal("ERR a log index must be a non-negative integer"),
     }

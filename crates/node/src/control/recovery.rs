@@ -1,0 +1,268 @@
+//! `piccolo recover`: restores the quorums after nodes are lost for good (ADR 43).
+//!
+//! The node that is asked passes each repetition of the command on to all survivors, and each of them takes the step that is due:
+//! 1. Shard 0 removes the lost nodes from the newest map that a survivor has, after it has regained its own quorum if need be.
+//! 2. Every other shard without a leader regains its quorum.
+//!
+//! The balancer then restores the replication factor.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::{Feature, NodeId, ShardId, SlotMap};
+use meta::{Change, ClusterMap, LogEnd, ReplicaStatus};
+use shard::{Shard, Survivors};
+use status::{LostNode, Recovery, Survivor};
+
+use super::action::{Action, ShardOrder};
+use super::balance::Purpose;
+use super::message::Message;
+use super::{Control, META};
+use crate::Outside;
+
+const ELSEWHERE: &str =
+    "copy the data to a new cluster with `piccolo import --rescue`, or restore a backup";
+
+/// See [`ReplicaStatus::end`].
+pub(crate) fn log_end(shard: &Shard, outside: &mut impl Outside) -> Option<LogEnd> {
+    let (term, time) = shard.leaderless_end()?;
+    let share = outside.read_keyspace(|state| share_of(state.slots.map(), shard.id()));
+    let is_member = shard.membership().get(shard.replica()).is_some();
+    Some(LogEnd {
+        term,
+        time,
+        share,
+        is_member,
+    })
+}
+
+fn share_of(slots: &SlotMap, shard: ShardId) -> u32 {
+    let mut bytes = Vec::new();
+    slots.encode_share(shard, &mut bytes);
+    crc32c::crc32c(&bytes)
+}
+
+impl Control {
+    /// Answers [`AdminCommand::Recover`](super::AdminCommand::Recover).
+    pub(super) fn recover(
+        &mut self,
+        lost: Option<BTreeSet<NodeId>>,
+        actions: &mut Vec<Action>,
+    ) -> Result<String, String> {
+        let map = self.map.clone();
+        let map = map.ok_or(format!("ERR this node has no cluster map; {ELSEWHERE}"))?;
+        if map.format().lacks(Feature::Recovery) {
+            return Err(format!(
+                "ERR the cluster does not use format 3; {ELSEWHERE}"
+            ));
+        }
+        let mut plan = self.plan_recovery(&map)?;
+        if let Some(lost) = lost {
+            self.check_lost(&map, &lost, &plan)?;
+            let message = Message::Recover(lost.clone());
+            for node in (map.nodes.keys()).filter(|it| self.peers.is_alive(**it)) {
+                self.send(*node, &message, actions);
+            }
+            self.pursue_recovery(&lost, actions);
+            plan.done = self.has_recovered(&map, &lost);
+        }
+        Ok(serde_json::json!(plan).to_string())
+    }
+
+    fn plan_recovery(&self, map: &ClusterMap) -> Result<Recovery, String> {
+        let silences = self.observed(self.now).alive;
+        let mut plan = Recovery::default();
+        for (node, entry) in &map.nodes {
+            let name = &entry.name;
+            if self.is_up(*node) && self.status_of(*node).is_none() {
+                return Err(format!("TRYAGAIN node {name} is still starting"));
+            } else if self.is_up(*node) {
+                continue;
+            } else if silences[node] < self.election_grace() {
+                return Err(format!("TRYAGAIN node {name} has only just gone silent"));
+            }
+            plan.lost.push(LostNode {
+                id: node.to_string(),
+                name: name.clone(),
+                address: entry.address.clone(),
+            });
+        }
+        for shard in map.shard_ids().filter(|it| self.leading(*it).is_none()) {
+            let (number, survivors) = (shard.0, || self.survivors(map, shard));
+            if survivors().all(|(_, it)| it.last == 0) {
+                return Err(format!(
+                    "ERR no running node has a usable replica of shard {number}; start one that has, if any is left; otherwise {ELSEWHERE}"
+                ));
+            }
+            let ends = survivors().filter_map(|(node, it)| Some((it.end.as_ref()?, node, it)));
+            let newest = ends.max_by_key(|(end, _, it)| (end.term, it.last));
+            let Some((end, node, replica)) = newest.filter(|_| self.quorum_of(shard).is_none())
+            else {
+                return Err(format!("TRYAGAIN shard {number} may be electing a leader"));
+            };
+            // Slots could end up with two owners, or with none.
+            if map.resize().is_some() || end.share != share_of(&map.slots, shard) {
+                return Err(format!(
+                    "ERR the surviving replicas of shard {number} may lack a part of the last resize; {ELSEWHERE}"
+                ));
+            }
+            plan.shards.push(Survivor {
+                shard: number,
+                name: map.nodes[&node].name.clone(),
+                last: replica.last,
+                last_write_ms: Some(end.time.millis()).filter(|it| *it > 0),
+            });
+        }
+        plan.done = plan.shards.is_empty();
+        Ok(plan)
+    }
+
+    /// The operator must name exactly the nodes that are down, and only for the sake of a quorum.
+    fn check_lost(
+        &self,
+        map: &ClusterMap,
+        lost: &BTreeSet<NodeId>,
+        plan: &Recovery,
+    ) -> Result<(), String> {
+        let is_unknown =
+            |it: &&NodeId| !map.nodes.contains_key(it) && !map.removed.contains_key(it);
+        if let Some(node) = lost.iter().find(is_unknown) {
+            return Err(format!("ERR node {node} does not belong to the cluster"));
+        }
+        for (node, entry) in &map.nodes {
+            let problem = match (lost.contains(node), self.is_up(*node)) {
+                (true, true) => "is running",
+                (false, false) => "is down too",
+                (true, false) if plan.shards.is_empty() && !self.lost.contains(node) => {
+                    "is not needed for a quorum"
+                }
+                _ => continue,
+            };
+            let name = &entry.name;
+            return Err(format!(
+                "ERR node {name} {problem}; start over with `piccolo recover`"
+            ));
+        }
+        Ok(())
+    }
+
+    /// The replicas of a shard that a new leader can use.
+    fn survivors<'c>(
+        &'c self,
+        map: &'c ClusterMap,
+        shard: ShardId,
+    ) -> impl Iterator<Item = (NodeId, &'c ReplicaStatus)> {
+        map.placements_of(shard)
+            .filter_map(move |(replica, placed)| {
+                let status = self.replica_on(placed.node, shard, replica)?;
+                let may_lead = status.end.is_none_or(|end| end.is_member);
+                (may_lead && !status.quarantined && !status.forked).then_some((placed.node, status))
+            })
+    }
+
+    /// Takes this node's next step.
+    pub(super) fn pursue_recovery(&mut self, lost: &BTreeSet<NodeId>, actions: &mut Vec<Action>) {
+        let Some(map) = self.map.clone().filter(|_| !lost.contains(&self.node())) else {
+            return;
+        };
+        let members = Vec::from_iter(lost.iter().copied().filter(|it| map.nodes.contains_key(it)));
+        for node in &members {
+            self.fence(*node, actions);
+        }
+        if !self.all_have_map(&map, lost) {
+            return;
+        }
+        let is_fenced = members.is_empty() && self.leading(META).is_some();
+        let change = Change::Recover {
+            lost: members,
+            newest: Box::new(map.clone()),
+        };
+        if !is_fenced && self.knows_the_map() {
+            self.change(change, Purpose::Plan, self.now, actions);
+            return;
+        }
+        let due = map.shard_ids().filter(|it| (*it == META) != is_fenced);
+        for shard in due.filter(|it| self.leading(*it).is_none() && self.has_replica(*it)) {
+            let replicas = self.survivors(&map, shard);
+            let survivors = Survivors {
+                replicas: BTreeMap::from_iter(replicas.map(|(node, it)| (it.replica, node))),
+                change: (shard == META).then(|| change.clone()),
+            };
+            let order = ShardOrder::Recover(survivors);
+            actions.push(Action::Shard { shard, order });
+        }
+    }
+
+    /// Whether all other survivors have reported their replicas, and this map.
+    fn all_have_map(&self, map: &ClusterMap, lost: &BTreeSet<NodeId>) -> bool {
+        let mut others = (map.nodes.keys()).filter(|it| **it != self.node() && !lost.contains(it));
+        others.all(|node| {
+            self.status_of(*node)
+                .is_some_and(|it| it.epoch == map.epoch)
+        })
+    }
+
+    fn has_recovered(&self, map: &ClusterMap, lost: &BTreeSet<NodeId>) -> bool {
+        let serves = |shard| {
+            self.leading(shard).is_some_and(|(_, leader)| {
+                let members = leader.membership.as_ref();
+                let is_purged =
+                    members.is_some_and(|it| it.voters().all(|it| !lost.contains(&it.node)));
+                is_purged && leader.keys_in_doubt.is_empty()
+            })
+        };
+        lost.iter().all(|node| map.removed.contains_key(node)) && map.shard_ids().all(serves)
+    }
+
+    /// Whether nothing that the node says may count. It may have formed a quorum with others like it.
+    pub(super) fn is_fenced(&self, node: NodeId) -> bool {
+        let is_removed = (self.map.as_ref()).is_some_and(|map| map.removed.contains_key(&node));
+        is_removed || self.lost.contains(&node)
+    }
+
+    /// Whether a map comes from a node that has joined the lost ones, and would bring them back. That node is fenced too.
+    pub(super) fn fences_sender(
+        &mut self,
+        from: NodeId,
+        theirs: &ClusterMap,
+        actions: &mut Vec<Action>,
+    ) -> bool {
+        let is_theirs = self.map.as_ref().is_some_and(|ours| {
+            !ours.nodes.contains_key(&from)
+                && theirs.nodes.keys().any(|it| ours.removed.contains_key(it))
+        });
+        let is_newer = theirs.epoch > self.epoch();
+        if is_theirs && is_newer {
+            self.fence(from, actions);
+        }
+        is_theirs && is_newer
+    }
+
+    fn fence(&mut self, node: NodeId, actions: &mut Vec<Action>) {
+        self.lost.insert(node);
+        if let Some(peer) = self.peers.get(node) {
+            self.turn_away(&peer.info, actions);
+            self.peers.lost(node, self.now);
+            self.refresh_leaders(actions);
+        }
+    }
+
+    /// Has a fenced node stop.
+    pub(super) fn turn_away(&self, peer: &super::PeerInfo, actions: &mut Vec<Action>) {
+        let why = match self.map.as_ref().filter(|map| map.removed.contains_key(&peer.node)) {
+            Some(map) => format!(
+                "this node was removed from cluster {}; to reuse the machine, start it with an empty data directory. After \
+                 `piccolo recover`, the old one may have writes that the cluster lacks: `piccolo import` reads it",
+                map.cluster
+            ),
+            None => "`piccolo recover` counts this node as lost; keep its data directory. If that command was abandoned, restart \
+                     the other nodes, and then this one".into(),
+        };
+        let message = Message::NotJoined {
+            node: peer.node,
+            incarnation: peer.incarnation,
+            forever: true,
+            why,
+        };
+        self.send(peer.node, &message, actions);
+    }
+}

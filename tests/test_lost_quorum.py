@@ -1,0 +1,170 @@
+"""Most voters of a shard are gone for good: `piccolo recover`, and `piccolo import --rescue`."""
+
+import itertools
+import json
+
+import pytest
+
+from support.archive import Archive, wait_for_point
+from support.cluster import shard_of, voters
+from support.node import run
+from support.resp import ReplyError
+from support.waiting import wait_until
+from test_recovery import address, restore
+
+KEYS = {f"key:{number}": str(number) for number in range(600)}
+
+
+def recover(node, *arguments, code=0):
+    done = run("recover", *arguments, "--address", address(node), cwd=node.folder, timeout=120)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def filled(make_cluster, nodes, shards, **settings):
+    cluster = make_cluster(nodes, cluster__shards=shards, **settings).start()
+    cluster.wait_until_balanced()
+    with cluster.nodes[0].connect(timeout=60) as connection:
+        assert connection.call("MSET", *itertools.chain(*KEYS.items())) == "OK"
+        assert connection.call("WAITAOF", 0, 2, 0)[1] == 2
+    return cluster
+
+
+def voters_of(cluster, shard):
+    status = cluster.status()
+    return [cluster.named(name) for name in voters(shard_of(status, shard), status)]
+
+
+def lose(cluster, nodes):
+    for node in nodes:
+        node.kill()
+    for node in cluster.running():
+        cluster.wait_for(lambda now: now["cluster"]["state"] == "no_quorum", "the loss is noticed", node=node)
+
+
+def assert_refused(node):
+    assert node.wait(60) == 4, node.log_text()
+    assert "was removed from cluster" in node.log_text()
+    node.process = None
+
+
+@pytest.mark.parametrize("shard", [0, 3])
+def test_five_nodes_are_rescued_and_recovered_after_two_voters_are_lost(make_cluster, make_node, shard):
+    cluster = filled(make_cluster, 5, 6)
+    survivor, *lost = voters_of(cluster, shard)
+    survivor.client().acl_setuser("app", enabled=True, nopass=True, commands=["+@all", "-sync"], keys="*")
+    assert "nothing to recover" in recover(survivor)
+    lose(cluster, lost)
+    # It then does not know that the last entries of its logs are committed.
+    survivor.kill()
+    survivor.spawn()
+    cluster.wait_for(lambda now: sum(it["alive"] for it in now["nodes"]) == 3, "it is back", node=survivor)
+
+    plan = json.loads(run("recover", "--dry-run", "--json", "--address", address(survivor), cwd=survivor.folder).stdout)
+    assert sorted(it["name"] for it in plan["lost"]) == sorted(map(cluster.name, lost))
+    assert {"shard": shard, "name": cluster.name(survivor)}.items() <= next(
+        it for it in plan["shards"] if it["shard"] == shard
+    ).items()
+    copy = make_node().start()
+    restore(copy, f"redis://{address(survivor)}", "--rescue", "--users")
+    assert copy.client().mget(KEYS) == list(KEYS.values()) and "app" in copy.client().acl_users()
+    with survivor.connect() as connection:
+        with pytest.raises(ReplyError, match="no such file"):
+            connection.call("PICCOLO", "FILE", "../" + survivor.data.name + "/identity", 0, 100)
+        with pytest.raises(ReplyError, match="is down too"):
+            connection.call("PICCOLO", "RECOVER", "CONFIRM", plan["lost"][0]["id"])
+        with pytest.raises(ReplyError, match="is running"):
+            connection.call("PICCOLO", "RECOVER", "CONFIRM", *(it["id"] for it in cluster.status(survivor)["nodes"]))
+        connection.call("AUTH", "app", "")
+        with pytest.raises(ReplyError, match="NOPERM"):
+            connection.call("PICCOLO", "FILE")
+
+    assert "pass --yes" in recover(survivor, code=1)
+    assert "has a quorum again" in recover(survivor, "--yes")
+    for node in cluster.running():
+        assert node.client().mget(KEYS) == list(KEYS.values())
+    assert survivor.client().mset(dict.fromkeys(KEYS, "new"))
+    # Together they are a majority of the old voters.
+    for node in lost:
+        node.spawn()
+    for node in lost:
+        assert_refused(node)
+    status = cluster.wait_until_balanced().status()
+    assert len(status["nodes"]) == 3
+    cluster.wait_until_ok()
+    survivor.kill()
+    assert cluster.wait_until_led().running()[0].client().mget(KEYS) == ["new"] * len(KEYS)
+
+
+def test_a_survivor_that_lags_keeps_the_settings_that_other_nodes_know(make_cluster, make_node, tmp_path):
+    archive = Archive(tmp_path / "archive")
+    cluster = filled(make_cluster, 4, 1, **archive.settings)
+    wait_for_point(cluster.nodes[0])
+    survivor, *lost = voters_of(cluster, 0)
+    [other] = cluster.others(survivor, *lost)
+    survivor.kill()
+    client = cluster.wait_until_led().running()[0].client()
+    client.set("late", 1)
+    client.config_set("tcp-keepalive", 77)
+    wait_until(lambda: b"tcp-keepalive" in (other.data / "map").read_bytes(), "its map has the setting")
+    # The other node learns these before a map has them.
+    for seconds in [601, 602]:
+        client.config_set("timeout", seconds)
+    lose(cluster, lost)
+    survivor.spawn()
+    cluster.wait_for(lambda now: sum(it["alive"] for it in now["nodes"]) == 2, "it is back", node=other)
+    assert "last write at" in recover(other, "--yes")
+    assert other.client().mget("key:1", "late") == ["1", None]
+    assert survivor.client().config_get("tcp-keepalive") == {"tcp-keepalive": "77"}
+    wait_until(lambda: survivor.client().config_get("timeout") == other.client().config_get("timeout"), "they agree")
+    other.client().config_set("timeout", 603)
+    for node in cluster.running():
+        wait_until(lambda node=node: node.client().config_get("timeout") == {"timeout": "603"}, "it changes again")
+    # The backup goes on, with the history that has survived.
+    wait_for_point(other)
+    assert archive.run("backup", "verify", "--json")["faults"] == []
+    copy = make_node().start()
+    archive.restore(copy)
+    assert copy.client().dbsize() == len(KEYS)
+    assert copy.client().config_get("timeout", "tcp-keepalive") == {"timeout": "603", "tcp-keepalive": "77"}
+
+
+def test_the_standby_takes_over_and_new_nodes_join(make_cluster):
+    cluster = make_cluster(3, founders=1)
+    first, second, third = cluster.nodes
+    first.start()
+    second.spawn()
+    third.settings["discovery.hosts"] = [cluster.peer_address(1)]
+    assert first.client().mset(KEYS)
+    wait_until(lambda: second.is_running and cluster.status(second), "it answers")
+    cluster.wait_for(lambda now: now["ready"], "it has joined", node=second)
+    wait_until(lambda: second.read_local("DBSIZE") == len(KEYS), "the standby has the keys", 60)
+    lose(cluster, [first])
+    recover(second, "--yes")
+    assert second.client().mget(KEYS) == list(KEYS.values()) and second.client().incr("key:1") == 2
+    third.spawn()
+    cluster.wait_for(lambda now: len(now["nodes"]) == 2 and now["shards"][0]["learners"], "it joins", node=second)
+
+
+def test_a_shard_without_a_survivor_is_named_and_the_others_are_rescued(make_cluster, make_node):
+    cluster = filled(make_cluster, 5, 6)
+    lose(cluster, voters_of(cluster, 3))
+    survivor = cluster.running()[0]
+    assert "no running node has a usable replica of shard" in recover(survivor, "--yes", code=1)
+    assert len(cluster.status(survivor)["nodes"]) == 5
+    copy = make_node().start()
+    assert "shard 3" in restore(copy, f"redis://{address(survivor)}", "--rescue", code=3)
+    assert 0 < copy.client().dbsize() < len(KEYS)
+
+
+def test_a_survivor_that_missed_a_resize_is_refused(make_cluster):
+    cluster = filled(make_cluster, 4, 1)
+    survivor, *lost = voters_of(cluster, 0)
+    [other] = cluster.others(survivor, *lost)
+    survivor.kill()
+    cluster.wait_until_led()
+    assert run("shard", "resize", 2, "--address", address(other), cwd=other.folder, timeout=120).returncode == 0
+    lose(cluster, lost)
+    survivor.spawn()
+    cluster.wait_for(lambda now: sum(it["alive"] for it in now["nodes"]) == 2, "it is back", node=other)
+    assert "may lack a part of the last resize" in recover(other, "--yes", code=1)
