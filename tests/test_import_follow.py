@@ -1,9 +1,11 @@
 """`piccolo import --follow` and `--verify`."""
 
 import contextlib
+import itertools
 import json
 import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -308,10 +310,54 @@ def test_shards_that_are_a_batch_apart_resume(make_redis, make_node, follow):
     follower = follow(url(server), [node], "--flush").wait_for("caught up")
     assert "resuming" in follower.output()
     assert_same(source, target)
-    source.set("a", 1)
-    source.rename("a", "b")
-    assert "RENAME commands (its keys are in different shards): 1 (a)" in follower.stop(3)
-    assert "RENAME" in follow(url(server), [node]).wait_for("caught up").stop(3)
+    follower.kill()
+    # Only one shard would refuse this one too, and the others must not apply their parts.
+    target.set("own", 1)
+    source.pipeline().flushall().set("a", 1).rename("a", "b").execute()
+    assert "--flush" in follow(url(server), [node]).wait(1)
+    assert target.dbsize() == 21
+    follow(url(server), [node], "--flush").wait_for("caught up")
+    assert_same(source, target)
+
+
+def test_data_that_flows_between_shards_is_followed_through_kills(make_redis, make_cluster, follow):
+    cluster, server = make_cluster(3, cluster__shards=4).start(), make_redis(*OPTIONS)
+    source, target = server.client(), cluster.nodes[0].client(decode_responses=False)
+    source.rpush("a", *range(100))
+    stop = threading.Event()
+
+    def move():
+        for number in itertools.count():
+            if stop.wait(0.002):
+                return
+            pipeline = source.pipeline(transaction=number % 2 == 0)
+            pipeline.lmove("a", "b").lmove("b", "c").lmove("c", "a").incr("counter")
+            pipeline.set("new", number, ex=1000).rename("new", f"old:{number % 10}")
+            pipeline.sadd("s", number % 50).smove("s", "t", number % 50).sunionstore("u", "s", "t")
+            pipeline.zadd("z", {number % 20: number}).copy("z", "y", replace=True).lmove("a", "b").lmove("b", "a", "RIGHT")
+            pipeline.execute()
+
+    with ThreadPoolExecutor(1) as pool:
+        moving = pool.submit(move)
+        try:
+            for victim in cluster.nodes[1:]:
+                follower = follow(url(server), cluster.nodes).wait_for("caught up")
+                victim.kill()
+                arrives(source, cluster.wait_until_led().nodes[0].client())
+                for _ in range(20):
+                    assert sum(target.pipeline().llen("a").llen("b").llen("c").execute()) == 100
+                follower.kill()
+                victim.start()
+        finally:
+            stop.set()
+        moving.result()
+    # By the target's clock, it has expired before it is renamed and extended.
+    source.pipeline().set("a:short", 1, px=100).rename("a:short", "b:short").pexpire("b:short", 1_000_000).execute()
+    source.set("clock", 1, px=100)
+    wait_until(lambda: not source.exists("clock"), "that time has passed")
+    follower = follow(url(server), cluster.nodes).wait_for("caught up")
+    assert_same(source, target)
+    assert "not imported" not in follower.stop(0)
 
 
 def test_a_redis_cluster_is_followed(make_redis, node, follow):

@@ -155,6 +155,8 @@ features! {
         Archive,
         /// Lost quorums can be restored in place.
         Recovery,
+        /// An import applies commands whose data flows between shards.
+        AtomicImport,
     }
 }
 

@@ -34,7 +34,7 @@ use base::{ShardId, SlotMap};
 
 pub use halt::{GUARD, Guard, blocked, halts_local_read, needs_all_slots, spans_keyspace};
 pub(crate) use halt::{blocker, keys_of};
-pub(crate) use ops::{CACHE, PUBLISH};
+pub(crate) use ops::{CACHE, PUBLISH, PUT};
 pub use ops::{SOURCE, decode, decode_appending};
 pub use outcome::{Halt, Outcome};
 pub use owner::{EXPECT, belief, is_batched};

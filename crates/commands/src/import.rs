@@ -14,10 +14,13 @@
 //! replica, where keys expire only when the source deletes them. If it fails, it is counted in the state and the batch goes on.
 //! Two commands exist only here: `FLUSHSLOTS bitmap`, and `REFUSE reason key`, which counts what the importer left out.
 
+pub mod atomic;
+
 use base::{Db, ShardId, Slot, SlotMap, Timestamp, varint};
 use keyspace::{Discarded, Import, Keyspace, ShardState};
 
 use crate::argument::{SYNTAX, is, parse_integer};
+use crate::cross::{CACHE, PUBLISH, PUT};
 use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, Role, Spec, Traits};
 use crate::split::{Gather, Part, Split};
 use crate::table::{apply_if_full, by_name_in};
@@ -35,7 +38,7 @@ pub static IMPORT: Command = Command {
         growth: Growth::Of(|args, _| commands(args).iter().map(|command| command.len()).sum()),
         ..Spec::EMPTY
     },
-    handler: Handler::Flush(import),
+    handler: Handler::Flush(|state, args, context| import(state, args, context, Kind::Plain)),
 };
 
 /// Reads the state of an import.
@@ -73,6 +76,16 @@ const FOREIGN: Reply<'static> =
     Reply::refusal("FOREIGN the batch would delete or move keys that the import did not write");
 const CROSS_SHARD: &str = "its keys are in different shards";
 
+/// How a batch reaches a shard.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Plain,
+    /// As [`atomic::ADMIT`].
+    Asked,
+    /// As [`atomic::APPLY`].
+    Staged,
+}
+
 /// Decodes a command into `words`, which then has at least the name.
 fn decode<'a>(command: &'a [u8], words: &mut Vec<&'a [u8]>) -> Option<Db> {
     let (&db, mut rest) = command.split_first()?;
@@ -91,8 +104,15 @@ fn known(words: &[&[u8]]) -> Option<&'static Command> {
     crate::by_name(words[0]).filter(|command| command.spec.check(words).is_ok())
 }
 
+/// The internal command of a staged batch.
+fn staged(words: &[&[u8]]) -> Option<&'static Command> {
+    let is_called =
+        |it: &&'static Command| it.spec.name.as_bytes() == words[0] && it.spec.check(words).is_ok();
+    [&PUT, &CACHE, &PUBLISH].into_iter().find(is_called)
+}
+
 /// The call for each shard.
-pub(crate) fn parts<'a>(args: &[&'a [u8]], slots: &SlotMap) -> Vec<Part<'a>> {
+pub fn parts<'a>(args: &[&'a [u8]], slots: &SlotMap) -> Vec<Part<'a>> {
     let shards = slots.shards();
     let part = |shard| Part {
         shard: ShardId(shard),
@@ -138,7 +158,8 @@ fn key_groups(command: &Command) -> Option<usize> {
 /// See [`cost::of`].
 fn cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
     let mut words = Vec::new();
-    let cost = |encoded| match decode(encoded, &mut words).map(|db| (db, known(&words))) {
+    let find = |words: &[&[u8]]| known(words).or_else(|| staged(words));
+    let cost = |encoded| match decode(encoded, &mut words).map(|db| (db, find(&words))) {
         Some((_, Some(command))) if cost::is_script(command) => usize::MAX,
         Some((db, Some(command))) => cost::of(command, &words, state, db),
         Some(_) if is(words[0], "flushslots") => usize::MAX,
@@ -166,7 +187,7 @@ fn progress(state: &ShardState, name: &[u8]) -> Reply<'static> {
     ])])
 }
 
-fn import(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Applied {
+fn import(state: &mut ShardState, args: &[&[u8]], context: WriteContext, kind: Kind) -> Applied {
     let (name, token, mut discarded) = (args[2], args[4], None);
     let held_until = Timestamp::from_millis(context.stamp.millis().saturating_add(HOLD_MILLIS));
     let outcome = if token.is_empty() || name.len().max(token.len()) > NAME_BYTES_MAX {
@@ -176,13 +197,13 @@ fn import(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Appl
         Ok(())
     } else if is(args[3], "apply") && args.len() >= FIRST_COMMAND {
         let (options, position) = (args[7], args[8]);
-        admit(state, args).map(|sequence| {
+        admit(state, args, kind).map(|sequence| {
             let Some(sequence) = sequence else { return };
             state.change_import(name, |state, import| {
                 if options.contains(&RESTART) {
                     import.restart(state, options.contains(&MERGE));
                 }
-                discarded = run_all(state, import, args, context);
+                discarded = run_all(state, import, args, context, kind);
                 (import.sequence, import.position) = (sequence, position.to_vec());
                 import.held_until = match options.contains(&END) {
                     true => context.stamp,
@@ -200,7 +221,7 @@ fn import(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Appl
 }
 
 /// Checks a whole batch before any of it runs. Returns its sequence number, unless it was applied already.
-fn admit(state: &ShardState, args: &[&[u8]]) -> Result<Option<u64>, Reply<'static>> {
+fn admit(state: &ShardState, args: &[&[u8]], kind: Kind) -> Result<Option<u64>, Reply<'static>> {
     let number = |arg| parse_integer(arg).and_then(|number| u64::try_from(number).ok());
     let (after, sequence) = number(args[5]).zip(number(args[6])).ok_or(SYNTAX)?;
     let mut import = state.imports.get(args[2], state);
@@ -229,11 +250,13 @@ fn admit(state: &ShardState, args: &[&[u8]]) -> Result<Option<u64>, Reply<'stati
             wiped = dbs
                 .filter(|&db| db < 16)
                 .fold(wiped, |all, db| all | 1 << db);
-        } else if known(&words).is_some_and(|command| eviction::is_refused(state, command)) {
+        } else if kind == Kind::Plain
+            && known(&words).is_some_and(|command| eviction::is_refused(state, command))
+        {
             return Err(eviction::refusal(state));
         }
     }
-    match wiped & import.foreign != 0 && !args[7].contains(&FORCE) {
+    match wiped & import.foreign != 0 && !args[7].contains(&FORCE) && kind != Kind::Staged {
         true => Err(FOREIGN),
         false => Ok(Some(sequence)),
     }
@@ -244,6 +267,7 @@ fn run_all(
     import: &mut Import,
     args: &[&[u8]],
     mut context: WriteContext,
+    kind: Kind,
 ) -> Option<Box<Discarded>> {
     let (mut words, mut discarded) = (Vec::new(), None::<Box<Discarded>>);
     for encoded in commands(args) {
@@ -252,18 +276,21 @@ fn run_all(
         match words[..] {
             [name, reason, key] if is(name, "refuse") => import.refuse(reason, key),
             [name, slots] if is(name, "flushslots") => flush_slots(state, context.db, slots),
-            _ => match run(state, import, &words, args[7].contains(&MERGE), context) {
+            _ => match run(
+                state,
+                import,
+                &words,
+                args[7].contains(&MERGE),
+                context,
+                kind,
+            ) {
                 Ok(more) => match (&mut discarded, more) {
                     (Some(all), Some(more)) => all.join(*more),
                     (all, more) => *all = all.take().or(more),
                 },
                 Err(why) => {
-                    let name = String::from_utf8_lossy(&words[0][..words[0].len().min(32)]);
-                    let reason = format!("{} commands ({why})", name.to_uppercase());
-                    let key =
-                        known(&words).and_then(|known| known.spec.key_positions(&words).next());
-                    let key = words.get(key.unwrap_or(1)).copied();
-                    import.refuse(reason.as_bytes(), key.unwrap_or_default());
+                    let (reason, key) = refusal(&words, &why);
+                    import.refuse(reason.as_bytes(), key);
                 }
             },
         }
@@ -275,16 +302,27 @@ fn run_all(
     discarded
 }
 
+/// The reason and the key under which a command that has failed is counted.
+fn refusal<'w>(words: &[&'w [u8]], why: &str) -> (String, &'w [u8]) {
+    let name = String::from_utf8_lossy(&words[0][..words[0].len().min(32)]);
+    let key = known(words).and_then(|known| known.spec.key_positions(words).next());
+    let key = words.get(key.unwrap_or(1)).copied().unwrap_or_default();
+    (format!("{} commands ({why})", name.to_uppercase()), key)
+}
+
 fn run(
     state: &mut ShardState,
     import: &Import,
     words: &[&[u8]],
     merges: bool,
     context: WriteContext,
+    kind: Kind,
 ) -> Result<Option<Box<Discarded>>, String> {
-    let command = by_name_in(state.format(), words[0]).ok_or("not supported")?;
+    let internal = (kind == Kind::Staged).then(|| staged(words)).flatten();
+    let command = internal.or_else(|| by_name_in(state.format(), words[0]));
+    let command = command.ok_or("not supported")?;
     command.spec.check(words).or(Err("unsupported arguments"))?;
-    let (count, hidden);
+    let (count, hidden, expiry);
     let (command, mut words) = (crate::replayed(command), words.to_vec());
     let keys: Vec<usize> = command.spec.key_positions(&words).collect();
     let (own, others): (Vec<usize>, Vec<usize>) = keys
@@ -304,6 +342,12 @@ fn run(
             words[1] = count.as_bytes();
         }
         command.spec.check(&words).or(Err(CROSS_SHARD))?;
+    }
+    if command.id == PUT.id
+        && let Some(meant) = atomic::expiry_from(context.stamp, words[2])
+    {
+        expiry = meant;
+        words[2] = expiry.as_bytes();
     }
     let db = context.db;
     if merges {

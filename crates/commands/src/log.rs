@@ -229,6 +229,8 @@ static INTERNAL: &[&Command] = &[
     &resize::SIZES,
     &import::IMPORT,
     &import::IMPORTED,
+    &import::atomic::ADMIT,
+    &import::atomic::APPLY,
     &blocking::TAKE,
     &blocking::ENDS,
     &blocking::READY,

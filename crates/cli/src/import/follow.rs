@@ -95,8 +95,7 @@ pub(super) fn follow(
     let batches = Batches::open(target, import_name(db), &stop)?;
     if batches.shards.len() > 1 {
         eprintln!(
-            "warning: the target has several shards: a transaction is atomic within each shard only, and a command \
-             such as RENAME or SMOVE whose keys are in different shards is reported and not applied"
+            "warning: the target has several shards: until the cut-over, its readers may see a transaction in part"
         );
     }
     let replay = Replay::new(batches, db, scope_of(db), args);

@@ -15,7 +15,7 @@ use crate::{
 /// Replaces a key. Its arguments are the key, its expiry in Unix ms or -1, a DUMP payload or nothing to remove the key, and
 /// the names of the keyspace events to publish. [`RAW`] among these keeps the encoding of a short string, and a reply of
 /// [`CLAIM_ORDER`](claim_order::CLAIM_ORDER) the claim order of a stream.
-pub(super) static PUT: Command = Command {
+pub(crate) static PUT: Command = Command {
     id: CommandId(433),
     spec: Spec {
         name: "put",
@@ -82,7 +82,7 @@ pub fn decode_appending<'a>(
     bytes: &mut &'a [u8],
     args: &mut Vec<&'a [u8]>,
 ) -> Option<(&'static Command, Db)> {
-    static OWN: [&Command; 11] = [
+    static OWN: [&Command; 12] = [
         &PUT,
         &CACHE,
         &PUBLISH,
@@ -94,6 +94,7 @@ pub fn decode_appending<'a>(
         &super::handover::DROP,
         &crate::import::IMPORT,
         &crate::import::IMPORTED,
+        &crate::import::atomic::APPLY,
     ];
     let by_id =
         |id| log::called_by_id(id).or_else(|| OWN.iter().copied().find(|command| command.id == id));

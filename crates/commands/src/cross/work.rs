@@ -7,6 +7,7 @@ use keyspace::{Claim, Mode, ShardState, Version};
 
 use super::handover::DROP;
 use super::{decode, spans_keyspace};
+use crate::import::atomic::APPLY;
 use crate::libraries::ADVANCE;
 use crate::transaction::{self, EXEC};
 use crate::{Command, Flags, WriteContext, cost, log};
@@ -122,7 +123,7 @@ impl Work {
                 false => Mode::Shared,
             };
             // Function libraries have no lock of their own.
-            if spans_keyspace(&command.spec) || command.id == ADVANCE.id {
+            if spans_keyspace(&command.spec) || [ADVANCE.id, APPLY.id].contains(&command.id) {
                 claim.add(None, mode);
             }
             command

@@ -1,8 +1,9 @@
 //! Commands that run on each of their shards without a transaction: WATCH, reads of the whole keyspace, the script cache,
 //! imports, and reads of `READONLY` connections.
 
-use base::{Db, ShardId};
+use base::{Db, Feature, ShardId};
 use commands::cross::{self, EXPECT, Halt, SCAN_PART, Scan};
+use commands::import::{IMPORT, IMPORTED, atomic};
 use commands::split::{Gather, Route, Split};
 use commands::{Command, Reply, Role};
 use shard::{Commands, Refusal};
@@ -38,7 +39,12 @@ pub(super) async fn run<H: Host>(
         return scan(context, call).await;
     }
     let (is_write, mut has_written) = (call.command.handler.is_write(), false);
+    let is_atomic_import = call.command.id == IMPORT.id
+        && (context.client().format).is_some_and(|it| it.has(Feature::AtomicImport));
     for _ in 0..if is_write { HALTS_MAX } else { READ_HALTS_MAX } {
+        if is_atomic_import && atomic::has_flows(&call.args, &context.slots) {
+            return Box::pin(super::transaction::run(context, call, false)).await;
+        }
         let Some(route) = route_of_parts(call, &context.slots) else {
             break;
         };
@@ -95,7 +101,7 @@ pub(super) async fn run<H: Host>(
             });
         }
     }
-    match is_write || call.command.id == commands::import::IMPORTED.id {
+    match is_write || call.command.id == IMPORTED.id {
         true if has_written => Err(Refusal::Uncertain),
         true => Err(Refusal::Busy),
         false => Box::pin(super::transaction::run(context, call, false)).await,

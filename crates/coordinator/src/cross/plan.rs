@@ -1,6 +1,7 @@
 //! Turns the commands of a transaction into work for each shard, and the shards' replies into those of the commands.
 
 mod bulk;
+mod import;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -180,6 +181,10 @@ impl Plan {
         let mut known_bytes = 0;
         while let rest @ [call, ..] = &calls[self.sources.len()..] {
             let spec = &call.command.spec;
+            if call.command.id == commands::import::IMPORT.id {
+                self.add_import(context, call).await?;
+                continue;
+            }
             self.shows_time |= !context.is_stretch && spec.has(Traits::SHOWS_TIME);
             match spec.called(&call.args) {
                 Some(sub)
