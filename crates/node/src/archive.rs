@@ -49,13 +49,14 @@ pub struct ArchiveStatus {
 }
 
 impl ArchiveStatus {
-    /// For `PICCOLO STATUS`, with a warning if one is due.
+    /// For `PICCOLO STATUS`, with a warning if one is due. `unchanged` is how long this node has heard of no newer point: the
+    /// cluster's time may be ahead of its clock.
     pub(crate) fn report(
         &self,
         now: Timestamp,
-        uptime: Duration,
+        unchanged: Duration,
     ) -> (status::Backup, Option<String>) {
-        let age = self.newest.map_or(uptime, |newest| now.since(newest));
+        let age = (self.newest).map_or(unchanged, |newest| now.since(newest).max(unchanged));
         let absent = "the leader of shard 0 does not archive; check that there is one, and that it has backup.url";
         let absent = (!self.has_archiver && age >= AGE_MAX).then(|| absent.to_owned());
         let error = self.error.clone().or(absent);
@@ -77,5 +78,22 @@ impl ArchiveStatus {
             error,
         };
         (backup, warning)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_ages_although_its_time_is_ahead_of_the_clock() {
+        let status = ArchiveStatus {
+            url: String::new(),
+            newest: Some(Timestamp::from_millis(86_400_000)),
+            error: None,
+            has_archiver: true,
+        };
+        let (backup, warning) = status.report(Timestamp::from_millis(1000), AGE_MAX);
+        assert_eq!((backup.age_seconds, warning.is_some()), (30, true));
     }
 }

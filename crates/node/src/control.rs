@@ -173,7 +173,8 @@ pub struct Control {
     /// The highest term of shard 0 in which orders were heard.
     orders_term: u64,
     round_trips: BTreeMap<NodeId, Duration>,
-    archive: Option<crate::ArchiveStatus>,
+    /// With the time at which its newest point was first heard of.
+    archive: Option<(crate::ArchiveStatus, Duration)>,
     balancer: Balancer,
     resizer: resize::Resizer,
     /// The admin commands that were passed on to the leader of shard 0.
@@ -315,7 +316,13 @@ impl Control {
             ControlInput::ChangeDone { ticket, outcome } => {
                 self.change_done(ticket, outcome, actions);
             }
-            ControlInput::Archive(status) => self.archive = Some(status),
+            ControlInput::Archive(status) => {
+                let same = self
+                    .archive
+                    .take()
+                    .filter(|it| it.0.newest == status.newest);
+                self.archive = Some((status, same.map_or(now, |it| it.1)));
+            }
             ControlInput::Spanning(usage) => self.note_spanning(&usage),
             ControlInput::Measured(sizes) => self.place_libraries(sizes, actions),
             ControlInput::TaskDone { number, outcome } => self.task_done(number, outcome),

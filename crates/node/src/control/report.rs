@@ -27,8 +27,8 @@ impl Control {
                 entry.name
             )));
         }
-        let uptime = self.now.saturating_sub(self.started);
-        let backup = (self.archive.as_ref()).map(|it| it.report(self.wall, uptime));
+        let backup = (self.archive.as_ref())
+            .map(|(it, since)| it.report(self.wall, self.now.saturating_sub(*since)));
         let (backup, warning) = backup.unzip();
         warnings.extend(warning.flatten());
         Status {
