@@ -315,7 +315,8 @@ def test_shards_that_are_a_batch_apart_resume(make_redis, make_node, follow):
     target.set("own", 1)
     source.pipeline().flushall().set("a", 1).rename("a", "b").execute()
     assert "--flush" in follow(url(server), [node]).wait(1)
-    assert target.dbsize() == 21
+    # `assert_same` writes and deletes the key "copy" on the source, and the follower may have stopped in between.
+    assert set(target.keys()) - {b"copy"} == {b"own", *(b"k%d" % n for n in range(20))}
     follow(url(server), [node], "--flush").wait_for("caught up")
     assert_same(source, target)
 

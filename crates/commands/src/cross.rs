@@ -88,7 +88,7 @@ pub fn has_digest(script: &[u8], digits: &[u8]) -> bool {
 }
 
 /// Whether the call is a SORT that reads the keys which match its patterns.
-fn has_patterns(spec: &Spec, args: &[&[u8]]) -> bool {
+pub(crate) fn has_patterns(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
 }
 

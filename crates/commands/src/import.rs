@@ -80,8 +80,6 @@ const CROSS_SHARD: &str = "its keys are in different shards";
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Plain,
-    /// As [`atomic::ADMIT`].
-    Asked,
     /// As [`atomic::APPLY`].
     Staged,
 }
@@ -220,14 +218,20 @@ fn import(state: &mut ShardState, args: &[&[u8]], context: WriteContext, kind: K
     }
 }
 
-/// Checks a whole batch before any of it runs. Returns its sequence number, unless it was applied already.
-fn admit(state: &ShardState, args: &[&[u8]], kind: Kind) -> Result<Option<u64>, Reply<'static>> {
-    let number = |arg| parse_integer(arg).and_then(|number| u64::try_from(number).ok());
-    let (after, sequence) = number(args[5]).zip(number(args[6])).ok_or(SYNTAX)?;
+/// The import as the commands of a batch find it.
+fn as_of_batch(state: &ShardState, args: &[&[u8]]) -> Import {
     let mut import = state.imports.get(args[2], state);
     if args[7].contains(&RESTART) {
         import.restart(state, args[7].contains(&MERGE));
     }
+    import
+}
+
+/// Checks a whole batch before any of it runs. Returns its sequence number, unless it was applied already.
+fn admit(state: &ShardState, args: &[&[u8]], kind: Kind) -> Result<Option<u64>, Reply<'static>> {
+    let number = |arg| parse_integer(arg).and_then(|number| u64::try_from(number).ok());
+    let (after, sequence) = number(args[5]).zip(number(args[6])).ok_or(SYNTAX)?;
+    let import = as_of_batch(state, args);
     if args[8].len() > POSITION_BYTES_MAX {
         return Err(SYNTAX);
     } else if import.token != args[4] {
@@ -256,7 +260,7 @@ fn admit(state: &ShardState, args: &[&[u8]], kind: Kind) -> Result<Option<u64>, 
             return Err(eviction::refusal(state));
         }
     }
-    match wiped & import.foreign != 0 && !args[7].contains(&FORCE) && kind != Kind::Staged {
+    match wiped & import.foreign != 0 && !args[7].contains(&FORCE) {
         true => Err(FOREIGN),
         false => Ok(Some(sequence)),
     }
@@ -322,7 +326,7 @@ fn run(
     let command = internal.or_else(|| by_name_in(state.format(), words[0]));
     let command = command.ok_or("not supported")?;
     command.spec.check(words).or(Err("unsupported arguments"))?;
-    let (count, hidden, expiry);
+    let (count, hidden);
     let (command, mut words) = (crate::replayed(command), words.to_vec());
     let keys: Vec<usize> = command.spec.key_positions(&words).collect();
     let (own, others): (Vec<usize>, Vec<usize>) = keys
@@ -343,12 +347,6 @@ fn run(
         }
         command.spec.check(&words).or(Err(CROSS_SHARD))?;
     }
-    if command.id == PUT.id
-        && let Some(meant) = atomic::expiry_from(context.stamp, words[2])
-    {
-        expiry = meant;
-        words[2] = expiry.as_bytes();
-    }
     let db = context.db;
     if merges {
         hidden = state.at_time(Timestamp::ZERO, |state| {
@@ -359,15 +357,7 @@ fn run(
         }
     }
     let stamp = state.at_time(Timestamp::ZERO, |state| {
-        if !reads_clock(command, &words) {
-            return Timestamp::ZERO;
-        }
-        // The source ran it before any of its keys expired.
-        let expiries = keys
-            .iter()
-            .filter_map(|key| state.entry(db, key)?.expires_at());
-        let last_live = expiries.map(|at| Timestamp::from_millis(at.millis().saturating_sub(1)));
-        last_live.fold(context.stamp, Timestamp::min)
+        replica_time(state, (command, &words), (db, &keys), context.stamp)
     });
     let applied = state.at_time(stamp.min(state.stamp()), |state| {
         let context = WriteContext { stamp, ..context };
@@ -393,20 +383,11 @@ fn hide_older_keys(
     words: &[&[u8]],
     db: Db,
 ) -> Vec<(usize, Vec<u8>)> {
-    let numbered = |word: &[u8]| Db::new(u8::try_from(parse_integer(word)?).ok()?).ok();
-    let elsewhere = match command.spec.keys {
-        _ if !command.spec.has(Traits::OTHER_DB) => None,
-        [_] => numbered(words[2]).map(|db| (1, db)),
-        _ => (words[3..].windows(2).rfind(|pair| is(pair[0], "db")))
-            .and_then(|pair| Some((2, numbered(pair[1])?))),
-    };
     let mut hidden = Vec::new();
-    for (position, flags) in command.spec.keys_of(words) {
-        let db = elsewhere
-            .filter(|&(at, _)| at == position)
-            .map_or(db, |(_, db)| db);
+    for (position, db, flags) in older_keys(keyspace, import, command, words, db) {
         let key = words[position];
-        if !import.predates(keyspace, db, key) {
+        // An earlier position may have removed it.
+        if keyspace.entry(db, key).is_none() {
             continue;
         }
         if flags.contains(KeyFlags::RO) || flags.contains(KeyFlags::RM) {
@@ -420,6 +401,46 @@ fn hide_older_keys(
         }
     }
     hidden
+}
+
+/// The position, database and flags of each key of a call that predates the import.
+fn older_keys(
+    keyspace: &Keyspace,
+    import: &Import,
+    command: &'static Command,
+    words: &[&[u8]],
+    db: Db,
+) -> Vec<(usize, Db, KeyFlags)> {
+    let numbered = |word: &[u8]| Db::new(u8::try_from(parse_integer(word)?).ok()?).ok();
+    let elsewhere = match command.spec.keys {
+        _ if !command.spec.has(Traits::OTHER_DB) => None,
+        [_] => numbered(words[2]).map(|db| (1, db)),
+        _ => (words[3..].windows(2).rfind(|pair| is(pair[0], "db")))
+            .and_then(|pair| Some((2, numbered(pair[1])?))),
+    };
+    let keys = command.spec.keys_of(words).map(|(position, flags)| {
+        let elsewhere = elsewhere.filter(|&(at, _)| at == position);
+        (position, elsewhere.map_or(db, |(_, db)| db), flags)
+    });
+    let older = keys.filter(|&(position, db, _)| import.predates(keyspace, db, words[position]));
+    older.collect()
+}
+
+/// The time at which a call runs. The source ran it before any of its keys expired.
+fn replica_time(
+    keyspace: &Keyspace,
+    (command, words): (&Command, &[&[u8]]),
+    (db, keys): (Db, &[&[u8]]),
+    now: Timestamp,
+) -> Timestamp {
+    if !reads_clock(command, words) {
+        return Timestamp::ZERO;
+    }
+    let expiries = keys
+        .iter()
+        .filter_map(|key| keyspace.entry(db, key)?.expires_at());
+    let last_live = expiries.map(|at| Timestamp::from_millis(at.millis().saturating_sub(1)));
+    last_live.fold(now, Timestamp::min)
 }
 
 /// Whether the command stores the current time or a TTL from now. Sources before Redis 7 send relative TTLs.

@@ -229,7 +229,7 @@ static INTERNAL: &[&Command] = &[
     &resize::SIZES,
     &import::IMPORT,
     &import::IMPORTED,
-    &import::atomic::ADMIT,
+    &import::atomic::OLDER,
     &import::atomic::APPLY,
     &blocking::TAKE,
     &blocking::ENDS,

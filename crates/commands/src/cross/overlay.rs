@@ -10,6 +10,7 @@ use super::step::{Pending, Stop};
 use super::{keys_of, spans_keyspace};
 use crate::argument::parse_integer;
 use crate::eviction::NO_MEMORY;
+use crate::import::atomic::as_on_replica;
 use crate::scan::parse_cursor;
 use crate::table::run_within;
 use crate::{Command, Handler, Reply, Role, Shortcut, WriteContext, growth, transient};
@@ -18,6 +19,8 @@ use crate::{Command, Handler, Reply, Role, Shortcut, WriteContext, growth, trans
 pub(super) struct Overlay<B> {
     base: B,
     time: Timestamp,
+    /// The real time, which an import's speculation does not run at.
+    pub(super) now: Timestamp,
     /// Created by the first write.
     scratch: Option<Box<ShardState>>,
     /// The keys for which only the scratch keyspace counts.
@@ -37,6 +40,7 @@ impl<B> Overlay<B> {
         Overlay {
             base,
             time: self.time,
+            now: self.now,
             scratch: self.scratch,
             copied: self.copied,
             deferred: self.deferred,
@@ -57,6 +61,7 @@ impl<'k> Overlay<&'k ShardState> {
         Overlay {
             base,
             time,
+            now: time,
             scratch: None,
             copied: BTreeSet::new(),
             deferred: BTreeMap::new(),
@@ -145,6 +150,8 @@ impl<'k> Overlay<&'k ShardState> {
         args: &[&[u8]],
         context: WriteContext,
     ) -> Result<Reply<'static>, Stop> {
+        let now = self.now;
+        let (command, context) = as_on_replica(self.scratch(), (command, args), context, now);
         let predicted = growth::predict(self.scratch(), command, context.db, args);
         self.check_memory(predicted)?;
         let free = match transient::at_commit(command, Budget::UNLIMITED) {

@@ -302,6 +302,9 @@ impl Proposal {
         }
         let claim = self.work.claim();
         self.validate(state, &claim, state.stamp())?;
+        if claim.covers(None, Mode::Exclusive) {
+            crate::import::atomic::vote(state, &self.work.ops).map_err(Outcome::Refused)?;
+        }
         match growth::of_staged(state, &self.work.ops) {
             _ if self.work.needs_room && state.is_full() => {
                 Err(Outcome::Refused(eviction::refusal(state)))

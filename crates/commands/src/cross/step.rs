@@ -532,6 +532,7 @@ impl<'k> Speculation<'k> {
         script: &'k [u8],
     ) -> Option<Speculation<'k>> {
         staged.size_bytes += step.ops.len();
+        staged.overlay.now = place.now;
         let mut run = Speculation {
             base: place.state,
             slots: place.slots,

@@ -1,29 +1,46 @@
 //! Batches in which data flows between shards, as by `RENAME` or `LMOVE` (format 3). See ADR 30.
 //!
 //! The coordinator speculates such a batch, which turns it into commands of single shards, and commits those as one transaction. No shard may
-//! refuse its part then, so [`ADMIT`] makes the checks beforehand.
+//! refuse its part then, so each makes the checks when it votes.
 
 use base::{Db, SlotMap, Timestamp, varint};
+use keyspace::ShardState;
 
-use super::{FIRST_COMMAND, IMPORT, Kind, admit, commands, decode, import, key_groups, known};
+use super::{
+    FIRST_COMMAND, IMPORT, Kind, MERGE, admit, as_of_batch, commands, decode, import, key_groups,
+    known, older_keys, replica_time,
+};
 use crate::spec::{Flags, Role, Spec};
 use crate::split::only_owner;
-use crate::{Command, CommandId, Handler, Reply, cross, log};
+use crate::{Command, CommandId, Handler, Reply, WriteContext, cross, log};
 
 /// The time of the speculation: as on a replica, no key has expired.
 pub const TIME: Timestamp = Timestamp::from_millis(1);
 
-/// Takes a shard's part of a batch, and returns `OK` or its refusal.
-pub static ADMIT: Command = Command {
+/// The vote of a shard that has the batch already.
+pub const APPLIED: Reply<'static> = Reply::refusal("ERR the batch was applied before");
+
+/// Takes a batch, and returns the keys of it that predate the import, each after a byte with its database.
+pub static OLDER: Command = Command {
     id: CommandId(372),
     spec: Spec {
-        name: "import-admit",
+        name: "import-older",
         arity: -9,
         flags: Flags::READONLY,
         ..Spec::EMPTY
     },
     handler: Handler::Read(|state, args, _| {
-        admit(state, args, Kind::Asked).map_or_else(|refusal| refusal, |_| Reply::Ok)
+        let (import, mut words, mut keys) = (as_of_batch(state, args), Vec::new(), Vec::new());
+        for encoded in commands(args) {
+            let call = decode(encoded, &mut words).and_then(|db| Some((db, known(&words)?)));
+            let older = call.map(|(db, it)| older_keys(state, &import, it, &words, db));
+            for (position, db, _) in older.into_iter().flatten() {
+                keys.push(Reply::Bulk(
+                    [&[db.number()], words[position]].concat().into(),
+                ));
+            }
+        }
+        Reply::Array(keys)
     }),
 };
 
@@ -46,7 +63,9 @@ pub fn has_flows(args: &[&[u8]], slots: &SlotMap) -> bool {
         let command = decode(encoded, &mut words).and_then(|_| known(&words));
         command.is_some_and(|it| {
             let has_keys = it.spec.key_positions(&words).nth(1).is_some();
-            has_keys && key_groups(it).is_none() && only_owner(&it.spec, &words, slots).is_none()
+            let spans =
+                || key_groups(it).is_none() && only_owner(&it.spec, &words, slots).is_none();
+            has_keys && (cross::has_patterns(&it.spec, &words) || spans())
         })
     })
 }
@@ -91,10 +110,33 @@ fn encode(db: Db, words: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// The expiry that a staged `PUT` means, if speculation has counted a relative TTL from [`TIME`].
-pub(super) fn expiry_from(now: Timestamp, expiry: &[u8]) -> Option<String> {
-    let millis = u64::try_from(crate::argument::parse_integer(expiry)?).ok()?;
-    (TIME.millis() + 1..now.millis() / 2)
-        .contains(&millis)
-        .then(|| (now.millis() + millis).to_string())
+/// Whether the source of the batch has none of the target's older keys.
+pub fn merges(args: &[&[u8]]) -> bool {
+    args.get(7).is_some_and(|options| options.contains(&MERGE))
+}
+
+/// A shard's vote on the batch among the commands of a transaction, if there is one.
+pub(crate) fn vote(state: &ShardState, mut ops: &[u8]) -> Result<(), Reply<'static>> {
+    let mut args = Vec::new();
+    while let Some((command, _)) = cross::decode(&mut ops, &mut args) {
+        if command.id == APPLY.id {
+            admit(state, &args, Kind::Staged)?.ok_or(APPLIED)?;
+        }
+    }
+    Ok(())
+}
+
+/// If a write is speculated for an import, makes it run as it will at the commit, which is about `now`.
+pub(crate) fn as_on_replica(
+    state: &ShardState,
+    (command, args): (&'static Command, &[&[u8]]),
+    context: WriteContext,
+    now: Timestamp,
+) -> (&'static Command, WriteContext) {
+    if context.stamp != TIME || !command.handler.is_write() {
+        return (command, context);
+    }
+    let keys = Vec::from_iter(command.spec.key_positions(args).map(|key| args[key]));
+    let stamp = replica_time(state, (command, args), (context.db, &keys), now);
+    (crate::replayed(command), WriteContext { stamp, ..context })
 }

@@ -43,7 +43,10 @@ pub(super) async fn run<H: Host>(
         && (context.client().format).is_some_and(|it| it.has(Feature::AtomicImport));
     for _ in 0..if is_write { HALTS_MAX } else { READ_HALTS_MAX } {
         if is_atomic_import && atomic::has_flows(&call.args, &context.slots) {
-            return Box::pin(super::transaction::run(context, call, false)).await;
+            let reply = Box::pin(super::transaction::run(context, call, false)).await?;
+            if !super::plan::is_no_transaction(&reply) {
+                return Ok(reply);
+            }
         }
         let Some(route) = route_of_parts(call, &context.slots) else {
             break;

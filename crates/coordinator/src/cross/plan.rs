@@ -16,6 +16,7 @@ use commands::{Command, Flags, Reply, Role, Traits, by_name, transaction};
 use shard::Refusal;
 
 pub(super) use self::bulk::only_shard;
+pub(super) use self::import::is_no_transaction;
 pub(super) use self::steps::is_on_keys;
 
 use self::steps::Chain;

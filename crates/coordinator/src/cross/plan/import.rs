@@ -1,18 +1,24 @@
 //! Plans a batch of an import in which data flows between shards. See [`commands::import::atomic`].
 //!
-//! Nothing is validated. Only the importer writes these keys, and if an earlier attempt has committed meanwhile, the shards ignore this one.
+//! No read is validated. Only the importer writes these keys, and a shard refuses the batch if it has applied another one meanwhile.
+
+use std::collections::BTreeMap;
 
 use base::{Db, ShardId};
-use commands::Reply;
-use commands::cross::{self, EXPECT, Halt};
-use commands::import::atomic::{self, ADMIT, APPLY};
+use commands::import::atomic::{self, APPLIED, APPLY, OLDER};
 use commands::split::Gather;
+use commands::{Reply, by_name, cross};
 use shard::Commands;
 
-use super::{Failure, Plan, Source, TOO_LARGE};
+use super::{Failure, NO_MEMORY, Plan, Source, TOO_LARGE};
 use crate::Host;
-use crate::cross::{Call, Context};
-use crate::host::join_all;
+use crate::cross::{Call, Context, send_all};
+
+/// Whether a batch with this reply is to be sent to each shard instead. Those that lack it count the commands that span shards as not
+/// applied, and the import goes on.
+pub(in crate::cross) fn is_no_transaction(reply: &Reply<'_>) -> bool {
+    [APPLIED, TOO_LARGE, NO_MEMORY].contains(reply)
+}
 
 impl Plan {
     pub(super) async fn add_import<H: Host>(
@@ -20,27 +26,27 @@ impl Plan {
         context: &Context<'_, H>,
         call: &Call<'_>,
     ) -> Result<(), Failure> {
-        self.admit_import(context, call).await?;
         let (on_keys, mut rest) = atomic::divide(&call.args);
         let calls = Vec::from_iter(Call::all(&on_keys));
         let mut speculated = Plan::new(self.seed, &[], &self.slots, None);
         speculated.time = Some(atomic::TIME);
-        match Box::pin(speculated.build(context, &calls)).await {
-            // The shards then count the commands that span them as not applied, and the import goes on.
-            Err(Failure::Error(error)) if error == TOO_LARGE => {
-                (speculated, rest) = (Plan::default(), call.args.to_vec());
-            }
-            built => built?,
-        }
+        let hiding = speculated.hide_older_keys(context, call).await?;
+        Box::pin(speculated.build(context, &calls)).await?;
+        // The other commands are staged although they fail, and their shards count them.
+        let flows =
+            |call: &Call<'_>| cross::route(&call.command.spec, &call.args, &self.slots).is_none();
         let failed = (calls.iter().zip(&speculated.sources)).filter_map(|(call, it)| match it {
-            Source::Known(Reply::Error(why)) => Some(atomic::refusal(&call.args, why)),
+            Source::Known(Reply::Error(why)) if flows(call) => {
+                Some(atomic::refusal(&call.args, why))
+            }
             _ => None,
         });
         let failed = Vec::from_iter(failed);
         rest.extend(failed.iter().map(Vec::as_slice));
         let mut parts = Vec::new();
         for mut part in commands::import::parts(&rest, &self.slots) {
-            let writes = atomic::writes_of(speculated.work_at(part.shard).ops());
+            let start = hiding.get(&part.shard).copied().unwrap_or(0);
+            let writes = atomic::writes_of(&speculated.work_at(part.shard).ops()[start..]);
             part.args.extend(writes.iter().map(Vec::as_slice));
             let position = (self.work_mut(part.shard)).push(&APPLY, call.db, &part.args);
             parts.push((part.shard, position, Vec::new()));
@@ -49,24 +55,41 @@ impl Plan {
         Ok(())
     }
 
-    async fn admit_import<H: Host>(
-        &self,
+    /// Deletes the keys that the source does not have, for the speculation only. Returns the size of those commands on each shard.
+    async fn hide_older_keys<H: Host>(
+        &mut self,
         context: &Context<'_, H>,
         call: &Call<'_>,
-    ) -> Result<(), Failure> {
-        let ask = async |shard: ShardId, args: Vec<&[u8]>| {
-            let belief = cross::belief(&self.slots, shard);
-            let mut commands = Commands::at_once(&EXPECT, Db::default(), &[b"expect", &belief]);
-            commands.push_at_once(&ADMIT, call.db, &args);
-            context.host.submit(shard, commands).await.outcome
-        };
-        let parts = commands::import::parts(&call.args, &self.slots).into_iter();
-        for outcome in join_all(parts.map(|part| ask(part.shard, part.args))).await {
-            match Halt::or_last(outcome?).map_err(Failure::Halted)? {
-                Reply::Ok => {}
-                refusal => return Err(Failure::Error(refusal)),
-            }
+    ) -> Result<BTreeMap<ShardId, usize>, Failure> {
+        let mut sizes = BTreeMap::new();
+        if !atomic::merges(&call.args) {
+            return Ok(sizes);
         }
-        Ok(())
+        let delete = by_name(b"del").expect("DEL is a command");
+        let ask = |shard| {
+            (
+                ShardId(shard),
+                Commands::at_once(&OLDER, call.db, &call.args),
+            )
+        };
+        let requests = (0..self.slots.shards()).map(ask).collect();
+        for (shard, outcome) in send_all(context.host, requests).await {
+            let keys = match outcome? {
+                Reply::Array(keys) => keys,
+                other => return Err(super::failure_of_step(other)),
+            };
+            let work = self.work_mut(shard);
+            for key in &keys {
+                if let Reply::Bulk(key) = key
+                    && let Some((&db, key)) = key.split_first()
+                    && let Ok(db) = Db::new(db)
+                {
+                    work.push(delete, db, &[b"del", key]);
+                }
+            }
+            work.set_savepoint();
+            sizes.insert(shard, work.ops().len());
+        }
+        Ok(sizes)
     }
 }
