@@ -241,10 +241,11 @@ def test_nodes_that_share_a_name_are_reported(make_cluster):
     assert cluster.wait_until_ok().status()["warnings"] == []
 
 
-def test_the_secret_changes_without_an_outage(make_cluster):
-    old, new = "the old secret of the cluster", "the new secret of the cluster"
-    cluster = make_cluster(3, discovery__secret=old).start()
-    for secrets in ({"secret": old, "other_secret": new}, {"secret": new, "other_secret": old}, {"secret": new}):
+@pytest.mark.parametrize("old", ["the old secret of the cluster", None])
+def test_the_secret_changes_without_an_outage(make_cluster, old):
+    new = "the new secret of the cluster"
+    cluster = make_cluster(3, **({"discovery__secret": old} if old else {})).start()
+    for secrets in ({"other_secret": new}, {"secret": new, "other_secret": old or "none"}, {"secret": new}):
         for node in cluster.nodes:
             cluster.stop(node)
             node.settings.pop("discovery.other_secret", None)
@@ -254,7 +255,7 @@ def test_the_secret_changes_without_an_outage(make_cluster):
             cluster.wait_until_ok()
             assert "discovery.secret" not in node.log_text(1000)
     assert cluster.nodes[0].client().get("restarts") == "9"
-    cluster.add().spawn().wait_for_text("different values of discovery.secret")
+    cluster.add().spawn().wait_for_text("different values of discovery.secret" if old else "only one of the two nodes")
 
 
 @pytest.mark.parametrize("slip", [("CONFIG", "SET", "requirepass", "lost"), ("ACL", "SETUSER", "default", "off", "-@all")])

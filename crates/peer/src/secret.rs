@@ -10,7 +10,8 @@
 //! it. A greeting says whom it is for, where that is known, so that nobody who has got the address of a member that is gone can pass
 //! it on to another one.
 //!
-//! While the secret is changed, a node accepts a second one, and answers with the one that the other side has used.
+//! While the secret is changed, a node accepts a second one, and answers with the one that the other side has used. While a first one is
+//! added, it also accepts nodes without any.
 //!
 //! What follows the greetings is neither signed nor encrypted, and the hosts of the configuration are greeted whoever they are: this
 //! keeps out who can reach the port, not who stands between two nodes, or at an address of that list.
@@ -31,13 +32,34 @@ pub struct Secret {
     key: Hmac<Sha256>,
     /// Also accepted from nodes that dial.
     other: Option<Hmac<Sha256>>,
+    usage: Usage,
+}
+
+/// Where a node uses its secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// On every connection.
+    Required,
+    /// It dials with the secret, and also accepts nodes without one.
+    Preferred,
+    /// It dials without the secret, and accepts both.
+    Accepted,
 }
 
 impl Secret {
     /// Of a text, which can be guessed if it is short.
     pub fn new(text: &str) -> Secret {
         let key = Hmac::new_from_slice(text.as_bytes()).expect("a key of HMAC has any length");
-        Secret { key, other: None }
+        Secret {
+            key,
+            other: None,
+            usage: Usage::Required,
+        }
+    }
+
+    /// The same secret with another usage than [`Usage::Required`].
+    pub fn used(self, usage: Usage) -> Secret {
+        Secret { usage, ..self }
     }
 
     /// Also accepts nodes that dial with that one.
@@ -83,9 +105,9 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    pub(crate) fn new(secret: Option<Secret>) -> Guard {
+    pub(crate) fn new(secret: Option<Secret>, side: Side) -> Guard {
         Guard {
-            secret,
+            secret: secret.filter(|it| side == Side::Accepted || it.usage != Usage::Accepted),
             theirs: None,
             greeted: Vec::new(),
             kept: Vec::new(),
@@ -94,6 +116,8 @@ impl Guard {
 
     /// Appends the greeting of this side, and the proof before it where the other waits for one.
     pub(crate) fn greet(&mut self, own: &Greeting, out: &mut Vec<u8>) {
+        let mut own = own.clone();
+        own.nonce.take_if(|_| self.secret.is_none());
         self.greeted = own.encode();
         if own.side == Side::Accepted {
             self.prove(out);
@@ -150,7 +174,12 @@ impl Guard {
             _ => {
                 let greeting = read_greeting(kind, payload)?;
                 let Some(theirs) = greeting.nonce else {
-                    return Err(HangUp::Refused(Refusal::OneSecret));
+                    let is_first = own.side == Side::Accepted && self.theirs.is_none();
+                    if !is_first || secret.usage == Usage::Required {
+                        return Err(HangUp::Refused(Refusal::OneSecret));
+                    }
+                    self.secret = None;
+                    return Ok(Some(greeting));
                 };
                 let ours = own.nonce.as_ref().expect("who has a secret has a nonce");
                 if own.side == Side::Dialled {

@@ -129,7 +129,7 @@ impl Session {
             "a nonce is for a secret"
         );
         let mut session = Session {
-            guard: Guard::new(secret),
+            guard: Guard::new(secret, own.side),
             told: None,
             theirs: None,
             own,

@@ -302,6 +302,18 @@ impl Default for Node {
     }
 }
 
+impl Discovery {
+    /// Whether `other_secret` admits nodes without a secret.
+    pub(crate) fn accepts_no_secret(&self) -> bool {
+        self.other_secret.is_some() && self.second_secret().is_none()
+    }
+
+    /// `other_secret`, unless it is the word for no secret.
+    pub(crate) fn second_secret(&self) -> Option<&Secret> {
+        (self.other_secret.as_ref()).filter(|it| it.reveal() != "none")
+    }
+}
+
 impl Default for Discovery {
     fn default() -> Discovery {
         Discovery {

@@ -398,12 +398,10 @@ fn peer_settings(
     name: &str,
     address: SocketAddr,
 ) -> (peer::Config, peer::LocalNode) {
-    let secret = config.discovery.secret.as_ref();
-    let other = (config.discovery.other_secret.as_ref()).map(|it| it.reveal());
     let settings = peer::Config {
         hosts: config.discovery.hosts.clone(),
         heartbeat: config.cluster.heartbeat,
-        secret: secret.map(|secret| peer::Secret::new(secret.reveal()).or(other)),
+        secret: security::peer_secret(config),
         tls: security::peer_tls(config, certificates),
     };
     let local = peer::LocalNode {

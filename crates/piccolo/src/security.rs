@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use peer::secret::{Secret, Usage};
 use runtime::Store;
 use tls::{Certificates, ClientAuth};
 use tracing::warn;
@@ -50,6 +51,19 @@ pub(crate) fn peer_tls(config: &Config, certificates: Option<&Certificates>) -> 
     })
 }
 
+pub(crate) fn peer_secret(config: &Config) -> Option<Secret> {
+    let discovery = &config.discovery;
+    let second = discovery.second_secret().map(|it| it.reveal());
+    let Some(secret) = &discovery.secret else {
+        return second.map(|it| Secret::new(it).used(Usage::Accepted));
+    };
+    let secret = Secret::new(secret.reveal()).or(second);
+    Some(match discovery.accepts_no_secret() {
+        true => secret.used(Usage::Preferred),
+        false => secret,
+    })
+}
+
 /// The `warnings` of `PICCOLO STATUS`. Except for missing passwords, they are about the node that answers.
 #[derive(Clone)]
 pub(crate) struct Warnings {
@@ -67,12 +81,15 @@ impl Warnings {
         certificates: Option<Certificates>,
         store: Arc<Store>,
     ) -> Warnings {
-        let is_guarded =
-            config.discovery.secret.is_some() || config.discovery.tls == TlsMode::Required;
+        let has_secret = config.discovery.secret.is_some() && !config.discovery.accepts_no_secret();
+        let is_guarded = has_secret || config.discovery.tls == TlsMode::Required;
         let open_peer_port = (!peer.ip().is_loopback() && !is_guarded).then(|| {
+            let advice = match config.discovery.secret {
+                Some(_) => "remove discovery.other_secret once all nodes have the secret",
+                None => "set discovery.secret, or discovery.tls = \"required\"",
+            };
             format!(
-                "anyone who can reach the peer port {peer} can join the cluster and read its data: set discovery.secret, or \
-                 discovery.tls = \"required\""
+                "anyone who can reach the peer port {peer} can join the cluster and read its data: {advice}"
             )
         });
         let mut of_config = Vec::from_iter(open_peer_port);
@@ -83,7 +100,7 @@ impl Warnings {
         let warnings = Warnings {
             of_config,
             certificates,
-            has_secret: config.discovery.secret.is_some(),
+            has_secret,
             store,
         };
         if warnings.admits_clients_as_nodes() {

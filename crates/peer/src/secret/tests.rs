@@ -26,7 +26,10 @@ fn greeting(side: Side, nonce: Option<Nonce>) -> Greeting {
 
 /// One side of the connection of that number.
 fn side(side: Side, secret: Option<&str>, connection: u64) -> Session {
-    let secret = secret.map(Secret::new);
+    session(side, secret.map(Secret::new), connection)
+}
+
+fn session(side: Side, secret: Option<Secret>, connection: u64) -> Session {
     let nonce = secret
         .as_ref()
         .map(|secret| secret.nonce(5, ConnectionId(connection)));
@@ -89,6 +92,26 @@ fn who_does_not_know_it_is_refused_and_told_before_anything_is_believed() {
         let told = feed(&mut one, &two.take_output()).unwrap_err();
         assert!(told.to_string().contains("discovery.secret"), "{told}");
     }
+}
+
+#[test]
+fn each_step_of_adding_a_secret_connects_to_its_neighbours() {
+    let steps = [
+        None,
+        Some(Usage::Accepted),
+        Some(Usage::Preferred),
+        Some(Usage::Required),
+    ];
+    let secret = |step: usize| steps[step].map(|usage| Secret::new("one").used(usage));
+    for (dials, accepts) in (0..4).flat_map(|a| (0..4).map(move |b| (a, b))) {
+        let mut one = session(Side::Dialled, secret(dials), 1);
+        let mut two = session(Side::Accepted, secret(accepts), 9);
+        let is_refused = matches!((dials, accepts), (0 | 1, 3) | (2 | 3, 0));
+        let outcome = talk(&mut one, &mut two);
+        assert_eq!(outcome.is_err(), is_refused, "{dials} to {accepts}");
+    }
+    let mut stranger = side(Side::Dialled, Some("another"), 1);
+    assert!(talk(&mut stranger, &mut session(Side::Accepted, secret(2), 9)).is_err());
 }
 
 #[test]

@@ -97,8 +97,8 @@ fn discovery(config: &Config, found: &mut Found) {
         }
     }
     let secrets: [(&'static [&'static str], _); 2] = [
-        (&["discovery.secret"], &discovery.secret),
-        (&["discovery.other_secret"], &discovery.other_secret),
+        (&["discovery.secret"], discovery.secret.as_ref()),
+        (&["discovery.other_secret"], discovery.second_secret()),
     ];
     for (keys, secret) in secrets {
         if let Some(secret) = secret
@@ -114,7 +114,7 @@ fn discovery(config: &Config, found: &mut Found) {
             );
         }
     }
-    if discovery.other_secret.is_some() && discovery.secret.is_none() {
+    if discovery.accepts_no_secret() && discovery.secret.is_none() {
         found.add(
             &["discovery.other_secret"],
             "has no effect without discovery.secret".to_owned(),
@@ -427,10 +427,9 @@ mod tests {
             ("discovery.hosts = ['192.0.2.1:1']", "discovery.bind_host"),
             ("redis.reset_password = true", "redis.reset_password"),
             ("discovery.secret = '123456789012345'", "discovery.secret"),
-            (
-                "discovery.other_secret = '1234567890123456'",
-                "discovery.other_secret",
-            ),
+            ("discovery.other_secret = 'none'", "discovery.other_secret"),
+            ("discovery.other_secret = 'short'", "discovery.other_secret"),
+            ("discovery.secret = 'none'", "discovery.secret"),
             ("redis.bind_port = 19919", "redis.bind_port"),
             ("redis.sentinel_port = 6379", "redis.sentinel_port"),
             ("redis.cluster_port = 6379", "redis.cluster_port"),
