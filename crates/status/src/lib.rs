@@ -189,7 +189,7 @@ pub struct Resize {
 pub struct Backup {
     pub url: String,
     pub newest_point_unix_ms: Option<u64>,
-    /// Without a point, the node's uptime.
+    /// Without a point, how long the node has waited for one.
     pub age_seconds: u64,
     pub error: Option<String>,
 }
