@@ -10,6 +10,7 @@
 //! - [`bare`] is a server that does nothing, which shows what is within reach.
 //! - [`machine`]: what the figures depend on. [`table`]: medians and cells.
 
+mod backup;
 mod bare;
 mod bullmq;
 mod capacity;
@@ -56,7 +57,7 @@ enum Kind {
 }
 
 /// The names for `--only`, in the order in which they run.
-const SUBJECTS: [(&str, Kind); 19] = [
+const SUBJECTS: [(&str, Kind); 20] = [
     ("speed", Kind::Compared("One node", speed::run)),
     (
         "replicated",
@@ -84,6 +85,7 @@ const SUBJECTS: [(&str, Kind); 19] = [
     ("capacity", Kind::Printed(capacity::run)),
     ("failover", Kind::Printed(failover::run)),
     ("snapshots", Kind::Printed(snapshots::run)),
+    ("backup", Kind::Printed(backup::run)),
     ("growth", Kind::Printed(growth::run)),
 ];
 
