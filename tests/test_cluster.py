@@ -269,7 +269,7 @@ def test_a_folder_that_is_put_back_from_an_older_copy_is_kept_out(make_cluster, 
         copied.wait_for_text("old copy")
         copied.kill()
         copied.spawn()
-    wait_until(lambda: cluster.status(behind), "it has loaded")
+    cluster.wait_for(lambda status: "n1 runs on an older copy" in str(status["warnings"]), "it warns", node=behind)
     with behind.connect() as connection, pytest.raises(ReplyError, match="^CLUSTERDOWN"):
         connection.call("GET", "key")
     ahead.spawn()

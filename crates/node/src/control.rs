@@ -304,6 +304,7 @@ impl Control {
             }
             ControlInput::Message { from, bytes } => self.heard(from, &bytes, now, actions),
             ControlInput::Clusters { own, foreign } => self.update_conflicts(own, foreign, actions),
+            ControlInput::Outdated(nodes) => self.note_outdated(&nodes),
             ControlInput::Tick if self.refresh_is_due => self.evaluation.request(),
             ControlInput::Tick => {}
             ControlInput::Map(map) => {

@@ -100,6 +100,11 @@ impl Peers {
         self.shared.with_hub(|hub, _| hub.take_foreign())
     }
 
+    /// The nodes that were refused since the last call, because they run on an older copy of their data directory.
+    pub fn take_outdated(&self) -> std::collections::BTreeSet<NodeId> {
+        self.shared.with_hub(|hub, _| hub.take_outdated())
+    }
+
     /// Sees to it that this node is dialled there whenever it is not alive, for ever, until
     /// [`Peers::forget`] or another address: what the map of the cluster says. Another node that answers there
     /// is hung up on. Beyond [`DIALLED_LIMIT`](crate::hub::DIALLED_LIMIT) nodes, more are not dialled, which is

@@ -14,7 +14,7 @@
 //! is lost of what the other side sent if it said goodbye, because a goodbye comes after all else, nor of
 //! what this side sent if it sent nothing. A peer that says that it stops is lost once, with its last connection.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use base::{ClusterId, Incarnation, Moment, NodeId};
@@ -88,6 +88,7 @@ pub struct Hub {
     dials: BTreeMap<NodeId, Dial>,
     summary: ClusterSummary,
     foreign: BTreeMap<NodeId, ForeignNode>,
+    outdated: BTreeSet<NodeId>,
     next_serial: u64,
     next_connection: u64,
     is_stopping: bool,
@@ -104,6 +105,7 @@ impl Hub {
             dials: BTreeMap::new(),
             summary: ClusterSummary::default(),
             foreign: BTreeMap::new(),
+            outdated: BTreeSet::new(),
             next_serial: 0,
             next_connection: 0,
             is_stopping: false,
@@ -159,6 +161,11 @@ impl Hub {
     /// See [`Peers::take_foreign`](crate::Peers::take_foreign).
     pub fn take_foreign(&mut self) -> Vec<ForeignNode> {
         std::mem::take(&mut self.foreign).into_values().collect()
+    }
+
+    /// See [`Peers::take_outdated`](crate::Peers::take_outdated).
+    pub fn take_outdated(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.outdated)
     }
 
     /// This node belongs to that cluster by now. The driver calls [`Session::set_cluster_id`] of all sessions.
@@ -331,6 +338,13 @@ impl Hub {
             && self.foreign.len() < FOREIGN_LIMIT
         {
             self.foreign.insert(node.node_id, (**node).clone());
+        }
+        if let HangUp::Refused(
+            Refusal::OldIncarnation { node_id, .. } | Refusal::OldCopy { node_id },
+        ) = why
+            && self.outdated.len() < FOREIGN_LIMIT
+        {
+            self.outdated.insert(*node_id);
         }
         if matches!(why, HangUp::Goodbye(goodbye) if goodbye.is_stop()) {
             self.directory.set_stopping(id);

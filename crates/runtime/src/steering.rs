@@ -265,7 +265,11 @@ impl Steering {
                 })
                 .collect(),
         };
+        let outdated = peers.take_outdated();
         self.hear(input);
+        if !outdated.is_empty() {
+            self.hear(ControlInput::Outdated(outdated.into_iter().collect()));
+        }
     }
 
     fn status(&self) -> NodeStatus {

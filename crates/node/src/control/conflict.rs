@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use base::ClusterId;
+use base::{ClusterId, NodeId};
 
 use super::Control;
 use super::action::Action;
@@ -74,6 +74,8 @@ pub(super) struct Conflicts {
     own: Option<ClusterSide>,
     /// By peer address, with the time of the last handshake.
     foreign: BTreeMap<String, (ClusterSide, Duration)>,
+    /// The members that run on an older copy of their data directory, each with the time of its last handshake.
+    outdated: BTreeMap<NodeId, Duration>,
 }
 
 /// The conflict with one other cluster.
@@ -151,6 +153,26 @@ fn advice(one: &ClusterSide, other: &ClusterSide) -> String {
 }
 
 impl Control {
+    pub(super) fn note_outdated(&mut self, nodes: &[NodeId]) {
+        let outdated = &mut self.conflicts.outdated;
+        outdated.retain(|_, seen| self.now < *seen + EXPIRES_AFTER);
+        outdated.extend(nodes.iter().map(|node| (*node, self.now)));
+    }
+
+    /// Such nodes look down, but may form a quorum with each other.
+    pub(super) fn outdated_warnings(&self) -> impl Iterator<Item = String> {
+        let outdated = self.conflicts.outdated.iter();
+        let current = outdated
+            .filter(|(node, seen)| self.now < **seen + EXPIRES_AFTER && !self.is_up(**node));
+        current.filter_map(|(node, _)| {
+            let name = &self.map.as_ref()?.nodes.get(node)?.name;
+            Some(format!(
+                "{name} runs on an older copy of its data directory, and is refused: stop it, move that directory aside, and start it \
+                 again. If that leaves no quorum, run `piccolo recover`"
+            ))
+        })
+    }
+
     pub(super) fn update_conflicts(
         &mut self,
         own: ClusterSide,

@@ -99,6 +99,8 @@ pub enum ControlInput {
         /// The nodes of other clusters that it has refused since the last time, by peer address.
         foreign: Vec<(String, ClusterSide)>,
     },
+    /// The nodes that it has just refused, because they run on an older copy of their data directory.
+    Outdated(Vec<NodeId>),
     /// What became of a [`ShardOrder::Change`](super::ShardOrder::Change).
     ChangeDone {
         /// The ticket of the order.

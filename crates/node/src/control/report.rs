@@ -17,6 +17,7 @@ impl Control {
         });
         let mut warnings = self.placement_warnings();
         warnings.extend(self.shared_names().into_values());
+        warnings.extend(self.outdated_warnings());
         let busy = self.leaders.iter().filter(|(_, leader)| leader.is_busy);
         warnings.extend(busy.map(|(shard, _)| busy_warning(*shard)));
         for (node, entry) in map.iter().flat_map(|map| &map.nodes) {
