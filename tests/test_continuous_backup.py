@@ -116,7 +116,7 @@ def test_a_flushall_is_undone(make_node, make_redis, tmp_path):
     source.function_load(LIBRARY)
     source.config_set("maxmemory-policy", "allkeys-lru")
     source.acl_setuser("app", enabled=True, passwords="+its own", commands=["+@all"], keys="*")
-    node.client(db=3).set("elsewhere", 3)
+    node.client(db=3).mset({"elsewhere": 3, "": "unnamed"})
     wait_for_point(node)
     mistake = datetime.now(UTC).isoformat()
     source.eval("return redis.call('flushall')", 0)
@@ -138,6 +138,9 @@ def test_a_flushall_is_undone(make_node, make_redis, tmp_path):
     assert "has 2 keys, so nothing was restored" in archive.restore(node, *at, code=1)
     archive.restore(node, *at, "--keep", "--match", "key:1*", code=3)
     assert source.mget("key:1", "key:10", "key:2") == [b"newer", b"value 10", None]
+    archive.restore(node, *at, "--keep", "--match", "*", code=3)
+    assert node.client(db=3).get("") == "unnamed"
+    assert "is in the future" in archive.restore(node, "--at", "2100-01-01T00:00:00Z", "--flush", code=1)
     archive.restore(node, *at, "--replace")
     assert source.mget("key:1", "key:2", "only later") == [b"value 1", b"value 2", b"1"]
     archive.restore(node, *at, "--flush")
@@ -172,6 +175,7 @@ def test_a_damaged_or_missing_object_is_named(make_node, tmp_path, key_file):
         assert f"{named} is missing" in archive.restore(target, "--flush", code=1)
         moved.rename(path)
     assert "no key file is given" in Archive(archive.folder).restore(target, "--flush", code=1)
+    assert "no point can be read" in Archive(archive.folder).run("backup", "verify", code=1)
     assert "has no restore points" in Archive(tmp_path / "nothing").run("backup", "list", code=1)
     assert target.client().keys() == ["own"]
     archive.restore(target, "--flush")

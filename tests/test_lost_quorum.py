@@ -113,7 +113,8 @@ def test_a_survivor_that_lags_keeps_the_settings_that_other_nodes_know(make_clus
     lose(cluster, lost)
     survivor.spawn()
     cluster.wait_for(lambda now: sum(it["alive"] for it in now["nodes"]) == 2, "it is back", node=other)
-    assert "last write at" in recover(other, "--yes")
+    output = recover(other, "--yes")
+    assert "last write at" in output and f"backup list {archive.url}" in output
     assert other.client().mget("key:1", "late") == ["1", None]
     assert survivor.client().config_get("tcp-keepalive") == {"tcp-keepalive": "77"}
     wait_until(lambda: survivor.client().config_get("timeout") == other.client().config_get("timeout"), "they agree")
@@ -146,14 +147,15 @@ def test_the_standby_takes_over_and_new_nodes_join(make_cluster):
     cluster.wait_for(lambda now: len(now["nodes"]) == 2 and now["shards"][0]["learners"], "it joins", node=second)
 
 
-def test_a_shard_without_a_survivor_is_named_and_the_others_are_rescued(make_cluster, make_node):
+@pytest.mark.parametrize("shard", [0, 3])
+def test_a_shard_without_a_survivor_is_named_and_the_others_are_rescued(make_cluster, make_node, shard):
     cluster = filled(make_cluster, 5, 6)
-    lose(cluster, voters_of(cluster, 3))
+    lose(cluster, voters_of(cluster, shard))
     survivor = cluster.running()[0]
     assert "no running node has a usable replica of shard" in recover(survivor, "--yes", code=1)
     assert len(cluster.status(survivor)["nodes"]) == 5
     copy = make_node().start()
-    assert "shard 3" in restore(copy, f"redis://{address(survivor)}", "--rescue", code=3)
+    assert f"shard {shard}" in restore(copy, f"redis://{address(survivor)}", "--rescue", "--users", "--settings", code=3)
     assert 0 < copy.client().dbsize() < len(KEYS)
 
 

@@ -15,7 +15,7 @@ use crate::progress::{PLAIN_INTERVAL, Status};
 use crate::tally::size;
 
 /// Points that are further apart have a gap between them.
-const SPACING_MAX: Duration = Duration::from_secs(10);
+pub(crate) const SPACING_MAX: Duration = Duration::from_secs(10);
 
 /// Where an archive is.
 #[derive(Args, Clone, Debug)]
@@ -153,7 +153,7 @@ fn list(points: &[RestorePoint], as_json: bool, out: &mut dyn Write) -> Result<(
     for (at, databases) in flushes {
         let databases = Vec::from_iter(databases.map(|db| db.to_string())).join(", ");
         let text = format!(
-            "FLUSHALL or FLUSHDB emptied database {databases}; to undo it, restore with --at {}",
+            "FLUSHALL or FLUSHDB emptied database {databases}; for the last point before it, restore with --at {}",
             shown(at)
         );
         lines.push((at, text));
@@ -179,6 +179,12 @@ fn verify(archive: &dyn Archive, args: &ActionArgs, out: &mut dyn Write) -> Resu
         faults,
     } = verified;
     ensure!(points > 0, no_points(&args.archive));
+    if let Some((_, error)) = faults
+        .last()
+        .filter(|_| bytes == 0 && faults.len() == points)
+    {
+        anyhow::bail!("no point can be read; {error}");
+    }
     if args.json {
         let faults = faults.iter();
         let faults = faults.map(|(time, error)| json!({ "from": shown(*time), "error": error }));
@@ -221,9 +227,8 @@ pub(crate) fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
     let time = match text.trim().strip_suffix("ago") {
         Some(span) => {
             let span = humantime::parse_duration(span.trim()).or(Err(EXPECTED))?;
-            let time = std::time::SystemTime::now().checked_sub(span);
-            let since = time.and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
-            since.and_then(|it| u64::try_from(it.as_millis()).ok())
+            let span = u64::try_from(span.as_millis()).ok();
+            span.and_then(|span| now().millis().checked_sub(span))
         }
         None => {
             let time = DateTime::parse_from_rfc3339(text.trim()).or(Err(EXPECTED))?;
@@ -231,6 +236,11 @@ pub(crate) fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
         }
     };
     time.map(Timestamp::from_millis).ok_or(EXPECTED)
+}
+
+pub(crate) fn now() -> Timestamp {
+    let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Timestamp::from_millis(since.as_millis() as u64)
 }
 
 #[cfg(test)]
@@ -274,7 +284,7 @@ mod tests {
         let text = String::from_utf8(out).unwrap().replace("1970-01-01T", "");
         let expected = "\
 00:00:00.000Z  restorable until 00:00:10.000Z: 2 points
-00:00:07.000Z  FLUSHALL or FLUSHDB emptied database 0, 2; to undo it, restore with --at 00:00:07.000Z
+00:00:07.000Z  FLUSHALL or FLUSHDB emptied database 0, 2; for the last point before it, restore with --at 00:00:07.000Z
 00:00:10.000Z  gap of 1m 5s
 00:01:15.000Z  restorable until 00:01:15.000Z: 1 point
 ";

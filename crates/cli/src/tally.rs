@@ -55,7 +55,11 @@ impl Several {
             true => " and others",
             false => "",
         };
-        let (count, examples) = (thousands(self.count), self.examples.join(", "));
+        let examples = self
+            .examples
+            .iter()
+            .map(|it| if it.is_empty() { "\"\"" } else { it });
+        let (count, examples) = (thousands(self.count), Vec::from_iter(examples).join(", "));
         format!("{count} ({examples}{others})")
     }
 }

@@ -215,7 +215,18 @@ fn failed(error: &dyn Error) -> ArchiveError {
     if let Some(cause) = (causes.last().map(ToString::to_string)).filter(|it| !text.contains(it)) {
         text = format!("{text}: {cause}");
     }
-    ArchiveError::Unavailable(Vec::from_iter(without_body(&text).split_whitespace()).join(" "))
+    let text = Vec::from_iter(without_body(&text).split_whitespace()).join(" ");
+    ArchiveError::Unavailable(cause_first(&text).unwrap_or(text))
+}
+
+/// Of a failed HTTP request, keeps the cause and the request, without the figures of its retries.
+fn cause_first(text: &str) -> Option<String> {
+    let (head, cause) = text.split_once(" - ")?;
+    let (request, _) = head
+        .rsplit_once("Error performing ")?
+        .1
+        .rsplit_once(" in ")?;
+    Some(format!("{cause} ({request})"))
 }
 
 /// Keeps only the code and the message of an S3 error. Its other elements can repeat a session token.
@@ -307,6 +318,15 @@ mod tests {
             let missing = ArchiveError::Missing("a/2/x".into());
             assert_eq!(store.get("a/2/x".into()).await, Err(missing));
         });
+    }
+
+    #[test]
+    fn the_cause_of_a_failed_request_comes_first() {
+        let text = "Generic S3 error: Error performing list request: Error performing GET http://host/b in 479.2ms, after 4 retries, \
+                    max_retries: 4, retry_timeout: 30s  - HTTP error: Connection refused";
+        let expected = "HTTP error: Connection refused (GET http://host/b)";
+        let error = failed(&io::Error::other(text));
+        assert_eq!(error, ArchiveError::Unavailable(expected.into()));
     }
 
     #[test]

@@ -21,11 +21,11 @@ pub enum StoppedError {
     #[error("the node of {} is running: stop it, or give its address as the source", .0.display())]
     Running(PathBuf),
     /// A file is missing or damaged.
-    #[error("cannot read {}; leave it out if other directories have its shards", .0.display())]
-    Unreadable(PathBuf, #[source] Box<OpenError>),
+    #[error("cannot read {}; leave it out if other directories have its shards: {}", .0.display(), .1)]
+    Unreadable(PathBuf, Box<OpenError>),
     /// A snapshot file is damaged.
-    #[error("cannot read {}", .0.display())]
-    SetAside(PathBuf, #[source] Box<OpenError>),
+    #[error("cannot read {}: {}", .0.display(), .1)]
+    SetAside(PathBuf, Box<OpenError>),
     /// Two of them have maps of different clusters.
     #[error("{} and {} belong to different clusters", .0.display(), .1.display())]
     Clusters(PathBuf, PathBuf),

@@ -52,6 +52,8 @@ pub struct Recovery {
     pub lost: Vec<LostNode>,
     /// The shards without a quorum.
     pub shards: Vec<Survivor>,
+    /// The `backup.url` of the node that answers.
+    pub backup_url: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]

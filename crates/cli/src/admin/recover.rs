@@ -130,6 +130,11 @@ fn describe(plan: &Recovery) -> String {
         text += &format!("  shard {number}: on {name}, log index {last}, {time}\n");
     }
     text += "A transaction across shards that was among those writes may remain in part.\n";
+    if let Some(url) = &plan.backup_url {
+        text += &format!(
+            "The backup may have later writes: compare these times with its newest point now (`piccolo backup list {url}`).\n"
+        );
+    }
     if !plan.lost.is_empty() {
         text += "These nodes are down, and are removed for good. If one can be started with its data, do that instead:\n";
     }

@@ -73,7 +73,7 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     if let Some(backup) = &status.backup {
         let newest = match backup.newest_point_unix_ms {
             Some(_) => format!("the newest restore point is {} s old", backup.age_seconds),
-            None => "no restore point yet".into(),
+            None => "this node knows of no restore point".into(),
         };
         writeln!(out, "  backup to {}: {newest}", backup.url)?;
     }

@@ -107,6 +107,7 @@ pub(super) fn replay(
     let shards = transcode(paths, indexes, &mut BufWriter::new(&file))?;
     let name = match names {
         [name] => name.clone(),
+        _ if paths.iter().all(|it| it.is_file()) => format!("{} files", paths.len()),
         _ => format!("{} data directories", paths.len()),
     };
     let mut files = Files::of_rdb(name, file)?;
@@ -116,6 +117,10 @@ pub(super) fn replay(
             files
                 .gaps
                 .push(("shards that none of the directories has", name));
+            if shard.0 == 0 {
+                eprintln!("warning: functions, users and settings are missing with shard 0");
+                (files.fields.users, files.fields.settings) = (Some(Vec::new()), Some(Vec::new()));
+            }
             continue;
         };
         let ((first, last), path) = (origin.indexes, &names[origin.directory]);

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use base::Timestamp;
@@ -65,6 +65,16 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
         let oldest = oldest.with_context(|| backup::no_points(&args.archive))?;
         bail!("the archive has no point before that time: its oldest is {oldest}");
     };
+    if let Some(at) = args.at.filter(|at| at.since(time) > backup::SPACING_MAX) {
+        let distance = humantime::format_duration(Duration::from_secs(at.since(time).as_secs()));
+        ensure!(
+            at.since(backup::now()) <= backup::SPACING_MAX,
+            "{} is in the future, so nothing was restored: check its time zone. Without --at, the newest point is restored, which is of {}",
+            shown(at),
+            shown(time)
+        );
+        eprintln!("warning: the last point before that time is {distance} older");
+    }
     let name = format!("{} at {}", args.archive.url, shown(time));
     let export = |file: &File| {
         progress::note(&format!("reading {name}"));

@@ -97,7 +97,8 @@ impl<W: Write> RdbFile<W> {
 
     fn fragment(&mut self, fragment: &Fragment<'_>) -> io::Result<()> {
         let (db, key) = (fragment.db.number().into(), fragment.key);
-        if (self.pattern.as_ref()).is_some_and(|it| !crate::glob::matches(it, key)) {
+        // As for KEYS, only `*` matches the empty name.
+        if (self.pattern.as_ref()).is_some_and(|it| it != b"*" && !crate::glob::matches(it, key)) {
             self.next_stream = None;
             return Ok(());
         }

@@ -70,7 +70,10 @@ impl Control {
 
     fn plan_recovery(&self, map: &ClusterMap) -> Result<Recovery, String> {
         let silences = self.observed(self.now).alive;
-        let mut plan = Recovery::default();
+        let mut plan = Recovery {
+            backup_url: self.archive.as_ref().map(|(it, _)| it.url.clone()),
+            ..Recovery::default()
+        };
         for (node, entry) in &map.nodes {
             let name = &entry.name;
             if self.is_up(*node) && self.status_of(*node).is_none() {
