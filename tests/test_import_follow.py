@@ -300,15 +300,17 @@ def test_shards_that_are_a_batch_apart_resume(make_redis, make_node, follow):
     assert "several shards" in follower.output()
     # Only the shard of this key refuses the batch.
     target.set("own", 1)
-    transaction = source.pipeline().flushall().mset({f"k{n}": n for n in range(20)}).delete("k1", "k2", "k3")
+    transaction = source.pipeline().flushdb().mset({f"k{n}": n for n in range(20)}).delete("k1", "k2", "k3")
     for n in range(20):
-        transaction.incr(f"k{n}")
+        # The flush does not hide it if a shard repeats the second command.
+        transaction.incr(f"k{n}").select(1).incr(f"once{n}").select(0)
     transaction.execute()
     assert "--flush" in follower.wait(1)
     for n in range(20):
         source.incr(f"k{n}")
     follower = follow(url(server), [node], "--flush").wait_for("caught up")
     assert "resuming" in follower.output()
+    assert node.client(db=1).mget(f"once{n}" for n in range(20)) == ["1"] * 20
     assert_same(source, target)
     follower.kill()
     # Only one shard would refuse this one too, and the others must not apply their parts.

@@ -87,6 +87,8 @@ pub(super) struct Batches<'s> {
     token: String,
     /// As of the last reply.
     pub(super) shards: Vec<ShardState>,
+    /// The batch is the last one of an earlier run, which only some shards have. It keeps its number, so that those ignore it.
+    pub(super) is_redo: bool,
     commands: Vec<Vec<u8>>,
     bytes: usize,
     /// Messages to publish once the batch is committed.
@@ -108,6 +110,7 @@ impl<'s> Batches<'s> {
             name,
             token: format!("{token:016x}"),
             shards: Vec::new(),
+            is_redo: false,
             commands: Vec::new(),
             bytes: 0,
             messages: Default::default(),
@@ -185,9 +188,10 @@ impl<'s> Batches<'s> {
 
     /// Sends the batch until every shard has it. `options` are those of `PICCOLO IMPORT`.
     pub(super) fn commit(&mut self, position: &Position, options: &str) -> Result<()> {
+        let step = u64::from(!std::mem::take(&mut self.is_redo));
         let sequences = || self.shards.iter().map(|shard| shard.sequence);
         let after = sequences().min().unwrap_or(0).to_string();
-        let sequence = (sequences().max().unwrap_or(0) + 1).to_string();
+        let sequence = (sequences().max().unwrap_or(0) + step).to_string();
         let (name, token) = (self.name.clone(), self.token.clone());
         let position = serde_json::to_string(position)?;
         let head = [

@@ -358,7 +358,7 @@ impl<'s> Follower<'s> {
         if let Some(Some(at)) = self.replay.position.streams.get_mut(&primary.name) {
             (at.offset, at.db) = (offset, db);
         }
-        self.redo = None;
+        self.replay.batches.is_redo = self.redo.take().is_some();
         self.commit()?;
         Ok(true)
     }
