@@ -5,6 +5,8 @@ import shlex
 import pytest
 from redis.exceptions import ResponseError
 
+from support.waiting import wait_until
+
 # With this many names, some pairs are in different shards and some in the same.
 PAIRS = [(f"from:{number}", f"to:{number}") for number in range(12)]
 
@@ -45,6 +47,17 @@ def test_keys_that_predate_the_import_are_not_read(sharded):
         assert (client.exists(a), client.lrange(b, 0, -1)) == (0, ["x"])
         assert (client.smembers(f"union:{b}"), client.smembers(f"set:{a}")) == ({"y"}, {"older"})
         assert client.get(f"free:{b}") == "z"
+
+
+def test_an_older_key_that_has_expired_is_not_read_either(sharded):
+    batches = Batches(sharded)
+    # Expired keys are kept while an import runs.
+    batches.send("SET first 1")
+    for a, _ in PAIRS:
+        batches.client.pipeline().rpush(a, "older").pexpire(a, 50).execute()
+    wait_until(lambda: not batches.client.exists(*(a for a, _ in PAIRS)), "they have expired")
+    assert batches.send("RPUSH {a} x", "LMOVE {a} {b} LEFT RIGHT", options="rm") == {}
+    assert [batches.client.lrange(b, 0, -1) for _, b in PAIRS] == [["x"]] * len(PAIRS)
 
 
 def test_a_repeated_or_fenced_batch_changes_nothing(sharded):

@@ -81,7 +81,7 @@ impl Import {
 
     /// Whether the key exists and was last changed before [`Import::restart`].
     pub fn predates(&self, keyspace: &Keyspace, db: Db, key: &[u8]) -> bool {
-        let entry = keyspace.entry(db, key);
+        let entry = keyspace.live(db, key, Timestamp::ZERO);
         entry.is_some_and(|entry| keyspace.versions.whole(entry.version()) <= self.began)
     }
 }

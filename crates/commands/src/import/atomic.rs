@@ -10,6 +10,7 @@ use super::{
     FIRST_COMMAND, IMPORT, Kind, MERGE, admit, as_of_batch, commands, decode, import, key_groups,
     known, older_keys, replica_time,
 };
+use crate::argument::is;
 use crate::spec::{Flags, Role, Spec};
 use crate::split::only_owner;
 use crate::{Command, CommandId, Handler, Reply, WriteContext, cross, log};
@@ -58,16 +59,21 @@ pub static APPLY: Command = Command {
 
 /// Whether it is a batch that cannot be applied shard by shard.
 pub fn has_flows(args: &[&[u8]], slots: &SlotMap) -> bool {
-    let mut words = Vec::new();
-    commands(args).iter().any(|encoded| {
+    let (mut words, mut has_flows) = (Vec::new(), false);
+    for encoded in commands(args) {
         let command = decode(encoded, &mut words).and_then(|_| known(&words));
-        command.is_some_and(|it| {
+        // It must keep its place in the batch. Only a Redis Cluster causes it, whose commands each use one slot.
+        if words.first().is_some_and(|name| is(name, "flushslots")) {
+            return false;
+        }
+        has_flows |= command.is_some_and(|it| {
             let has_keys = it.spec.key_positions(&words).nth(1).is_some();
             let spans =
                 || key_groups(it).is_none() && only_owner(&it.spec, &words, slots).is_none();
             has_keys && (cross::has_patterns(&it.spec, &words) || spans())
-        })
-    })
+        });
+    }
+    has_flows
 }
 
 /// The commands that affect keys, in their log encoding; and the call without them.

@@ -10,14 +10,14 @@ use commands::split::Gather;
 use commands::{Reply, by_name, cross};
 use shard::Commands;
 
-use super::{Failure, NO_MEMORY, Plan, Source, TOO_LARGE};
+use super::{Failure, Plan, Source, TOO_LARGE};
 use crate::Host;
 use crate::cross::{Call, Context, send_all};
 
 /// Whether a batch with this reply is to be sent to each shard instead. Those that lack it count the commands that span shards as not
 /// applied, and the import goes on.
 pub(in crate::cross) fn is_no_transaction(reply: &Reply<'_>) -> bool {
-    [APPLIED, TOO_LARGE, NO_MEMORY].contains(reply)
+    [APPLIED, TOO_LARGE].contains(reply)
 }
 
 impl Plan {
