@@ -48,7 +48,8 @@ const UPKEEP_RETRY: u32 = 12;
 /// All shards at one moment.
 #[derive(Clone)]
 struct Moment {
-    /// When it was asked for.
+    /// When its first attempt began, and its last.
+    due: Duration,
     began: Duration,
     marks: Vec<(ShardId, LogPosition, Mark)>,
 }
@@ -118,6 +119,7 @@ pub async fn run<H: ArchiveHost>(host: &H, seed: u64) -> Infallible {
         chain: RefCell::default(),
         errors: Default::default(),
         last_cut: Cell::default(),
+        late_since: Cell::default(),
         failing: RefCell::default(),
     };
     let writing = join(archiver.take_cuts(), archiver.store_points());
@@ -145,6 +147,8 @@ struct Archiver<'h, H: ArchiveHost> {
     errors: [RefCell<Option<String>>; 4],
     /// When the last cut began; `None` if the next is due at once.
     last_cut: Cell<Option<Duration>>,
+    /// Since when a cut is due.
+    late_since: Cell<Option<Duration>>,
     /// The nodes whose upload has failed in this period. They are asked last.
     failing: RefCell<BTreeSet<NodeId>>,
 }
@@ -169,17 +173,19 @@ impl<H: ArchiveHost> Archiver<'_, H> {
 
     async fn take_cuts(&self) -> Infallible {
         let (host, interval) = (self.host, self.archive.schedule.interval);
-        let (mut patience, mut late_since) = (PAUSE_MIN, None);
+        let mut patience = PAUSE_MIN;
         loop {
             let began = host.monotonic();
             let is_due = self.last_cut.get().is_none_or(|at| began >= at + interval);
             if !is_due || self.leads().is_none() || self.chain.borrow().is_none() {
-                late_since = None;
+                self.late_since.set(None);
                 host.sleep(POLL).await;
                 continue;
             }
             // A slow shard must not hold up the writes of the others, unless that keeps all points from being taken.
-            let late = began - *late_since.get_or_insert(began);
+            let due = self.late_since.get().unwrap_or(began);
+            self.late_since.set(Some(due));
+            let late = began - due;
             let limit = patience.max(late / 3).min(PAUSE_MAX);
             let seed = self.rng.borrow_mut().draw();
             let taken = Cut::marks_within(host, seed, limit).await;
@@ -203,7 +209,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             if cuts.len() == CUTS_MAX {
                 cuts.pop_front();
             }
-            cuts.push_back(Moment { began, marks });
+            cuts.push_back(Moment { due, began, marks });
         }
     }
 
@@ -328,7 +334,9 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             .into_iter()
             .try_fold(true, |all, it| Ok(all & it?))?
         {
+            // The next cut is as late as this one.
             self.last_cut.set(None);
+            self.late_since.set(Some(cut.due));
             return Ok(());
         }
         let (name, shards) = self.with_chain(|chain| chain.point(cut, time));
