@@ -111,7 +111,12 @@ impl World {
     pub(super) fn check_archive(&mut self) -> Result<(), crate::invariants::Violation> {
         let scene = &mut self.scene;
         scene.store.check(&scene.witness)?;
-        let since = scene.now().saturating_sub(POINT_WITHIN);
+        let mut since = scene.now().saturating_sub(POINT_WITHIN);
+        // No cut is possible during the stall, so that time does not count.
+        let stall = &self.settings.apply_stall;
+        if since < stall.end {
+            since = since.saturating_sub(stall.end.min(scene.now()).saturating_sub(stall.start));
+        }
         let lacked_room = scene.no_room.is_some_and(|(_, last)| last >= since);
         let is_recent = scene.store.last_point >= Some(since);
         let may_archive = |map: &ClusterMap| map.format().has(base::Feature::Archive);
