@@ -186,7 +186,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             let due = self.late_since.get().unwrap_or(began);
             self.late_since.set(Some(due));
             let late = began - due;
-            let limit = patience.max(late / 3).min(PAUSE_MAX);
+            let limit = patience.max(late).min(PAUSE_MAX);
             let seed = self.rng.borrow_mut().draw();
             let taken = Cut::marks_within(host, seed, limit).await;
             let taken = taken.and_then(|(marks, paused)| {
@@ -201,7 +201,9 @@ impl<H: ArchiveHost> Archiver<'_, H> {
                 self.note(Loop::Cuts, taken.as_ref().map_err(refused));
             }
             let Ok(marks) = taken else {
-                host.sleep(3 * limit).await;
+                // Writes get as much time as the attempt had. They have had it, if it has waited for a slow shard.
+                let rest = (began + 2 * limit).saturating_sub(host.monotonic());
+                host.sleep(rest.clamp(POLL, limit)).await;
                 continue;
             };
             self.last_cut.set(Some(began));
