@@ -1,5 +1,6 @@
 """The store as real clients use it: redis-py in both protocols, redis-cli, redis-benchmark."""
 
+import socket
 import subprocess
 import threading
 
@@ -274,3 +275,14 @@ def test_redis_benchmark(node, tool):
     assert "ERR" not in result.stdout + result.stderr
     for name in ("GET", "SET", "INCR", "MSET"):
         assert f'"{name}' in result.stdout, result.stdout
+
+
+def test_a_client_may_send_and_close_as_soon_as_the_node_is_ready(make_node):
+    """The node has then often not confirmed its login yet."""
+    for _ in range(12):
+        node = make_node().start()
+        with socket.create_connection(node.redis_address, timeout=30) as client:
+            client.sendall(command("SET", "key", "value"))
+            client.shutdown(socket.SHUT_WR)
+            assert client.recv(100) == b"+OK\r\n"
+        node.kill()

@@ -80,7 +80,7 @@ impl Serving<'_, '_, '_> {
         let is_admitted = tokio::select! {
             biased;
             relieved = relieved => relieved.is_ok(),
-            () = self.hung_up() => false,
+            () = self.given_up() => false,
         };
         if !is_admitted {
             batch.refuse_all(Refusal::Busy);
@@ -93,8 +93,14 @@ impl Serving<'_, '_, '_> {
         tokio::select! {
             biased;
             refusal = session.await_login() => refusal,
-            () = self.hung_up() => Some(Refusal::Unreachable),
+            () = self.given_up() => Some(Refusal::Unreachable),
         }
+    }
+
+    /// As [`Serving::hung_up`], but not within a heartbeat: a client may send its commands and close at once.
+    async fn given_up(&mut self) {
+        tokio::time::sleep(self.server.shared.store().config().heartbeat).await;
+        self.hung_up().await;
     }
 
     async fn hung_up(&mut self) {
