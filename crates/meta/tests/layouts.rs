@@ -200,10 +200,19 @@ fn statuses() {
         busy: true,
         ..replica(1)
     }];
-    let encode = |status: NodeStatus| written(|out| status.encode(out));
-    check("statuses", [status, busy].map(encode), |bytes| {
-        Some(encode(NodeStatus::decode_front(bytes).ok()?.0))
+    let mut leaderless = busy.clone();
+    leaderless.replicas[0].end = Some(meta::LogEnd {
+        term: 0x41,
+        time: base::Timestamp::from_millis(0x42),
+        share: 0x43,
+        is_member: true,
     });
+    let encode = |status: NodeStatus| written(|out| status.encode(out));
+    check(
+        "statuses",
+        [status, busy, leaderless].map(encode),
+        |bytes| Some(encode(NodeStatus::decode_front(bytes).ok()?.0)),
+    );
 }
 
 #[test]

@@ -95,6 +95,7 @@ fn a_standby_becomes_the_voter() {
     let (replica, node) = (ReplicaId(2), NodeId(2));
     let add = MemberChange::AddLearner { replica, node };
     assert_eq!(world.replica(leader).shard.change_members(add), Ok(()));
+    world.settle();
     world.make_snapshot(leader);
     world.run(SECOND);
     assert!(world.fetch(2));

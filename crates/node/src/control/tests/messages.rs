@@ -160,7 +160,9 @@ fn messages_keep_their_bytes() {
         agreed: None,
         shape: None,
     });
-    let samples = all().into_iter().chain([bare]).map(|it| it.encode());
+    let recover = Message::Recover([NodeId(7), NodeId(8)].into());
+    let samples = all().into_iter().chain([bare, recover]);
+    let samples = samples.map(|it| it.encode());
     pins::check("control", samples, |bytes| {
         Some(
             Message::decode(bytes)
