@@ -17,7 +17,7 @@ use node::wire::{Item, Kind};
 
 use crate::archive::{self, ArchiveHost};
 use crate::capture;
-use crate::cross::batcher::{arbiter, followers};
+use crate::cross::batcher::{Batcher, followers};
 use crate::host::until;
 use crate::message::{Capture, Message, Pace, REFUSED};
 use crate::{replication, save};
@@ -292,7 +292,7 @@ impl Request {
             }
             Some(Message::Save(targets)) => save::answer(host, &targets).await,
             Some(Message::Batch(seed, client, commands)) => {
-                arbiter::serve(host, seed, client, commands).await
+                Batcher::arbitrate(host, seed, client, commands).await
             }
             Some(Message::Read(shard, argument)) => followers::serve(host, shard, argument).await,
             Some(Message::Archive(of, call)) => archive::serve(host, (from, id), of, call).await,

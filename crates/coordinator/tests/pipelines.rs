@@ -234,7 +234,10 @@ impl Host for Cluster {
             },
             commands,
         });
+        // A shard that comes back answers a probe after the requests before it.
+        let mut is_behind = name == "done";
         poll_fn(move |_| match self.silence.get() {
+            _ if std::mem::take(&mut is_behind) => Poll::Pending,
             Some(_) if (shard.0, name) == (1, self.silent_step) => Poll::Pending,
             _ => Poll::Ready(response.take().unwrap()),
         })

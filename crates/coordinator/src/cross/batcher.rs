@@ -61,6 +61,8 @@ pub struct Batcher {
     is_queued: Cell<bool>,
     /// Until then, a transaction that only reads begins by taking locks, because a slow one has read in vain.
     pub(super) reads_lock_until: Cell<Duration>,
+    /// The silent shards to probe for the members of other threads, and whether that has begun.
+    probes: RefCell<BTreeMap<ShardId, bool>>,
     /// Those that have not begun.
     tasks: RefCell<VecDeque<contenders::Task>>,
     /// The number of batches of writes that have begun and not ended.
@@ -85,6 +87,7 @@ enum Job {
     Read(Draft),
     Queue(Vec<queued::Waiter>),
     Contend(contenders::Task),
+    Probe(ShardId),
     Flush,
 }
 
@@ -116,6 +119,12 @@ impl Batcher {
             Job::Queue(waiters) => Box::pin(queued::run(host, waiters)).await,
             Job::Read(draft) => reads::run(host, draft).await,
             Job::Contend(task) => Box::pin(task.run(host)).await,
+            Job::Probe(shard) => {
+                let mut probe = with_ids(&DONE, []);
+                impatient(&mut probe);
+                drop(batcher.writes.silence.ask(host, shard, probe).await);
+                batcher.probes.borrow_mut().remove(&shard);
+            }
             Job::Flush => batcher.flush(host).await,
         };
         let mut jobs = InFlight::from_iter([]);
@@ -131,6 +140,17 @@ impl Batcher {
             }
         })
         .await
+    }
+
+    /// Answers [`Message::Batch`](crate::message::Message::Batch).
+    pub async fn arbitrate(host: &impl Host, seed: u64, client: u64, commands: &[u8]) -> Vec<u8> {
+        let (batcher, shards) = (host.batcher(), (0..host.routing().shards()).map(ShardId));
+        // This thread may have no client of its own that would notice when they are back.
+        for shard in shards.filter(|it| batcher.writes.silence.is_silent(*it)) {
+            batcher.probes.borrow_mut().entry(shard).or_default();
+            batcher.wake();
+        }
+        arbiter::serve(host, seed, client, commands).await
     }
 
     /// For a node that stops: refuses further requests to the arbiter, and waits until the others are answered and hold no locks.
@@ -150,10 +170,14 @@ impl Batcher {
     fn next_job(&self) -> Option<Job> {
         let flushes = || !self.done.borrow().is_empty() && !self.is_flushing.replace(true);
         let queues = || !self.waiters.borrow().is_empty() && !self.is_queued.replace(true);
+        let probe = |(shard, has_begun): (&ShardId, &mut bool)| {
+            (!std::mem::replace(has_begun, true)).then_some(Job::Probe(*shard))
+        };
         (self.writes.next().map(Job::Write))
             .or_else(|| queues().then(|| Job::Queue(queued::take(&mut self.waiters.borrow_mut()))))
             .or_else(|| self.reads.next().map(Job::Read))
             .or_else(|| self.tasks.borrow_mut().pop_front().map(Job::Contend))
+            .or_else(|| self.probes.borrow_mut().iter_mut().find_map(probe))
             .or_else(|| flushes().then_some(Job::Flush))
     }
 

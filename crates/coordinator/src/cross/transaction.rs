@@ -19,7 +19,7 @@ use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
 
 use super::plan::{Failure, Plan};
-use super::{Call, Context, ask_all};
+use super::{Call, Context, ask_all, send_all};
 use crate::{Event, Host, libraries, refusals};
 
 /// After this many attempts, the client gets `TRYAGAIN`.
@@ -409,17 +409,24 @@ impl<'t> Transaction<'t> {
             // Most competitors meet at the first shard, so the other locks tend to be free after that one.
             let end = shards.len().min(if next == 0 { 1 } else { next + WINDOW });
             self.holding = shards[..end].to_vec();
-            let requests = shards[next..end].iter().map(|shard| {
+            let mut bytes = 0;
+            let requests = Vec::from_iter(shards[next..end].iter().map(|shard| {
                 let mut argument =
                     protocol::lock_argument(id, self.timeout_ms, &self.claims[shard]);
                 argument.extend(self.all_vote(context).then_some(1));
+                bytes += argument.len();
                 (*shard, context.request(&LOCK, &argument))
-            });
+            }));
+            let (answers, timely) = match next > 0 && self.all_vote(context) {
+                true => self.ask_or_release(context, id, requests, bytes).await,
+                false => (send_all(context.host, requests).await, Ok(())),
+            };
+            let replies: Result<Vec<_>, _> = answers.into_iter().map(|it| it.1).collect();
+            let replies = replies.map_err(|refusal| failure_of_vote(context, refusal))?;
+            timely?;
             let mut queued = None;
-            for (at, (_, outcome)) in
-                (next..).zip(ask_all(context.host, &LOCK, requests.collect()).await)
-            {
-                match outcome.map_err(|refusal| failure_of_vote(context, refusal))? {
+            for (at, reply) in (next..).zip(replies) {
+                match Outcome::of(&LOCK, reply) {
                     Outcome::Conflict => queued = queued.or(Some(at)),
                     vote => latest = latest.max(Some(self.accept(context, vote)?.0)),
                 }

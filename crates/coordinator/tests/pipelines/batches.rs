@@ -163,8 +163,8 @@ fn a_shared_queue_lets_its_clients_go_if_a_leader_does_not_answer() {
     cluster.fault = Box::new(move |cluster, shard, name, commands| {
         match (shard.0, name) {
             (1, "lock") if !has_frozen.replace(true) => cluster.silence.set(Some(true)),
-            // Only a client that has left the queue sends this.
-            (_, "batch-stage") => cluster.silence.set(None),
+            // Only a client that has left the queue sends these.
+            (_, "batch-stage" | "done") => cluster.silence.set(None),
             _ => {}
         }
         release(cluster, shard, name, commands)
@@ -300,6 +300,44 @@ fn no_key_is_locked_for_a_shard_that_is_known_to_be_silent() {
     }
     cluster.fault = Box::new(|_, _, _, _| None);
     assert_eq!(cluster.send("mset a 1 b 1;mget a b"), ["Ok", "1 1"]);
+}
+
+#[test]
+fn an_arbiter_without_clients_notices_that_a_silent_shard_is_back() {
+    let (mut cluster, mut mset) = (Cluster::new(), Vec::new());
+    let id = commands::by_name(b"mset").unwrap().id;
+    commands::log::encode(&mut mset, id, base::Db::default(), &[b"a", b"1", b"b", b"1"]);
+    let forward = |cluster: &Cluster| {
+        support::finish(cluster, Batcher::arbitrate(cluster, 1, 0, &mset));
+        let mut turns = 0..2;
+        let idle = poll_fn(|_| turns.next().map_or(Poll::Ready(()), |_| Poll::Pending));
+        support::finish(cluster, idle);
+        cluster.requests()
+    };
+    cluster.fault =
+        Box::new(|_, shard, _, _| (shard == ShardId(1)).then_some(Refusal::Unreachable));
+    assert_eq!(forward(&cluster), "batch-stage batch-stage release");
+    cluster.fault = Box::new(|_, _, _, _| None);
+    assert_eq!(forward(&cluster), "done");
+    assert_eq!(forward(&cluster), "batch-stage batch-stage run run");
+}
+
+#[test]
+fn a_transaction_that_queues_keeps_no_lock_while_another_shard_is_busy() {
+    let mut cluster = with_hot_key();
+    let (release, has_frozen) = (cluster.fault, Cell::new(false));
+    cluster.silent_step = "lock";
+    cluster.fault = Box::new(move |cluster, shard, name, commands| {
+        match (shard.0, name) {
+            (1, "lock") if !has_frozen.replace(true) => cluster.silence.set(Some(true)),
+            (0, "release") => cluster.silence.set(None),
+            _ => {}
+        }
+        release(cluster, shard, name, commands)
+    });
+    let replies = cluster.send("multi;incr {b}hot;incr a;exec");
+    assert_eq!(replies.last().unwrap(), "1 1");
+    assert!(cluster.is_unlocked());
 }
 
 #[test]

@@ -70,7 +70,7 @@ pub(crate) async fn forward(
 
 /// The answer to [`Message::Batch`]: 1, the verdict as its number plus 1 or 0, the number of commands, that of the shards and these,
 /// as varints; then the replies.
-pub(crate) async fn serve(host: &impl Host, seed: u64, client: u64, commands: &[u8]) -> Vec<u8> {
+pub(super) async fn serve(host: &impl Host, seed: u64, client: u64, commands: &[u8]) -> Vec<u8> {
     if host.batcher().is_closed.get() {
         return REFUSED.to_vec();
     }

@@ -49,13 +49,9 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
     let mut late: InFlight<_> = shards.iter().map(stage).collect();
     let votes = commit::collect(host, &mut late, lane.silence.timeout(&shards)).await;
     lane.is_busy.set(false);
-    silent.extend(
-        shards
-            .iter()
-            .filter(|it| votes.iter().all(|vote| vote.0 != **it)),
-    );
+    let missing = (shards.iter()).filter(|it| votes.iter().all(|vote| vote.0 != **it));
+    silent.extend(missing.inspect(|it| lane.silence.set(**it, true)));
     for shard in silent {
-        lane.silence.set(shard, true);
         draft.refuse_part(shard, Verdict::Silent);
     }
     let mut tally = Tally::default();

@@ -1,5 +1,6 @@
 //! The commit in which all participants vote (format 3).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::ShardId;
@@ -21,6 +22,8 @@ use crate::host::{InFlight, join, join_all};
 const BYTES_PER_MS: usize = 20_000;
 /// How often a longer wait for votes looks whether it is still worth its locks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+type Answer = (ShardId, Result<Reply<'static>, Refusal>);
 
 /// Waits until those of these shards that were silent take writes again.
 pub(super) async fn await_silent<H: Host>(
@@ -85,22 +88,19 @@ impl Transaction<'_> {
         }
     }
 
-    /// Returns the participants, each with the generation of its ballot.
-    async fn prepare_all<H: Host>(
+    /// Sends requests of that size, which take locks. If a shard is silent, the attempt fails, and releases all others while it waits for
+    /// that one. The answers are in the order of the shards, and lack the replies of released ones.
+    pub(super) async fn ask_or_release<H: Host>(
         &mut self,
-        context: &mut Context<'_, H>,
+        context: &Context<'_, H>,
         id: TransactionId,
-        plan: &mut Plan,
-    ) -> Result<Vec<(ShardId, u64)>, Failure> {
-        let (host, shards) = (context.host, Vec::from_iter(plan.work.keys().copied()));
+        requests: Vec<(ShardId, Commands)>,
+        bytes: usize,
+    ) -> (Vec<Answer>, Result<(), Failure>) {
+        let (host, mut shards) = (context.host, Vec::from_iter(requests.iter().map(|it| it.0)));
         let silence = &host.batcher().writes.silence;
-        await_silent(context, shards.iter().copied()).await?;
-        let (mut late, mut bytes) = (InFlight::from_iter([]), 0);
-        for shard in &shards {
-            let proposal = self.proposal(id, plan, *shard, &shards)?;
-            bytes += proposal.len();
-            late.push(silence.ask(host, *shard, context.request(&PREPARE, &proposal)));
-        }
+        let ask = |(shard, commands)| silence.ask(host, shard, commands);
+        let mut late: InFlight<_> = requests.into_iter().map(ask).collect();
         let usual = silence.timeout(&shards) + Duration::from_millis((bytes / BYTES_PER_MS) as u64);
         let start = host.monotonic();
         let mut votes = commit::collect(host, &mut late, usual).await;
@@ -113,24 +113,42 @@ impl Transaction<'_> {
             votes.extend(commit::collect(host, &mut late, LOOK_INTERVAL).await);
         }
         let mut result = Ok(());
-        let mut held = std::mem::take(&mut self.holding);
         if !late.is_empty() {
-            let answered = Vec::from_iter(votes.iter().map(|(shard, _)| *shard));
-            for shard in shards.iter().filter(|shard| !answered.contains(shard)) {
-                silence.set(*shard, true);
-            }
-            held.retain(|shard| !answered.contains(shard));
+            let mut released = BTreeSet::from_iter(votes.iter().map(|(shard, _)| *shard));
+            shards.retain(|shard| !released.contains(shard));
+            shards.iter().for_each(|shard| silence.set(*shard, true));
+            released.extend(self.holding.extract_if(.., |it| !shards.contains(it)));
+            votes.retain(|(_, vote)| vote.is_err());
             let rest = async {
                 while !late.is_empty() {
                     votes.extend(late.next().await);
                 }
             };
-            join(context.tell(&RELEASE, id, &answered), rest).await;
-            votes.retain(|(shard, vote)| !answered.contains(shard) || vote.is_err());
+            join(context.tell(&RELEASE, id, &Vec::from_iter(released)), rest).await;
             self.vote_timeout = 2 * host.monotonic().saturating_sub(start);
             result = Err(Failure::Again);
         }
         votes.sort_by_key(|(shard, _)| *shard);
+        (votes, result)
+    }
+
+    /// Returns the participants, each with the generation of its ballot.
+    async fn prepare_all<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        id: TransactionId,
+        plan: &mut Plan,
+    ) -> Result<Vec<(ShardId, u64)>, Failure> {
+        let shards = Vec::from_iter(plan.work.keys().copied());
+        await_silent(context, shards.iter().copied()).await?;
+        let (mut requests, mut bytes) = (Vec::new(), 0);
+        for shard in &shards {
+            let proposal = self.proposal(id, plan, *shard, &shards)?;
+            bytes += proposal.len();
+            requests.push((*shard, context.request(&PREPARE, &proposal)));
+        }
+        let (votes, mut result) = self.ask_or_release(context, id, requests, bytes).await;
+        let mut held = std::mem::take(&mut self.holding);
         let mut voters = Vec::new();
         for (shard, vote) in votes {
             let ballot = vote.map(|reply| Ballot::of(Outcome::of(&PREPARE, reply)));
