@@ -187,9 +187,13 @@ def test_peers_keep_a_running_node_and_accept_it_at_a_new_address_once_it_has_st
     assert len(status["nodes"]) == 3 and moved.client().get("key") == "value"
 
 
-@pytest.mark.parametrize("shards", [1, 3])
-def test_a_replica_with_writes_that_its_leader_has_lost_is_set_aside(make_cluster, tmp_path, shards):
-    cluster = make_cluster(3, cluster__shards=shards).start()
+@pytest.mark.parametrize(("shards", "meanwhile"), [(1, None), (3, None), (1, "compacted"), (1, "replaced")])
+def test_a_replica_with_writes_that_its_leader_has_lost_is_set_aside(make_cluster, tmp_path, shards, meanwhile):
+    settings = {
+        "compacted": {"storage__segment_size": "1MiB", "storage__snapshot_every": "1MiB"},
+        "replaced": {"cluster__down_after_ms": 3000},
+    }
+    cluster = make_cluster(3, cluster__shards=shards, **settings.get(meanwhile, {})).start()
     good, behind, restored = cluster.nodes
     restored.pause()
     shutil.copytree(restored.data, tmp_path / "old")
@@ -205,6 +209,18 @@ def test_a_replica_with_writes_that_its_leader_has_lost_is_set_aside(make_cluste
     (tmp_path / "old").rename(restored.data)
     behind.spawn()
     restored.start().client().set("later", 1)
+    if meanwhile == "compacted":
+        for _ in range(200):
+            restored.client().set("padding", "x" * 100_000)
+        restored.client().save()
+        for node in behind, restored:
+            cluster.stop(node)
+            cluster.restart(node)
+    elif meanwhile == "replaced":
+        cluster.add().start()
+        cluster.wait_for(
+            lambda now: [it["alive"] for it in now["shards"][0]["voters"]] == [True] * 3, "it is replaced", 60, behind
+        )
     good.spawn()
 
     def is_rebuilt(status):

@@ -17,6 +17,7 @@ mod membership;
 mod plan;
 mod resize;
 mod status;
+mod term_starts;
 mod zones;
 
 pub use base::field::DecodeError;
@@ -35,3 +36,4 @@ pub use resize::{
     AddedShard, Group, Layout, Next, Resize, ResizeChange, Resizing, SlotMove, Task, Wait, Work,
 };
 pub use status::{LogEnd, NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};
+pub use term_starts::TermStarts;

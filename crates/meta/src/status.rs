@@ -7,7 +7,7 @@ use base::layout::{
 };
 use base::{Incarnation, ReplicaId, ShardId, Timestamp, layout};
 
-use crate::{Membership, ObservedShard, Role};
+use crate::{Membership, ObservedShard, Role, TermStarts};
 
 /// The state of a node, as it says itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +69,8 @@ pub struct ReplicaStatus {
     pub data_bytes: u64,
     /// If it leads: the keys that are locked by transactions whose outcome is not known, as printable text.
     pub keys_in_doubt: Vec<String>,
+    /// Those of its log, if it leads.
+    pub term_starts: TermStarts,
     /// Present once it has had no leader for an election timeout.
     pub end: Option<LogEnd>,
 }
@@ -197,13 +199,12 @@ impl Layout<'_, ReplicaStatus> for Plain {
         <List>::put(&status.progress, out);
         <Optional>::put(&status.digest, out);
         Plain::put(&status.data_bytes, out);
-        match &status.end {
-            None => <Omitted<List>>::put(&status.keys_in_doubt, out),
-            Some(end) => {
-                <List>::put(&status.keys_in_doubt, out);
-                Plain::put(end, out);
-            }
+        if status.end.is_none() && status.term_starts == TermStarts::default() {
+            return <Omitted<List>>::put(&status.keys_in_doubt, out);
         }
+        <List>::put(&status.keys_in_doubt, out);
+        Plain::put(&status.term_starts, out);
+        <Optional>::put(&status.end, out);
     }
 
     fn read(fields: &mut Fields<'_>, _: &'static str) -> Decoded<ReplicaStatus> {
@@ -226,6 +227,7 @@ impl Layout<'_, ReplicaStatus> for Plain {
             digest: has(HAS_DIGEST).then(|| fields.read("digest")).transpose()?,
             data_bytes: <Appended>::read(fields, "size of the data")?,
             keys_in_doubt: <Omitted<List>>::read(fields, "key in doubt")?,
+            term_starts: <Appended>::read(fields, "starts of terms")?,
             end: <Optional>::read(fields, "end of the log")?,
             leads: has(LEADS),
             change_pending: has(CHANGE_PENDING),

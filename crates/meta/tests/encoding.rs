@@ -146,6 +146,7 @@ fn replica_status() -> impl Strategy<Value = ReplicaStatus> {
         busy: flags.1,
         data_bytes: !indices.0,
         keys_in_doubt: Vec::from_iter(leader.map(|it| it.0.to_string())),
+        term_starts: meta::TermStarts::default(),
         end: None,
         shard: ShardId(0),
         replica: ReplicaId(1),

@@ -181,6 +181,7 @@ fn statuses() {
             busy: has(0),
             data_bytes: 0x2f,
             keys_in_doubt: Vec::new(),
+            term_starts: meta::TermStarts::default(),
             end: None,
         }
     };

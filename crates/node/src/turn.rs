@@ -318,6 +318,10 @@ impl Turn {
             busy: self.is_busy(),
             data_bytes: self.memory.data_bytes as u64,
             keys_in_doubt: self.keys_in_doubt.clone(),
+            term_starts: match leads {
+                true => shard.term_starts().clone(),
+                false => meta::TermStarts::default(),
+            },
             end: self.log_end,
         })
     }
@@ -387,10 +391,8 @@ impl Turn {
             }
         }
         let is_free = matches!(self.worker, Worker::Idle | Worker::CaughtUp);
-        let may_replace = is_free && !self.shard.as_ref().is_some_and(Shard::awaits_set_aside);
-        let may_obey = |order: &mut Order| may_replace || !order.replaces_state();
-        for order in inputs.orders.extract_if(.., may_obey) {
-            self.obey(order, &mut clock, outside, out);
+        if !inputs.orders.is_empty() {
+            self.obey_all(&mut inputs.orders, is_free, &mut clock, outside, out);
         }
         self.note_leader();
         self.upkeep_is_due |= tick;

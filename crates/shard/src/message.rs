@@ -18,14 +18,14 @@
 //! sender's [`Suspicion`](crate::Suspicion).
 //!
 //! In format 3, the commit term of an answer is 2 if the sender has only its reserve left ([`Priority`](crate::Priority)), and that
-//! of entries is 1 if they may use the reserve.
+//! of entries is 1 if they may use the reserve. A snapshot's [`TermStarts`] follow its members.
 //!
 //! What follows is of newer minor versions and is ignored.
 
-use base::layout::Versioned;
+use base::layout::{Layout, Omitted, Versioned};
 use base::varint::{VarintError, put, put_bytes, take, take_bytes};
 use bytes::Bytes;
-use meta::Membership;
+use meta::{Membership, TermStarts};
 use raft::eraftpb::{Message, MessageType};
 use thiserror::Error;
 
@@ -82,6 +82,7 @@ pub(crate) struct Offer {
     pub(crate) index: u64,
     pub(crate) bytes: u64,
     pub(crate) membership: Membership,
+    pub(crate) term_starts: TermStarts,
 }
 
 /// Whether an encoded message is one of those that tell that somebody is there or that elect somebody: small, and
@@ -148,6 +149,7 @@ pub(crate) fn encode(message: &Message, offer: Option<&Offer>, out: &mut Vec<u8>
         let mut members = Vec::new();
         offer.membership.encode(&mut members);
         put_bytes(out, &members);
+        <Omitted>::put(&offer.term_starts, out);
     }
     Bytes::new()
 }
@@ -208,6 +210,7 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Result<(Message, Option<Offer>), Messa
             bytes: take(bytes)?,
             membership: Membership::decode(take_bytes(bytes)?)
                 .map_err(|_| MessageError::Field("membership"))?,
+            term_starts: <Omitted>::decode(bytes, "starts of terms").unwrap_or_default(),
         })
     } else {
         None
@@ -289,6 +292,7 @@ mod tests {
                 term: 1,
                 index: 2,
                 bytes: 3,
+                term_starts: TermStarts::default(),
                 membership: Membership::new([Member { replica: ReplicaId(4), node: NodeId(5), role: Role::Learner }]),
             });
             let mut bytes = Vec::new();

@@ -26,6 +26,7 @@ pub struct Recovery {
     keyspace: ShardState,
     map: Option<ClusterMap>,
     applied: u64,
+    term_starts: meta::TermStarts,
     /// The log goes on from another entry than the snapshot's last: it was written before the snapshot
     /// came from another replica, and what follows contradicts it.
     diverged: bool,
@@ -93,6 +94,7 @@ impl Recovery {
             keyspace,
             map: snapshot.map.clone(),
             applied: snapshot.index,
+            term_starts: snapshot.term_starts.clone(),
             diverged: false,
             gap: None,
             purged: 0,
@@ -110,6 +112,7 @@ impl Recovery {
             index: 0,
             membership: Membership::default(),
             map: None,
+            term_starts: meta::TermStarts::default(),
         };
         Recovery::new(config, &nothing, keyspace)
     }
@@ -250,6 +253,7 @@ impl Recovery {
         let untold = self.untold();
         let mut shard = Shard::start(self.config, self.log, self.applied, stamp, self.map, now);
         shard.note_untold(untold);
+        shard.term_starts = self.term_starts;
         Ok((shard, self.keyspace))
     }
 
@@ -312,6 +316,7 @@ impl Recovery {
                 }
             }
             self.applied = entry.index;
+            self.term_starts.note(entry.index, entry.term);
             self.log.compact(self.applied);
         }
     }

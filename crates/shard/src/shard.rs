@@ -68,6 +68,7 @@ pub struct Shard {
     applied: u64,
     /// See [`Shard::applied_term`]; reads need it to be the present one.
     applied_term: u64,
+    pub(crate) term_starts: meta::TermStarts,
     in_flight: InFlight,
     reads: Reads,
     follower_reads: follower_reads::FollowerReads,
@@ -189,6 +190,7 @@ impl Shard {
             committed: ApplyQueue::new(if found > applied { found } else { 0 }),
             applied,
             applied_term: 0,
+            term_starts: meta::TermStarts::default(),
             in_flight: InFlight::default(),
             reads: Reads::default(),
             follower_reads: follower_reads::FollowerReads::default(),
@@ -730,6 +732,7 @@ impl Shard {
             }
             self.applied = entry.index;
             self.applied_term = entry.term;
+            self.term_starts.note(entry.index, entry.term);
         }
         let job = job.or_else(|| self.begin_trial(effects));
         self.committed.is_suspended = job.is_some();
@@ -862,6 +865,7 @@ impl Shard {
             index: self.applied,
             membership: log.membership().clone(),
             map: self.map.clone(),
+            term_starts: self.term_starts.clone(),
         })
     }
 

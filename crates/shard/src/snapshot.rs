@@ -2,7 +2,7 @@
 
 use base::field::{Fields, put_value};
 use base::layout;
-use base::layout::{Last, Layout, Optional, Plain, Record, WithVersion};
+use base::layout::{Last, Layout, Omitted, Optional, Plain, Record, WithVersion};
 use meta::{ClusterMap, DecodeError, Membership};
 use thiserror::Error;
 
@@ -21,9 +21,11 @@ pub struct SnapshotMeta {
     pub membership: Membership,
     /// The map as of that entry; in shard 0 alone.
     pub map: Option<ClusterMap>,
+    /// Up to that entry. Formats 1 and 2 ignore them.
+    pub term_starts: meta::TermStarts,
 }
 
-layout!(SnapshotMeta { term, index, membership: Record<Last<WithVersion>>, map: Record<Optional<Last<WithVersion>>> });
+layout!(SnapshotMeta { term, index, membership: Record<Last<WithVersion>>, map: Record<Optional<Last<WithVersion>>>, term_starts: Omitted });
 
 /// The head of a snapshot cannot be read.
 #[derive(Debug, Error, PartialEq, Eq)]
@@ -61,6 +63,7 @@ impl SnapshotMeta {
             index: 1,
             membership,
             map,
+            term_starts: meta::TermStarts::default(),
         }
     }
 
@@ -108,6 +111,7 @@ impl SnapshotMeta {
             term: self.term,
             index: self.index,
             bytes,
+            term_starts: self.term_starts.clone(),
             membership: self.membership.clone(),
         }
     }
@@ -132,6 +136,7 @@ mod tests {
             index: 9,
             membership: Membership::new([member(1, Role::Voter), member(5, Role::Learner)]),
             map: None,
+            term_starts: meta::TermStarts::default(),
         };
         let mut bytes = Vec::new();
         meta.encode(&mut bytes);

@@ -306,7 +306,12 @@ fn no_key_is_locked_for_a_shard_that_is_known_to_be_silent() {
 fn an_arbiter_without_clients_notices_that_a_silent_shard_is_back() {
     let (mut cluster, mut mset) = (Cluster::new(), Vec::new());
     let id = commands::by_name(b"mset").unwrap().id;
-    commands::log::encode(&mut mset, id, base::Db::default(), &[b"a", b"1", b"b", b"1"]);
+    commands::log::encode(
+        &mut mset,
+        id,
+        base::Db::default(),
+        &[b"a", b"1", b"b", b"1"],
+    );
     let forward = |cluster: &Cluster| {
         support::finish(cluster, Batcher::arbitrate(cluster, 1, 0, &mset));
         let mut turns = 0..2;

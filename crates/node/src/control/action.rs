@@ -109,6 +109,8 @@ pub enum ShardOrder {
     },
     /// The cluster has this many shards now.
     Shards(u32),
+    /// That replica is about to be destroyed, and its leader has these terms.
+    Compare(ReplicaId, meta::TermStarts),
     /// This node no longer has that replica. May come again for one that is gone.
     Destroy {
         /// Which.

@@ -46,6 +46,7 @@ impl Control {
             index: added.index,
             membership,
             map: None,
+            term_starts: meta::TermStarts::default(),
         };
         is_due.then_some(ShardOrder::Found { replica, meta })
     }

@@ -246,6 +246,15 @@ impl Control {
             })
             .collect();
         for &(shard, replica) in &gone {
+            // It may hold writes that the others have lost while this node was down.
+            let own = self.replica_on(self.node(), shard, replica);
+            if map.is_current(shard, replica) && own.is_some_and(|it| it.commit > 0) {
+                let Some((_, leader)) = self.leading(shard) else {
+                    continue;
+                };
+                let order = ShardOrder::Compare(replica, leader.term_starts.clone());
+                actions.push(Action::Shard { shard, order });
+            }
             self.local.remove(&(shard, replica));
             actions.push(Action::Shard {
                 shard,

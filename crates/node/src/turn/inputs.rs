@@ -202,6 +202,8 @@ pub enum Order {
     Recover(shard::Survivors),
     /// See [`shard::Shard::note_set_aside`].
     SetAside(ReplicaId),
+    /// See [`shard::Shard::compare_with_leader`].
+    Compare(ReplicaId, meta::TermStarts),
     /// A snapshot of the replica is complete on this node's disk.
     SnapshotMade {
         /// Whose.
@@ -306,6 +308,7 @@ impl From<ShardOrder> for Order {
             ShardOrder::Create { replica } => Order::Create { replica },
             ShardOrder::Found { replica, meta } => Order::Found { replica, meta },
             ShardOrder::Shards(shards) => Order::Shards(shards),
+            ShardOrder::Compare(replica, terms) => Order::Compare(replica, terms),
             ShardOrder::Destroy { replica } => Order::Destroy { replica },
             ShardOrder::AddLearner { replica, node } => {
                 Order::Members(MemberChange::AddLearner { replica, node })

@@ -14,7 +14,25 @@ use crate::turn::outside::TurnClock;
 use crate::turn::{Order, Outputs, Outside, Turn};
 
 impl Turn {
-    pub(super) fn obey(
+    /// Leaves the orders that would replace a state which a job uses, or which is still to be set aside.
+    pub(super) fn obey_all(
+        &mut self,
+        orders: &mut Vec<Order>,
+        mut may_replace: bool,
+        clock: &mut TurnClock,
+        outside: &mut impl Outside,
+        out: &mut Outputs,
+    ) {
+        for order in std::mem::take(orders) {
+            may_replace &= !self.shard.as_ref().is_some_and(Shard::awaits_set_aside);
+            match may_replace || !order.replaces_state() {
+                true => self.obey(order, clock, outside, out),
+                false => orders.push(order),
+            }
+        }
+    }
+
+    fn obey(
         &mut self,
         order: Order,
         clock: &mut TurnClock,
@@ -64,6 +82,11 @@ impl Turn {
             Order::Recover(survivors) => {
                 if let Some(shard) = &mut self.shard {
                     shard.recover(survivors);
+                }
+            }
+            Order::Compare(replica, terms) => {
+                if let Some(shard) = self.shard.as_mut().filter(|it| it.replica() == replica) {
+                    shard.compare_with_leader(&terms);
                 }
             }
             Order::SetAside(replica) => {

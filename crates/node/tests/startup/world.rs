@@ -146,6 +146,7 @@ impl World {
             index: id.index,
             membership: Membership::new([sole, other]),
             map: None,
+            term_starts: meta::TermStarts::default(),
         };
         let mut keyspace = ShardState::new(3);
         let value = id.index.to_string();

@@ -11,7 +11,7 @@
 //!    quarantined. It is replaced once its state is set aside.
 
 use base::ReplicaId;
-use meta::Role;
+use meta::{Role, TermStarts};
 use raft::eraftpb::{Message, MessageType};
 use raft::{Ready, StateRole};
 
@@ -250,29 +250,51 @@ impl Shard {
         }
     }
 
-    /// Notices a leader whose log contradicts an entry that is committed here.
+    /// Those of the applied entries.
+    pub fn term_starts(&self) -> &TermStarts {
+        &self.term_starts
+    }
+
+    /// For a replica that was removed, and gets no more messages: has it [set aside](Shard::awaits_set_aside) if the leader's log
+    /// contradicts its own.
+    pub fn compare_with_leader(&mut self, theirs: &TermStarts) {
+        self.fork_if_contradicted(u64::MAX, theirs.entries(), Fork::SetAside);
+    }
+
     fn detect_fork(&mut self, message: &Message, offer: Option<&Offer>) {
-        let log = &self.raft.raft.raft_log;
-        let Ok(committed_term @ 1..) = log.term(log.committed) else {
-            return;
-        };
-        if self.tail.fork.is_some() || message.term < self.term() || message.term <= committed_term
-        {
+        if message.term < self.term() {
             return;
         }
         let first = offer.map_or((message.index, message.log_term), |it| (it.index, it.term));
         let entries = message.entries.iter().map(|it| (it.index, it.term));
-        let mut committed = entries
-            .chain([first])
-            .filter(|(index, term)| *index <= log.committed && *term > 0);
+        let compacted = offer.into_iter().flat_map(|it| it.term_starts.entries());
+        let fork = match message.reject_hint != 0 || self.is_voter() {
+            true => Fork::SetAside,
+            false => Fork::KeepForRescue,
+        };
+        self.fork_if_contradicted(message.term, entries.chain([first]).chain(compacted), fork);
+    }
+
+    /// Notices that one of a leader's entries, each an index and a term, contradicts one that is committed here.
+    fn fork_if_contradicted(
+        &mut self,
+        leader_term: u64,
+        entries: impl Iterator<Item = (u64, u64)>,
+        fork: Fork,
+    ) {
+        let log = &self.raft.raft.raft_log;
+        let Ok(committed_term @ 1..) = log.term(log.committed) else {
+            return;
+        };
+        if self.tail.fork.is_some() || leader_term <= committed_term {
+            return;
+        }
+        let mut committed = entries.filter(|(index, term)| *index <= log.committed && *term > 0);
         // The term of a compacted entry is unknown, but terms never fall along a log.
         if committed.any(|(index, term)| {
             term > committed_term || matches!(log.term(index), Ok(own @ 1..) if own != term)
         }) {
-            self.tail.fork = Some(match self.is_voter() || message.reject_hint != 0 {
-                true => Fork::SetAside,
-                false => Fork::KeepForRescue,
-            });
+            self.tail.fork = Some(fork);
             // Its last writes may have been acknowledged too, and no leader will tell. Other changes would affect the cluster.
             let is_data = |it: &_| {
                 !(entry::is_of_members(it) || entry::changes_map(it) || entry::moves_slots(it))

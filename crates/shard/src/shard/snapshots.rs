@@ -225,6 +225,7 @@ impl Shard {
         self.applied = meta.index;
         self.check = Check::default();
         self.applied_term = meta.term;
+        self.term_starts = meta.term_starts;
         self.time.note(keyspace.stamp());
         let map: Option<ClusterMap> = meta.map;
         if map.is_some() {

@@ -125,6 +125,7 @@ fn checks_and_snapshot_headers_keep_their_bytes() {
         index: 13,
         membership: meta::Membership::new([member]),
         map,
+        term_starts: meta::TermStarts::default(),
     });
     let encode = |header: crate::SnapshotMeta| written(|out| header.encode(out));
     check("snapshots", headers.map(encode), |bytes| {

@@ -161,6 +161,7 @@ impl World {
             index: 0,
             membership: Membership::default(),
             map: None,
+            term_starts: meta::TermStarts::default(),
         };
         let keyspace = bytes_of(&mut ShardState::new(5));
         self.insert(id, shard, load(&keyspace), (nothing, keyspace), Vec::new());

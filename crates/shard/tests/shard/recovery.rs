@@ -19,6 +19,7 @@ fn at(term: u64, index: u64, voters: &[u64]) -> Recovery {
         index,
         membership: members(voters),
         map: None,
+        term_starts: meta::TermStarts::default(),
     };
     Recovery::new(config(), &meta, ShardState::new(1))
 }

@@ -132,6 +132,7 @@ impl Toy {
             | ShardOrder::Hint { .. }
             | ShardOrder::Busy(_)
             | ShardOrder::Check(_)
+            | ShardOrder::Compare(..)
             | ShardOrder::Quarantine(_)
             | ShardOrder::Recover(_)
             | ShardOrder::Format(_)
@@ -168,6 +169,7 @@ impl Toy {
             busy: false,
             data_bytes: 0,
             keys_in_doubt: Vec::new(),
+            term_starts: meta::TermStarts::default(),
             end: None,
             shard,
             replica,
