@@ -212,7 +212,7 @@ def test_a_full_resync_deletes_only_what_the_import_wrote(make_redis, node, foll
     lose_the_backlog()
     assert "--flush" in follower.wait(1)
     assert target.get("own") == "1"
-    follow(url(server), [node], "--flush").wait_for("caught up").stop()
+    follow(url(server), [node], "--flush", "--force").wait_for("caught up").stop()
     assert target.keys() == ["kept"]
 
     # Another source is merged only on request, and a flush of the target starts over.
@@ -246,6 +246,20 @@ def test_following_again_after_the_cut_over_is_refused(make_redis, node, follow,
         refusal = imports(address, node, "--follow", *options, code=1)
         assert "since this import ended" in refusal and "--flush" not in refusal
     assert target.get("session") == "new"
+
+
+def test_a_cut_over_is_noticed_after_the_importer_was_killed(make_redis, node, follow):
+    server = make_redis(*OPTIONS)
+    source, target = server.client(), node.client()
+    source.set("session", "old")
+    follow(url(server), [node]).wait_for("caught up").kill()
+    wait_until(lambda: len(target.client_list()) == 1, "its last batch has ended")
+    target.mset({"session": "new", "own": 1})
+    source.delete("session")
+    assert "since this import ended" in imports(url(server), node, "--follow", code=1)
+    assert target.get("session") == "new"
+    follow(url(server), [node], "--force").wait_for("caught up").stop()
+    assert target.keys() == ["own"]
 
 
 def test_an_importer_that_dies_during_the_snapshot_starts_over(make_redis, node, follow):
@@ -308,7 +322,7 @@ def test_shards_that_are_a_batch_apart_resume(make_redis, make_node, follow):
     assert "--flush" in follower.wait(1)
     for n in range(20):
         source.incr(f"k{n}")
-    follower = follow(url(server), [node], "--flush").wait_for("caught up")
+    follower = follow(url(server), [node], "--flush", "--force").wait_for("caught up")
     assert "resuming" in follower.output()
     assert node.client(db=1).mget(f"once{n}" for n in range(20)) == ["1"] * 20
     assert_same(source, target)
@@ -316,10 +330,10 @@ def test_shards_that_are_a_batch_apart_resume(make_redis, make_node, follow):
     # Only one shard would refuse this one too, and the others must not apply their parts.
     target.set("own", 1)
     source.pipeline().flushall().set("a", 1).rename("a", "b").execute()
-    assert "--flush" in follow(url(server), [node]).wait(1)
+    assert "--flush" in follow(url(server), [node], "--force").wait(1)
     # `assert_same` writes and deletes the key "copy" on the source, and the follower may have stopped in between.
     assert set(target.keys()) - {b"copy"} == {b"own", *(b"k%d" % n for n in range(20))}
-    follow(url(server), [node], "--flush").wait_for("caught up")
+    follow(url(server), [node], "--flush", "--force").wait_for("caught up")
     assert_same(source, target)
 
 

@@ -97,6 +97,9 @@ pub struct ImportArgs {
     /// With --follow or an AOF: allow deleting keys that the import did not write, in the databases that it fills
     #[arg(long)]
     flush: bool,
+    /// With --follow: resume although clients have written to the target since, and let the source overwrite their data
+    #[arg(long)]
+    force: bool,
     /// Import an AOF that ends inside a command, as one can after a crash, up to that command
     #[arg(long)]
     allow_truncated: bool,

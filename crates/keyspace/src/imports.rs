@@ -69,10 +69,9 @@ impl Import {
         self.began = keyspace.versions.changes();
     }
 
-    /// A bit for each database that others have written to since the last batch, if the importer has ended or long been gone.
+    /// A bit for each database that others have written to since the last batch.
     pub fn written_since_end(&self, keyspace: &Keyspace) -> u16 {
-        let has_ended = self.held_until <= keyspace.stamp;
-        let is_written = |db: &Db| has_ended && keyspace.versions.marks(*db).0 > self.seen;
+        let is_written = |db: &Db| keyspace.versions.marks(*db).0 > self.seen;
         Db::all()
             .filter(is_written)
             .map(|db| 1 << db.number())

@@ -260,7 +260,7 @@ impl<'s> Batches<'s> {
             } else if text.starts_with("FOREIGN") {
                 bail!(
                     "the source flushed or swapped a database in which {target} has keys that the import did not \
-                     write: run again with --flush to allow that"
+                     write. If the applications have moved, the import is complete. Otherwise --flush --force deletes those keys"
                 );
             } else if !may_pass(&text) && !text.starts_with("UNCERTAIN") {
                 return Err(refused(&target.to_string(), "the import", &text));

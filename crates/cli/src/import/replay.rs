@@ -64,7 +64,7 @@ impl<'s> Replay<'s> {
         if !may_merge {
             bail!(
                 "the source must be loaded again, but database {db} of the target has keys that this import did not \
-                 write: run again with --flush to delete them"
+                 write. If the applications have moved, the import is complete. Otherwise --flush --force deletes those keys"
             );
         } else if !self.args.replace {
             bail!(
@@ -79,15 +79,15 @@ impl<'s> Replay<'s> {
     /// For a source that was followed before.
     ///
     /// # Errors
-    /// Clients have written to the target since. No flag overrides that, because the same command may have had it all along.
+    /// Clients have written to the target since. `--flush` does not override that, because the command may have had it all along.
     pub(super) fn check_no_cut_over(&self) -> Result<()> {
         let shards = self.batches.shards.iter();
         let written = shards.fold(0, |all, it| all | it.written_since_end) & self.scope;
-        if written != 0 {
+        if written != 0 && !self.args.force {
             bail!(
                 "clients have written to database {} of the target since this import ended, or it was resized, and following the source \
                  again would overwrite or delete their data; nothing was imported. If the applications have moved, \
-                 the import is complete. Otherwise import into an empty cluster",
+                 the import is complete. Otherwise import into an empty cluster, or add --force",
                 written.trailing_zeros()
             );
         }
