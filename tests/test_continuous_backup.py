@@ -174,6 +174,11 @@ def test_a_damaged_or_missing_object_is_named(make_node, tmp_path, key_file):
         assert f"{named} is missing" in archive.run("backup", "verify", code=3)
         assert f"{named} is missing" in archive.restore(target, "--flush", code=1)
         moved.rename(path)
+    before_last, at = sorted(archive.folder.glob("points/*/*"))[-2], after(archive.list()["points"][-2])
+    moved, named = before_last.rename(tmp_path / "moved"), before_last.name.split("-")[0] + "-* is missing"
+    assert named in archive.run("backup", "verify", code=3)
+    assert named in archive.restore(target, "--flush", "--at", at, code=1)
+    moved.rename(before_last)
     assert "no key file is given" in Archive(archive.folder).restore(target, "--flush", code=1)
     assert "no point can be read" in Archive(archive.folder).run("backup", "verify", code=1)
     assert "has no restore points" in Archive(tmp_path / "nothing").run("backup", "list", code=1)

@@ -52,7 +52,7 @@ impl Archive for Reader {
 
     fn select(&mut self, before: Option<Timestamp>) -> Result<Option<(Timestamp, u64)>> {
         let store = &self.store;
-        let Some(listed) = store.block_on(read::last_before(store, before))? else {
+        let Some(listed) = store.block_on(read::select(store, before))? else {
             return Ok(None);
         };
         let (time, point) = (listed.name.time, store.block_on(listed.fetch(store))?);

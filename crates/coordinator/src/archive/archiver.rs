@@ -343,9 +343,11 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         }
         let (name, shards) = self.with_chain(|chain| chain.point(cut, time));
         let format = (self.host.cluster()).map_or(0, |(_, format)| format.number().into());
+        let previous = self.with_chain(|chain| chain.newest.as_ref().map(|it| it.0));
         let point = Point {
             cluster,
             format,
+            previous: previous.unwrap_or_default(),
             shards,
         };
         let directory = format::directory_of(POINTS, self.period_of(time));

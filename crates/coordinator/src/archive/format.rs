@@ -13,7 +13,7 @@
 use std::fmt;
 
 use base::field::DecodeError;
-use base::layout::{Layout, List, Plain, Record, Repeated};
+use base::layout::{Appended, Layout, List, Plain, Record, Repeated};
 use base::{ClusterId, Db, ShardId, Timestamp, layout};
 use keyspace::LogPosition;
 use node::StoredEntry;
@@ -46,12 +46,15 @@ pub struct Point {
     pub format: u32,
     /// Shard 0 and the owners of slots, in ascending order.
     pub shards: Vec<ShardPoint>,
+    /// The time of the point before it, so that the loss of that one shows; zero for the first.
+    pub previous: Timestamp,
 }
 
 layout!(Point {
     cluster,
     format,
-    shards: List
+    shards: List,
+    previous: Appended
 });
 
 /// One shard of a [`Point`].
@@ -284,6 +287,7 @@ mod tests {
             cluster: ClusterId(1),
             format: 3,
             shards: vec![shard],
+            previous: time(14),
         };
         let name = |flush| PointName {
             time: time(1_750_000_005_000),

@@ -84,6 +84,35 @@ pub async fn last_before(
     Ok(None)
 }
 
+/// The point that a restore takes: as [`last_before`].
+///
+/// # Errors
+/// Also if the next point shows that a later one before that time is missing.
+pub async fn select(
+    objects: &impl Objects,
+    time: Option<Timestamp>,
+) -> Result<Option<ListedPoint>> {
+    let found = last_before(objects, time).await?;
+    let (Some(point), Some(time)) = (found, time) else {
+        return Ok(found);
+    };
+    let periods = format::periods(objects, POINTS).await?;
+    for period in periods.into_iter().filter(|it| *it >= point.period) {
+        let mut points = points_in(objects, period).await?.into_iter();
+        if let Some(next) = points.find(|it| it.name.time >= time) {
+            // This restore does not need it intact.
+            let previous = next.fetch(objects).await.ok().map(|it| it.previous);
+            let lost = previous.filter(|it| point.name.time < *it && *it < time);
+            return lost.map_or(Ok(found), |it| Err(missing_point(it)));
+        }
+    }
+    Ok(found)
+}
+
+fn missing_point(time: Timestamp) -> ArchiveError {
+    ArchiveError::Missing(format!("{POINTS}/*/{}-*", format::digits(time)))
+}
+
 /// The state of one shard of the point of that time. `progress` gets the size of each object that is read.
 ///
 /// # Errors
@@ -132,12 +161,19 @@ pub async fn verify(
         ..Verified::default()
     };
     let mut shards: BTreeMap<ShardId, Vec<Target>> = BTreeMap::new();
+    let times = BTreeSet::from_iter(listed.iter().map(|it| it.name.time));
+    // Retention deletes the oldest ones.
+    let is_lost = |time: &Timestamp| times.first() < Some(time) && !times.contains(time);
     for chunk in listed.chunks(4 * PREFETCHED) {
         let fetches = chunk.iter().map(async |it| (it, it.fetch(objects).await));
         let mut fetched = crate::host::join_all(fetches).await;
         fetched.sort_by_key(|(listed, _)| listed.name.time);
         for (listed, point) in fetched {
             let time = listed.name.time;
+            let lost = point.as_ref().ok().map(|it| it.previous).filter(is_lost);
+            verified
+                .faults
+                .extend(lost.map(|it| (it, missing_point(it))));
             for shard in verified.note(time, point)?.iter().flat_map(|it| &it.shards) {
                 let targets = shards.entry(shard.shard).or_default();
                 let base = match targets.last().filter(|it| *it.base == shard.base) {
