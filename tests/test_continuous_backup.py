@@ -19,6 +19,7 @@ from support.resp import Closed, Connection, ReplyError
 from support.sizes import FULL
 from support.waiting import wait_until
 from support.web import metrics
+from test_recovery import copy_directory
 
 ACCOUNTS = [f"account:{number}" for number in range(20)]
 LIBRARY = "#!lua name=lib\nredis.register_function('f', function() return 42 end)"
@@ -61,12 +62,15 @@ def after(point):
 def test_every_point_has_the_total_through_kills_a_resize_and_the_loss_of_all_disks(s3, make_cluster, make_node, key_file):
     archive = s3.archive(key_file=key_file)
     cluster = make_cluster(3, cluster__shards=2, **archive.settings)
-    cluster.start().nodes[0].client().mset(dict.fromkeys(ACCOUNTS, 1000))
+    cluster.start().nodes[0].client().mset(dict.fromkeys(ACCOUNTS, 1000) | {"history": "long"})
     funded, stop = time.time(), Event()
     with ThreadPoolExecutor() as pool:
         clients = [pool.submit(transfer, cluster, number, stop) for number in range(3)]
         try:
             wait_for_point(cluster.nodes[0])
+            mistake = datetime.now(UTC).isoformat()
+            # Every point still has the total, but only earlier ones have `history`.
+            cluster.nodes[0].client().pipeline().flushall().mset(dict.fromkeys(ACCOUNTS, 1000)).execute()
             # The first one runs the backup.
             for shard in 0, 1:
                 leader = cluster.leader(shard)
@@ -80,7 +84,11 @@ def test_every_point_has_the_total_through_kills_a_resize_and_the_loss_of_all_di
                 done = run("shard", "resize", shards, "--address", address, cwd="/", timeout=120)
                 assert done.returncode == 0, done
                 wait_for_point(cluster.nodes[0])
-            ended = float(cluster.nodes[0].client().get("clock"))
+            client = cluster.nodes[0].client()
+            # The worst moment is just before the next point.
+            archived = backup_status(cluster.nodes[0])["newest_point_unix_ms"] / 1000
+            wait_until(lambda: float(client.get("clock")) > archived + 4.5, "a point is nearly due", 60)
+            ended = float(client.get("clock"))
             for node in cluster.nodes:
                 node.kill()
                 node.wipe()
@@ -92,14 +100,16 @@ def test_every_point_has_the_total_through_kills_a_resize_and_the_loss_of_all_di
     listed, target = archive.list(), make_node(cluster__shards=5).start()
     # The spacing of 10 s is a matter of speed, so only the full run asks for it.
     longest = max((seconds_of(gap["to"]) - seconds_of(gap["from"]) for gap in listed["gaps"]), default=0)
-    assert longest <= (0 if FULL else 30) and listed["flushes"] == [], listed
+    assert longest <= (0 if FULL else 30) and len(listed["flushes"]) == 1, listed
+    archive.restore(target, "--at", mistake)
+    assert target.client().get("history") == "long"
     points = [point for point in listed["points"] if seconds_of(point) > funded]
     assert len(points) >= 5
     for point in points:
         assert point in archive.restore(target, "--flush", "--at", after(point))
         assert sum(map(int, target.client().mget(ACCOUNTS))) == 20_000, point
         assert float(target.client().get("clock") or 0) <= seconds_of(point) + 0.001
-    assert ended - float(target.client().get("clock")) < 15
+    assert ended - float(target.client().get("clock")) < 15 and target.client().get("history") is None
     assert archive.run("backup", "verify", "--json")["faults"] == []
     assert not any(b"account:" in path.read_bytes() for path in archive.folder.rglob("*") if path.is_file())
 
@@ -274,6 +284,24 @@ def test_an_archive_has_one_cluster_and_begins_again_if_it_is_emptied(make_node,
     target = make_node().start()
     archive.restore(target)
     assert target.client().get("whose") == "owner"
+
+
+def test_a_clone_that_cannot_reach_its_original_stays_out_of_the_archive(make_node, tmp_path):
+    archive = Archive(tmp_path / "archive")
+    original = make_node(node__name="n1", discovery__secret="that of production", **archive.settings).start()
+    original.client().set("whose", "original")
+    wait_for_point(original)
+    # With another secret, it does not find its original.
+    clone = make_node(discovery__secret="that of a restore drill", **archive.settings)
+    copy_directory(original, clone)
+    assert clone.start().client().set("whose", "clone", get=True) == "original"
+    wait_until(lambda: "so one is a copy" in ((backup_status(clone) or {}).get("error") or ""), "it is refused", 60)
+    original.kill()
+    wait_for_point(original.start())
+    target = make_node().start()
+    for point in archive.list()["points"]:
+        archive.restore(target, "--flush", "--at", after(point))
+        assert target.client().get("whose") != "clone"
 
 
 @pytest.mark.parametrize("slip", ["directory", "key", "url"])

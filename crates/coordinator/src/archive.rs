@@ -12,7 +12,7 @@ mod retention;
 mod upload;
 
 use std::sync::Mutex;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use base::{ClusterId, Format, ShardId};
@@ -117,6 +117,8 @@ pub struct Archive<O> {
     schedule: Schedule,
     /// The last [`format::Owner::id`] that this node has found in its store.
     seen_id: AtomicU64,
+    /// A node of this cluster has seen that no copy of the cluster writes here. Nodes pass it on, and none stores it.
+    is_sole_writer: AtomicBool,
     /// The archiver's last report, and when it came.
     heard: Mutex<Option<(Duration, upload::Report)>>,
 }
@@ -129,6 +131,7 @@ impl<O> Archive<O> {
             url,
             schedule,
             seen_id: AtomicU64::new(0),
+            is_sole_writer: AtomicBool::new(false),
             heard: Mutex::default(),
         }
     }

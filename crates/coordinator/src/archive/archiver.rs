@@ -6,10 +6,13 @@
 //! - *Reports* tell all nodes how far the archive is. Each keeps the rest of its logs, and shows the state.
 //!
 //! Nothing is stored outside the archive: a new leader continues from the newest point. A deposed one may still add points.
+//!
+//! A copy of all nodes has the cluster's id. So after a start of all nodes, cuts wait until nobody else has added a point for a while.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base::layout::{Layout, Plain};
@@ -57,6 +60,7 @@ struct Moment {
 /// What the archive has, as far as this archiver builds on it.
 struct Chain {
     id: u64,
+    opened_at: Duration,
     /// The time and the shards of the newest point.
     newest: Option<(Timestamp, Vec<ShardPoint>)>,
     /// The time in the newest name.
@@ -121,6 +125,7 @@ pub async fn run<H: ArchiveHost>(host: &H, seed: u64) -> Infallible {
         last_cut: Cell::default(),
         late_since: Cell::default(),
         failing: RefCell::default(),
+        foreign: Cell::default(),
     };
     let writing = join(archiver.take_cuts(), archiver.store_points());
     let (never, _) = join(writing, join(archiver.keep_up(), archiver.report())).await;
@@ -151,6 +156,8 @@ struct Archiver<'h, H: ArchiveHost> {
     late_since: Cell<Option<Duration>>,
     /// The nodes whose upload has failed in this period. They are asked last.
     failing: RefCell<BTreeSet<NodeId>>,
+    /// How often it has found points that others had added meanwhile.
+    foreign: Cell<u32>,
 }
 
 impl<H: ArchiveHost> Archiver<'_, H> {
@@ -227,7 +234,11 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             let cut = self.cuts.borrow().front().cloned();
             let is_open = self.chain.borrow().is_some();
             let outcome = match cut {
-                _ if !is_open => self.open(cluster).await,
+                _ if !is_open => self.open(cluster).await.inspect(|()| {
+                    let url = &self.archive.url;
+                    info!(url, "this node runs the continuous backup");
+                }),
+                _ if !self.is_sole_writer() => self.watch_for_writers(cluster).await,
                 Some(cut) => self.store_point(cluster, &cut).await.map(|()| {
                     self.cuts.borrow_mut().retain(|it| it.began > cut.began);
                 }),
@@ -279,6 +290,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             // Of two clusters that claim it at once, at least one sees the other.
             is_claimed().await?;
         }
+        (self.archive.is_sole_writer).fetch_or(is_new, Ordering::Relaxed);
         let Owner { id } = format::fetch(objects, name).await?;
         let (shards, now) = (point.map(|it| it.shards), self.host.monotonic());
         let track = |it: &ShardPoint| {
@@ -288,15 +300,56 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         let clock = last.map_or(Timestamp::ZERO, |it| it.name.time);
         self.chain.replace(Some(Chain {
             id,
+            opened_at: now,
             tracks: shards.iter().flatten().map(track).collect(),
             newest: shards.map(|shards| (clock, shards)),
             clock,
         }));
-        info!(
-            url = self.archive.url,
-            "this node runs the continuous backup"
-        );
         Ok(())
+    }
+
+    fn is_sole_writer(&self) -> bool {
+        self.archive.is_sole_writer.load(Ordering::Relaxed)
+    }
+
+    /// Looks once whether the archive has been quiet for long enough.
+    async fn watch_for_writers(&self, cluster: ClusterId) -> Result<()> {
+        let (schedule, url) = (&self.archive.schedule, &self.archive.url);
+        self.host.sleep(schedule.interval / 10).await;
+        let (known, since) = self.with_chain(|chain| (chain.clock, chain.opened_at));
+        let quiet = self.host.monotonic().saturating_sub(since);
+        // Nobody can add a point while the store fails.
+        let restart = |_: &_| self.with_chain(|chain| chain.opened_at = self.host.monotonic());
+        let last = read::last_before(&self.archive.objects, None)
+            .await
+            .inspect_err(restart)?;
+        // One may be the last of this cluster's previous archiver.
+        let has_rival = || self.foreign.get() > 1;
+        if last.is_some_and(|it| it.name.time > known) {
+            self.open(cluster).await?;
+            self.foreign.update(|it| it.saturating_add(1));
+        } else if quiet
+            >= if has_rival() {
+                schedule.period
+            } else {
+                2 * schedule.interval
+            }
+        {
+            if has_rival() {
+                // The newest point is of another history.
+                self.with_chain(|chain| chain.tracks.clear());
+            }
+            self.archive.is_sole_writer.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
+        if !has_rival() {
+            return Ok(());
+        }
+        self.cuts.take();
+        Err(unavailable(format_args!(
+            "another cluster with this one's id writes to {url}, so one is a copy; remove the copy's backup.url. \
+             This one continues an hour after the other's last point, or at once with a new backup.url"
+        )))
     }
 
     /// Runs `work` with the chain, which the loop of points has opened.
@@ -480,6 +533,9 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         let mut pruned_in = None;
         loop {
             let outcome = async {
+                if !self.is_sole_writer() {
+                    return Ok(());
+                }
                 self.prune(&mut pruned_in).await?;
                 self.replace_base().await
             };
@@ -542,7 +598,10 @@ impl<H: ArchiveHost> Archiver<'_, H> {
                 let (id, call) = self.next_report();
                 let asked = host.calls().reachable();
                 let asked = asked.map(|node| within(host, SECOND, self.ask(node, id, &call)));
-                let mut answers = join_all(asked).await.into_iter().flatten();
+                let answers = join_all(asked).await;
+                let is_known = answers.contains(&Some(Ok(Answer::Done(1))));
+                (self.archive.is_sole_writer).fetch_or(is_known, Ordering::Relaxed);
+                let mut answers = answers.into_iter().flatten();
                 self.note(Loop::Reports, answers.try_for_each(|it| it.map(drop)));
             }
             self.follow_report();
@@ -554,6 +613,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         let (chain, heard) = (self.chain.borrow(), lock(&self.archive.heard));
         let mut report = heard.as_ref().map(|it| it.1.clone()).unwrap_or_default();
         report.error = self.errors.iter().find_map(|it| it.borrow().clone());
+        report.is_sole_writer = self.is_sole_writer();
         if let Some(chain) = &*chain {
             // A successor continues from the newest point, whatever else has been uploaded.
             let shards = chain.newest.iter().flat_map(|(_, shards)| shards);

@@ -30,12 +30,15 @@ pub(super) struct Report {
     pub(super) error: Option<String>,
     /// The archive has each shard's log up to this index.
     pub(super) archived: BTreeMap<ShardId, u64>,
+    /// See [`Archive::is_sole_writer`].
+    pub(super) is_sole_writer: bool,
 }
 
 layout!(Report {
     newest: OrZero,
     error: OrZero,
-    archived: List
+    archived: List,
+    is_sole_writer
 });
 
 /// It follows the [`Owner::id`] of the archive, which is 0 while the archiver does not know it.
@@ -56,7 +59,7 @@ tagged!(Call, "archive call", {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// With the size of the entries, if any were asked for.
+    /// With the size of the entries, if any were asked for. For a report, 1 if [`Archive::is_sole_writer`].
     Done(u64),
     Base(Base),
     /// The replica's log does not have these entries, and never will.
@@ -88,7 +91,12 @@ async fn answer<H: ArchiveHost>(
     }
     check_store(host, archive, id).await?;
     match call {
-        Call::Report(_) => Ok(Answer::Done(0)),
+        Call::Report(Report { is_sole_writer, .. }) => {
+            let knew = archive
+                .is_sole_writer
+                .fetch_or(is_sole_writer, Ordering::Relaxed);
+            Ok(Answer::Done(knew.into()))
+        }
         Call::Log(shard, ..) | Call::Base(shard, ..) if shard.0 >= host.shard_count() => {
             Err(unavailable("it does not know the shard yet"))
         }
