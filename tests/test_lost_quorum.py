@@ -2,6 +2,7 @@
 
 import itertools
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -10,7 +11,7 @@ from support.cluster import shard_of, voters
 from support.node import run
 from support.resp import ReplyError
 from support.waiting import wait_until
-from test_recovery import address, restore
+from test_recovery import address, restore, transfer
 
 KEYS = {f"key:{number}": str(number) for number in range(600)}
 
@@ -94,6 +95,32 @@ def test_five_nodes_are_rescued_and_recovered_after_two_voters_are_lost(make_clu
     cluster.wait_until_ok()
     survivor.kill()
     assert cluster.wait_until_led().running()[0].client().mget(KEYS) == ["new"] * len(KEYS)
+
+
+def test_a_recovery_settles_the_transactions_of_a_lost_coordinator(make_cluster):
+    cluster = filled(make_cluster, 3, 4)
+    survivor, coordinator, first = cluster.nodes
+    # From now on, nothing commits without the survivor.
+    first.kill()
+    cluster.wait_until_led()
+    accounts, acknowledged = [f"account:{number}" for number in range(64)], [0] * 8
+    coordinator.client().mset(dict.fromkeys(accounts, 100))
+    with ThreadPoolExecutor(8) as pool:
+        try:
+            for client in range(8):
+                pool.submit(transfer, coordinator, accounts, acknowledged, client)
+            wait_until(lambda: sum(acknowledged) > 100, "the clients are at work", 60)
+        finally:
+            lose(cluster, [coordinator])
+    # An operator who was interrupted after the first step starts over.
+    plan = json.loads(run("recover", "--dry-run", "--json", "--address", address(survivor), cwd=survivor.folder).stdout)
+    survivor.client().execute_command("PICCOLO RECOVER CONFIRM", *(it["id"] for it in plan["lost"]))
+    assert "has a quorum again" in recover(survivor, "--yes")
+    restored = survivor.client()
+    assert sum(map(int, restored.mget(accounts))) == 6400
+    for client, count in enumerate(acknowledged):
+        assert int(restored.get(f"done:{client}") or 0) - count in (0, 1)
+    wait_until(lambda: restored.info("stats")["lock_holders"] == 0, "no lock remains")
 
 
 def test_a_survivor_that_lags_keeps_the_settings_that_other_nodes_know(make_cluster, make_node, tmp_path):

@@ -60,24 +60,25 @@ def test_stopped_nodes_are_imported_whole_and_left_unchanged(make_cluster, make_
     assert files_of(cluster.nodes) == before
 
 
+def transfer(node, accounts, acknowledged, client):
+    with suppress(Closed, OSError, ReplyError), node.connect() as connection:
+        for turn in itertools.count(client):
+            connection.call("MULTI")
+            connection.call("DECRBY", accounts[turn % 64], 7)
+            connection.call("INCRBY", accounts[turn * 5 % 61], 7)
+            connection.call("INCR", f"done:{client}")
+            acknowledged[client] = connection.call("EXEC")[2]
+
+
 def test_transfers_and_a_resize_in_progress_are_settled(make_cluster, make_node):
     cluster = make_cluster(3, cluster__shards=4).start()
     accounts, acknowledged = [f"account:{number}" for number in range(64)], [0] * 8
     first = cluster.nodes[0].client()
     first.mset(dict.fromkeys(accounts, 100) | {f"key:{number}": "x" * 1000 for number in range(10_000)})
 
-    def transfer(client):
-        with suppress(Closed, OSError, ReplyError), cluster.nodes[client % 3].connect() as connection:
-            for turn in itertools.count(client):
-                connection.call("MULTI")
-                connection.call("DECRBY", accounts[turn % 64], 7)
-                connection.call("INCRBY", accounts[turn * 5 % 61], 7)
-                connection.call("INCR", f"done:{client}")
-                acknowledged[client] = connection.call("EXEC")[2]
-
     with ThreadPoolExecutor(len(acknowledged)) as pool:
         try:
-            clients = [pool.submit(transfer, client) for client in range(len(acknowledged))]
+            clients = [pool.submit(transfer, cluster.nodes[it % 3], accounts, acknowledged, it) for it in range(8)]
             wait_until(lambda: "true" in first.execute_command("PICCOLO SHARD RESIZE 2"), "the resize begins")
             cluster.wait_for(lambda status: shard_of(status, 0)["slots"] != [[0, 4095]], "slots move")
             wait_until(lambda: all(acknowledged), "all clients are at work")
