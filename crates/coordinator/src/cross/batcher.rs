@@ -1,12 +1,13 @@
 //! Runs the cross-shard requests of one thread's connections together (format 3). See ADR 39.
 //!
 //! Connections add their commands to a `draft` as its `member`s. One batch of `writes` at a time collects its votes, and one of
-//! `reads` is in flight. The next batch takes all that has arrived meanwhile, so no timer delays a request.
+//! `reads` is in flight. The `lane` of each kind decides when the next one begins.
 //! Members with hot keys go to the `arbiter`, and then are `queued` together. Large batches of reads also go to `followers`.
 
 pub(crate) mod arbiter;
 mod draft;
 pub(crate) mod followers;
+mod lane;
 pub(super) mod member;
 pub(super) mod queued;
 mod reads;
@@ -28,8 +29,8 @@ use shard::{Commands, HangUp};
 use self::arbiter::Contention;
 use self::draft::Draft;
 use self::followers::Followers;
+use self::lane::Lane;
 use super::commit::with_ids;
-use super::silence::Silence;
 use super::{contenders, send_all};
 use crate::Host;
 use crate::host::InFlight;
@@ -72,16 +73,6 @@ pub struct Batcher {
     waker: RefCell<Option<Waker>>,
 }
 
-/// The batches of one kind.
-#[derive(Default)]
-pub(super) struct Lane {
-    /// Members join the last one.
-    drafts: RefCell<VecDeque<Draft>>,
-    /// The next batch waits for the one before.
-    is_busy: Cell<bool>,
-    pub(super) silence: Silence,
-}
-
 enum Job {
     Write(Draft),
     Read(Draft),
@@ -89,14 +80,6 @@ enum Job {
     Contend(contenders::Task),
     Probe(ShardId),
     Flush,
-}
-
-impl Lane {
-    fn next(&self) -> Option<Draft> {
-        let draft = (!self.is_busy.get()).then(|| self.drafts.borrow_mut().pop_front())??;
-        self.is_busy.set(true);
-        Some(draft)
-    }
 }
 
 impl Batcher {

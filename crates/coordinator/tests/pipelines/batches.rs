@@ -66,6 +66,34 @@ fn all_connections_share_two_rounds_even_with_the_same_keys() {
 }
 
 #[test]
+fn after_a_slow_round_a_batch_waits_for_the_members_of_the_last_unless_they_are_few() {
+    for (clients, round_ms, waits) in [(16, 5, true), (16, 1, false), (4, 5, false)] {
+        let mut cluster = Cluster::new();
+        cluster.fault = Box::new(move |cluster, _, _, _| {
+            (cluster.monotonic).update(|it| it + Duration::from_millis(round_ms) / 2);
+            None
+        });
+        let (mut sessions, mut talks) = (sessions(2 * clients), Vec::new());
+        let (mut sessions, mut batcher) = (sessions.iter_mut(), Box::pin(Batcher::run(&cluster)));
+        let context = &mut std::task::Context::from_waker(std::task::Waker::noop());
+        let mut commits_with = |count| {
+            for session in sessions.by_ref().take(count) {
+                let mut talk = Box::pin(cluster.talk(session, "mset a 1 b 1"));
+                assert!(talk.as_mut().poll(context).is_pending());
+                talks.push(talk);
+            }
+            if cluster.batcher.has_work() {
+                let Poll::Pending = batcher.as_mut().poll(context);
+            }
+            cluster.requests() == "batch-stage batch-stage run run"
+        };
+        assert!(commits_with(clients));
+        assert_eq!(commits_with(1), !waits);
+        assert!(commits_with(clients - 1));
+    }
+}
+
+#[test]
 fn a_locked_key_holds_back_only_the_rest_of_its_own_pipeline() {
     let (mut cluster, mut claim) = (Cluster::new(), Claim::default());
     claim.add(Some(b"{b}locked"), Mode::Exclusive);

@@ -22,7 +22,7 @@ pub(super) struct Draft {
     pub(super) parts: BTreeMap<ShardId, Part>,
     pub(super) members: Vec<Member>,
     units: Vec<Unit>,
-    items: usize,
+    pub(super) items: usize,
     size_bytes: usize,
 }
 

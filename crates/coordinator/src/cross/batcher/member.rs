@@ -117,7 +117,7 @@ pub(crate) async fn run<'c>(
         }
         mailbox
     };
-    if !lane.is_busy.get() {
+    if lane.is_due() {
         batcher.wake();
     }
     let answer = mailbox.answer().await;

@@ -10,7 +10,7 @@ use super::draft::Draft;
 use super::impatient;
 use crate::Host;
 use crate::cross::request;
-use crate::host::{InFlight, within};
+use crate::host::{InFlight, join, within};
 
 pub(super) async fn run(host: &impl Host, mut draft: Draft) {
     let (tokens, lane) = (&host.batcher().tokens, &host.batcher().reads);
@@ -37,6 +37,7 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
             lane.silence.ask(host, shard, commands).await
         }
     };
+    let (start, members) = (host.monotonic(), draft.members.len());
     let mut requests: InFlight<_> = awaited.iter().map(read).collect();
     let mut take_all = async |awaited: &mut Vec<ShardId>| {
         while !requests.is_empty() {
@@ -47,9 +48,14 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
         }
     };
     within(host, timeout, take_all(&mut awaited)).await;
-    lane.is_busy.set(false);
+    let next = lane.end_round(
+        host,
+        members,
+        host.monotonic().saturating_sub(start) / 2,
+        usize::MAX,
+    );
     (awaited.iter()).for_each(|shard| lane.silence.set(*shard, true));
-    take_all(&mut awaited).await;
+    join(take_all(&mut awaited), next).await;
     draft.end(None);
 }
 

@@ -18,6 +18,9 @@ use crate::cross::transaction::TIMEOUT_MS;
 use crate::cross::{Call, request, send, send_all};
 use crate::host::{InFlight, join};
 
+/// A larger batch loses more to conflicts with those of other nodes than it saves in messages.
+const AWAITED_COMMANDS: usize = 160;
+
 /// The yes votes.
 #[derive(Default)]
 struct Tally {
@@ -46,9 +49,12 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
         impatient(&mut commands);
         lane.silence.ask(host, *shard, commands)
     };
+    let start = host.monotonic();
     let mut late: InFlight<_> = shards.iter().map(stage).collect();
     let votes = commit::collect(host, &mut late, lane.silence.timeout(&shards)).await;
-    lane.is_busy.set(false);
+    // Its members need another round, and then some time to send again.
+    let time = host.monotonic().saturating_sub(start) * 3 / 2;
+    let next = lane.end_round(host, draft.members.len(), time, AWAITED_COMMANDS);
     let missing = (shards.iter()).filter(|it| votes.iter().all(|vote| vote.0 != **it));
     silent.extend(missing.inspect(|it| lane.silence.set(**it, true)));
     for shard in silent {
@@ -73,7 +79,11 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
             held.for_each(|(shard, _)| releases.push(release(*shard)));
         }
     };
-    join(tally.decide(host, id, &mut draft), release_others).await;
+    join(
+        join(tally.decide(host, id, &mut draft), release_others),
+        next,
+    )
+    .await;
 }
 
 fn may_hold(vote: &Result<Reply<'_>, Refusal>) -> bool {
