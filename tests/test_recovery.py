@@ -188,7 +188,9 @@ def test_peers_keep_a_running_node_and_accept_it_at_a_new_address_once_it_has_st
     assert len(status["nodes"]) == 3 and moved.client().get("key") == "value"
 
 
-@pytest.mark.parametrize(("shards", "meanwhile"), [(1, None), (3, None), (1, "compacted"), (1, "replaced")])
+@pytest.mark.parametrize(
+    ("shards", "meanwhile"), [(1, None), (3, None), (1, "elected"), (1, "compacted"), (1, "replaced")]
+)
 def test_a_replica_with_writes_that_its_leader_has_lost_is_set_aside(make_cluster, tmp_path, shards, meanwhile):
     settings = {
         "compacted": {"storage__segment_size": "1MiB", "storage__snapshot_every": "1MiB"},
@@ -196,10 +198,15 @@ def test_a_replica_with_writes_that_its_leader_has_lost_is_set_aside(make_cluste
     }
     cluster = make_cluster(3, cluster__shards=shards, **settings.get(meanwhile, {})).start()
     good, behind, restored = cluster.nodes
+    if meanwhile == "elected":
+        behind = cluster.wait_until_ok().leader()
+        good, restored = cluster.others(behind)
     restored.pause()
     shutil.copytree(restored.data, tmp_path / "old")
     restored.resume()
-    cluster.wait_until_ok().stop(behind)
+    cluster.wait_until_ok()
+    # Neither a killed leader nor the copy knows of the next term.
+    behind.kill() if meanwhile == "elected" else cluster.stop(behind)
     cluster.wait_until_led()
     for _ in range(50):
         good.client().incr("counter")
@@ -210,7 +217,10 @@ def test_a_replica_with_writes_that_its_leader_has_lost_is_set_aside(make_cluste
     (tmp_path / "old").rename(restored.data)
     behind.spawn()
     restored.start().client().set("later", 1)
-    if meanwhile == "compacted":
+    if meanwhile == "elected":
+        for _ in range(100):
+            restored.client().set("later", 1)
+    elif meanwhile == "compacted":
         for _ in range(200):
             restored.client().set("padding", "x" * 100_000)
         restored.client().save()

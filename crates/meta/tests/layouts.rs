@@ -208,6 +208,7 @@ fn statuses() {
         share: 0x43,
         is_member: true,
     });
+    leaderless.replicas[0].term_starts.note(0x44, 0x45);
     let encode = |status: NodeStatus| written(|out| status.encode(out));
     check(
         "statuses",

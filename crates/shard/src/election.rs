@@ -79,6 +79,11 @@ impl Election {
         true
     }
 
+    /// More than the elections that a restored disk is likely to have missed; random, in case one of those has skipped too.
+    pub(crate) fn terms_to_skip(&mut self) -> u64 {
+        100 + self.rng.draw() % 100
+    }
+
     /// A time from zero to that one.
     fn some_of(&mut self, most: Duration) -> Duration {
         let drawn = self.rng.draw() % 1024;

@@ -19,6 +19,7 @@
 //!
 //! In format 3, the commit term of an answer is 2 if the sender has only its reserve left ([`Priority`](crate::Priority)), and that
 //! of entries is 1 if they may use the reserve. A snapshot's [`TermStarts`] follow its members.
+//! The reject hint of a vote is 1 if the election is to skip terms.
 //!
 //! What follows is of newer minor versions and is ignored.
 

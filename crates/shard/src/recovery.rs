@@ -253,7 +253,7 @@ impl Recovery {
         let untold = self.untold();
         let mut shard = Shard::start(self.config, self.log, self.applied, stamp, self.map, now);
         shard.note_untold(untold);
-        shard.term_starts = self.term_starts;
+        shard.restore_terms(self.term_starts);
         Ok((shard, self.keyspace))
     }
 

@@ -68,7 +68,7 @@ pub struct Shard {
     applied: u64,
     /// See [`Shard::applied_term`]; reads need it to be the present one.
     applied_term: u64,
-    pub(crate) term_starts: meta::TermStarts,
+    term_starts: meta::TermStarts,
     in_flight: InFlight,
     reads: Reads,
     follower_reads: follower_reads::FollowerReads,

@@ -2,7 +2,7 @@
 
 use base::field::{Fields, put_value};
 use base::layout;
-use base::layout::{Last, Layout, Omitted, Optional, Plain, Record, WithVersion};
+use base::layout::{Appended, Last, Layout, Optional, Plain, Record, WithVersion};
 use meta::{ClusterMap, DecodeError, Membership};
 use thiserror::Error;
 
@@ -25,7 +25,7 @@ pub struct SnapshotMeta {
     pub term_starts: meta::TermStarts,
 }
 
-layout!(SnapshotMeta { term, index, membership: Record<Last<WithVersion>>, map: Record<Optional<Last<WithVersion>>>, term_starts: Omitted });
+layout!(SnapshotMeta { term, index, membership: Record<Last<WithVersion>>, map: Record<Optional<Last<WithVersion>>>, term_starts: Appended });
 
 /// The head of a snapshot cannot be read.
 #[derive(Debug, Error, PartialEq, Eq)]

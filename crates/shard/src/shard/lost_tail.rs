@@ -9,6 +9,8 @@
 //! 4. A suspect's votes carry its suspicion, and [`Ballot`] decides what they are worth.
 //! 5. If a majority lost committed entries, a replica that still has them is forked. It acknowledges nothing more, and is
 //!    quarantined. It is replaced once its state is set aside.
+//! 6. A restored disk has also forgotten terms, and forks within one term cannot be seen. So an election skips many terms if it
+//!    rests on a replica that has had no leader since it started.
 
 use base::ReplicaId;
 use meta::{Role, TermStarts};
@@ -33,6 +35,8 @@ pub(super) struct LostTail {
     /// The term in which this leader stepped down to campaign again.
     renews: Option<u64>,
     fork: Option<Fork>,
+    /// This replica, or one that would vote for it, has had no leader since it restarted.
+    skips_terms: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +65,12 @@ impl Shard {
             self.tail.suspicion = Some(Suspicion { term, outage });
         }
         self.tail.suspicion
+    }
+
+    /// Continues from what a restart has found.
+    pub(crate) fn restore_terms(&mut self, starts: TermStarts) {
+        self.term_starts = starts;
+        self.tail.skips_terms = self.term() > 1;
     }
 
     /// Why this replica may still lack entries that it acknowledged.
@@ -124,6 +134,7 @@ impl Shard {
             }
             // The suspicion may have ended since the vote was cast, so the candidate judges that.
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
+                message.reject_hint = self.tail.skips_terms.into();
                 message.context = self
                     .tail
                     .suspicion
@@ -146,6 +157,7 @@ impl Shard {
         if self.is_leader() {
             self.tail.led = self.term();
         }
+        self.tail.skips_terms &= self.raft.raft.leader_id == 0;
         match message.get_msg_type() {
             MessageType::MsgHeartbeat => {
                 // A heartbeat commits only what this replica has acknowledged.
@@ -219,6 +231,7 @@ impl Shard {
         if (self.raft.raft.state, grant.term) != expected || !self.votes(grant.from) {
             return;
         }
+        self.tail.skips_terms |= grant.reject_hint != 0;
         // The leader of a term has all that was committed up to it.
         let last_term = self.raft.raft.raft_log.last_term();
         let complete_term = self.tail.led.max(last_term.saturating_sub(1));
@@ -240,10 +253,16 @@ impl Shard {
             .ballot
             .is_won(voters, self.now, self.config.election)
         {
+            let skipped = match is_pre_vote && self.tail.skips_terms {
+                true => self.election.terms_to_skip(),
+                false => 0,
+            };
+            self.raft.raft.term += skipped;
             for from in self.tail.ballot.take() {
                 // Raft ignores the votes beyond its majority.
                 drop(self.raft.step(Message {
                     from,
+                    term: grant.term + skipped,
                     ..grant.clone()
                 }));
             }
@@ -258,6 +277,9 @@ impl Shard {
     /// For a replica that was removed, and gets no more messages: has it [set aside](Shard::awaits_set_aside) if the leader's log
     /// contradicts its own.
     pub fn compare_with_leader(&mut self, theirs: &TermStarts) {
+        if self.tail.fork == Some(Fork::KeepForRescue) {
+            self.tail.fork = Some(Fork::SetAside);
+        }
         self.fork_if_contradicted(u64::MAX, theirs.entries(), Fork::SetAside);
     }
 
