@@ -31,6 +31,16 @@ def test_what_one_node_has_left_is_rescued(make_cluster, make_node, tmp_path):
     assert new.client().dbsize() == 1000
 
 
+def test_an_export_of_several_databases_is_imported_in_batches(make_node, tmp_path):
+    source, target = make_node().start(), make_node().start()
+    for db in 0, 3:
+        source.client(db=db).mset({f"key:{number}": db for number in range(1500)})
+    for words in ("export", "dump.rdb", "--address", address(source)), ("import", "dump.rdb", "--address", address(target)):
+        assert run(*words, cwd=tmp_path, timeout=120).returncode == 0
+    assert target.client().info("commandstats")["cmdstat_select"]["calls"] < 50
+    assert [target.client(db=db).dbsize() for db in (0, 3)] == [1500, 1500]
+
+
 def test_a_dump_file_moves_into_a_cluster(make_redis, make_cluster, tmp_path):
     redis = make_redis()
     fill(redis.client(), 3000)

@@ -1,6 +1,6 @@
 //! Where keys come from: a dump file, or a Redis that runs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
@@ -314,7 +314,8 @@ pub(super) fn read_entries(
         return Ok(());
     };
     let mut file = File::open(part.read()?)?;
-    let (mut db, mut entries, mut bytes) = (0, Vec::new(), 0);
+    // An export is in the order of the slots, and changes the database at nearly every key.
+    let (mut pending, mut keys, mut bytes) = (BTreeMap::<u64, Vec<Entry>>::new(), 0, 0);
     while let Some(part) = file.next_part()? {
         let entry = match part {
             Part::Entry(entry) if files.only_db.is_some_and(|db| db != entry.db) => continue,
@@ -341,23 +342,33 @@ pub(super) fn read_entries(
                 continue;
             }
         };
-        if entry.db != db || entries.len() == PIECE_KEYS || bytes > PIECE_BYTES {
-            let entries = std::mem::take(&mut entries);
-            if !entries.is_empty()
-                && !take(Piece::Work(Work::Entries { db, entries }), file.offset())?
-            {
-                return Ok(());
-            }
-            (db, bytes) = (entry.db, 0);
-        }
-        bytes += value.len();
-        entries.push(Entry {
+        (keys, bytes) = (keys + 1, bytes + value.len());
+        pending.entry(entry.db).or_default().push(Entry {
             key: entry.key,
             expires_at: entry.expires_at,
             value,
         });
+        if keys == PIECE_KEYS || bytes > PIECE_BYTES {
+            (keys, bytes) = (0, 0);
+            if !take_all(std::mem::take(&mut pending), file.offset(), take)? {
+                return Ok(());
+            }
+        }
     }
-    take(Piece::Work(Work::Entries { db, entries }), file.offset()).map(drop)
+    take_all(pending, file.offset(), take).map(drop)
+}
+
+fn take_all(
+    by_database: BTreeMap<u64, Vec<Entry>>,
+    read: u64,
+    take: &mut dyn FnMut(Piece<'_>, u64) -> Result<bool>,
+) -> Result<bool> {
+    for (db, entries) in by_database {
+        if !take(Piece::Work(Work::Entries { db, entries }), read)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// The name that a library has in its first line: `#!lua name=NAME`.
