@@ -25,6 +25,12 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     for warning in &status.warnings {
         writeln!(out, "  WARNING: {warning}")?;
     }
+    if status.cluster.state == "no_quorum" {
+        writeln!(
+            out,
+            "  start the nodes that are down; if their disks are lost, see `piccolo recover --dry-run`"
+        )?;
+    }
     if let Some(copies) = missing_copies(status) {
         writeln!(out, "  {copies}")?;
     }

@@ -98,7 +98,11 @@ pub(super) fn restore(
             .map(str::as_bytes),
         );
         args.extend(rules.split(|byte| *byte == b' '));
-        restored.0 += set("users", &args)?;
+        let count = set("users", &args)?;
+        if count > 0 && name == b"default" {
+            eprintln!("the default user was restored: log in with the password that it had then");
+        }
+        restored.0 += count;
     }
     Ok(restored)
 }

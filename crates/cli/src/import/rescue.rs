@@ -56,8 +56,12 @@ pub(super) fn read(seed: &Target, transcode: Transcode<'_>) -> Result<Option<Fil
     }
     let mut files = directories::replay(&paths, &names, &BTreeMap::new(), transcode)?;
     files.name = seed.to_string();
-    // That is what a rescue is for.
-    (files.gaps).retain(|(reason, _)| *reason != directories::NO_MAJORITY);
+    // That is what a rescue is for, so it does not change the exit code.
+    for (_, shard) in (files.gaps).extract_if(.., |it| it.0 == directories::NO_MAJORITY) {
+        eprintln!(
+            "warning: most replicas of {shard} were not read, so its latest writes may be missing"
+        );
+    }
     files.gaps.append(&mut gaps);
     Ok(Some(files))
 }
