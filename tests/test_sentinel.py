@@ -70,6 +70,19 @@ def test_every_port_names_the_leader_and_publishes_a_switch(make_cluster, ca, ke
     assert application.call("PING") == [b"pong", b""]
 
 
+def test_a_node_is_a_replica_only_to_a_host_that_it_was_listed_to(make_cluster, keep):
+    cluster = make_cluster(3).start()
+    connections = [keep(node.connect()) for node in cluster.nodes]
+
+    def roles():
+        return sorted(connection.call("ROLE")[0] for connection in connections)
+
+    wait_until(lambda: master(connections[0]), "a master")
+    assert roles() == [b"master"] * 3
+    wait_until(lambda: listed(connections[0], "REPLICAS") and roles() == [b"master", b"slave", b"slave"], "two replicas")
+    assert [connection.call("INCR", "n") for connection in connections] == [1, 2, 3]
+
+
 def test_the_configured_name_and_address_are_given_out(make_node, keep):
     node = make_node(redis__sentinel_name="cache", redis__advertise="[::1]:7000").start()
     connection = keep(node.connect())

@@ -76,10 +76,14 @@ def programs(fault, make_cluster, network_of, tmp_path):
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("library", ["redis-py", "ioredis", *["ioredis5"] * FULL])
+@pytest.mark.parametrize("library", ["redis-py", "ioredis", "predis", *["ioredis5"] * FULL])
 def test_a_library_carries_on(programs, library, fault, tool):
     if library == "redis-py":
         programs.start("producer", *PYTHON, library)
+    elif library == "predis":
+        if not shutil.which("php") or subprocess.call(["php", "-r", "require 'Predis/Autoloader.php';"]):
+            pytest.skip("Predis is not installed (Debian: php-cli, php-predis)")
+        programs.start("producer", "php", PROGRAMS / "sentinel_client.php")
     else:
         modules = tool("PICCOLO_NODE_MODULES")
         programs.start("producer", "node", PROGRAMS / "sentinel_client.js", library, NODE_PATH=modules)
@@ -92,7 +96,7 @@ def test_a_library_carries_on(programs, library, fault, tool):
     with programs.cluster.leader(among=programs.cluster.others(failed)).connect() as connection:
         stored = [int(number) for number in connection.call("LRANGE", "numbers", 0, -1)]
     assert acknowledged <= set(stored)
-    # ioredis resends what a killed node did not answer. A partitioned node answers everything that it ran.
+    # ioredis and Predis resend what a killed node did not answer. A partitioned node answers everything that it ran.
     if fault == "partition" or library == "redis-py":
         assert refused.isdisjoint(stored)
         assert len(stored) == len(set(stored))

@@ -90,6 +90,8 @@ pub enum Message<'m> {
     Announce(Announcement),
     /// Expect a Sentinel client from this host. Answer: 1.
     Referral(IpAddr),
+    /// A Sentinel client on this host has been given the list of replicas.
+    Listing(IpAddr),
     /// Run `CLIENT LIST` or `CLIENT KILL` on your clients. Its arguments, from the subcommand on. Answer: [`ClientsAnswer`].
     Clients(Vec<&'m [u8]>),
     /// Merge the sender's state of `CLIENT PAUSE`.
@@ -124,6 +126,7 @@ tagged!(Message<'a>, "call", {
     ARCHIVE => Archive(id, call: Rest),
     56 => Announce(announcement),
     57 => Referral(host: Mapped),
+    58 => Listing(host: Mapped),
     SETTINGS => Settings(settings: Rest),
     65 => Client(action, id: Last),
     CLIENTS => Clients(arguments: Readable),
@@ -578,6 +581,7 @@ mod tests {
                     sentinel: [Some(9), None],
                     cluster,
                 },
+                was_named: false,
                 health,
                 roles: Roles::new(&slots, roles),
             })
@@ -628,6 +632,7 @@ mod tests {
             Message::Spanning(usage),
             Message::Read(ShardId(3), b"argument"),
             Message::Archive(7, b"call"),
+            Message::Listing([10, 2, 3, 4].into()),
         ];
         check("calls", calls.map(|it| it.encode()), |bytes| {
             Some(Message::decode(bytes)?.encode())

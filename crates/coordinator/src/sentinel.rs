@@ -55,6 +55,8 @@ pub struct Discovery {
 struct Published {
     master: Option<Announcement>,
     outdated_since: Option<Duration>,
+    /// The nodes that clients were sent to, until their loss is published. Jedis leaves a node only for that event.
+    named: BTreeMap<NodeId, Announcement>,
 }
 
 impl Discovery {
@@ -69,6 +71,7 @@ impl Discovery {
             node,
             run_id,
             endpoints,
+            was_named: false,
             health: Health::Down,
             roles: Roles::default(),
         };
@@ -97,6 +100,11 @@ impl Discovery {
         if announcement.node != self.own {
             self.nodes.insert(announcement.node, announcement);
         }
+    }
+
+    /// A client is being given this node as the master.
+    pub fn note_named(&mut self) {
+        (self.nodes.entry(self.own)).and_modify(|own| own.was_named = true);
     }
 
     /// Sets what this node announces for the cluster port.
@@ -160,7 +168,7 @@ impl Discovery {
             })
     }
 
-    /// The old and the new master, once for each switch.
+    /// The old and the new master, once for each switch, and once for the loss of any other node that was named.
     pub fn take_switch(
         &mut self,
         now: Duration,
@@ -168,6 +176,10 @@ impl Discovery {
     ) -> Option<[Announcement; 2]> {
         let master = self.master(transport).cloned();
         let published = &mut self.published[transport as usize];
+        let serves = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.serves(transport));
+        for it in (self.nodes.values()).filter(|it| it.was_named && it.serves(transport)) {
+            published.named.entry(it.node).or_insert_with(|| it.clone());
+        }
         let since = published.outdated_since.take().unwrap_or(now);
         let new = master?;
         if published
@@ -175,13 +187,19 @@ impl Discovery {
             .as_ref()
             .is_some_and(|old| old.endpoints == new.endpoints)
         {
-            return None;
+            let (_, lost) = published
+                .named
+                .extract_if(.., |node, _| !serves(node))
+                .next()?;
+            return Some([lost, new]);
         }
         if Some(new.node) != self.leader && now < since + SETTLE_ELECTIONS * self.election {
             published.outdated_since = Some(since);
             return None;
         }
-        Some([published.master.replace(new.clone())?, new])
+        let old = published.master.replace(new.clone())?;
+        published.named.remove(&old.node);
+        Some([old, new])
     }
 }
 

@@ -33,6 +33,7 @@ fn node(id: u64, replicas: Replicas<'_>) -> Announcement {
             cluster: [Some(7000), None],
             ..Endpoints::default()
         },
+        was_named: false,
         health: Health::Serving,
         roles: Roles::new(&map(), roles),
     }

@@ -52,6 +52,8 @@ pub struct Announcement {
     pub health: Health,
     /// Empty without a cluster port.
     pub roles: Roles,
+    /// A client has been given it as the master, and may still be there.
+    pub was_named: bool,
 }
 
 impl Announcement {
@@ -70,18 +72,21 @@ impl Announcement {
 struct Common;
 type Ports = [OrZero; 2];
 
-layout!(Announcement as Common { node: MayBeZero, health, run_id, endpoints: Common; roles = Roles::default() });
+layout!(Announcement as Common { node: MayBeZero, health, run_id, endpoints: Common; roles = Roles::default(), was_named = false });
 layout!(Endpoints as Common { host, client: Ports, sentinel: Ports; cluster = [None; 2] });
 tagged!(Health, "health", { 0 => Down, 1 => Partial, 2 => Serving });
 
-/// A node with a cluster port appends that and its roles.
+/// A node with a cluster port appends that and its roles. One that was named appends a 1, behind ports of 0 if it has none.
 impl Layout<'_, Announcement> for Plain {
     fn put(announcement: &Announcement, out: &mut Vec<u8>) {
         Common::put(announcement, out);
         if announcement.endpoints.cluster != [None; 2] {
             Ports::put(&announcement.endpoints.cluster, out);
             Plain::put(&announcement.roles, out);
+        } else if announcement.was_named {
+            Ports::put(&announcement.endpoints.cluster, out);
         }
+        out.extend(announcement.was_named.then_some(1));
     }
 
     fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<Announcement> {
@@ -90,6 +95,7 @@ impl Layout<'_, Announcement> for Plain {
         if announcement.endpoints.cluster != [None; 2] {
             announcement.roles = fields.read("roles")?;
         }
+        announcement.was_named = fields.read(name).unwrap_or_default();
         Ok(announcement)
     }
 }

@@ -9,9 +9,9 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// Beyond this, the host with the oldest lookup is forgotten.
 pub(super) const HOSTS_MAX: usize = 4096;
 
-/// The hosts that discovery has sent to this node, each with the monotonic time of its last lookup.
+/// The hosts that discovery has sent to this node, each with the monotonic time of its last lookup, and whether that asked for replicas.
 pub struct Referrals {
-    hosts: BTreeMap<IpAddr, Duration>,
+    hosts: BTreeMap<IpAddr, (Duration, bool)>,
     is_behind_nat: bool,
 }
 
@@ -24,9 +24,23 @@ impl Referrals {
         }
     }
 
-    /// A client on `host` is being given this node's address.
+    /// A client on `host` is being given this node's address as that of the master.
     pub fn add(&mut self, host: IpAddr, now: Duration) {
-        self.hosts.insert(self.key(host), now);
+        self.insert(host, now, false);
+    }
+
+    /// The same for the list of replicas.
+    pub fn add_reader(&mut self, host: IpAddr, now: Duration) {
+        self.insert(host, now, true);
+    }
+
+    /// Whether a client on `host` takes this node for a replica, unless it is the master.
+    pub fn expects_replica(&self, host: IpAddr, now: Duration) -> bool {
+        self.is_recent(host, now) && self.hosts[&self.key(host)].1
+    }
+
+    fn insert(&mut self, host: IpAddr, now: Duration, is_reader: bool) {
+        self.hosts.insert(self.key(host), (now, is_reader));
         if self.hosts.len() > HOSTS_MAX
             && let Some((&oldest, _)) = self.hosts.iter().min_by_key(|(_, at)| **at)
         {
@@ -38,7 +52,7 @@ impl Referrals {
     pub fn is_recent(&self, host: IpAddr, now: Duration) -> bool {
         self.hosts
             .get(&self.key(host))
-            .is_some_and(|at| now <= *at + WINDOW)
+            .is_some_and(|(at, _)| now <= *at + WINDOW)
     }
 
     /// The same for a connection that sends `ROLE`, as a client does to verify an address that it has cached.

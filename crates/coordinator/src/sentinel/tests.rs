@@ -20,6 +20,7 @@ fn node(id: u64, health: Health) -> Announcement {
         node: NodeId(id),
         run_id: id.to_string(),
         endpoints,
+        was_named: false,
         health,
         roles: Roles::default(),
     }
@@ -84,6 +85,28 @@ fn a_failover_is_one_switch() {
     // A leader of an older version never announces itself.
     assert_eq!(step(5, Some(4), &[2, 4]), (Some(2), None));
     assert_eq!(step(9, Some(4), &[2, 4]), (Some(2), Some([1, 2])));
+}
+
+#[test]
+fn the_loss_of_a_follower_is_a_switch_only_if_it_was_named() {
+    for was_named in [false, true] {
+        let mut discovery = discovery(Health::Serving);
+        let sent = Message::Announce(Announcement {
+            was_named,
+            ..node(1, Health::Serving)
+        })
+        .encode();
+        let Some(Message::Announce(received)) = Message::decode(&sent) else {
+            panic!("it does not decode");
+        };
+        discovery.receive(received);
+        let switches = [&[1, 2, 3][..], &[2, 3], &[2, 3]].map(|reachable| {
+            discovery.observe(at(0), &seen(true, Some(3), reachable));
+            let switch = discovery.take_switch(at(0), Plain);
+            switch.map(|nodes| nodes.map(|it| it.node.0))
+        });
+        assert_eq!(switches, [None, was_named.then_some([1, 3]), None]);
+    }
 }
 
 #[test]

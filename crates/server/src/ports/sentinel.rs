@@ -81,6 +81,21 @@ impl Sentinel {
     /// A client on `host` is being sent to this node.
     pub(crate) fn expect_client(&self, host: IpAddr) {
         self.referrals().add(host, SystemClock.monotonic());
+        self.discovery().note_named();
+    }
+
+    /// A client on `host` is being given the list of replicas.
+    pub(crate) fn expect_reader(&self, host: IpAddr) {
+        self.referrals().add_reader(host, SystemClock.monotonic());
+    }
+
+    /// The master, if this node was listed as its replica to a client on `host`.
+    pub(crate) fn listed_under(&self, host: IpAddr, transport: Transport) -> Option<Announcement> {
+        let is_listed = self
+            .referrals()
+            .expects_replica(host, SystemClock.monotonic());
+        let master = is_listed.then(|| self.observe().master(transport).cloned())?;
+        master.filter(|it| it.node != self.store.config().node)
     }
 
     pub(crate) fn is_cut_off(&self) -> bool {
@@ -128,8 +143,8 @@ impl Sentinel {
 
     /// A client on `host` may connect to any node.
     pub(crate) async fn refer_to_all(&self, host: IpAddr) {
-        self.expect_client(host);
-        let answers = self.store.broadcast(&Message::Referral(host).encode());
+        self.expect_reader(host);
+        let answers = self.store.broadcast(&Message::Listing(host).encode());
         // One unresponsive node must not fail the lookup.
         tokio::time::timeout(self.store.config().election / 2, answers)
             .await

@@ -32,6 +32,7 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
             shared.sentinel.expect_client(host);
             return message::encode_done(true);
         }
+        Message::Listing(host) => shared.sentinel.expect_reader(host),
         Message::Scan(assignment) => {
             let mut scans = lock(&shared.scans);
             return message::encode_done(scans.note(assignment, SystemClock.monotonic()));

@@ -228,23 +228,26 @@ fn keys_in_slot(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
 
 /// `ROLE` on the cluster port.
 pub(super) fn role(topology: &Topology) -> Reply<'static> {
-    Reply::Array(match topology.own_primary() {
-        Some(primary) => vec![
-            word("slave"),
-            bulk(&*primary.host),
-            Reply::Integer(primary.port.into()),
-            word("connected"),
-            Reply::Integer(0),
-        ],
-        None => {
-            let replicas = topology.own_replicas().map(|it| {
-                Reply::Array(vec![bulk(&*it.host), bulk(it.port.to_string()), word("0")])
-            });
-            vec![
-                word("master"),
-                Reply::Integer(0),
-                Reply::Array(replicas.collect()),
-            ]
-        }
-    })
+    if let Some(primary) = topology.own_primary() {
+        return replica_role(&primary.host, primary.port);
+    }
+    let replicas = topology
+        .own_replicas()
+        .map(|it| Reply::Array(vec![bulk(&*it.host), bulk(it.port.to_string()), word("0")]));
+    Reply::Array(vec![
+        word("master"),
+        Reply::Integer(0),
+        Reply::Array(replicas.collect()),
+    ])
+}
+
+/// The reply to `ROLE` of a replica of that primary.
+pub(super) fn replica_role(host: &str, port: u16) -> Reply<'static> {
+    Reply::Array(vec![
+        word("slave"),
+        bulk(host),
+        Reply::Integer(port.into()),
+        word("connected"),
+        Reply::Integer(0),
+    ])
 }

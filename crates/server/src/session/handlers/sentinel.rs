@@ -277,6 +277,11 @@ pub(super) fn role(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
         return super::cluster::role(&topology);
     }
     session.note_role_check();
+    let (host, transport) = (session.client().address.ip(), session.client().transport());
+    if let Some(master) = session.shared.sentinel.listed_under(host, transport) {
+        let port = master.port(transport).unwrap_or_default();
+        return super::cluster::replica_role(&master.endpoints.host, port);
+    }
     Reply::Array(vec![
         word("master"),
         Reply::Integer(0),
