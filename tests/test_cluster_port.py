@@ -272,6 +272,20 @@ def test_a_node_stands_in_for_a_leader_without_a_cluster_port(make_cluster, rele
     assert b"cluster_state:fail" in call(listed[1], "CLUSTER", "INFO")
 
 
+def test_connected_slaves_can_be_awaited_and_a_cut_off_node_lists_no_nodes(make_cluster):
+    """As Redisson does after each lock, and when it refreshes its topology."""
+    cluster = with_ports(make_cluster(4)).start().wait_until_balanced()
+    wait_until(lambda: agreed_slots(cluster.nodes), "the nodes agree")
+    wait_until(lambda: b"connected_slaves:2\r" in call(cluster.leader(), "INFO", "replication"), "two are counted")
+    leader = cluster.leader()
+    with connect(leader) as connection:
+        connection.call("SET", "lock", 1)
+        assert connection.call("WAITAOF", 1, 2, 0) == [1, 2]
+    for node in cluster.others(leader):
+        node.kill()
+    wait_until(lambda: str(call(leader, "CLUSTER", "NODES")).startswith("CLUSTERDOWN"), "it refuses")
+
+
 def test_tls(make_cluster, ca):
     settings = ca.issue("node").settings | {"redis.cluster_tls": True, "redis.password": "secret"}
     cluster = with_ports(make_cluster(3, **settings)).start()

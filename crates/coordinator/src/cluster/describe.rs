@@ -74,6 +74,9 @@ impl Topology {
 
     /// `CLUSTER NODES`.
     pub fn nodes(&self, now: Timestamp) -> Reply<'static> {
+        if !self.is_up() {
+            return DOWN;
+        }
         let lines = (0..self.members.len()).map(|index| self.line(index, now) + "\n");
         verbatim(lines.collect())
     }

@@ -151,7 +151,7 @@ fn a_leader_that_clients_cannot_use_gets_a_stand_in_that_forwards() {
 fn an_isolated_node_lists_no_slots() {
     let topology = view(&nodes()[2..], 0);
     assert!(topology.slots().is_error() && topology.shards().is_error());
-    assert_eq!(lines(&topology), "id3 n3:7000@0 master - 0 0 0 connected\n");
+    assert_eq!(topology.nodes(Timestamp::ZERO), topology.slots());
     assert_eq!(Client::new(topology).route("dbsize"), "runs");
 }
 

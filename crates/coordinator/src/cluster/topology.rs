@@ -54,6 +54,8 @@ pub struct Topology {
     pub(super) share: Share,
     /// The shards that own only keys of families. The primary of slot 0 answers for them.
     unlisted: BTreeSet<ShardId>,
+    /// Each shard of which this node is the primary has replicas on at least so many other members.
+    copies: usize,
 }
 
 impl Topology {
@@ -68,6 +70,7 @@ impl Topology {
                 spans: Vec::new(),
                 share: Share::default(),
                 unlisted: BTreeSet::new(),
+                copies: 0,
             })
         })
     }
@@ -104,8 +107,16 @@ impl Topology {
             spans,
             share: self.share.clone(),
             unlisted: map.owners(),
+            copies: 0,
         };
         next.unlisted.retain(|shard| !primaries.contains_key(shard));
+        let copies = next.own_shards().into_iter().map(|shard| {
+            let holders = nodes
+                .iter()
+                .filter(|it| it.roles.replicas.contains_key(&shard));
+            holders.count().saturating_sub(1)
+        });
+        next.copies = copies.min().unwrap_or(0);
         if next.is_up() {
             let assigned = next.primaries().flat_map(|primary| {
                 let ranges = next.scope_of(primary).0.into_iter();
@@ -139,6 +150,11 @@ impl Topology {
     /// The replicas of this node.
     pub fn own_replicas(&self) -> impl Iterator<Item = &Member> {
         self.replicas_of(self.own).map(|index| &self.members[index])
+    }
+
+    /// As many of these as `WAIT` can count. Redisson waits for `connected_slaves` after each lock.
+    pub fn connected_replicas(&self) -> impl Iterator<Item = &Member> {
+        self.own_replicas().take(self.copies)
     }
 
     /// The shards that this node answers for: its own, or as a replica those of its primary.

@@ -25,8 +25,8 @@ pub(super) fn write(section: &Section, shared: &Shared, topology: &Topology, fie
                 fields.put("master_link_status", "up");
             }
             ("connected_slaves", _) => {
-                fields.put(field, topology.own_replicas().count());
-                for (number, replica) in topology.own_replicas().enumerate() {
+                fields.put(field, topology.connected_replicas().count());
+                for (number, replica) in topology.connected_replicas().enumerate() {
                     let (host, port) = (&replica.host, replica.port);
                     let value = format_args!("ip={host},port={port},state=online,offset=0,lag=0");
                     fields.put(&format!("slave{number}"), value);
