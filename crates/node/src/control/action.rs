@@ -105,7 +105,7 @@ pub enum ShardOrder {
         /// The voter.
         replica: ReplicaId,
         /// The initial state.
-        meta: SnapshotMeta,
+        meta: Box<SnapshotMeta>,
     },
     /// The cluster has this many shards now.
     Shards(u32),

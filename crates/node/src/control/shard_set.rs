@@ -48,7 +48,10 @@ impl Control {
             map: None,
             term_starts: meta::TermStarts::default(),
         };
-        is_due.then_some(ShardOrder::Found { replica, meta })
+        is_due.then(|| ShardOrder::Found {
+            replica,
+            meta: Box::new(meta),
+        })
     }
 
     /// Whether a late order would bring a replica of a removed shard into its successor.

@@ -306,7 +306,10 @@ impl From<ShardOrder> for Order {
     fn from(order: ShardOrder) -> Order {
         match order {
             ShardOrder::Create { replica } => Order::Create { replica },
-            ShardOrder::Found { replica, meta } => Order::Found { replica, meta },
+            ShardOrder::Found { replica, meta } => Order::Found {
+                replica,
+                meta: *meta,
+            },
             ShardOrder::Shards(shards) => Order::Shards(shards),
             ShardOrder::Compare(replica, terms) => Order::Compare(replica, terms),
             ShardOrder::Destroy { replica } => Order::Destroy { replica },
