@@ -35,7 +35,7 @@ groups:
           summary: "{{ $labels.instance }} is not ready. `piccolo health` shows why."
 
       - alert: PiccoloFrequentElections
-        expr: max by (job, shard) (delta(piccolo_shard_term[15m])) > 8
+        expr: max by (job, shard) (changes(piccolo_shard_term[15m])) > 8
         for: 1m
         labels:
           severity: warning
