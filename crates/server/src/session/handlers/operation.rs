@@ -17,7 +17,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
                 .with(Flags::FAST),
             categories: Categories::ADMIN.with(Categories::DANGEROUS),
             since: "2.8.12",
-            summary: "Reports the role master with no replicas: every node accepts writes.",
+            summary: "Reports the role of this node. Every node accepts writes in any role.",
             traits: Traits::RUNS_WHILE_LOADING
                 .with(Traits::ON_SENTINEL_PORT)
                 .with(Traits::REPORTS),
