@@ -3,60 +3,31 @@
 For a kill they discover on the client port. For a partition they use the Sentinel port, with a password for data only.
 """
 
-import re
 import shutil
-import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from support.node import environment
+from support.programs import PROGRAMS, Programs, require_php
 from support.sizes import FULL
-from support.waiting import wait_until
 
-PROGRAMS = Path(__file__).parent / "programs"
 PYTHON = [sys.executable, PROGRAMS / "sentinel_client.py"]
 FAULTS = ["partition", "kill"]
-SECONDS = 90
 
 
-class Programs:
-    """Runs programs/sentinel_client.*, and never restarts one.
-
-    They read SENTINELS and PASSWORD, and print `ok NUMBER` or `error NUMBER TEXT` for each write or job.
-    """
-
-    def __init__(self, cluster, directory):
-        self.cluster, self.directory, self.processes = cluster, directory, {}
+class SentinelPrograms(Programs):
+    """Runs programs/sentinel_client.*, which read SENTINELS and PASSWORD."""
 
     def start(self, name, *command, **env):
         # The node that is going to fail is asked first.
         leader = self.cluster.leader()
         listener = "sentinel" if self.cluster.hosts else "redis"
         sentinels = ",".join("{}:{}".format(*node.bound(listener)) for node in [leader, *self.cluster.others(leader)])
-        env = environment(SENTINELS=sentinels, PASSWORD=leader.password or "", PYTHONPATH=str(PROGRAMS), **env)
-        with open(self.directory / name, "wb") as log:
-            self.processes[name] = subprocess.Popen(
-                command, cwd=self.directory, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
-            )
-
-    def numbers(self, name, pattern=r"^ok (\d+)\n"):
-        assert self.processes[name].poll() is None, f"the {name} has exited"
-        return {int(number) for number in re.findall(pattern, (self.directory / name).read_text(), re.MULTILINE)}
-
-    def wait_for_progress(self, name):
-        """Waits for numbers that the producer has not sent yet."""
-        sent = max(self.numbers("producer", r"^(?:ok|error) (\d+)"), default=0) + 5
-        wait_until(lambda: sum(it > sent for it in self.numbers(name)) >= 10, f"the {name} proceeds", SECONDS, 0.1)
+        env |= {"SENTINELS": sentinels, "PASSWORD": leader.password or "", "PYTHONPATH": str(PROGRAMS)}
+        super().start(name, *command, **env)
 
     def fail_node_that_serves(self, command):
-        def serves(node):
-            with node.connect() as connection:
-                return f" cmd={command} ".encode() in connection.call("CLIENT", "LIST")
-
-        cluster = self.cluster
-        node = wait_until(lambda: next(filter(serves, cluster.nodes), None), f"a node serves {command}")
+        cluster, node = self.cluster, self.node_that_serves(command)
         if cluster.hosts:
             cluster.hosts.partition([cluster.number(node)], [cluster.number(other) for other in cluster.others(node)])
         else:
@@ -67,12 +38,8 @@ class Programs:
 @pytest.fixture
 def programs(fault, make_cluster, network_of, tmp_path):
     options = {"hosts": network_of(3), "redis__sentinel_port": 26379} if fault == "partition" else {}
-    programs = Programs(make_cluster(3, **options).start(), tmp_path)
-    yield programs
-    for name, process in programs.processes.items():
-        process.kill()
-        process.wait()
-        print(f"--- the {name} printed\n{(tmp_path / name).read_text()[-4000:]}")
+    with SentinelPrograms(make_cluster(3, **options).start(), tmp_path) as programs:
+        yield programs
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -81,8 +48,7 @@ def test_a_library_carries_on(programs, library, fault, tool):
     if library == "redis-py":
         programs.start("producer", *PYTHON, library)
     elif library == "predis":
-        if not shutil.which("php") or subprocess.call(["php", "-r", "require 'Predis/Autoloader.php';"]):
-            pytest.skip("Predis is not installed (Debian: php-cli, php-predis)")
+        require_php("require 'Predis/Autoloader.php';", "php-predis")
         programs.start("producer", "php", PROGRAMS / "sentinel_client.php")
     else:
         modules = tool("PICCOLO_NODE_MODULES")

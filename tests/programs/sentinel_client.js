@@ -1,4 +1,4 @@
-// ioredis in Sentinel mode. See `Programs` in test_sentinel_clients.py for the environment and the output.
+// ioredis in Sentinel mode. See `SentinelPrograms` in test_sentinel_clients.py.
 const { setTimeout: sleep } = require("node:timers/promises");
 const Redis = require(process.argv[2]);
 

@@ -1,5 +1,5 @@
 <?php
-// Predis in Sentinel mode. See `Programs` in test_sentinel_clients.py for the environment and the output.
+// Predis in Sentinel mode. See `SentinelPrograms` in test_sentinel_clients.py.
 require "Predis/Autoloader.php";
 Predis\Autoloader::register();
 

@@ -1,4 +1,4 @@
-"""redis-py and Celery in Sentinel mode. See `Programs` in test_sentinel_clients.py for the environment and the output."""
+"""redis-py and Celery in Sentinel mode. See `SentinelPrograms` in test_sentinel_clients.py."""
 
 import itertools
 import os

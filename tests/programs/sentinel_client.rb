@@ -1,4 +1,4 @@
-# Sidekiq in Sentinel mode. See `Programs` in test_sentinel_clients.py for the environment and the output.
+# Sidekiq in Sentinel mode. See `SentinelPrograms` in test_sentinel_clients.py.
 require "sidekiq"
 
 $stdout.sync = true
