@@ -50,6 +50,16 @@ class Programs:
         sent = max(self.numbers("producer", r"^(?:ok|error) (\d+)"), default=0) + 5
         wait_until(lambda: sum(it > sent for it in self.numbers(name)) >= 10, f"the {name} proceeds", SECONDS, 0.1)
 
+    def wait_for_streak(self, length):
+        """Waits until that many further writes of the producer are acknowledged in a row."""
+        unsent = max(self.numbers("producer", r"^(?:ok|error) (\d+)"), default=0) + 2
+
+        def has_streak():
+            numbers = self.numbers("producer")
+            return any(it >= unsent and numbers.issuperset(range(it, it + length)) for it in numbers)
+
+        wait_until(has_streak, "the producer proceeds", SECONDS, 0.1)
+
     def node_that_serves(self, command):
         def serves(node):
             with node.connect() as connection:
