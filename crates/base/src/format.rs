@@ -157,6 +157,8 @@ features! {
         Recovery,
         /// An import applies commands whose data flows between shards.
         AtomicImport,
+        /// The log of shard 0 orders all Pub/Sub messages.
+        OrderedMessages,
     }
 }
 

@@ -54,6 +54,7 @@ pub mod log;
 mod long;
 mod many;
 pub mod memory;
+pub mod messages;
 mod object;
 pub mod permission;
 mod ranges;

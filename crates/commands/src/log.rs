@@ -238,6 +238,9 @@ static INTERNAL: &[&Command] = &[
     &eviction::EVICT,
     &eviction::FULL,
     &watch::ASK,
+    &crate::messages::PUBLISH,
+    &crate::messages::RELAY,
+    &crate::messages::BARRIER,
 ];
 
 /// The command of that id that no table has.
@@ -265,6 +268,7 @@ pub(crate) fn called_by_id(id: CommandId) -> Option<&'static Command> {
         .or_else(|| Some(&crate::database::SWAPDB_FORMAT1).filter(|swapdb| swapdb.id == id))
         .or_else(|| Some(&memory::USAGE).filter(|usage| usage.id == id))
         .or_else(|| Some(&crate::keysizes::KEYSIZES).filter(|sizes| sizes.id == id))
+        .or_else(|| Some(&crate::messages::QUEUED).filter(|queued| queued.id == id))
 }
 
 #[inline(always)]

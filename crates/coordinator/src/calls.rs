@@ -20,6 +20,7 @@ use crate::capture;
 use crate::cross::batcher::{Batcher, followers};
 use crate::host::until;
 use crate::message::{Capture, Message, Pace, REFUSED};
+use crate::pubsub::Listeners;
 use crate::{replication, save};
 
 const BROADCAST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,6 +68,7 @@ pub struct Endpoint {
     pub(crate) link: Box<dyn Link>,
     connected: Mutex<BTreeSet<NodeId>>,
     calls: Mutex<Calls<Caller>>,
+    pub(crate) listeners: Mutex<Listeners>,
     /// Each [`Request`] holds a reference.
     requests: Arc<()>,
 }
@@ -79,6 +81,7 @@ impl Endpoint {
             link: Box::new(link),
             connected: Mutex::default(),
             calls: Mutex::new(Calls::new(started)),
+            listeners: Mutex::default(),
             requests: Arc::default(),
         })
     }
@@ -86,11 +89,13 @@ impl Endpoint {
     /// There is a connection to a node.
     pub fn connected(&self, node: NodeId) {
         lock(&self.connected).insert(node);
+        self.greet_publisher(node);
     }
 
     /// The connection to a node is lost.
     pub fn lost(&self, node: NodeId) {
         lock(&self.connected).remove(&node);
+        self.note_listener(node, false);
         self.end(|calls| calls.lost(node), Err(CallError::Unreachable));
     }
 
@@ -203,7 +208,13 @@ impl Endpoint {
         if is_answer {
             self.end(|calls| calls.end(from, id), Ok(message));
         } else if pace == Pace::Inline {
-            let answer = Message::decode(message).map_or_else(Vec::new, answer);
+            let answer = match Message::decode(message) {
+                Some(Message::Listening(has_subscribers)) => {
+                    self.note_listener(from, has_subscribers);
+                    Vec::new()
+                }
+                message => message.map_or_else(Vec::new, answer),
+            };
             self.answer(from, id, &answer);
         } else if pace == Pace::Task && Arc::strong_count(&self.requests) > REQUESTS_MAX {
             self.answer(from, id, REFUSED);
@@ -220,7 +231,7 @@ impl Endpoint {
         None
     }
 
-    fn answer(&self, to: NodeId, id: u64, answer: &[u8]) -> bool {
+    pub(crate) fn answer(&self, to: NodeId, id: u64, answer: &[u8]) -> bool {
         (self.link).send(to, Kind::Answer, &[&id.to_le_bytes(), answer])
     }
 }

@@ -62,7 +62,7 @@ impl Fence {
     }
 
     /// A shard refused its part of a batch of `commands`.
-    pub(crate) fn raise_for(&mut self, refusal: Refusal, commands: usize) {
+    pub fn raise_for(&mut self, refusal: Refusal, commands: usize) {
         let reply = refusals::behind(refusal);
         self.set(reply, refusal == Refusal::DiskFull, commands > 1);
     }

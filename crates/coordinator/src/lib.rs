@@ -31,6 +31,7 @@ pub mod pause;
 #[cfg(test)]
 #[path = "../../base/tests/pins/mod.rs"]
 mod pins;
+pub mod pubsub;
 pub mod read_index;
 pub mod refusals;
 pub mod replication;
@@ -47,7 +48,7 @@ pub use batch::{Batch, Pool};
 pub use cross::{Batcher, Contenders, Cut, Recovery, settle_stopped};
 pub use fence::{Fence, Hold};
 pub use host::{Event, Freshness, Host, NodeHost, Replicas, Timers, View};
-pub use round::{Round, Taken};
+pub use round::{COMMAND_BYTES, Round, Taken};
 pub use session::{Replies, Session};
 pub use shard::Refusal;
 pub use transaction::LocalCall;

@@ -12,7 +12,8 @@ use base::layout::{
     Rest,
 };
 use base::usage::Usage;
-use base::{Db, NodeId, ShardId, layout, tagged, varint};
+use base::{Db, NodeId, ShardId, tagged, varint};
+pub use commands::messages::Published;
 use node::Position;
 use node::wire::Heard;
 
@@ -61,12 +62,14 @@ impl Pace {
 /// A question to another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<'m> {
-    /// Deliver these in order. Answer: [`encode_counts`] of the receivers.
+    /// Deliver these in order; before format 3. Answer: [`encode_counts`] of the receivers.
     Publish(Vec<Published<'m>>),
     /// List the topics that have subscribers and match the pattern, if any. Answer: [`encode_names`].
     Names(TopicKind, Option<&'m [u8]>),
     /// Count the subscribers of these topics. Answer: [`encode_counts`].
     Counts(TopicKind, Vec<&'m [u8]>),
+    /// Whether the sender has subscribers. See [`crate::pubsub`].
+    Listening(bool),
     /// Report your replicas' positions in these shards, after a sync if it is asked for; format 2. Answer: [`encode_positions`].
     Positions(bool, BTreeSet<ShardId>),
     /// Take snapshots that reach these indexes, one per shard; format 2. Answer: [`encode_saved`].
@@ -118,6 +121,7 @@ tagged!(Message<'a>, "call", {
     1 => Publish(messages: Repeated),
     2 => Names(kind, pattern: Pattern),
     3 => Counts(kind, names: Readable),
+    4 => Listening(has_subscribers),
     POSITIONS => Positions(sync, shards: List),
     SAVE => Save(indexes: List),
     34 => ReadIndex(shards: Readable<Varint>),
@@ -302,19 +306,6 @@ impl<'a> ClientsAnswer<'a> {
         Plain::decode(bytes, "answer").ok()
     }
 }
-
-/// A Pub/Sub message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Published<'m> {
-    /// Whether it is for SSUBSCRIBE.
-    pub sharded: bool,
-    /// The channel.
-    pub channel: &'m [u8],
-    /// The payload.
-    pub text: &'m [u8],
-}
-
-layout!(Published<'a> { sharded: Flag, channel, text });
 
 /// A namespace of subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

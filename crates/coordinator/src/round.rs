@@ -29,7 +29,7 @@ use crate::transaction::Transaction;
 use crate::{Batch, Freshness, LocalCall, Pool, Replicas, Session, View};
 
 /// The limit of one command or transaction, which must fit into one log entry: the largest value and its key.
-pub(crate) const COMMAND_BYTES: usize = (512 << 20) + (1 << 20);
+pub const COMMAND_BYTES: usize = (512 << 20) + (1 << 20);
 /// A batch of this size takes no further commands.
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -369,13 +369,19 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     ) -> Taken<'static> {
         let transaction = session.transaction.as_mut().expect("MULTI is open");
         transaction.db = selects.unwrap_or(transaction.db);
-        let queued = transaction.queue_local(spec, args);
+        let logs = self.shards > 0 && self.replicas.format().has(Feature::OrderedMessages);
+        let queued = transaction.queue_local(spec, args, logs);
         self.queued(session, queued)
     }
 
     /// `EXEC`. Unless it is refused, also returns the front end's commands. The front end runs them if the reply is an array,
-    /// and inserts their replies; if there are any, the transaction is alone in its batch.
-    pub fn exec(&mut self, session: &mut Session) -> (Taken<'static>, Option<Vec<LocalCall>>) {
+    /// and inserts their replies; if there are any, the transaction is alone in its batch. Its messages get the `tag` of their
+    /// [`Receipts`](crate::pubsub::Receipts).
+    pub fn exec(
+        &mut self,
+        session: &mut Session,
+        tag: &[u8],
+    ) -> (Taken<'static>, Option<Vec<LocalCall>>) {
         let Some(transaction) = session.transaction.take() else {
             return (self.reply(text("ERR EXEC without MULTI")), None);
         };
@@ -397,6 +403,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             Ok(_) if transaction.aborted => {
                 let aborted = text("EXECABORT Transaction discarded because of previous errors.");
                 return (self.reply(aborted), None);
+            }
+            Ok(commands) if transaction.messages > 0 => {
+                transaction.with_messages(&commands, tag).into()
             }
             Ok(commands) => commands,
         };

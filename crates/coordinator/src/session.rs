@@ -74,6 +74,18 @@ impl Session {
         self.transaction.as_ref().map(|transaction| transaction.len)
     }
 
+    /// The number of queued messages that are [logged](crate::LocalCall::is_logged).
+    #[inline]
+    pub fn queued_messages(&self) -> usize {
+        self.transaction.as_ref().map_or(0, |it| it.messages)
+    }
+
+    /// The queued commands of the front end.
+    #[inline]
+    pub fn queued_calls(&self) -> &[crate::LocalCall] {
+        self.transaction.as_ref().map_or(&[], |it| &it.calls)
+    }
+
     /// The size of the queued commands.
     pub fn queued_bytes(&self) -> usize {
         self.transaction

@@ -10,8 +10,9 @@
 use std::borrow::Cow;
 
 use base::{Db, ShardId, SlotMap};
+use commands::messages::{Published, QUEUED};
 use commands::transaction::Watched;
-use commands::{Command, Reply, Spec};
+use commands::{Command, Reply, Role, Spec};
 
 use crate::acl::Access;
 use crate::format1;
@@ -37,6 +38,8 @@ pub struct LocalCall {
     pub spec: &'static Spec,
     /// Its arguments, starting with the name.
     pub args: Vec<Vec<u8>>,
+    /// It is a message that goes into the log with the transaction, and has a place among the replies of the shard.
+    pub is_logged: bool,
 }
 
 /// The commands queued since MULTI.
@@ -45,6 +48,10 @@ pub(crate) struct Transaction {
     pub(crate) calls: Vec<LocalCall>,
     pub(crate) len: usize,
     call_bytes: usize,
+    /// How many of the calls are [logged](LocalCall::is_logged).
+    pub(crate) messages: usize,
+    /// A subscription begins after the commit, so the messages behind it must come later still.
+    subscribes: bool,
     /// The database at the end of the queue.
     pub(crate) db: Db,
     /// `None` until a command names a key.
@@ -59,6 +66,8 @@ impl Transaction {
             calls: Vec::new(),
             len: 0,
             call_bytes: 0,
+            messages: 0,
+            subscribes: false,
             db,
             shard: watch.shard,
             aborted: false,
@@ -87,15 +96,20 @@ impl Transaction {
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
+        logs_messages: bool,
     ) -> Result<(), Reply<'static>> {
         let position = self.len;
         self.reserve(args)?;
         self.call_bytes += size_bytes(args);
+        self.subscribes |= matches!(spec.role, Role::Subscribe | Role::SubscribePatterns);
+        let is_logged = logs_messages && spec.role == Role::Publish && !self.subscribes;
+        self.messages += usize::from(is_logged);
         let args = args.iter().map(|arg| arg.to_vec()).collect();
         self.calls.push(LocalCall {
             position,
             spec,
             args,
+            is_logged,
         });
         Ok(())
     }
@@ -160,6 +174,25 @@ impl Transaction {
             }
         }
         Ok(Cow::Owned(guarded))
+    }
+
+    /// Puts the logged messages in their places among these.
+    pub(crate) fn with_messages(&self, mut commands: &[u8], tag: &[u8]) -> Vec<u8> {
+        let (mut all, mut position, mut args) = (Vec::new(), 0, Vec::new());
+        for call in &self.calls {
+            let start = commands;
+            for _ in position..call.position {
+                commands::log::decode(&mut commands, &mut args).expect("it was encoded here");
+            }
+            all.extend_from_slice(&start[..start.len() - commands.len()]);
+            position = call.position + 1;
+            if call.is_logged {
+                let batch = Published::of_call([0, 1, 2].map(|at| &call.args[at][..])).alone();
+                commands::log::encode(&mut all, QUEUED.id, Db::default(), &[tag, &batch]);
+            }
+        }
+        all.extend_from_slice(commands);
+        all
     }
 }
 

@@ -152,7 +152,7 @@ impl Cluster {
                 let args: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
                 let taken = match args[0] {
                     b"multi" => round.multi(session),
-                    b"exec" => round.exec(session).0,
+                    b"exec" => round.exec(session, &[]).0,
                     b"watch" => round.watch(session, &args),
                     b"ping" => round.reply(Reply::Simple("PONG")),
                     name => round.execute(session, commands::by_name(name).unwrap(), &args, ()),

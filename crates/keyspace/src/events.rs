@@ -39,7 +39,7 @@ pub enum Class {
     Evicted = 1 << 9,
     /// A script has called a command; see [`Events::call`].
     Called = 1 << 10,
-    /// A script has published a message; see [`Events::publish`].
+    /// Messages were published; see [`Events::publish`].
     Published = 1 << 11,
     /// `n`: there is a key that was not there.
     New = 1 << 12,
@@ -55,6 +55,8 @@ pub enum Class {
 pub const ALL_CHANGED: &str = "flushdb";
 /// The event of a notice that there will be no more of the shard: the node has no replica of it any longer.
 pub const REPLICA_GONE: &str = "gone";
+/// The event of a notice that something was dropped: events if its class is [`Class::Flushed`], and messages if [`Class::Published`].
+pub const LOST: &str = "lost";
 
 /// The event of [`Events::mark_client`].
 pub const CLIENT_EVENT: &str = "client";
@@ -65,7 +67,7 @@ pub fn noticed_client(text: &[u8]) -> u64 {
 }
 
 /// Key events wait in memory until their entry is applied, and a script can cause tens of millions. Those beyond this
-/// size are dropped, and replaced by one [`ALL_CHANGED`] for client-side caches.
+/// size are dropped, and replaced by one [`LOST`].
 const EVENT_BYTES_MAX: usize = 256 << 20;
 /// Beyond this many touched keys, duplicates are removed before the list grows.
 const MANY_TOUCHED: usize = 1 << 16;
@@ -393,14 +395,14 @@ impl Events {
         });
     }
 
-    /// A script publishes a message: it is recorded whatever is wanted, under the name of the command that publishes it.
-    pub fn publish(&mut self, sharded: bool, channel: &[u8], text: &[u8]) {
+    /// Records messages, whatever is wanted. `commands::messages` has the events.
+    pub fn publish(&mut self, event: &'static str, key: &[u8], text: Vec<u8>) {
         self.recorded.push(Notice {
             class: Class::Published,
-            event: if sharded { "spublish" } else { "publish" },
+            event,
             db: Db::default(),
-            key: channel.to_vec(),
-            text: text.to_vec(),
+            key: key.to_vec(),
+            text,
         });
     }
 
@@ -521,7 +523,7 @@ impl Events {
         }
         self.event_bytes += size_of::<Notice>() + key.len() + text.len();
         let (class, event, key, text) = match self.event_bytes > EVENT_BYTES_MAX {
-            true => (Class::Flushed, ALL_CHANGED, &[][..], Vec::new()),
+            true => (Class::Flushed, LOST, &[][..], Vec::new()),
             false => (class, event, key, text),
         };
         self.recorded.push(Notice {
@@ -553,7 +555,7 @@ mod tests {
             .iter()
             .map(|notice| notice.event)
             .collect();
-        assert_eq!(events, ["set", ALL_CHANGED]);
+        assert_eq!(events, ["set", LOST]);
         keyspace.notify(Class::String, "set", Db::default(), b"next");
         assert_eq!(keyspace.events.take()[0].key, b"next");
     }

@@ -27,6 +27,7 @@ mod imports;
 mod keyspace;
 mod locks;
 mod memory;
+mod messages;
 mod metrics;
 mod moves;
 mod ownership;
@@ -46,7 +47,7 @@ mod write;
 mod tests;
 
 pub use events::{
-    ALL_CHANGED, CLIENT_EVENT, Class, Classes, Events, FieldNames, Notice, REPLICA_GONE,
+    ALL_CHANGED, CLIENT_EVENT, Class, Classes, Events, FieldNames, LOST, Notice, REPLICA_GONE,
     called_args, noticed_client,
 };
 pub use imports::{Import, Imports};
@@ -58,6 +59,7 @@ pub use locks::{
 pub use memory::access::NoTouch;
 pub use memory::budget::Budget;
 pub use memory::eviction::{Among, Coldness, Eviction, Policy, Relief};
+pub use messages::{EntryId, MessageMarks};
 pub use metrics::{CallCounts, Lookups, Metrics, ScriptCalls};
 pub use moves::{Departure, PageCursor, Pages, Phase, Staging};
 pub use ownership::SlotOwnership;

@@ -25,7 +25,7 @@ use crate::ShardState;
 use crate::memory::size_class;
 use crate::scripts::Text;
 use crate::snapshot::encoding::{
-    END, IMPORTS, KEPT, LOCKS, PIECE, SETTINGS, SHARE, SLICE_BYTES, STAGED, SliceHeader,
+    END, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, SETTINGS, SHARE, SLICE_BYTES, STAGED, SliceHeader,
     StreamHeader, TEXT, VERSION, VERSIONS, WALK, encode_entry, encode_head,
 };
 use crate::tables::database::Database;
@@ -423,6 +423,7 @@ impl ShardState {
             (SETTINGS, self.settings.encoded().to_vec()),
             (SHARE, self.slots.encode()),
             (IMPORTS, self.imports.encode()),
+            (MESSAGES, self.messages.encode()),
         ];
         parts.retain(|(_, part)| !part.is_empty());
         parts.extend(

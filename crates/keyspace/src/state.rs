@@ -13,8 +13,8 @@ use crate::keyspace::CURSOR_HASH_BITS;
 use crate::moves::Frozen;
 use crate::tables::database::Database;
 use crate::{
-    Decision, Entry, Eviction, Holder, Import, Imports, Keyspace, Limits, Locks, Metrics, Scripts,
-    Settings, SettingsFull, SlotOwnership, Speculations, Staging, TransactionId,
+    Decision, Entry, Eviction, Holder, Import, Imports, Keyspace, Limits, Locks, MessageMarks,
+    Metrics, Scripts, Settings, SettingsFull, SlotOwnership, Speculations, Staging, TransactionId,
 };
 
 /// All that the entries of a shard's log are applied to.
@@ -30,6 +30,8 @@ pub struct ShardState {
     pub(crate) settings: Settings,
     /// The progress of imports.
     pub imports: Imports,
+    /// The entries that had Pub/Sub messages.
+    pub messages: MessageMarks,
     /// The shard's number and slots.
     pub slots: SlotOwnership,
     /// The keys of slots that are moving here.
@@ -83,6 +85,7 @@ impl ShardState {
             scripts: Scripts::default(),
             settings: Settings::default(),
             imports: Imports::default(),
+            messages: MessageMarks::default(),
             slots: SlotOwnership::default(),
             staging: Staging::default(),
             frozen: Mutex::default(),

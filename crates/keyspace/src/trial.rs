@@ -35,6 +35,8 @@ impl ShardState {
             imports: _,
             slots: _,
             staging: _,
+            // Only these, and the end of a committed entry.
+            messages: _,
             // These are not part of the state.
             frozen: _,
             kept_replies: _,

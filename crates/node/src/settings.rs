@@ -26,6 +26,8 @@ pub struct KnownSettings {
     /// The number of the format in use; 0 without a map.
     format: AtomicU8,
     has_map: AtomicBool,
+    /// The newest map has one node.
+    is_alone: AtomicBool,
     /// The cluster was bootstrapped in a format without `BUSY`, whose clients wait for a script.
     is_upgraded: AtomicBool,
     /// The number of shards in the low [`SHARD_BITS`], and above them the version of the resize that set it.
@@ -69,7 +71,13 @@ impl KnownSettings {
         let mut voters = lock(&self.voters);
         if map.epoch > voters.0 || voters.1.is_empty() {
             *voters = (map.epoch, map.shard_ids().map(voters_of).collect());
+            self.is_alone.store(map.nodes.len() == 1, Ordering::Release);
         }
+    }
+
+    /// Whether the cluster has no other node.
+    pub fn is_alone(&self) -> bool {
+        self.is_alone.load(Ordering::Acquire)
     }
 
     /// The nodes of a shard's voters in the newest map.

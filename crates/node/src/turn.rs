@@ -52,7 +52,7 @@ use wal::WalError;
 
 use crate::control::recovery::log_end;
 use crate::transfer::Wanted;
-use events::{Subscribers, Subscription};
+use events::{Relay, Subscribers, Subscription};
 use guests::{Guests, is_guest};
 use hand_over::HandOver;
 pub use inputs::{FromPeer, Inputs, Leave, Order};
@@ -126,6 +126,7 @@ pub struct Turn {
     waits: Waits,
     subscribers: Subscribers,
     subscription: Subscription,
+    relay: Relay,
     hand_over: HandOver,
     /// When requests were last proposed.
     proposed_at: Duration,
@@ -216,6 +217,7 @@ impl Turn {
             waits: Waits::default(),
             subscribers: Subscribers::default(),
             subscription: Subscription::default(),
+            relay: Relay::default(),
             hand_over: HandOver::default(),
             proposed_at: Duration::ZERO,
             held: None,
@@ -247,7 +249,9 @@ impl Turn {
 
     /// Whether anybody waits, here or elsewhere, for what this node has taken on.
     pub fn owes_answers(&self) -> bool {
-        !self.guests.is_empty() || self.shard.as_ref().is_some_and(|shard| !shard.is_idle())
+        !self.guests.is_empty()
+            || self.relay.holds_replies()
+            || self.shard.as_ref().is_some_and(|shard| !shard.is_idle())
     }
 
     /// Once the log is durable up to there, a turn is to come.
@@ -345,7 +349,8 @@ impl Turn {
             (self.config.forward_limit_bytes).saturating_sub(outside.waiting_elsewhere());
         let mut clock = TurnClock::default();
         let tick = std::mem::take(&mut inputs.tick);
-        self.subscription.follow(outside.interest());
+        self.subscription
+            .follow(outside.interest(), self.config.shard);
         self.note_durable(outside.durable(), out);
         if tick {
             self.tick(clock.now(outside).monotonic, out);
@@ -411,6 +416,7 @@ impl Turn {
                 true => outside.read_keyspace(keys_in_doubt),
                 false => Vec::new(),
             };
+            self.note_last_messages(outside);
             self.log_end = (self.shard.as_ref()).and_then(|shard| log_end(shard, outside));
         }
         if self.routes.has_waiting() && self.leads() {
@@ -780,6 +786,9 @@ impl Turn {
                 }
             }
             self.effects.responses = responses;
+        }
+        if !self.subscription.is_idle() {
+            self.pass_barriers(clock.now(outside).monotonic, out);
         }
         out.discarded.append(&mut self.effects.discarded);
         let replaced = self.effects.replaced.take();

@@ -53,6 +53,11 @@ impl Store {
         !self.calls.peers().is_empty()
     }
 
+    /// Whether the cluster has no other node, and none is joining.
+    pub fn is_alone(&self) -> bool {
+        self.known.is_alone() && !self.has_peers()
+    }
+
     /// See [`Endpoint::broadcast`](coordinator::calls::Endpoint::broadcast).
     pub fn broadcast(&self, message: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> + use<> {
         self.calls.broadcast(message)

@@ -1,6 +1,6 @@
 //! Hands the events of all shards to the front end. The turns decide which ones (`node::turn::events`).
 //!
-//! The messages that scripts publish need no subscription: the leader sends them to all nodes without a replica, which drop
+//! Before format 3, the messages that scripts publish need no subscription: the leader sends them to all nodes without a replica, which drop
 //! those of an entry that they have seen. In format 1, keyspace events take that way too.
 
 use std::collections::BTreeMap;
@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, OnceLock};
 
 use base::{Feature, NodeId, ShardId, lock};
+use commands::messages::is_ordered;
 use coordinator::message::{decode_events, encode_events};
 use keyspace::{Class, Classes, Notice};
 use node::wire::{Heard, Kind, Outbox, Topics};
@@ -87,6 +88,12 @@ impl Store {
 
     /// Hands out what a turn had to tell.
     pub(crate) fn hand_out_notices(&self, shard: ShardId, out: &mut Outputs) {
+        if let Some(commands) = out.relay.take() {
+            self.spawn_beside(ShardId(0), async move |core| {
+                let order = coordinator::pubsub::relay(core, *commands).await;
+                core.store().order(shard, order);
+            });
+        }
         for events in out.events.drain(..) {
             self.notices.hear(&Heard::decode_all(&events));
         }
@@ -106,8 +113,8 @@ impl Store {
     fn tell_others(&self, shard: ShardId, members: &[NodeId], all: &[(u64, Vec<Notice>)]) {
         let format = self.format();
         let is_sent = |notice: &&Notice| match format.lacks(Feature::RemoteEvents) {
-            true => notice.class != Class::Called,
-            false => notice.class == Class::Published,
+            true => notice.class != Class::Called && !is_ordered(notice),
+            false => notice.class == Class::Published && !is_ordered(notice),
         };
         let mut outbox = Outbox::default();
         for (index, notices) in all {

@@ -274,6 +274,11 @@ impl Client {
         }
     }
 
+    /// Drops all further messages: the connection is about to end.
+    pub(crate) fn stop_pushes(&self) {
+        lock(&self.pushes).over = true;
+    }
+
     /// Ends the connection, and frees its pending messages at once.
     pub(crate) fn evict(&self) {
         self.kill();

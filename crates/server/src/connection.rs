@@ -302,7 +302,10 @@ impl Serving<'_, '_, '_> {
                     !self.input.is_empty()
                 }
                 Step::Publish(publications) => {
-                    let counts = server.publish(&publications).await;
+                    let counts = match refusal {
+                        Some(refusal) => Err(refusal),
+                        None => server.publish(&publications).await,
+                    };
                     session.answer_publications(
                         &publications,
                         &counts,
@@ -310,6 +313,12 @@ impl Serving<'_, '_, '_> {
                         &mut output,
                     );
                     !self.input.is_empty()
+                }
+                Step::Join(with_events) => {
+                    if !Box::pin(self.join(with_events, session, &mut output)).await? {
+                        return Ok(End::Closed("the connection ended before the reply"));
+                    }
+                    true
                 }
                 Step::Flush => true,
                 Step::Pause => {
@@ -386,6 +395,21 @@ impl Serving<'_, '_, '_> {
                 None => {}
             }
         }
+    }
+
+    /// Carries out [`Step::Join`]; false if the connection is to end.
+    async fn join(
+        &mut self,
+        with_events: bool,
+        session: &mut Session,
+        output: &mut Vec<u8>,
+    ) -> io::Result<bool> {
+        if !output.is_empty() && !self.send(&std::mem::take(output)).await? {
+            return Ok(false);
+        }
+        let joining = Box::pin(session.join(with_events, self.server));
+        let joined = self.block_on(joining, session).await?;
+        Ok(joined.map(|it| session.note_joined(it)).is_some())
     }
 
     /// Waits for the reply to [`Step::Ask`]; `None` if the connection is to end without one.

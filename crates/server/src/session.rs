@@ -75,6 +75,8 @@ pub(crate) enum Step {
     Ask(Asked),
     /// Hand these out, let [`Session::answer_publications`] answer, and come again.
     Publish(Publications),
+    /// Send the output, await [`Session::join`] with this argument, and come again.
+    Join(bool),
     /// Send the output and come again.
     Flush,
     /// Send the output and come again once a pause is over.
@@ -296,6 +298,9 @@ impl Session {
         if let Some(name) = taking.last {
             self.calls.note_command(name, self.state.db);
         }
+        self.pending
+            .joined
+            .take_if(|_| self.pending.calls.is_empty());
         // With a batch, the step comes again once that is answered.
         match taking.round.finish(&mut self.state) {
             Some(batch) => match batch.blocks() {
@@ -305,6 +310,7 @@ impl Session {
             None if !self.pending.publications.is_empty() => {
                 Step::Publish(std::mem::take(&mut self.pending.publications))
             }
+            None if let Some(with_events) = self.pending.joins.take() => Step::Join(with_events),
             None if taking.held => Step::Pause,
             None => step,
         }
@@ -381,6 +387,7 @@ impl Session {
             return rest;
         }
         self.calls.count_answered(taken);
+        (self.pending.joined, self.pending.receipts) = (None, None);
         self.client.counters.watched_keys.set(self.state.watched());
         if self.pending.exec.is_none() {
             output.append(&mut self.replies.pushes_after);

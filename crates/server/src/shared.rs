@@ -22,7 +22,7 @@ use crate::clients::pause::Pause;
 use crate::clients::{Clients, memory};
 use crate::messaging::key_events::KeyEvents;
 use crate::messaging::monitors::Monitors;
-use crate::messaging::pubsub::{PubSub, Publications, Publisher};
+use crate::messaging::pubsub::{Counts, Path, PubSub, Publications, Publisher};
 use crate::messaging::tracking::Tracking;
 use crate::node::loading::Loading;
 use crate::node::{ClusterFacts, Links, NodeFacts};
@@ -197,6 +197,12 @@ impl Shared {
         (self.links.cluster)()
     }
 
+    pub(crate) fn message_path(&self) -> Path {
+        Path::of(&self.store, || {
+            self.loading.is_on() || self.cluster().members == 0
+        })
+    }
+
     pub(crate) fn readiness(&self) -> Result<(), &'static str> {
         if self.loading.is_on() {
             return Err("the node is loading its data");
@@ -355,9 +361,11 @@ impl CoreServer {
     }
 
     /// Hands messages to all who listen, on all nodes; how many each has reached.
-    pub(crate) async fn publish(&self, publications: &Publications) -> Vec<i64> {
-        let (pubsub, store) = (&self.shared.pubsub, self.core.store());
-        self.publisher.publish(publications, pubsub, store).await
+    pub(crate) async fn publish(&self, publications: &Publications) -> Counts {
+        let (path, pubsub) = (self.shared.message_path(), &self.shared.pubsub);
+        self.publisher
+            .publish(publications, path, pubsub, &self.core)
+            .await
     }
 
     /// Whether another core is to serve the connection of that number.

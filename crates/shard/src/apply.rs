@@ -107,6 +107,7 @@ impl ApplyQueue {
         // A new leader may have replaced the last ones.
         self.recovered = self.recovered.min(last_index);
         effects.notices.retain(|(index, _)| *index > self.recovered);
+        effects.skipped = effects.skipped.max(applied.min(self.recovered));
         if applied >= self.recovered {
             tell_all_changed(std::mem::take(&mut self.recovered), keyspace, effects);
         }
@@ -418,8 +419,9 @@ impl Batch {
         keyspace.set_budget(Budget::UNLIMITED);
         keyspace.reset_format();
         effects.discarded.extend(keyspace.take_discarded());
-        let notices = keyspace.events.take();
+        let mut notices = keyspace.events.take();
         if !notices.is_empty() {
+            commands::messages::end_entry(keyspace, self.index, &mut notices);
             effects.notices.push((self.index, notices));
         }
     }

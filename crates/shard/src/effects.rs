@@ -44,6 +44,8 @@ pub struct Effects {
     pub map_changed: bool,
     /// What keys went through, for each entry by its index, as far as that is wanted.
     pub notices: Vec<(u64, Vec<Notice>)>,
+    /// Entries up to this one have no notices, because a snapshot or a restart came between; 0 for none.
+    pub skipped: u64,
     /// Keys to which something happened that [`Shard::heed`](crate::Shard::heed) asked for.
     pub touched: Vec<(Db, Vec<u8>)>,
     /// Databases were swapped while keys were heeded, which touches all of them.

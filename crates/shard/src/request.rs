@@ -222,6 +222,7 @@ fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
         || protocol::may_grow(command, args)
         || command.id == commands::transaction::EXEC.id
         || command.id == commands::import::IMPORT.id
+        || [commands::messages::PUBLISH.id, commands::messages::RELAY.id].contains(&command.id)
 }
 
 /// Whether the growth or the reply of a call is predicted.
@@ -311,6 +312,11 @@ impl Commands {
         let mut args = Vec::new();
         let (command, _) = decode(&mut self.as_reads()?, &mut args).ok()?;
         (command.id == ASK.id).then(|| Question::decode(args[1]))?
+    }
+
+    /// Whether they are a call of [`BARRIER`](commands::messages::BARRIER).
+    pub fn is_barrier(&self) -> bool {
+        base::varint::take(&mut &self.reads[..]) == Ok(commands::messages::BARRIER.id.0.into())
     }
 
     /// Whether they commit a transaction that is or may be decided.

@@ -793,7 +793,7 @@ impl Shard {
         self.committed
             .drop_repeated_notices(self.applied, self.last_index(), keyspace, effects);
         if !effects.notices.is_empty() {
-            self.thrift.note_notices(self.now);
+            self.thrift.note_notices(self.now, &effects.notices);
         }
         effects.touched.append(&mut keyspace.events.take_touched());
         effects.swapped |= keyspace.events.take_swapped();

@@ -56,7 +56,7 @@ pub fn admits(command: &Command) -> bool {
         spec.growth,
         Growth::Arguments | Growth::Delete | Growth::Extend(_)
     ) && matches!(spec.split, Split::Never | Split::ByKey(_))
-        && !spec.keys.is_empty()
+        && (!spec.keys.is_empty() || command.id == crate::messages::QUEUED.id)
         && spec.subcommands.is_empty()
         && !runs_script(spec)
         && !spans_keyspace(spec)

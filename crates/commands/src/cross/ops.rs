@@ -5,6 +5,7 @@ use keyspace::{Class, Keyspace};
 
 use super::claim_order;
 use crate::argument::{owned, parse_integer};
+use crate::messages::Published;
 use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Shortcut, Spec};
 use crate::table::internal;
 use crate::{
@@ -50,9 +51,7 @@ pub(crate) static PUBLISH: Command = internal(
     "announce",
     4,
     Handler::Write(|state, args, _| {
-        state
-            .events
-            .publish(args[1] == b"spublish", args[2], args[3]);
+        Published::of_call([args[1], args[2], args[3]]).record(state);
         Reply::Ok
     }),
 );

@@ -757,6 +757,11 @@ impl<'k> Speculation<'k> {
         }
     }
 
+    /// Where a script's messages are staged: on shard 0, which orders them, or in format 2 with its `first` key.
+    pub(crate) fn shard_of_messages(&self, first: ShardId) -> ShardId {
+        if self.copies_parts { ShardId(0) } else { first }
+    }
+
     fn push(&mut self, shard: ShardId, command: &'static Command, db: Db, args: &[&[u8]]) {
         let work = self.work.entry(shard).or_default();
         let before = work.size_bytes();

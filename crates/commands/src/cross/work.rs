@@ -109,6 +109,15 @@ impl Work {
         self.has_writes
     }
 
+    /// Whether it has Pub/Sub messages.
+    pub fn publishes(&self) -> bool {
+        let mut found = false;
+        for_each(&self.ops, |command, _, _| {
+            found |= [super::PUBLISH.id, crate::messages::QUEUED.id].contains(&command.id);
+        });
+        found
+    }
+
     /// The locks that it needs.
     pub fn claim(&self) -> Claim {
         self.claim_with(Mode::Shared)

@@ -13,6 +13,7 @@ use super::watch::{self, Watched};
 use super::{reply, server_commands};
 use crate::argument::{STRING_BYTES_MAX, is};
 use crate::cross::{self, Halt};
+use crate::messages::Published;
 use crate::permission::{self, Denied, Permission};
 use crate::sort;
 use crate::spec::{Flags, Role, Spec, Traits};
@@ -605,7 +606,7 @@ impl<'k> Running<'k> {
                 );
             }
             ("publish" | "spublish", [channel, text]) => {
-                self.publish(spec.name == "spublish", channel, text, steps)?
+                self.publish(Published::of_call([args[0], channel, text]), steps)?
             }
             _ => return Err(WRONG_NUMBER.into()),
         };
@@ -634,17 +635,15 @@ impl<'k> Running<'k> {
     /// Has a message go out once the script is done. Whom it reaches differs from node to node, so the reply does not tell.
     fn publish(
         &mut self,
-        sharded: bool,
-        channel: &[u8],
-        text: &[u8],
+        message: Published<'_>,
         steps: &mut u64,
     ) -> Result<Reply<'static>, String> {
         if !matches!(self.access, Access::Write(_)) || self.flags.no_writes {
             return Err(READ_ONLY.into());
         }
-        self.count_message(channel, text, steps)?;
+        self.count_message(message.channel, message.text, steps)?;
         if let Access::Write(state) = &mut self.access {
-            state.events.publish(sharded, channel, text);
+            message.record(state);
         }
         Ok(Reply::Integer(0))
     }

@@ -263,7 +263,9 @@ fn drive(
         script.record_offset = run.record_offset();
         let (before, calls) = (run.steps, run.calls());
         let reply = match command.id == PUBLISH.id {
-            true => run.stage(first, command, db, args).map(|()| Reply::ZERO),
+            true => run
+                .stage(run.shard_of_messages(first), command, db, args)
+                .map(|()| Reply::ZERO),
             false => run.call(command, db, args),
         };
         // Each call is reported once, by the step that completes it.

@@ -11,10 +11,12 @@ use shard::{Commands, Refusal};
 
 use super::{request, send};
 use crate::Host;
-use crate::host::{InFlight, within};
+use crate::host::{InFlight, META, within};
 
 /// How often a step that can be repeated is sent before its answer counts as lost.
 const SENDS_MAX: u32 = 3;
+/// How long the other participants wait for shard 0 to run a transaction that publishes.
+const HEAD_START: Duration = Duration::from_millis(500);
 
 /// What became of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,9 +57,11 @@ enum Report {
 
 /// Has the `voters` run a transaction; each comes with the generation of its ballot. `complete` finishes each request, and learns
 /// whether the transaction is decided by then. If it commits, `deliver` gets the replies of each voter as they arrive.
+///
+/// If it `publishes`, shard 0 goes first: its messages then precede those of any transaction that waits for its locks.
 pub(super) async fn decide<H: Host>(
     host: &H,
-    run: &Run,
+    (run, publishes): (&Run, bool),
     voters: &[(ShardId, u64)],
     complete: impl Fn(&mut Commands, bool),
     mut deliver: impl FnMut(ShardId, Option<Vec<Reply<'static>>>),
@@ -75,10 +79,16 @@ pub(super) async fn decide<H: Host>(
         };
         ((shard, generation), is_decided, report)
     };
-    let mut steps: InFlight<_> = voters.iter().map(|voter| step(*voter, false)).collect();
+    let (first, others): (Vec<_>, Vec<_>) = voters.iter().partition(|it| publishes && it.0 == META);
+    let mut steps: InFlight<_> = first.into_iter().map(|voter| step(voter, false)).collect();
+    let mut early = match publishes {
+        true => collect(host, &mut steps, HEAD_START).await,
+        false => Vec::new(),
+    };
+    (others.into_iter()).for_each(|voter| steps.push(step(voter, false)));
     let (mut fate, mut behind, mut finished) = (Fate::Aborted(None), Vec::new(), 0);
-    while !steps.is_empty() {
-        for (voter, was_decided, report) in steps.next().await {
+    while !steps.is_empty() || !early.is_empty() {
+        for (voter, was_decided, report) in early.drain(..).chain(steps.next().await) {
             fate = match (&report, fate) {
                 (Report::Ran(_) | Report::Decided, _) | (_, Fate::Committed) => Fate::Committed,
                 (Report::NotRun(new), Fate::Aborted(old)) => Fate::Aborted(old.or(*new)),

@@ -69,9 +69,10 @@ impl StateDigest {
         sum.add(&[u8::from(state.full)]);
         sum.add_encoded(|out| state.versions.encode(out));
         sum.add_encoded(|out| state.settings.encode(out));
-        let imports = state.imports.encode();
-        if !imports.is_empty() {
-            sum.add(&imports);
+        for part in [state.imports.encode(), state.messages.encode()] {
+            if !part.is_empty() {
+                sum.add(&part);
+            }
         }
         for text in state.scripts.texts() {
             sum.add_encoded(|out| text.encode(out));

@@ -58,6 +58,8 @@ pub(crate) const IMPORTS: u8 = 16;
 pub(crate) const LOCKS: u8 = 17;
 /// One record of the pages that a move has staged ([`crate::moves`]); format 2.
 pub(crate) const STAGED: u8 = 19;
+/// The [`crate::MessageMarks`], if there are any; format 3.
+pub(crate) const MESSAGES: u8 = 24;
 /// The least kind of a slice that may be passed over by whoever does not know it.
 pub(crate) const OPTIONAL: u8 = 64;
 

@@ -5,12 +5,13 @@ use base::{Db, Slot};
 use crate::ShardState;
 use crate::imports::Imports;
 use crate::memory::access::Access;
+use crate::messages::MessageMarks;
 use crate::ownership::SlotOwnership;
 use crate::settings::Settings;
 use crate::snapshot::encoding::{
-    CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MIN_ENTRY_BYTES, OPTIONAL, PIECE, SETTINGS, SHARE,
-    STAGED, SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry,
-    decode_head,
+    CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES, MIN_ENTRY_BYTES, OPTIONAL, PIECE,
+    SETTINGS, SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK,
+    decode_entry, decode_head,
 };
 use crate::tables::entry::{Head, Item};
 use crate::tables::places::Placed;
@@ -241,7 +242,7 @@ impl SnapshotLoader {
         }
         match header.kind {
             PIECE => self.load_piece(header, body)?,
-            VERSIONS | SETTINGS | SHARE | IMPORTS | LOCKS | STAGED | TEXT => {
+            VERSIONS | SETTINGS | SHARE | IMPORTS | MESSAGES | LOCKS | STAGED | TEXT => {
                 let loaded = load_part(self.state(), header, body);
                 loaded.map_err(|what| self.malformed(what))?;
                 self.first += usize::from(is_first);
@@ -395,6 +396,9 @@ fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result
             state.full = header.count == 1;
         }
         SHARE => state.slots = SlotOwnership::decode(body)?,
+        MESSAGES => {
+            state.messages = MessageMarks::decode(body).or(Err("malformed message marks"))?;
+        }
         IMPORTS => state.imports = Imports::decode(body).or(Err("malformed imports"))?,
         LOCKS => state.locks.load(body).ok_or("malformed locks")?,
         STAGED => state.staging.push(body),

@@ -10,8 +10,8 @@ use base::{Db, Timestamp};
 use crate::memory::access::Access;
 use crate::scripts::{Scripts, Text};
 use crate::snapshot::encoding::{
-    CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, OPTIONAL, PIECE, SETTINGS, SHARE, STAGED,
-    SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry,
+    CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES, OPTIONAL, PIECE, SETTINGS, SHARE,
+    STAGED, SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry,
     decode_head,
 };
 use crate::snapshot::loader::head_of;
@@ -74,7 +74,7 @@ pub fn scan_snapshot(input: impl Read + Seek, visit: &mut Visit<'_>) -> io::Resu
             }
             WALK | KEPT => scan.entries(header, &body, visit)?,
             PIECE => scan.large_entry(header, &body, visit)?,
-            VERSIONS | SHARE | IMPORTS | LOCKS | STAGED | OPTIONAL.. => {}
+            VERSIONS | SHARE | IMPORTS | MESSAGES | LOCKS | STAGED | OPTIONAL.. => {}
             _ => return scan.valid(Err("unknown slice kind")),
         }
     }

@@ -1,4 +1,4 @@
-//! Brings a shard's events to the clients of this node: invalidations, keyspace events, and the calls of scripts. See ADR 32.
+//! Brings a shard's events to the clients of this node: invalidations, keyspace events, messages, and the calls of scripts. See ADR 32 and 44.
 //!
 //! A node with a replica takes them from the entries that it applies. In format 2, a node without one subscribes at every
 //! replica while its clients listen (`subscription`). All replicas collect the events, and the leader sends them
@@ -7,25 +7,57 @@
 //! Invariants:
 //! - The events of an entry are delivered at most once, in log order.
 //! - If a change may have been missed, or the shard has been silent for a while, client-side caches are flushed.
+//! - The same holds for keyspace events and messages from format 3 on: [`keyspace::LOST`] then precedes all later ones.
 //! - The events of a forwarded write are delivered before its reply, unless the replica here lags by more than a heartbeat.
 
+mod relay;
 mod script_report;
 mod subscribers;
 mod subscription;
 
 use std::time::Duration;
 
-use base::{Feature, NodeId};
+use base::{Feature, NodeId, ShardId};
 use commands::ScriptEvent;
-use shard::Shard;
+use keyspace::ShardState;
+use shard::{Priority, Shard};
 
+pub(super) use self::relay::Relay;
 pub(super) use self::script_report::ScriptReport;
 pub(super) use self::subscribers::Subscribers;
 use self::subscription::Source;
 pub(super) use self::subscription::Subscription;
 use super::outside::TurnClock;
 use super::{Outputs, Outside, Turn};
-use crate::wire::{Feed, Outcome};
+use crate::wire::{Feed, Outcome, Topics};
+
+/// The last entries that may have had events, as far as a replica's state shows that.
+#[derive(Clone, Copy)]
+struct LastEvents {
+    of_keys: u64,
+    of_messages: u64,
+}
+
+impl LastEvents {
+    const UNKNOWN: LastEvents = LastEvents {
+        of_keys: u64::MAX,
+        of_messages: u64::MAX,
+    };
+
+    fn in_state(state: &ShardState) -> LastEvents {
+        LastEvents {
+            of_keys: if state.changes() == 0 { 0 } else { u64::MAX },
+            of_messages: state.messages.last.index,
+        }
+    }
+
+    fn of(self, topics: Topics) -> u64 {
+        let of = |topic, index| if topics.has(topic) { index } else { 0 };
+        of(Topics::CHANGES, u64::MAX)
+            .max(of(Topics::EVENTS, self.of_keys))
+            .max(of(Topics::MESSAGES, self.of_messages))
+    }
+}
 
 impl Turn {
     /// The newest [version](crate::Interest::version) of the node's interest whose events arrive here.
@@ -58,19 +90,20 @@ impl Turn {
         match message {
             Feed::Subscribe { version, topics } => {
                 if let Some(shard) = &self.shard {
-                    // An entry that is being applied does not collect what is asked for now.
-                    let start = shard.applied() + u64::from(shard.is_applying());
-                    self.subscribers.renew(from, version, topics, start, now);
+                    self.subscribers.renew(from, version, topics, shard, now);
                 }
             }
             Feed::Events {
                 version,
                 after,
+                last_message,
                 index,
                 events,
             } if self.source() == Source::Remote => {
                 let subscription = &mut self.subscription;
-                if subscription.receive(from, version, (after, index), now) && !events.is_empty() {
+                if subscription.receive(from, version, ([after, last_message], index), now)
+                    && !events.is_empty()
+                {
                     out.events.push(events);
                 }
             }
@@ -99,7 +132,7 @@ impl Turn {
     ) {
         let before = out.responses.len();
         self.routes.forwarded(from, id, outcome, &mut out.responses);
-        if self.subscription.is_wanted()
+        if self.subscription.precedes_replies()
             && let Some(shard) = &self.shard
             && shard.committed() > shard.applied()
             && !shard.is_applying()
@@ -118,8 +151,14 @@ impl Turn {
         outside: &mut impl Outside,
         out: &mut Outputs,
     ) {
+        if self.config.shard != ShardId(0)
+            && !(self.relay.is_idle() && self.effects.notices.is_empty())
+        {
+            self.relay_messages(clock.now(outside).monotonic, out);
+        }
+        let skipped = std::mem::take(&mut self.effects.skipped);
         if !self.subscribers.is_empty() || !self.subscription.is_idle() {
-            self.exchange_events(clock.now(outside).monotonic, out);
+            self.exchange_events(skipped, clock.now(outside).monotonic, outside, out);
         }
         if self.effects.notices.is_empty() {
             return;
@@ -132,17 +171,73 @@ impl Turn {
         }
     }
 
-    fn exchange_events(&mut self, now: Duration, out: &mut Outputs) {
+    /// A leader answers for the messages that its predecessors may not have relayed.
+    pub(super) fn note_last_messages(&mut self, outside: &mut impl Outside) {
+        if self.config.shard != ShardId(0) && self.leads() {
+            self.relay.owed = outside.read_keyspace(|state| state.messages.last);
+        }
+    }
+
+    fn relay_messages(&mut self, now: Duration, out: &mut Outputs) {
+        let (leads, relay, effects) = (self.leads(), &mut self.relay, &mut self.effects);
+        let has_messages = relay.collect(&mut effects.notices, leads, now);
+        out.relay = relay.next_request(now, &self.config).map(Box::new);
+        relay.hold(
+            &mut effects.responses,
+            |it| !self.waits.has(it.ticket) && relay::may_publish(it, has_messages),
+            now,
+            self.config.patience,
+        );
+    }
+
+    fn exchange_events(
+        &mut self,
+        skipped: u64,
+        now: Duration,
+        outside: &mut impl Outside,
+        out: &mut Outputs,
+    ) {
         let (source, config) = (self.source(), &self.config);
-        let notices = &mut self.effects.notices;
-        if let Some(shard) = &self.shard {
+        let (notices, subscription) = (&mut self.effects.notices, &mut self.subscription);
+        if let Some(shard) = &self.shard
+            && (skipped > 0 || !self.subscribers.is_empty())
+        {
+            let last = match shard.is_applying() {
+                true => LastEvents::UNKNOWN,
+                false => outside.read_keyspace(LastEvents::in_state),
+            };
+            subscription.skip(skipped, last);
+            self.subscribers.skip(skipped, last);
             self.subscribers
                 .send(shard, notices, now, config, &mut out.outbox);
         }
-        let subscription = &mut self.subscription;
-        subscription.filter_local(notices, config.format);
+        if self.shard.as_ref().is_some_and(Shard::is_quarantined) {
+            subscription.distrust();
+        }
+        let applied = self.shard.as_ref().map(Shard::applied);
+        subscription.filter_local(notices, applied.unwrap_or(0), config.format);
         subscription.maintain(source, self.routes.placed(), now, config, out);
-        let applied = self.shard.as_ref().map_or(u64::MAX, Shard::applied);
-        subscription.release(applied, now, &mut out.responses);
+        // A follower without log space still hears its leader.
+        let is_stuck = self.shard.as_ref().is_some_and(|it| !it.is_leader())
+            && outside.is_full()
+            && !outside.has_room(0, Priority::Freeing);
+        if source == (Source::Replica { is_current: true }) && !is_stuck {
+            subscription.note_alive();
+        }
+        subscription.report_losses(self.routes.is_removed, now, config, out);
+        subscription.release(applied.unwrap_or(u64::MAX), now, &mut out.responses);
+    }
+
+    /// Holds the reply to a [`BARRIER`](commands::messages::BARRIER) back until the events before it are delivered, and later ones
+    /// will be.
+    pub(super) fn pass_barriers(&mut self, now: Duration, out: &mut Outputs) {
+        let version = self.subscribed_version();
+        if self.subscription.pass_barriers(version, &mut out.responses) {
+            let (source, replicas) = (self.source(), self.routes.placed());
+            (self.subscription).maintain(source, replicas, now, &self.config, out);
+            if let Some(shard) = &mut self.shard {
+                shard.note_waiting_reads(now);
+            }
+        }
     }
 }

@@ -194,6 +194,8 @@ pub enum Order {
     Format(Format),
     /// If this node leads: the replicas compute digests of their state.
     Check(CheckRequest),
+    /// [`Outputs::relay`](crate::Outputs::relay) has ended: its entry, if shard 0 has applied it.
+    Relayed(Option<keyspace::EntryId>),
     /// Reads on this node wait until the replica has applied more, so its leader should hold nothing back.
     ReadsWait,
     /// The state of this replica differs from the majority's: it stops serving.

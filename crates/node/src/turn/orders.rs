@@ -47,6 +47,7 @@ impl Turn {
                     self.routes.believe(leader);
                 }
             }
+            Order::Relayed(taken) => (self.relay).end_request(taken, now + self.config.heartbeat),
             Order::Busy(is_busy) => self.scripts.is_leader_busy = is_busy,
             Order::BusyThreshold(threshold) => self.scripts.threshold = threshold,
             Order::Placed(nodes) => self.routes.set_placed(nodes),

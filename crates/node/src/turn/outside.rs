@@ -56,6 +56,8 @@ pub struct Outputs {
     pub notices: Vec<(u64, Vec<Notice>)>,
     /// Events from other nodes, and flushes of client-side caches, each for [`Heard::decode_all`](crate::wire::Heard::decode_all).
     pub events: Vec<Vec<u8>>,
+    /// A request for shard 0 with the messages up to an entry, to be answered by [`Order::Relayed`](crate::Order::Relayed).
+    pub relay: Option<Box<(shard::Commands, keyspace::EntryId)>>,
     /// With notices of a leader: the nodes that have a replica and notices of their own.
     pub noticed_by: Vec<NodeId>,
     /// Replicas of which the log says, durably, that they are no longer here: their snapshots may go.

@@ -51,6 +51,7 @@ impl Turn {
             && (shard.is_applying()
                 || shard.has_trial()
                 || shard.is_announcing()
+                || self.relay.is_congested()
                 || (outside.is_congested() && !outside.is_full())
                 || shard.in_flight_bytes() > self.memory.buffer_bytes(IN_FLIGHT_BYTES))
     }

@@ -14,11 +14,17 @@ impl Topics {
     pub const EVENTS: Topics = Topics(2);
     /// The calls of scripts, for `MONITOR`.
     pub const CALLS: Topics = Topics(4);
+    /// Pub/Sub messages, which only shard 0 has; format 3.
+    pub const MESSAGES: Topics = Topics(8);
 
     /// These topics, and `other` too if `is_wanted`.
     #[must_use]
     pub fn and_if(self, is_wanted: bool, other: Topics) -> Topics {
         Topics(if is_wanted { self.0 | other.0 } else { self.0 })
+    }
+
+    pub(crate) fn without(self, other: Topics) -> Topics {
+        Topics(self.0 & !other.0)
     }
 
     pub(crate) fn has(self, topic: Topics) -> bool {
@@ -40,12 +46,14 @@ pub enum Feed {
         /// The topics.
         topics: Topics,
     },
-    /// 2: the events of one entry, or none as a heartbeat.
+    /// 2, or 6 if `last_message` differs from `after`: the events of one entry, or none as a heartbeat.
     Events {
         /// The version of the subscription that they were selected for.
         version: u64,
         /// No entry between this one and `index` has events for the subscriber.
         after: u64,
+        /// The same for [`Topics::MESSAGES`] alone.
+        last_message: u64,
         /// The entry.
         index: u64,
         /// For [`Heard::decode_all`].
@@ -74,9 +82,13 @@ impl Feed {
             Feed::Events {
                 version,
                 after,
+                last_message,
                 index,
                 events,
-            } => (2, &[*version, *after, *index], events),
+            } => match last_message == after {
+                true => (2, &[*version, *after, *index], events),
+                false => (6, &[*version, *after, *last_message, *index], events),
+            },
             Feed::Reads {
                 id,
                 keys: Some(keys),
@@ -97,12 +109,20 @@ impl Feed {
                 version: first,
                 topics: Topics(*bytes.first()?),
             },
-            2 => Feed::Events {
-                version: first,
-                after: varint::take(&mut bytes).ok()?,
-                index: varint::take(&mut bytes).ok()?,
-                events: bytes.to_vec(),
-            },
+            2 | 6 => {
+                let after = varint::take(&mut bytes).ok()?;
+                Feed::Events {
+                    version: first,
+                    after,
+                    last_message: if *kind == 6 {
+                        varint::take(&mut bytes).ok()?
+                    } else {
+                        after
+                    },
+                    index: varint::take(&mut bytes).ok()?,
+                    events: bytes.to_vec(),
+                }
+            }
             3 | 4 => Feed::Reads {
                 id: first,
                 keys: (*kind == 3).then(|| bytes.to_vec()),
@@ -143,16 +163,18 @@ impl<'n> Heard<'n> {
         }
     }
 
-    /// Appends the event that flushes client-side caches.
-    pub(crate) fn encode_flush(out: &mut Vec<u8>) {
-        let flush = Heard {
-            class: Classes::default().with(Class::Flushed),
-            event: keyspace::ALL_CHANGED,
+    /// Encodes an event that names no key, such as [`keyspace::LOST`].
+    pub(crate) fn signal(class: Class, event: &str) -> Vec<u8> {
+        let (class, mut out) = (Classes::default().with(class), Vec::new());
+        let signal = Heard {
+            class,
+            event,
             db: Db::default(),
             key: &[],
             text: &[],
         };
-        flush.encode(out);
+        signal.encode(&mut out);
+        out
     }
 
     /// The class as u16, the database, the length of the event as u8, those of key and text as u32, and all three.
@@ -204,6 +226,7 @@ mod tests {
         let events = Feed::Events {
             version,
             after: 1 << 40,
+            last_message: 5,
             index: 7,
             events: b"events".to_vec(),
         };

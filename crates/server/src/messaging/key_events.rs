@@ -1,4 +1,4 @@
-//! Keyspace events: what keys go through, published on the channels that Redis has for it; and what scripts publish and call.
+//! Keyspace events: what keys go through, published on the channels that Redis has for it; the messages in the log; and what scripts call.
 //!
 //! They are delivered on each node to those who listen there, from what its own replicas apply, and from subscriptions to the
 //! other shards ([`runtime::Store::want_notices`]).
@@ -8,11 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use base::{Slot, lock};
+use commands::messages::ORDERED;
 use coordinator::cluster::Topology;
-use keyspace::{CLIENT_EVENT, Class, Classes, called_args};
+use coordinator::pubsub::Delivered;
+use keyspace::{CLIENT_EVENT, Class, Classes, LOST, called_args};
 use runtime::{Heard, Store, Topics};
 
-use crate::messaging::pubsub::{Audience, Kind, Message, PubSub};
+use crate::messaging::pubsub::{Audience, Kind, Message, PubSub, is_gapless};
 use crate::settings::events::{
     BY_EVENT, BY_FIELD, BY_KEY, FIELDS_BY_BOTH, FIELDS_BY_EVENT, FIELDS_BY_KEY, Wanted,
 };
@@ -41,6 +43,8 @@ pub(crate) struct KeyEvents {
     pub(super) monitored: AtomicBool,
     /// Whether a client of this node subscribes to keyspace events.
     subscribed: AtomicBool,
+    /// Whether one subscribes to anything, or did a moment ago.
+    wants_messages: AtomicBool,
     /// Held while one of them changes, until the shards know.
     changing: Mutex<()>,
 }
@@ -91,9 +95,15 @@ impl KeyEvents {
         }
     }
 
-    /// Has the events of all shards come to this node as long as a client subscribes to them.
+    /// Has messages, and the events of all shards, come to this node as long as a client subscribes to them.
     pub(crate) fn follow_subscribers(&self, pubsub: &PubSub) {
         self.set(&self.subscribed, || pubsub.has_event_subscribers());
+        let wants_messages = || {
+            self.store
+                .upgrade()
+                .is_some_and(|it| it.calls.wants_messages())
+        };
+        self.set(&self.wants_messages, wants_messages);
     }
 
     fn want(&self) {
@@ -111,6 +121,10 @@ impl KeyEvents {
         let topics = Topics::default()
             .and_if(self.tracked.load(Ordering::Relaxed), Topics::CHANGES)
             .and_if(self.subscribed.load(Ordering::Relaxed), Topics::EVENTS)
+            .and_if(
+                self.wants_messages.load(Ordering::Relaxed),
+                Topics::MESSAGES,
+            )
             .and_if(self.monitored.load(Ordering::Relaxed), Topics::CALLS);
         store.want_notices(classes, topics);
     }
@@ -139,14 +153,34 @@ impl KeyEvents {
             };
             pubsub.delivery.deliver(&[message], audience);
         };
+        let mut delivered = None::<Delivered<'_>>;
         for heard in heard {
             if heard.class.contains(Class::Published) {
-                pubsub.deliver(Message {
-                    sharded: heard.event == "spublish",
-                    channel: heard.key,
-                    text: heard.text,
-                });
+                match heard.event {
+                    ORDERED if !self.wants_messages.load(Ordering::Relaxed) => {
+                        delivered
+                            .get_or_insert_default()
+                            .add(heard.key, std::iter::empty());
+                    }
+                    ORDERED => {
+                        let messages = Message::all(heard.text);
+                        delivered
+                            .get_or_insert_default()
+                            .add(heard.key, pubsub.deliver_all(&messages));
+                    }
+                    LOST => pubsub.disconnect("messages", is_gapless),
+                    name => {
+                        _ = pubsub.deliver(Message::of_call([
+                            name.as_bytes(),
+                            heard.key,
+                            heard.text,
+                        ]));
+                    }
+                }
                 continue;
+            }
+            if heard.event == LOST && !wanted.classes().is_empty() {
+                pubsub.disconnect("keyspace events", may_get_events);
             }
             if heard.class.contains(Class::Called) {
                 if heard.event != CLIENT_EVENT {
@@ -169,6 +203,11 @@ impl KeyEvents {
             if wanted.has(BY_EVENT) {
                 deliver("keyevent", heard, heard.event.as_bytes(), heard.key);
             }
+        }
+        if let Some(delivered) = delivered
+            && let Some(store) = self.store.upgrade()
+        {
+            delivered.report(&store.calls);
         }
     }
 }

@@ -1,9 +1,6 @@
-//! Publish and subscribe: who listens to what on this node, and how a message reaches all nodes.
+//! The subscriptions of this node's clients.
 //!
-//! Every message goes to every node ([`coordinator::calls`]), whose answer is how many it has
-//! reached there. So whoever subscribed hears all that is published anywhere after his subscription was
-//! confirmed. A message that meets a broken connection is lost, as Redis has it: nothing is kept for those who
-//! are away.
+//! Messages arrive as events of shard 0 ([`coordinator::pubsub`]). A subscriber who may have missed one is disconnected.
 //!
 //! Messages wait for their subscriber in his [`Client`], up to a limit; one who is too slow is hung up on. What goes to
 //! many is handed out by a thread of its own ([`delivery`]).
@@ -20,13 +17,14 @@ use commands::{Reply, glob};
 use coordinator::message::{self, Message as ToPeers};
 pub(crate) use coordinator::message::{Published as Message, TopicKind as Kind};
 use runtime::Store;
+use tokio::sync::Semaphore;
 
 use crate::clients::Client;
 use crate::messaging::key_events::may_get_events;
 
 pub(crate) use self::delivery::Audience;
 use self::delivery::Delivery;
-pub(crate) use self::publisher::{Publications, Publisher};
+pub(crate) use self::publisher::{Counts, Path, Publications, Publisher};
 use self::topics::Topics;
 
 /// What somebody wants to know of all nodes.
@@ -49,6 +47,44 @@ pub(crate) struct PubSub {
     memory_bytes: AtomicUsize,
     /// The number of subscriptions that can receive keyspace events.
     of_events: AtomicUsize,
+    /// The number of subscriptions that [are gapless](is_gapless).
+    gapless: AtomicUsize,
+    /// The number of [`Joining`] clients.
+    joining: AtomicUsize,
+    /// The bytes of messages that this node may have in flight.
+    window: Semaphore,
+}
+
+/// Whether a subscription waits for the node to catch up, and ends at a gap. Those to Sentinel's events and to invalidations
+/// do not: the node itself sends these, also while it is cut off.
+pub(crate) fn is_gapless(kind: Kind, name: &[u8]) -> bool {
+    let is_of_node = match name {
+        [b'+' | b'-', event @ ..] => matches!(
+            event,
+            b"switch-master"
+                | b"sentinel"
+                | b"slave"
+                | b"sdown"
+                | b"odown"
+                | b"slave-reconf-done"
+                | b"replica-reconf-done"
+        ),
+        _ => name == b"__redis__:invalidate",
+    };
+    kind != Kind::Channel || !is_of_node
+}
+
+/// Has the node receive what a client is about to subscribe to.
+pub(crate) struct Joining {
+    all: Arc<PubSub>,
+    pub(crate) with_events: bool,
+}
+
+impl Drop for Joining {
+    fn drop(&mut self) {
+        self.all.joining.fetch_sub(1, Ordering::SeqCst);
+        (self.all.of_events).fetch_sub(self.with_events.into(), Ordering::Relaxed);
+    }
 }
 
 /// The estimated memory of one subscription: its name is kept for the client and for the topic, each in a tree.
@@ -63,6 +99,45 @@ impl PubSub {
             delivery: Arc::new(Delivery::new(limit_bytes)),
             memory_bytes: AtomicUsize::new(0),
             of_events: AtomicUsize::new(0),
+            gapless: AtomicUsize::new(0),
+            joining: AtomicUsize::new(0),
+            window: Semaphore::new(publisher::WINDOW_BYTES),
+        }
+    }
+
+    pub(crate) fn join(self: &Arc<Self>, with_events: bool) -> Joining {
+        self.joining.fetch_add(1, Ordering::SeqCst);
+        self.of_events
+            .fetch_add(with_events.into(), Ordering::Relaxed);
+        Joining {
+            all: Arc::clone(self),
+            with_events,
+        }
+    }
+
+    /// Call it once a second.
+    pub(crate) fn tick(&self, store: &Store) {
+        store.calls.tick_listeners(|| {
+            let is_wanted = self.joining.load(Ordering::SeqCst) > 0 || self.memory_bytes() > 0;
+            (is_wanted, self.gapless.load(Ordering::Relaxed) > 0)
+        });
+    }
+
+    /// Disconnects the clients with a subscription that may have missed something.
+    pub(crate) fn disconnect(&self, missed: &str, is_affected: fn(Kind, &[u8]) -> bool) {
+        let mut clients = BTreeSet::new();
+        for kind in Kind::ALL {
+            self.for_each_of(kind, |client, name| {
+                if is_affected(kind, name) && clients.insert(client.id) {
+                    client.evict();
+                }
+            });
+        }
+        if !clients.is_empty() {
+            tracing::warn!(
+                clients = clients.len(),
+                "disconnecting subscribers: this node may have missed {missed}"
+            );
         }
     }
 
@@ -112,7 +187,7 @@ impl PubSub {
     pub(crate) fn for_each_of(&self, kind: Kind, mut show: impl FnMut(&Arc<Client>, &[u8])) {
         let topics = self.delivery.topics();
         for name in topics.names(kind) {
-            let listeners = topics.listeners_after(kind, name, 0);
+            let listeners = topics.listeners(kind, name);
             listeners.for_each(|client| show(client, name));
         }
     }
@@ -125,31 +200,6 @@ impl PubSub {
     /// How many channels or patterns of that kind there are on this node.
     pub(crate) fn len(&self, kind: Kind) -> usize {
         self.delivery.topics().names(kind).count()
-    }
-
-    /// Hands messages to all who listen, on all nodes, in this order; how many each has reached.
-    async fn publish(&self, publications: &Publications, store: &Store) -> Vec<i64> {
-        let messages = publications.messages();
-        let answers = store
-            .has_peers()
-            .then(|| store.broadcast(&ToPeers::Publish(messages.clone()).encode()));
-        let mut counts: Vec<i64> = self
-            .deliver_all(&messages)
-            .map(|count| count as i64)
-            .collect();
-        if let Some(answers) = answers {
-            for answer in answers.await {
-                message::add_counts(&answer, &mut counts);
-            }
-        }
-        counts
-    }
-
-    /// Hands messages to all who listen, on all nodes, and waits for none; how many they have reached here.
-    pub(crate) fn publish_unasked(&self, publications: &Publications, store: &Store) -> i64 {
-        let messages = publications.messages();
-        drop(store.broadcast(&ToPeers::Publish(messages.clone()).encode()));
-        self.deliver_all(&messages).sum::<usize>() as i64
     }
 
     /// Answers a query for all nodes.
@@ -231,6 +281,7 @@ impl Subscriptions {
                 .fetch_add(subscription_bytes(name), Ordering::Relaxed);
             let of_events = may_get_events(kind, name).into();
             self.all.of_events.fetch_add(of_events, Ordering::Relaxed);
+            (self.all.gapless).fetch_add(is_gapless(kind, name).into(), Ordering::Relaxed);
             self.change(|topics, client| topics.add(kind, name, client));
         }
     }
@@ -247,6 +298,7 @@ impl Subscriptions {
             .fetch_sub(subscription_bytes(name), Ordering::Relaxed);
         let of_events = may_get_events(kind, name).into();
         self.all.of_events.fetch_sub(of_events, Ordering::Relaxed);
+        (self.all.gapless).fetch_sub(is_gapless(kind, name).into(), Ordering::Relaxed);
         self.change(|topics, client| topics.remove(kind, name, client));
     }
 

@@ -182,6 +182,7 @@ async fn look_after(shared: &Shared) {
         shared.metrics.rates();
         shared.end_idle(shared.about_now());
         shared.limit_tracked_keys();
+        shared.pubsub.tick(shared.store());
         shared.key_events.follow_subscribers(&shared.pubsub);
         messages::repeat(shared);
     }

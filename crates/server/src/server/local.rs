@@ -359,6 +359,10 @@ async fn run(
                 let counts = core.publish(&publications).await;
                 session.answer_publications(&publications, &counts, taken, &mut output);
             }
+            Step::Join(with_events) => {
+                let joined = link.unless_closed(session.join(with_events, core)).await?;
+                session.note_joined(joined);
+            }
             Step::Flush => {}
             Step::Pause => {
                 let shared = &core.shared;

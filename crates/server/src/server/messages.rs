@@ -74,8 +74,9 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
                 .pause
                 .change(now, |pauses| pauses.receive(announcement, now));
         }
-        // These are about replicas, and never reach a front end.
-        Message::Positions(..)
+        // These never reach a front end.
+        Message::Listening(_)
+        | Message::Positions(..)
         | Message::Save(_)
         | Message::ReadIndex(_)
         | Message::Batch(..)

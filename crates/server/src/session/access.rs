@@ -43,6 +43,7 @@ impl Session {
                 Step::Submit(batch) => batch.may_write() || !self.state.stale,
                 Step::Ask(Asked::FanOut(_)) => !self.state.stale,
                 Step::Wait { .. }
+                | Step::Publish(_)
                 | Step::Ask(Asked::Configure(_) | Asked::Exec(_) | Asked::Export(_)) => true,
                 _ => false,
             }

@@ -8,12 +8,13 @@ use commands::Reply;
 use coordinator::LocalCall;
 use coordinator::cluster::FanOut;
 use coordinator::message::{self, ClientAction, Message};
+use coordinator::pubsub::{self, Receipts};
 use runtime::AdminCommand;
 
 use super::export::Export;
 use super::handlers::{self, ClientsQuery, Configure, ReplicaWait, SentinelLookup, Shutdown};
 use super::transaction::PendingExec;
-use crate::messaging::pubsub::{Publications, Query};
+use crate::messaging::pubsub::{Joining, Publications, Query};
 use crate::shared::CoreServer;
 
 /// What a command asks others for.
@@ -28,8 +29,8 @@ pub(crate) enum Asked {
     Clients(ClientsQuery),
     /// The other nodes, to take this encoded message. The reply is `OK`.
     Broadcast(Vec<u8>),
-    /// The shards without a replica here, for their events. Then comes the reply, or another request.
-    Events(Box<Result<Reply<'static>, Asked>>),
+    /// The other nodes, before a reply or another request.
+    Events(Awaited, Box<Result<Reply<'static>, Asked>>),
     /// Whoever the commands of a transaction ask.
     Exec(Box<PendingExec>),
     /// All nodes.
@@ -52,6 +53,15 @@ pub(crate) enum Asked {
     Purge,
     /// Nobody: it only waits.
     Sleep(Duration),
+}
+
+/// What the other nodes have to confirm.
+#[derive(Clone, Copy)]
+pub(crate) struct Awaited {
+    /// That they send the events of the shards without a replica here.
+    events: bool,
+    /// That they count this node's subscribers.
+    announcement: bool,
 }
 
 impl Asked {
@@ -101,8 +111,13 @@ impl Asked {
                 core.store().broadcast(&message).await;
                 Reply::Ok
             }
-            Asked::Events(then) => {
-                if let Some(subscribed) = core.store().subscribing() {
+            Asked::Events(awaited, then) => {
+                if awaited.announcement {
+                    pubsub::announce(&**core).await;
+                }
+                if awaited.events
+                    && let Some(subscribed) = core.store().subscribing()
+                {
                     subscribed.await;
                 }
                 match *then {
@@ -181,6 +196,14 @@ pub(crate) struct Pending {
     pub(super) asked: Option<Asked>,
     /// Set by a command whose reply promises the events of all shards.
     pub(super) awaits_events: bool,
+    /// Set by a subscription that publishers are to count.
+    pub(super) announces: bool,
+    /// Set for [`Step::Join`](super::Step::Join).
+    pub(super) joins: Option<bool>,
+    /// Set by that step, with whether the node has caught up. It lasts for one round.
+    pub(super) joined: Option<(Joining, bool)>,
+    /// Those for the messages of the EXEC that is in flight.
+    pub(super) receipts: Option<Box<Receipts>>,
     /// Messages that wait to be published, before anything else is done.
     pub(super) publications: Publications,
     /// The commands of the connection in the EXEC that is in flight.
@@ -191,21 +214,14 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// Whether the reply of the current command has to wait for subscriptions to other nodes.
-    pub(super) fn must_await_events(&mut self, server: &CoreServer) -> bool {
-        std::mem::take(&mut self.awaits_events) && server.core.store().subscribing().is_some()
-    }
-
-    /// Hands out the messages that a command of a transaction published. The reply counts those whom they reached
-    /// on this node: what other nodes say would come too late.
-    pub(super) fn publish_at_once(&mut self, server: &CoreServer) -> Option<Reply<'static>> {
-        let publications = std::mem::take(&mut self.publications);
-        if publications.is_empty() {
-            return None;
-        }
-        let pubsub = &server.shared.pubsub;
-        Some(Reply::Integer(
-            pubsub.publish_unasked(&publications, server.core.store()),
-        ))
+    /// What the reply of the current command has to wait for.
+    pub(super) fn take_awaited(&mut self, server: &CoreServer) -> Option<Awaited> {
+        let store = server.core.store();
+        let events = std::mem::take(&mut self.awaits_events) && store.subscribing().is_some();
+        let announcement = std::mem::take(&mut self.announces) && !store.calls.has_announced();
+        (events || announcement).then_some(Awaited {
+            events,
+            announcement,
+        })
     }
 }

@@ -1,37 +1,106 @@
 //! What a session that listens or publishes does apart from others.
 
-use commands::{Reply, Spec, Traits};
+use commands::{Reply, Role, Spec, Traits};
+use coordinator::pubsub::catch_up;
+use coordinator::refusals;
 use resp::Protocol;
+use tokio::time::{Instant, sleep};
 
 use super::Session;
-use crate::messaging::pubsub::{Message, Publications};
+use crate::messaging::key_events::may_get_events;
+use crate::messaging::pubsub::{Counts, Joining, Kind, Message, Path, Publications, is_gapless};
+use crate::shared::CoreServer;
+
+/// If the call makes a [gapless](is_gapless) subscription: whether that can get keyspace events.
+pub(super) fn subscribes(spec: &Spec, args: &[impl AsRef<[u8]>]) -> Option<bool> {
+    let kind = match spec.role {
+        Role::Subscribe if spec.keys.is_empty() => Kind::Channel,
+        Role::Subscribe => Kind::Shard,
+        Role::SubscribePatterns => Kind::Pattern,
+        _ => return None,
+    };
+    let names = args[1..]
+        .iter()
+        .map(AsRef::as_ref)
+        .filter(|name| is_gapless(kind, name));
+    names.map(|name| may_get_events(kind, name)).max()
+}
 
 impl Session {
     /// Appends how many the messages of [`Step::Publish`](super::Step::Publish) have reached.
     pub(crate) fn answer_publications(
         &mut self,
         publications: &Publications,
-        counts: &[i64],
+        counts: &Counts,
         taken: &[u8],
         output: &mut Vec<u8>,
     ) {
-        self.calls.count_answered(taken);
-        for (is_silent, count) in publications.silences().zip(counts) {
+        if let Err(refusal) = counts {
+            self.state.fence.raise_for(*refusal, publications.len());
+        }
+        for (at, is_silent) in publications.silences.iter().enumerate() {
+            let reply = count_reply(counts, at);
+            self.calls.note_reply(&reply);
             if !is_silent {
-                self.reply(&Reply::Integer(*count), output);
+                self.reply(&reply, output);
             }
         }
+        self.calls.count_answered(taken);
     }
 
     /// A message is to be handed out, with those that come right after it.
-    pub(crate) fn publish(&mut self, sharded: bool, args: &[&[u8]]) -> Reply<'static> {
+    pub(crate) fn publish(&mut self, args: &[&[u8]]) -> Reply<'static> {
         self.uses_cluster = true;
-        self.pending.publications.push(Message {
-            sharded,
-            channel: args[1],
-            text: args[2],
-        });
+        (self.pending.publications).push(Message::of_call([args[0], args[1], args[2]]));
         Reply::Null
+    }
+
+    /// Whether a command that [`subscribes`] needs [`Step::Join`](super::Step::Join) first.
+    pub(super) fn must_join(&mut self, with_events: bool) -> bool {
+        let joined = self.pending.joined.as_ref();
+        let must_join = joined.is_none_or(|(it, _)| with_events && !it.with_events)
+            && !self.is_on_sentinel_port()
+            && match self.shared.message_path() {
+                Path::Log | Path::None => true,
+                Path::Local => self.shared.loading.is_on(),
+                Path::Broadcast => false,
+            };
+        self.pending.joins = must_join.then_some(with_events);
+        must_join
+    }
+
+    /// Waits until the node has caught up, and returns whether it has.
+    pub(crate) async fn join(&self, with_events: bool, server: &CoreServer) -> (Joining, bool) {
+        let (shared, config) = (&server.shared, server.core.store().config());
+        let joining = shared.pubsub.join(with_events);
+        self.want_messages();
+        shared.loading.over().await;
+        let deadline = Instant::now() + config.patience;
+        let has_caught_up = loop {
+            match shared.message_path() {
+                Path::None if Instant::now() < deadline => sleep(config.heartbeat).await,
+                Path::None => break false,
+                Path::Broadcast => break true,
+                Path::Local | Path::Log => {
+                    let has_events = !shared.key_events.wanted().classes().is_empty();
+                    break catch_up(&*server.core, with_events && has_events).await;
+                }
+            }
+        };
+        (joining, has_caught_up)
+    }
+
+    /// Takes the result of [`Session::join`].
+    pub(crate) fn note_joined(&mut self, joined: (Joining, bool)) {
+        self.pending.joined = Some(joined);
+    }
+
+    /// Has the node receive what this client subscribes to.
+    pub(super) fn want_messages(&self) {
+        self.shared.store().calls.expect_subscriber();
+        self.shared
+            .key_events
+            .follow_subscribers(&self.shared.pubsub);
     }
 
     /// Whether it is in the state in which RESP2 knows messages alone.
@@ -47,6 +116,13 @@ impl Session {
             return Err(not_for_listeners(spec));
         }
         Ok(())
+    }
+}
+
+pub(super) fn count_reply(counts: &Counts, at: usize) -> Reply<'static> {
+    match counts {
+        Ok(counts) => Reply::Integer(counts[at]),
+        Err(refusal) => refusals::reply(*refusal),
     }
 }
 

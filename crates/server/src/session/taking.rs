@@ -10,6 +10,7 @@ use resp::{Parser, ProtocolError};
 use runtime::Core;
 
 use super::handlers::{self, SessionCommand};
+use super::listening::subscribes;
 use super::{Asked, Session, Silence, Step};
 use crate::access::audit;
 use crate::clients::pause::Paused;
@@ -293,6 +294,9 @@ impl Taking<'_> {
         self.current = Some(Counted::of(spec));
         let taken = match role {
             Role::Exec => return self.exec(session),
+            Role::Publish if args[1].len() + args[2].len() > coordinator::COMMAND_BYTES => {
+                return self.refuse(session, refusals::TOO_LARGE);
+            }
             Role::Multi => self.round.multi(&mut session.state),
             Role::Watch => self.round.watch(&mut session.state, args),
             _ if self.round.has_batch() && spec.has(Traits::INDEPENDENT) => {
@@ -312,6 +316,9 @@ impl Taking<'_> {
         spec: &'static Spec,
         args: &[&[u8]],
     ) -> Outcome {
+        if subscribes(spec, args).is_some_and(|with_events| session.must_join(with_events)) {
+            return Outcome::Later;
+        }
         let before = session.pending.publications.len();
         session
             .client
@@ -324,9 +331,9 @@ impl Taking<'_> {
         session.note_state();
         let reply = (command.run)(session, args);
         session.client.counters.query_bytes.set(0);
-        if session.pending.must_await_events(self.server) {
+        if let Some(awaited) = session.pending.take_awaited(self.server) {
             let then = session.pending.asked.take().map_or(Ok(reply), Err);
-            return session.defer(Asked::Events(Box::new(then)));
+            return session.defer(Asked::Events(awaited, Box::new(then)));
         }
         if let Some(asked) = &session.pending.asked {
             if matches!(asked, Asked::Configure(_)) {

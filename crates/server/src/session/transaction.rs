@@ -4,26 +4,34 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use commands::{Flags, Reply, Role, Spec, Traits};
+use coordinator::pubsub::Receipts;
 use coordinator::{LocalCall, Taken};
 
+use super::listening::{count_reply, subscribes};
 use super::taking::{Outcome, Taking};
 use super::{Asked, Session};
+use crate::messaging::pubsub::Publications;
 use crate::session::handlers::{self, Configure, selected};
 use crate::session::render::render;
 use crate::shared::CoreServer;
+use crate::stats::Counted;
 
 /// The replies of a transaction, of which some may still need the answers of other nodes.
 pub(crate) struct PendingExec {
     replies: Vec<Reply<'static>>,
     /// Each with the position of its reply.
     asks: Vec<(usize, Asked)>,
+    /// The positions of the messages that were logged with the transaction, and their receipts.
+    logged: (Vec<usize>, Option<Box<Receipts>>),
+    /// The positions of the other messages, and these.
+    unsent: (Vec<usize>, Publications),
     /// The client wants no reply.
     pub(super) is_silent: bool,
 }
 
 impl PendingExec {
     pub(super) fn asks_others(&self) -> bool {
-        !self.asks.is_empty()
+        !self.asks.is_empty() || !self.logged.0.is_empty() || !self.unsent.0.is_empty()
     }
 
     pub(super) fn into_reply(self) -> Reply<'static> {
@@ -33,6 +41,20 @@ impl PendingExec {
     pub(crate) async fn carry_out(mut self, server: &CoreServer) -> Reply<'static> {
         for (position, asked) in std::mem::take(&mut self.asks) {
             self.replies[position] = asked.carry_out(server).await;
+        }
+        let mut fill = |positions: &[usize], counts| {
+            for (at, position) in positions.iter().enumerate() {
+                self.replies[*position] = count_reply(&counts, at);
+            }
+        };
+        if let Some(receipts) = self.logged.1.take() {
+            fill(
+                &self.logged.0,
+                Ok(receipts.counts(&*server.core, self.logged.0.len()).await),
+            );
+        }
+        if !self.unsent.0.is_empty() {
+            fill(&self.unsent.0, server.publish(&self.unsent.1).await);
         }
         self.into_reply()
     }
@@ -77,10 +99,12 @@ impl Session {
         let mut all = Vec::with_capacity(replies.len() + calls.len());
         let mut replies = replies.into_iter();
         let (mut changes, mut asks) = (Vec::new(), Vec::new());
+        let (mut logged, mut unsent) = (Vec::new(), Vec::new());
         for LocalCall {
             position,
             spec,
             args,
+            is_logged,
         } in calls
         {
             while all.len() < position
@@ -88,6 +112,13 @@ impl Session {
             {
                 all.push(reply);
             }
+            if is_logged {
+                let reply = replies.next().unwrap_or(Reply::Null);
+                logged.extend((reply == Reply::Ok).then_some(all.len()));
+                all.push(reply);
+                continue;
+            }
+            unsent.extend((spec.role == Role::Publish).then_some(all.len()));
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             let since = Instant::now();
             let command = handlers::by_name(args[0]);
@@ -121,9 +152,11 @@ impl Session {
                     &mut self.replies.pushes_after,
                 );
             }
-            let reply = self.pending.publish_at_once(server).unwrap_or(reply);
-            if self.pending.must_await_events(server) {
-                asks.push((all.len(), Asked::Events(Box::new(Ok(reply.clone())))));
+            if let Some(awaited) = self.pending.take_awaited(server) {
+                asks.push((
+                    all.len(),
+                    Asked::Events(awaited, Box::new(Ok(reply.clone()))),
+                ));
             }
             self.calls.count_queued(spec, &reply, since);
             all.push(reply);
@@ -136,6 +169,8 @@ impl Session {
         PendingExec {
             replies: all,
             asks,
+            logged: (logged, self.pending.receipts.take()),
+            unsent: (unsent, std::mem::take(&mut self.pending.publications)),
             is_silent: false,
         }
     }
@@ -160,16 +195,30 @@ impl Taking<'_> {
         let selects = (spec.role == Role::Select)
             .then(|| selected(args[1]).ok())
             .flatten();
+        let messages = session.state.queued_messages();
         let taken = self
             .round
             .queue_local(&mut session.state, spec, args, selects);
+        if session.state.queued_messages() > messages {
+            session.uses_cluster = true;
+            session.calls.queued.push(Some(Counted::of(spec)), false);
+        }
         session.taken(taken, self.output)
     }
 
     pub(super) fn exec(&mut self, session: &mut Session) -> Outcome {
+        let calls = session.state.queued_calls().iter();
+        if let Some(with_events) = calls.filter_map(|it| subscribes(it.spec, &it.args)).max()
+            && (!self.round.settle() || session.must_join(with_events))
+        {
+            return Outcome::Later;
+        }
+        let receipts = (session.state.queued_messages() > 0)
+            .then(|| Box::new(Receipts::new(&self.server.core.store().calls)));
+        let tag = receipts.as_ref().map_or(&[][..], |it| &it.tag);
         let slots = || self.server.core.store().slot_map();
         (session.calls.stats.samplers).note_exec(&session.state, slots);
-        let (mut taken, calls) = self.round.exec(&mut session.state);
+        let (mut taken, calls) = self.round.exec(&mut session.state, tag);
         session.log_denial(true);
         match (&mut taken, calls) {
             (Taken::Later, _) => {}
@@ -185,7 +234,7 @@ impl Taking<'_> {
             }
             (Taken::Batched, Some(calls)) => {
                 self.inner = Some(std::mem::take(&mut session.calls.queued));
-                session.pending.calls = calls;
+                (session.pending.calls, session.pending.receipts) = (calls, receipts);
             }
         }
         let outcome = session.taken(taken, self.output);

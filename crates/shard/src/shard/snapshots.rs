@@ -218,6 +218,7 @@ impl Shard {
         std::mem::swap(keyspace, &mut installing.keyspace);
         keyspace.events.want(installing.keyspace.events.wanted());
         tell_all_changed(installing.meta.index, keyspace, effects);
+        effects.skipped = installing.meta.index;
         effects.replaced = Some(installing.keyspace);
         let meta = installing.meta;
         self.in_flight.skip(meta.index, effects);

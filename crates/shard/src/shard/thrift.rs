@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::ReplicaId;
+use keyspace::{Class, Notice};
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
 
@@ -27,6 +28,8 @@ const HELD_ENTRIES: usize = 16;
 const HELD_BYTES: usize = 64 << 10;
 /// So long after an entry with notices more of them are expected.
 const TELLING: Duration = Duration::from_secs(1);
+/// The same after messages alone: a heartbeat that an application publishes each second must not end all thrift.
+const PUBLISHING: Duration = Duration::from_millis(20);
 
 /// See the module.
 #[derive(Default)]
@@ -79,8 +82,14 @@ impl Thrift {
     }
 
     /// What was applied had notices.
-    pub(super) fn note_notices(&mut self, now: Duration) {
-        self.telling_until = now + TELLING;
+    pub(super) fn note_notices(&mut self, now: Duration, entries: &[(u64, Vec<Notice>)]) {
+        let mut notices = entries.iter().flat_map(|(_, notices)| notices);
+        let time = if notices.all(|it| it.class == Class::Published) {
+            PUBLISHING
+        } else {
+            TELLING
+        };
+        self.telling_until = self.telling_until.max(now + time);
     }
 
     fn follower(&self, replica: u64) -> Follower {

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use base::Db;
-use commands::Reply;
+use commands::{Reply, Role, Spec};
 use coordinator::acl::{Catalog, Users};
 use coordinator::{Batch, Hold, Pool, Round, Session, Taken};
 
@@ -18,6 +18,10 @@ use super::reads::Local;
 use crate::op::Words;
 use crate::planted::Planted;
 
+static PUBLISH: Spec = Spec {
+    role: Role::Publish,
+    ..Spec::EMPTY
+};
 static CATALOG: LazyLock<Catalog> = LazyLock::new(|| Catalog::new(std::iter::empty()));
 static USERS: LazyLock<Users> = LazyLock::new(|| Users::new(&CATALOG));
 
@@ -145,7 +149,8 @@ impl Connection {
                 let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
                 let taken = match args[0] {
                     b"multi" => round.multi(session),
-                    b"exec" => round.exec(session).0,
+                    b"exec" => round.exec(session, &[]).0,
+                    b"publish" => round.queue_local(session, &PUBLISH, &args, None),
                     b"watch" => round.watch(session, &args),
                     // Only ever a connection's first command, with one digit.
                     b"select" => {

@@ -23,6 +23,8 @@ pub(super) struct Draft {
     pub(super) members: Vec<Member>,
     units: Vec<Unit>,
     pub(super) items: usize,
+    /// A unit has Pub/Sub messages.
+    pub(super) publishes: bool,
     size_bytes: usize,
 }
 

@@ -2,6 +2,7 @@
 
 use base::{ShardId, SlotMap};
 use commands::cross::batch::{self, Verdict};
+use commands::messages::QUEUED;
 use commands::split::{Gather, Route};
 use commands::transaction::{self, EXEC};
 use commands::{Reply, Traits, cross};
@@ -151,14 +152,15 @@ fn uses_silent(lane: &Lane, call: &Call<'_>, shard: Option<ShardId>, slots: &Slo
     let names_silent = |call: &Call<'_>| {
         let mut keys = call.command.spec.key_positions(&call.args);
         keys.any(|at| lane.silence.is_silent(slots.owner_of_key(call.args[at])))
+            || call.command.id == QUEUED.id && lane.silence.is_silent(ShardId(0))
     };
     match shard {
         _ if !lane.silence.has_silent() => false,
-        Some(shard) => lane.silence.is_silent(shard),
-        None if call.command.id == EXEC.id => {
+        _ if call.command.id == EXEC.id => {
             transaction::watched(call.args[1]).any(|(_, _, key)| is_silent(key))
                 || Call::all(call.args[2]).any(|queued| names_silent(&queued))
         }
+        Some(shard) => lane.silence.is_silent(shard),
         None => names_silent(call),
     }
 }
@@ -185,7 +187,12 @@ fn add_unit(
     for watched in transaction::watched(call.args[1]) {
         draft.watch(slots.owner_of_key(watched.2), watched);
     }
-    let queued = Call::all(call.args[2]).map(|it| add_command(draft, &it, shard, slots, uses));
+    let queued = Call::all(call.args[2]).map(|it| {
+        // Only shard 0 can keep the messages of all units in order.
+        let publishes = it.command.id == QUEUED.id;
+        draft.publishes |= publishes;
+        add_command(draft, &it, shard.filter(|_| !publishes), slots, uses)
+    });
     Shape::Exec(queued.collect())
 }
 

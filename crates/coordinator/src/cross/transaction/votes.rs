@@ -69,11 +69,15 @@ impl Transaction<'_> {
                 commands.set_hang_up(context.timed_out.as_ref().unwrap_or(&client.hang_up));
             }
         };
+        let publishes = plan
+            .work
+            .get(&ShardId(0))
+            .is_some_and(commands::cross::Work::publishes);
         let deliver = |shard, replies: Option<Vec<Reply<'static>>>| {
             let whole = replies.filter(|replies| !replies.contains(&NOT_KEPT));
             plan.replies.extend(whole.map(|replies| (shard, replies)));
         };
-        match commit::decide(context.host, &run, &voters, complete, deliver).await {
+        match commit::decide(context.host, (&run, publishes), &voters, complete, deliver).await {
             Fate::Committed => {
                 self.holding.clear();
                 context.written.extend(plan.written());

@@ -4,14 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::NodeId;
-use keyspace::{CLIENT_EVENT, Class, Classes, Notice};
+use commands::messages::is_ordered;
+use keyspace::{CLIENT_EVENT, Class, Classes, LOST, Notice};
 use shard::Shard;
 
+use super::LastEvents;
 use crate::TurnConfig;
 use crate::wire::{Feed, Heard, Outbox, Topics};
 
-/// Further events of one entry are replaced by a flush: they share the connection with the log.
+/// Further events of one entry are [`LOST`], unless they are messages: they share the connection with the log.
 const ENTRY_BYTES: usize = 16 << 20;
+/// Of [`Heard::encode`].
+const HEADER_BYTES: usize = 12;
 /// A subscription ends after this many election timeouts without a renewal.
 const EXPIRY_ELECTIONS: u32 = 10;
 
@@ -29,8 +33,30 @@ struct Subscriber {
     renewed_at: Duration,
     /// The last entry that had events for it, or that was applied before they were collected.
     after: u64,
-    /// The term and time of the last message for this version.
+    /// The same for messages alone, whatever its topics.
+    last_message: u64,
+    /// The term and time of the last message since the renewal.
     sent: Option<(u64, Duration)>,
+    /// After topics were added: the version, `after` and index of a heartbeat that shows no gap in the earlier ones.
+    previous: Option<(u64, u64, u64)>,
+}
+
+impl Subscriber {
+    fn message(&self, (version, after, index): (u64, u64, u64), events: Vec<u8>) -> Feed {
+        // Nodes of format 2 never ask for messages, and could not read the difference.
+        let last_message = if self.topics.has(Topics::MESSAGES) {
+            self.last_message
+        } else {
+            after
+        };
+        Feed::Events {
+            version,
+            after,
+            last_message,
+            index,
+            events,
+        }
+    }
 }
 
 impl Subscribers {
@@ -56,28 +82,55 @@ impl Subscribers {
         classes
     }
 
-    /// Begins, changes or ends a subscription. Entries after `start` collect its events.
+    /// Begins, changes or ends a subscription. A leader answers with a heartbeat.
     pub(super) fn renew(
         &mut self,
         node: NodeId,
         version: u64,
         topics: Topics,
-        start: u64,
+        shard: &Shard,
         now: Duration,
     ) {
         let old = self.by_node.remove(&node);
         if topics.is_empty() {
             return;
         }
-        let old = old.filter(|old| old.topics.has(Topics::CHANGES) || !topics.has(Topics::CHANGES));
+        // An entry that is being applied does not collect the changes that are asked for now.
+        let start = shard.applied() + u64::from(shard.is_applying() && topics.has(Topics::CHANGES));
+        let last_message = old.as_ref().map_or(shard.applied(), |old| old.last_message);
+        let (after, previous) = match old {
+            Some(old) if topics.without(old.topics).without(Topics::CALLS).is_empty() => {
+                (old.after, old.previous)
+            }
+            Some(old) => (
+                start,
+                old.previous
+                    .or(Some((old.version, old.after, shard.applied()))),
+            ),
+            None => (start, None),
+        };
         let subscriber = Subscriber {
             version,
             topics,
             renewed_at: now,
-            after: old.as_ref().map_or(start, |old| old.after),
-            sent: old.and_then(|old| old.sent.filter(|_| old.version == version)),
+            after,
+            last_message,
+            sent: None,
+            previous,
         };
         self.by_node.insert(node, subscriber);
+    }
+
+    /// The events up to entry `skipped` were not collected. That is a gap only as far as there can have been any.
+    pub(super) fn skip(&mut self, skipped: u64, last: LastEvents) {
+        for subscriber in self.by_node.values_mut() {
+            subscriber.after = subscriber
+                .after
+                .max(skipped)
+                .min(last.of(subscriber.topics));
+            subscriber.last_message = subscriber.last_message.max(skipped).min(last.of_messages);
+            subscriber.previous.take_if(|_| skipped > 0);
+        }
     }
 
     /// Sends the events of the entries that were just applied, and heartbeats. A follower only keeps its place in the stream.
@@ -97,13 +150,19 @@ impl Subscribers {
         let sends = now < self.sends_until && !shard.is_quarantined();
         let term = shard.term();
         for (node, subscriber) in &mut self.by_node {
+            if let Some(previous @ (.., index)) = subscriber.previous.take()
+                && sends
+                && notices.first().is_none_or(|(first, _)| *first > index)
+            {
+                outbox.put_feed(
+                    *node,
+                    config.shard,
+                    &subscriber.message(previous, Vec::new()),
+                );
+            }
             let mut send = |subscriber: &mut Subscriber, index, events| {
-                let message = Feed::Events {
-                    version: subscriber.version,
-                    after: subscriber.after,
-                    index,
-                    events,
-                };
+                let message =
+                    subscriber.message((subscriber.version, subscriber.after, index), events);
                 outbox.put_feed(*node, config.shard, &message);
                 subscriber.sent = Some((term, now));
             };
@@ -115,6 +174,9 @@ impl Subscribers {
                         send(subscriber, *index, encode(wanted(), *node));
                     }
                     subscriber.after = subscriber.after.max(*index);
+                }
+                if notices.iter().any(is_ordered) {
+                    subscriber.last_message = subscriber.last_message.max(*index);
                 }
             }
             let is_due = subscriber
@@ -129,8 +191,9 @@ impl Subscribers {
 
 fn is_for(notice: &Notice, topics: Topics) -> bool {
     match notice.class {
-        // Messages go to all nodes, with or without a subscription.
-        Class::Published => false,
+        // Before format 3, messages go to all nodes without a subscription.
+        Class::Published => topics.has(Topics::MESSAGES) && is_ordered(notice),
+        Class::Flushed if notice.event == LOST => true,
         Class::Called if notice.event != CLIENT_EVENT => topics.has(Topics::CALLS),
         Class::Called | Class::Flushed => topics.has(Topics::CHANGES),
         class => {
@@ -141,11 +204,17 @@ fn is_for(notice: &Notice, topics: Topics) -> bool {
 }
 
 fn encode<'n>(notices: impl Iterator<Item = &'n Notice>, subscriber: NodeId) -> Vec<u8> {
-    let mut out = Vec::new();
+    let (mut out, mut event_bytes) = (Vec::new(), 0);
     for notice in notices {
-        if out.len() + notice.key.len() + notice.text.len() > ENTRY_BYTES {
-            Heard::encode_flush(&mut out);
-            break;
+        if notice.class != Class::Published {
+            let had_room = event_bytes <= ENTRY_BYTES;
+            event_bytes += HEADER_BYTES + notice.event.len() + notice.key.len() + notice.text.len();
+            if event_bytes > ENTRY_BYTES {
+                if had_room {
+                    out.extend(Heard::signal(Class::Flushed, LOST));
+                }
+                continue;
+            }
         }
         let heard = Heard::of(notice);
         match <[u8; 8]>::try_from(heard.text) {

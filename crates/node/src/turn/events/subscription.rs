@@ -3,10 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use base::{Feature, Format, NodeId};
-use keyspace::{Class, Notice, REPLICA_GONE};
+use base::{Feature, Format, NodeId, ShardId};
+use commands::Reply;
+use commands::messages::is_ordered;
+use keyspace::{ALL_CHANGED, Class, LOST, Notice, REPLICA_GONE};
 use shard::Response;
 
+use super::LastEvents;
 use crate::wire::{Feed, Heard, Topics};
 use crate::{Interest, Outputs, TurnConfig};
 
@@ -14,6 +17,13 @@ use crate::{Interest, Outputs, TurnConfig};
 const RENEWAL_ELECTIONS: u32 = 2;
 /// Caches are flushed whenever the shard has been silent for this many election timeouts.
 const SILENCE_ELECTIONS: u32 = 3;
+/// The same for disconnecting subscribers. It outlasts a slow election.
+const LOST_ELECTIONS: u32 = 6;
+/// The topics whose subscribers are disconnected at a gap, each with the class of its [`LOST`].
+const GAPLESS: [(Topics, Class); 2] = [
+    (Topics::EVENTS, Class::Flushed),
+    (Topics::MESSAGES, Class::Published),
+];
 
 /// Where the events come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,12 +36,32 @@ pub(super) enum Source {
     None,
 }
 
+/// Whether a position is one of the shard's present log. A shard that has regained its quorum may have a shorter one.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Trust {
+    /// No leader was heard since the start, a long silence or a quarantine.
+    #[default]
+    Doubtful,
+    Confirmed,
+    /// The replica was removed or replaced while that was doubtful.
+    Broken,
+}
+
 /// See the module.
 #[derive(Default)]
 pub(in crate::turn) struct Subscription {
     interest: Interest,
     /// The version since which the topics have included changes.
     changes_since: u64,
+    /// The same for each of [`GAPLESS`].
+    since: [u64; 2],
+    /// Those of them that have a gap which is not reported yet.
+    lost: Topics,
+    silent_since: Option<Duration>,
+    trust: Trust,
+    is_removed: bool,
+    /// The replies to barriers, each with the version and the entry that it waits for.
+    barriers: Vec<(u64, u64, Response)>,
     /// The last entry whose events were delivered or given up.
     position: u64,
     /// Every change after `position` will be delivered, or noticed as a gap.
@@ -51,8 +81,19 @@ pub(in crate::turn) struct Subscription {
 
 impl Subscription {
     #[inline]
-    pub(in crate::turn) fn follow(&mut self, interest: Interest) {
+    pub(in crate::turn) fn follow(&mut self, mut interest: Interest, shard: ShardId) {
+        if shard != ShardId(0) {
+            interest.topics = interest.topics.without(Topics::MESSAGES);
+        }
         if interest.version != self.interest.version {
+            for (since, (topic, _)) in self.since.iter_mut().zip(GAPLESS) {
+                if !self.interest.topics.has(topic) {
+                    *since = interest.version;
+                }
+            }
+            if !self.is_wanted() {
+                (self.position, self.silent_since, self.trust) = (0, None, Trust::Doubtful);
+            }
             if !self.is_tracking() || !interest.topics.has(Topics::CHANGES) {
                 (self.changes_since, self.is_covered) = (interest.version, false);
                 self.heard_at = None;
@@ -70,7 +111,12 @@ impl Subscription {
         self.must_flush |= self.sender.take_if(|sender| *sender == node).is_some();
     }
 
-    pub(super) fn is_wanted(&self) -> bool {
+    /// Whether replies wait for the events of their writes. Those to publishers wait for receipts instead.
+    pub(super) fn precedes_replies(&self) -> bool {
+        !self.interest.topics.without(Topics::MESSAGES).is_empty()
+    }
+
+    fn is_wanted(&self) -> bool {
         !self.interest.topics.is_empty()
     }
 
@@ -80,7 +126,10 @@ impl Subscription {
 
     #[inline]
     pub(in crate::turn) fn is_idle(&self) -> bool {
-        !self.is_wanted() && self.asked.is_empty() && self.held.is_empty()
+        !self.is_wanted()
+            && self.asked.is_empty()
+            && self.held.is_empty()
+            && self.barriers.is_empty()
     }
 
     pub(super) fn confirmed(&self) -> u64 {
@@ -95,7 +144,7 @@ impl Subscription {
         &mut self,
         from: NodeId,
         version: u64,
-        (after, index): (u64, u64),
+        (after, index): ([u64; 2], u64),
         now: Duration,
     ) -> bool {
         // A higher version is that of an earlier process.
@@ -104,7 +153,7 @@ impl Subscription {
         }
         let has_changes = version >= self.changes_since;
         self.must_flush |= match self.is_covered {
-            true => !has_changes || after > self.position,
+            true => !has_changes || after[0] > self.position,
             false => has_changes && self.interest.has_caches,
         };
         if has_changes {
@@ -112,25 +161,128 @@ impl Subscription {
         }
         (self.confirmed, self.sender) = (self.confirmed.max(version), Some(from));
         let is_new = index > self.position;
+        for ((since, after), (topic, _)) in self.since.into_iter().zip(after).zip(GAPLESS) {
+            let has_gap = after > self.position || is_new && version < since;
+            self.lost = self.lost.and_if(has_gap, topic);
+        }
+        self.note_alive();
         self.position = self.position.max(index);
         is_new
     }
 
+    pub(super) fn note_alive(&mut self) {
+        self.silent_since = None;
+        self.change_trust(Trust::Doubtful, Trust::Confirmed);
+    }
+
+    pub(super) fn distrust(&mut self) {
+        self.change_trust(Trust::Confirmed, Trust::Doubtful);
+    }
+
+    fn change_trust(&mut self, from: Trust, to: Trust) {
+        if self.trust == from {
+            self.trust = to;
+        }
+    }
+
+    /// The replica here has no events for the entries up to that one.
+    pub(super) fn skip(&mut self, index: u64, last: LastEvents) {
+        if (1..self.position).contains(&index) {
+            self.change_trust(Trust::Doubtful, Trust::Broken);
+        }
+        for (topic, _) in GAPLESS {
+            self.lost = self
+                .lost
+                .and_if(index.min(last.of(topic)) > self.position, topic);
+        }
+    }
+
+    /// Puts a [`LOST`] before the events of this turn, after a gap or a long silence.
+    pub(super) fn report_losses(
+        &mut self,
+        is_removed: bool,
+        now: Duration,
+        config: &TurnConfig,
+        out: &mut Outputs,
+    ) {
+        // The last events of a removed shard may never arrive.
+        let is_over = match (
+            std::mem::replace(&mut self.is_removed, is_removed),
+            is_removed,
+        ) {
+            (was_removed, true) => !was_removed && self.position > 0,
+            _ if self.trust == Trust::Broken => true,
+            _ => now >= *self.silent_since.get_or_insert(now) + LOST_ELECTIONS * config.election,
+        };
+        if is_over || is_removed || !self.is_wanted() {
+            (self.silent_since, self.trust) = (None, Trust::Doubtful);
+            for (.., mut response) in self.barriers.drain(..) {
+                response.outcome = Ok(vec![Reply::Null]);
+                out.responses.push(response);
+            }
+        }
+        let lost = std::mem::take(&mut self.lost);
+        if config.format.lacks(Feature::OrderedMessages) {
+            return;
+        }
+        if is_over {
+            self.position = 0;
+        }
+        for (topic, class) in GAPLESS {
+            if self.interest.topics.has(topic) && (is_over || lost.has(topic)) {
+                out.events.insert(0, Heard::signal(class, LOST));
+            }
+        }
+    }
+
+    /// Takes the replies to barriers out of `responses`, and adds those that are passed. The topics of version `subscribed` arrive here.
+    /// Returns whether a new one waits.
+    pub(super) fn pass_barriers(&mut self, subscribed: u64, responses: &mut Vec<Response>) -> bool {
+        let index_of = |response: &Response| match response.outcome.as_deref() {
+            Ok([Reply::Integer(index)]) if response.commands.is_barrier() => {
+                Some(index.unsigned_abs())
+            }
+            _ => None,
+        };
+        let (version, position) = (self.interest.version, self.position);
+        let is_passed = |version, index| version <= subscribed && index <= position;
+        let before = self.barriers.len();
+        let waiting = responses.extract_if(.., |it| {
+            index_of(it).is_some_and(|index| !is_passed(version, index))
+        });
+        (self.barriers).extend(waiting.filter_map(|it| Some((version, index_of(&it)?, it))));
+        let has_new = self.barriers.len() > before;
+        // The answer to a renewal moves the position.
+        self.asked_at.take_if(|_| has_new);
+        let passed = self.barriers.extract_if(.., |it| is_passed(it.0, it.1));
+        responses.extend(passed.map(|(.., response)| response));
+        has_new
+    }
+
     /// Removes the events of the replica here that a subscription has already delivered.
-    pub(super) fn filter_local(&mut self, notices: &mut Vec<(u64, Vec<Notice>)>, format: Format) {
+    pub(super) fn filter_local(
+        &mut self,
+        notices: &mut Vec<(u64, Vec<Notice>)>,
+        applied: u64,
+        format: Format,
+    ) {
         if format.lacks(Feature::RemoteEvents) {
             return;
         }
         notices.retain_mut(|(index, notices)| {
             let is_gone = notices.first().is_some_and(|one| one.event == REPLICA_GONE);
+            if is_gone {
+                self.change_trust(Trust::Doubtful, Trust::Broken);
+            }
             if is_gone || *index <= self.position {
                 // A stale read may have seen the old value after its invalidation.
                 self.must_flush = true;
-                notices.retain(|notice| notice.class == Class::Published);
+                notices.retain(|notice| notice.class == Class::Published && !is_ordered(notice));
             }
             self.position = self.position.max(*index);
             !notices.is_empty()
         });
+        self.position = self.position.max(applied);
     }
 
     /// Subscribes, renews or unsubscribes, and flushes caches if that is due.
@@ -154,9 +306,7 @@ impl Subscription {
             (*heard_at, self.sender, self.must_flush) = (now, None, true);
         }
         if std::mem::take(&mut self.must_flush) && self.is_tracking() {
-            let mut flush = Vec::new();
-            Heard::encode_flush(&mut flush);
-            out.events.push(flush);
+            out.events.push(Heard::signal(Class::Flushed, ALL_CHANGED));
         }
     }
 

@@ -193,3 +193,25 @@ fn a_follower_delivers_a_writes_events_before_its_reply_unless_it_lags() {
         assert!(world.answer(ticket).is_some());
     }
 }
+
+#[test]
+fn a_broken_link_is_a_gap_only_for_what_was_sent_meanwhile() {
+    let (mut world, leader) = World::led(4, 3);
+    listen(
+        &mut world,
+        FAR,
+        Topics::CHANGES.and_if(true, Topics::MESSAGES),
+    );
+    let publish = ["eval", "redis.call('publish', 'c', 'm')", "0"];
+    for (command, is_gap) in [(["set", "k", "1"], false), (publish, true)] {
+        world.swallowed.insert((leader, FAR));
+        world.ask(leader, &[&command]);
+        world.settle();
+        world.swallowed.clear();
+        world.pass(ELECTION + HEARTBEAT);
+        assert_eq!(take(&mut world, FAR).contains(&"lost ".into()), is_gap);
+    }
+    world.ask(leader, &[&publish]);
+    world.settle();
+    assert_eq!(take(&mut world, FAR), ["ordered "]);
+}

@@ -57,6 +57,8 @@ struct Backlog {
 }
 
 struct Owned {
+    /// Later subscriptions than this one do not get it.
+    newest: u64,
     audience: Audience,
     sharded: bool,
     channel: Vec<u8>,
@@ -104,7 +106,9 @@ impl Delivery {
         if reached == 0 {
             return 0;
         }
-        if reached <= AT_ONCE && lock(&self.backlog).messages.is_empty() {
+        // The lock gives all subscribers the messages of several threads in one order.
+        let backlog = lock(&self.backlog);
+        if reached <= AT_ONCE && backlog.messages.is_empty() {
             // A client with several matching subscriptions gets all copies of one message before the next.
             let together = match names[..] {
                 [(_, name)] => run_length(name, messages),
@@ -113,7 +117,7 @@ impl Delivery {
             for messages in messages.chunks(together) {
                 for &(kind, name) in &names {
                     let frames = Frames::new(kind, name, messages);
-                    for client in topics.listeners_after(kind, name, 0) {
+                    for client in topics.listeners(kind, name) {
                         if audience.includes(client) {
                             client.push(|resp3| frames.of(resp3), self.limit_bytes);
                         }
@@ -121,10 +125,11 @@ impl Delivery {
                 }
             }
         } else {
-            drop(names);
+            let newest = topics.newest;
+            drop((backlog, names));
             drop(topics);
             for message in messages {
-                self.leave(*message, audience);
+                self.leave(*message, audience, newest);
             }
         }
         reached
@@ -139,7 +144,7 @@ impl Delivery {
         let topics = self.topics();
         for (kind, name) in names_for(&topics, message) {
             let frames = Frames::new(kind, name, std::slice::from_ref(&message));
-            for client in topics.listeners_after(kind, name, 0) {
+            for client in topics.listeners(kind, name) {
                 if is_wanted(kind, client) {
                     client.push(|resp3| frames.of(resp3), self.limit_bytes);
                 }
@@ -148,8 +153,9 @@ impl Delivery {
     }
 
     /// Leaves a message to the thread.
-    fn leave(self: &Arc<Self>, message: Message<'_>, audience: Audience) {
+    fn leave(self: &Arc<Self>, message: Message<'_>, audience: Audience, newest: u64) {
         let owned = Owned {
+            newest,
             audience,
             sharded: message.sharded,
             channel: message.channel.to_vec(),
@@ -203,7 +209,10 @@ impl Delivery {
             while let Some(after) = last {
                 let topics = self.topics();
                 last = None;
-                for client in topics.listeners_after(kind, &name, after).take(AT_ONCE) {
+                for client in topics
+                    .listeners_after(kind, &name, after, owned.newest)
+                    .take(AT_ONCE)
+                {
                     if owned.audience.includes(client) {
                         client.push(|resp3| frames.of(resp3), self.limit_bytes);
                     }

@@ -1,88 +1,119 @@
 //! Batches the messages that clients publish: those of one pipeline, and then those of all connections of a thread.
 //!
-//! A call to the other nodes costs several wake-ups and system calls, whatever it carries. A connection takes no further
-//! command until its messages are answered, so batching changes neither their order nor that relative to its writes.
+//! A batch costs a request and its receipts, whatever it carries. A connection takes no further command until its messages are
+//! answered, so batching changes neither their order nor that relative to its writes.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use runtime::Store;
+use base::Feature;
+use coordinator::Refusal;
+use coordinator::message::{self, Message as ToPeers};
+use runtime::{Core, Store};
 use tokio::sync::oneshot;
 
 use super::{Message, PubSub};
 
 /// A connection's batch takes no further message once it has reached either limit.
-const PIPELINE_MESSAGES: usize = 256;
+const PIPELINE_MESSAGES: usize = 4096;
 const PIPELINE_BYTES: usize = 1 << 20;
-/// The limits of a batch that connections share.
-const SHARED_MESSAGES: usize = 1024;
+/// The limit of a batch that connections share.
 const SHARED_BYTES: usize = 256 << 10;
+/// Publishers wait while their node has this much in flight, so that no queue between nodes overflows.
+pub(super) const WINDOW_BYTES: usize = 8 << 20;
+
+/// The number of receivers of each message.
+pub(crate) type Counts = Result<Vec<i64>, Refusal>;
+
+/// How messages reach their subscribers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Path {
+    /// Through the log of shard 0.
+    Log,
+    /// There is no other node to agree with.
+    Local,
+    /// As calls to the connected nodes, before format 3.
+    Broadcast,
+    /// The node has not joined a cluster, or not started its shards.
+    None,
+}
+
+impl Path {
+    pub(crate) fn of(store: &Store, is_starting: impl FnOnce() -> bool) -> Path {
+        let is_ordered = store.format().has(Feature::OrderedMessages);
+        if store.shards() == 0 && (is_ordered || is_starting()) {
+            Path::None
+        } else if !is_ordered {
+            Path::Broadcast
+        } else if store.is_alone() {
+            Path::Local
+        } else {
+            Path::Log
+        }
+    }
+}
 
 /// Messages that are to be published, in order.
 #[derive(Default)]
 pub(crate) struct Publications {
-    /// The channel and the payload of each.
-    bytes: Vec<u8>,
-    headers: Vec<Header>,
-}
-
-#[derive(Clone, Copy)]
-struct Header {
-    channel_len: usize,
-    text_len: usize,
-    sharded: bool,
-    /// The client wants no reply.
-    silent: bool,
+    batch: Vec<u8>,
+    /// For each message, whether it gets no reply.
+    pub(crate) silences: Vec<bool>,
 }
 
 impl Publications {
     pub(crate) fn len(&self) -> usize {
-        self.headers.len()
+        self.silences.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.headers.is_empty()
+        self.silences.is_empty()
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.len() >= PIPELINE_MESSAGES || self.bytes.len() >= PIPELINE_BYTES
+        self.len() >= PIPELINE_MESSAGES || self.batch.len() >= PIPELINE_BYTES
     }
 
     pub(crate) fn push(&mut self, message: Message<'_>) {
-        self.bytes
-            .reserve(message.channel.len() + message.text.len());
-        self.bytes.extend_from_slice(message.channel);
-        self.bytes.extend_from_slice(message.text);
-        self.headers.push(Header {
-            channel_len: message.channel.len(),
-            text_len: message.text.len(),
-            sharded: message.sharded,
-            silent: false,
-        });
+        message.put(&mut self.batch);
+        self.silences.push(false);
     }
 
     /// The last message gets no reply.
     pub(crate) fn silence_last(&mut self) {
-        if let Some(last) = self.headers.last_mut() {
-            last.silent = true;
+        if let Some(last) = self.silences.last_mut() {
+            *last = true;
         }
     }
 
-    /// For each message, whether it gets no reply.
-    pub(crate) fn silences(&self) -> impl Iterator<Item = bool> {
-        self.headers.iter().map(|header| header.silent)
-    }
-
-    pub(super) fn messages(&self) -> Vec<Message<'_>> {
-        let mut rest = &self.bytes[..];
-        let mut take = |len| rest.split_off(..len).expect("each header has its bytes");
-        let message = |header: &Header| Message {
-            sharded: header.sharded,
-            channel: take(header.channel_len),
-            text: take(header.text_len),
-        };
-        self.headers.iter().map(message).collect()
+    async fn send(&self, path: Path, pubsub: &PubSub, core: &Core) -> Counts {
+        let deliver =
+            |all: &[Message<'_>]| Vec::from_iter(pubsub.deliver_all(all).map(|count| count as i64));
+        match path {
+            Path::Log => {
+                let _room = pubsub
+                    .window
+                    .acquire_many(self.batch.len().min(WINDOW_BYTES) as u32)
+                    .await;
+                // Boxed, so that it does not enlarge every connection's future.
+                Box::pin(coordinator::pubsub::publish(core, &self.batch, self.len())).await
+            }
+            Path::Local => Ok(deliver(&Message::all(&self.batch))),
+            Path::Broadcast => {
+                let messages = Message::all(&self.batch);
+                let mut counts = deliver(&messages);
+                for answer in core
+                    .store()
+                    .broadcast(&ToPeers::Publish(messages).encode())
+                    .await
+                {
+                    message::add_counts(&answer, &mut counts);
+                }
+                Ok(counts)
+            }
+            Path::None => Err(Refusal::Unreachable),
+        }
     }
 }
 
@@ -94,24 +125,24 @@ pub(crate) struct Publisher(Rc<RefCell<SharedBatch>>);
 struct SharedBatch {
     publications: Publications,
     /// The connections, each with the number of its messages.
-    waiters: Vec<(usize, oneshot::Sender<Vec<i64>>)>,
+    waiters: Vec<(usize, oneshot::Sender<Counts>)>,
 }
 
 impl Publisher {
-    /// Delivers the messages on all nodes, and returns the number of receivers of each.
+    /// Delivers the messages on all nodes.
     pub(crate) async fn publish(
         &self,
-        publications: &Publications,
+        own: &Publications,
+        path: Path,
         pubsub: &Arc<PubSub>,
-        store: &Arc<Store>,
-    ) -> Vec<i64> {
-        if store.has_peers()
-            && let Some(counts) = self.join(publications, pubsub, store)
+        core: &Rc<Core>,
+    ) -> Counts {
+        if path == Path::Log
+            && let Some(counts) = self.join(own, pubsub, core)
         {
-            // The task is dropped only with the thread's runtime, and this one with it.
-            return counts.await.unwrap_or_default();
+            return counts.await.unwrap_or(Err(Refusal::Uncertain));
         }
-        pubsub.publish(publications, store).await
+        own.send(path, pubsub, core).await
     }
 
     /// Adds the messages to the shared batch, if they fit.
@@ -119,35 +150,37 @@ impl Publisher {
         &self,
         own: &Publications,
         pubsub: &Arc<PubSub>,
-        store: &Arc<Store>,
-    ) -> Option<oneshot::Receiver<Vec<i64>>> {
-        let batch = &mut *self.0.borrow_mut();
-        let all = &mut batch.publications;
-        if all.len() + own.len() > SHARED_MESSAGES
-            || all.bytes.len() + own.bytes.len() > SHARED_BYTES
-        {
+        core: &Rc<Core>,
+    ) -> Option<oneshot::Receiver<Counts>> {
+        let shared = &mut *self.0.borrow_mut();
+        let all = &mut shared.publications;
+        if all.batch.len() + own.batch.len() > SHARED_BYTES {
             return None;
         }
-        all.bytes.extend_from_slice(&own.bytes);
-        all.headers.extend_from_slice(&own.headers);
-        if batch.waiters.is_empty() {
+        all.batch.extend_from_slice(&own.batch);
+        all.silences.extend_from_slice(&own.silences);
+        if shared.waiters.is_empty() {
             // The task runs after the connections that are ready now.
-            let (batch, pubsub, store) =
-                (Rc::clone(&self.0), Arc::clone(pubsub), Arc::clone(store));
-            tokio::task::spawn_local(async move { batch.take().publish(&pubsub, &store).await });
+            let (shared, pubsub, core) = (Rc::clone(&self.0), Arc::clone(pubsub), Rc::clone(core));
+            tokio::task::spawn_local(async move { shared.take().publish(&pubsub, &core).await });
         }
         let (waiter, counts) = oneshot::channel();
-        batch.waiters.push((own.len(), waiter));
+        shared.waiters.push((own.len(), waiter));
         Some(counts)
     }
 }
 
 impl SharedBatch {
-    async fn publish(self, pubsub: &PubSub, store: &Store) {
-        let mut counts = pubsub.publish(&self.publications, store).await.into_iter();
+    async fn publish(self, pubsub: &PubSub, core: &Core) {
+        let mut counts = self
+            .publications
+            .send(Path::Log, pubsub, core)
+            .await
+            .map(Vec::into_iter);
         for (messages, waiter) in self.waiters {
+            let own = counts.as_mut().map(|all| all.take(messages).collect());
             // The connection may have ended.
-            drop(waiter.send(counts.by_ref().take(messages).collect()));
+            drop(waiter.send(own.map_err(|refusal| *refusal)));
         }
     }
 }

@@ -6,13 +6,15 @@ use std::sync::Arc;
 use super::Kind;
 use crate::clients::Client;
 
-/// Those who listen to one thing, by the id of the client.
-type Listeners = BTreeMap<u64, Arc<Client>>;
+/// Those who listen to one thing, by the id of the client, each with the number of its subscription.
+type Listeners = BTreeMap<u64, (u64, Arc<Client>)>;
 
 /// See the module.
 #[derive(Default)]
 pub(super) struct Topics {
     of_kind: [BTreeMap<Vec<u8>, Listeners>; 3],
+    /// The number of the last subscription.
+    pub(super) newest: u64,
 }
 
 impl Topics {
@@ -23,16 +25,24 @@ impl Topics {
             .map_or(0, BTreeMap::len)
     }
 
-    /// Who listens to that, of the clients with a higher id than `after`, by that id.
+    pub(super) fn listeners(&self, kind: Kind, name: &[u8]) -> impl Iterator<Item = &Arc<Client>> {
+        self.listeners_after(kind, name, 0, self.newest)
+    }
+
+    /// Those with a higher id than `after`, by that id, whose subscription is not later than `newest`.
     pub(super) fn listeners_after(
         &self,
         kind: Kind,
         name: &[u8],
         after: u64,
+        newest: u64,
     ) -> impl Iterator<Item = &Arc<Client>> {
         let listeners = self.of_kind[kind as usize].get(name);
         let listeners = listeners.map(|all| all.range(after + 1..));
-        listeners.into_iter().flatten().map(|(_, client)| client)
+        listeners
+            .into_iter()
+            .flatten()
+            .filter_map(move |(_, (number, client))| (*number <= newest).then_some(client))
     }
 
     /// What somebody listens to.
@@ -43,7 +53,10 @@ impl Topics {
     /// A client listens to it from now on.
     pub(super) fn add(&mut self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         let listeners = self.of_kind[kind as usize].entry(name.to_vec());
-        listeners.or_default().insert(client.id, Arc::clone(client));
+        self.newest += 1;
+        listeners
+            .or_default()
+            .insert(client.id, (self.newest, Arc::clone(client)));
     }
 
     /// A client no longer listens to it.

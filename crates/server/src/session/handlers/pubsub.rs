@@ -5,7 +5,7 @@ use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Role, Spec, Traits};
 use super::argument::{bulk, too_many, word};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
 use crate::messaging::key_events::may_get_events;
-use crate::messaging::pubsub::{Kind, Query, subscription_bytes};
+use crate::messaging::pubsub::{Kind, Query, is_gapless, subscription_bytes};
 use crate::session::{Asked, Session};
 use crate::settings::Number;
 
@@ -135,7 +135,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             role: Role::Publish,
             ..PUBSUB
         },
-        run: |session, args| session.publish(false, args),
+        run: Session::publish,
     },
     SessionCommand {
         spec: Spec {
@@ -151,7 +151,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             role: Role::Publish,
             ..PUBSUB
         },
-        run: |session, args| session.publish(true, args),
+        run: Session::publish,
     },
     SessionCommand {
         spec: Spec {
@@ -271,18 +271,22 @@ fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'stati
     let [confirmation, _] = words(kind);
     // What comes from now on may be of the new ones, and then has to wait for their confirmation.
     session.replies.take_pushes_first();
+    let is_behind = matches!(session.pending.joined, Some((_, false)));
+    if is_behind {
+        // Clients subscribe again after a lost connection, and not after an error.
+        session.client.stop_pushes();
+        session.replies.closing = Some("its node cannot receive messages");
+    }
     for name in names {
         session.subscriptions.add(kind, name);
         let count = session.subscriptions.count(kind) as i64;
         let words = vec![confirmation.clone(), bulk(*name), Reply::Integer(count)];
         session.replies.several.push(Reply::Push(words));
     }
-    if names.iter().any(|name| may_get_events(kind, name)) && !session.is_on_sentinel_port() {
-        session
-            .shared
-            .key_events
-            .follow_subscribers(&session.shared.pubsub);
-        session.pending.awaits_events = true;
+    if !session.is_on_sentinel_port() && !is_behind {
+        session.want_messages();
+        session.pending.awaits_events = names.iter().any(|name| may_get_events(kind, name));
+        session.pending.announces = names.iter().any(|name| is_gapless(kind, name));
     }
     session.replies.last_of_several()
 }

@@ -114,6 +114,10 @@ impl DataNode {
                 input = rest;
                 match step {
                     Step::NeedsInput => break,
+                    Step::Join(with_events) => {
+                        let joined = talk.session.join(with_events, &talk.core).await;
+                        talk.session.note_joined(joined);
+                    }
                     Step::Flush => {}
                     Step::Pause => {
                         let shared = &talk.core.shared;

@@ -1,0 +1,189 @@
+//! Pub/Sub messages in the log. Their order is that of shard 0's entries, and other shards relay theirs to it. See ADR 44.
+//!
+//! A *batch* is a sequence of [`Published`]. Its *tag* tells nodes where to report their numbers of receivers, or is empty.
+
+use base::layout::{Flag, Layout, List, Pair, Plain, Readable, Repeated};
+use base::{Db, Feature, ShardId, layout};
+use keyspace::{Class, EntryId, Keyspace, LOST, Notice, ShardState};
+
+use crate::table::internal;
+use crate::{Command, Handler, Reply};
+
+/// The event of a batch in its final order. Its key is the tag, and its text the batch.
+pub const ORDERED: &str = "ordered";
+/// The event of all batches of an entry on another shard than 0. Its text is a [`Relayed`].
+pub const UNORDERED: &str = "unordered";
+
+/// A Pub/Sub message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Published<'m> {
+    /// Whether it is for SSUBSCRIBE.
+    pub sharded: bool,
+    /// The channel.
+    pub channel: &'m [u8],
+    /// The payload.
+    pub text: &'m [u8],
+}
+
+layout!(Published<'a> { sharded: Flag, channel, text });
+
+impl<'m> Published<'m> {
+    /// The message of a call of PUBLISH or SPUBLISH.
+    pub fn of_call([name, channel, text]: [&'m [u8]; 3]) -> Published<'m> {
+        Published {
+            sharded: name.eq_ignore_ascii_case(b"spublish"),
+            channel,
+            text,
+        }
+    }
+
+    /// Appends it to a batch.
+    pub fn put(self, batch: &mut Vec<u8>) {
+        Plain::put(&self, batch);
+    }
+
+    /// A batch of this one.
+    pub fn alone(self) -> Vec<u8> {
+        Plain::encode(&self)
+    }
+
+    /// The messages of a batch.
+    pub fn all(batch: &'m [u8]) -> Vec<Published<'m>> {
+        <Readable>::decode(batch, "messages").unwrap_or_default()
+    }
+
+    /// Records a script's message. Before format 3, its event is the name of the command and its key the channel.
+    pub(crate) fn record(self, keyspace: &mut Keyspace) {
+        if keyspace.format().has(Feature::OrderedMessages) {
+            return keyspace.events.publish(ORDERED, &[], self.alone());
+        }
+        let event = if self.sharded { "spublish" } else { "publish" };
+        (keyspace.events).publish(event, self.channel, self.text.to_vec());
+    }
+}
+
+/// The messages of one entry on their way to shard 0.
+pub struct Relayed<'m> {
+    /// The entry with the messages before these.
+    pub after: EntryId,
+    /// Their own entry.
+    pub entry: EntryId,
+    /// Each batch behind its tag.
+    pub batches: Vec<(&'m [u8], &'m [u8])>,
+}
+
+layout!(Relayed<'a> { after, entry, batches: List<Pair> });
+
+const RECORD: Handler = Handler::Write(|state, args, _| {
+    state.events.publish(ORDERED, args[1], args[2].to_vec());
+    Reply::Ok
+});
+
+/// Takes a tag and a batch; for shard 0.
+pub static PUBLISH: Command = internal(700, "messages", 3, RECORD);
+
+/// The same within a transaction, on any shard.
+pub static QUEUED: Command = internal(701, "queued-messages", 3, RECORD);
+
+/// Takes a shard and a sequence of its [`Relayed`]; for shard 0. It can be repeated.
+pub static RELAY: Command = internal(
+    702,
+    "relay",
+    3,
+    Handler::Write(|state, args, _| {
+        relay(state, args[1], args[2]).unwrap_or(Reply::refusal("ERR malformed messages"))
+    }),
+);
+
+/// Returns the index of the last applied entry, or null if that is not known. The caller's node holds the reply back until it has
+/// delivered the events up to there.
+pub static BARRIER: Command = internal(
+    703,
+    "barrier",
+    1,
+    Handler::Read(|state, _, _| {
+        (state.position).map_or(Reply::Null, |it| Reply::Integer(it.index.cast_signed()))
+    }),
+);
+
+fn relay(state: &mut ShardState, shard: &[u8], entries: &[u8]) -> Option<Reply<'static>> {
+    let shard: ShardId = Plain::decode(shard, "shard").ok()?;
+    let entries: Vec<Relayed<'_>> = <Repeated>::decode(entries, "messages").ok()?;
+    for relayed in entries {
+        let known = state.messages.relayed.entry(shard).or_default();
+        if !relayed.entry.is_after(*known) {
+            continue;
+        }
+        if (relayed.after).is_after(std::mem::replace(known, relayed.entry)) {
+            state.events.publish(LOST, &[], Vec::new());
+        }
+        for (tag, batch) in relayed.batches {
+            state.events.publish(ORDERED, tag, batch.to_vec());
+        }
+    }
+    Some(Reply::Ok)
+}
+
+/// Whether it is about messages of format 3.
+pub fn is_ordered(notice: &Notice) -> bool {
+    notice.class == Class::Published && [ORDERED, LOST].contains(&notice.event)
+}
+
+/// Takes note of the messages among the events of the entry that has just been applied.
+pub fn end_entry(state: &mut ShardState, index: u64, notices: &mut Vec<Notice>) {
+    if !notices.iter().any(is_ordered) {
+        return;
+    }
+    let stamp = state.stamp();
+    let entry = EntryId { index, stamp };
+    let after = std::mem::replace(&mut state.messages.last, entry);
+    if state.slots.shard() == ShardId(0) {
+        return;
+    }
+    let own = Vec::from_iter(notices.extract_if(.., |it| is_ordered(it)));
+    let batches = own.iter().map(|it| (&it.key[..], &it.text[..])).collect();
+    notices.push(Notice {
+        class: Class::Published,
+        event: UNORDERED,
+        db: Db::default(),
+        key: Vec::new(),
+        text: Plain::encode(&Relayed {
+            after,
+            entry,
+            batches,
+        }),
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn a_relay_skips_what_has_arrived_and_reports_what_has_not() {
+        let mut state = ShardState::new(1);
+        let mut events_of = |shard, after, entry| {
+            let id = |(index, ms)| EntryId {
+                index,
+                stamp: Timestamp::from_millis(ms),
+            };
+            let relayed = Relayed {
+                after: id(after),
+                entry: id(entry),
+                batches: vec![(b"tag", b"batch")],
+            };
+            let shard = Plain::encode(&ShardId(shard));
+            relay(&mut state, &shard, &Plain::encode(&relayed)).unwrap();
+            Vec::from_iter(state.events.take().iter().map(|it| it.event))
+        };
+        assert_eq!(events_of(1, (0, 0), (5, 10)), [ORDERED]);
+        assert_eq!(events_of(1, (5, 10), (6, 10)), [ORDERED]);
+        assert_eq!(events_of(1, (0, 0), (5, 10)), [""; 0]);
+        assert_eq!(events_of(2, (0, 0), (5, 10)), [ORDERED]);
+        assert_eq!(events_of(1, (7, 11), (9, 12)), [LOST, ORDERED]);
+        // The shard has lost its log after entry 5.
+        assert_eq!(events_of(1, (5, 10), (7, 90)), [ORDERED]);
+    }
+}
