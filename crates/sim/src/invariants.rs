@@ -18,6 +18,7 @@ mod ownership;
 mod pipelines;
 mod placement;
 mod power_loss;
+pub mod pubsub;
 mod queues;
 mod replay;
 mod replica_identity;
@@ -101,6 +102,8 @@ pub enum Invariant {
     Cut,
     /// A call gets only its own answers, one per node.
     Calls,
+    /// A subscriber receives a gapless run of one order until it is disconnected.
+    PubSub,
     /// After the faults, leaders are elected and replicas become equal.
     Liveness,
     /// A slow command causes no election.
@@ -165,6 +168,8 @@ pub struct Witness {
     pub killed_appends: std::collections::BTreeSet<u64>,
     /// What exports, saves and waits have returned.
     pub calls: calls::NodeCalls,
+    /// What was published and received.
+    pub pubsub: pubsub::PubSub,
     logs: BTreeMap<ReplicaKey, ReplicaLog>,
     election: election_safety::ElectionSafety,
     matching: log_matching::LogMatching,
@@ -410,14 +415,29 @@ impl Witness {
         if self.may_have_lost_writes() {
             return Ok(Finished::default());
         }
-        let mut executed = replay::replay(&self.machine, plan.shards, hash_seed)?.executed;
+        let replay::Replayed {
+            mut executed,
+            streams,
+            ..
+        } = replay::replay(&self.machine, plan.shards, hash_seed)?;
+        let calm = match plan.faults.is_empty() {
+            true => plan.turmoil.0 + plan.founded_within(),
+            false => {
+                quiet.max(plan.turmoil.1)
+                    + plan.late_packets()
+                    + plan.founded_within()
+                    + Duration::from_secs(4)
+            }
+        };
         executed.retain(|write| write.words[0] != replay::DECISION.as_bytes());
+        executed.retain(|write| !pubsub::covers(write));
         acknowledged::check(history, &executed)?;
         pipelines::check(plan, records, &executed, &self.killed)?;
         queues::check(history, &executed, quiet)?;
         self.calls.check(&executed)?;
         let mut finished = Finished {
             node_calls: self.calls.completed,
+            deliveries: (self.pubsub).check(&streams, plan.shards > 1 || plan.resizes(), calm)?,
             ..Finished::default()
         };
         for key in history.keys() {
@@ -452,6 +472,8 @@ pub struct Finished {
     pub compared: usize,
     /// The exports, saves, waits and broadcasts that were judged.
     pub node_calls: calls::Completed,
+    /// How many messages subscribers have received.
+    pub deliveries: u64,
 }
 
 fn key_of(shard: &Shard) -> ReplicaKey {

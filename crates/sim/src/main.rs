@@ -21,7 +21,7 @@ use sim::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -34,6 +34,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --table       gives every seed the workload of the whole command table, instead of one in ten
   --calls       gives every seed exports, saves, waits and broadcasts, instead of one in ten
   --archive     gives every seed those and a continuous backup, instead of one in twenty
+  --pubsub      gives every seed publishers and subscribers, instead of one in five
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
   --save FILE   writes the shortest failing plan to FILE
@@ -55,6 +56,7 @@ struct Options {
     table: bool,
     calls: bool,
     archive: bool,
+    pubsub: bool,
     planted: Option<Planted>,
     trace: bool,
     keep_going: bool,
@@ -67,6 +69,7 @@ impl Options {
     fn plan_of(&self, seed: u64) -> Plan {
         match self.transactions {
             _ if self.table => Plan::with_table(seed),
+            _ if self.pubsub => Plan::with_pubsub(seed),
             _ if self.archive => Plan::with_archive(seed),
             _ if self.calls => Plan::with_calls(seed),
             _ if self.resizes => Plan::with_resizes(seed),
@@ -87,6 +90,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         table: false,
         calls: false,
         archive: false,
+        pubsub: false,
         planted: None,
         trace: false,
         keep_going: false,
@@ -120,6 +124,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--resizes" => options.resizes = true,
             "--table" => options.table = true,
             "--calls" => options.calls = true,
+            "--pubsub" => options.pubsub = true,
             "--archive" => options.archive = true,
             "--trace" => options.trace = true,
             "--keep-going" => options.keep_going = true,

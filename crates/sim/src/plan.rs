@@ -58,6 +58,9 @@ pub struct Plan {
     /// Whether nodes have a continuous backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub archive: bool,
+    /// Whether each node has publishers and subscribers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pubsub: bool,
     /// Where nodes run the [next version](crate::newer).
     pub newer: Machines,
     /// If there are any, the newest format that the other nodes support.
@@ -117,14 +120,25 @@ const SETTLED: Duration = Duration::from_secs(3);
 
 impl Plan {
     /// The plan of that seed. One in ten has resizes, one in ten the whole command table, one in ten calls between nodes (half of
-    /// them with an archive), and one in five of the others the multi-key workload.
+    /// them with an archive), and one in five of the others the multi-key workload. One in five of those without the table has Pub/Sub too.
     pub fn of(seed: u64) -> Plan {
-        match seed % 10 {
+        let mut plan = match seed % 10 {
             3 => Plan::with_resizes(seed),
             7 => Plan::with_table(seed),
             9 if seed % 20 == 19 => Plan::with_archive(seed),
             9 => Plan::with_calls(seed),
             _ => Plan::generate(seed, Rng::of(seed, 62).per_mille(200), false),
+        };
+        plan.pubsub = !plan.has_table() && Rng::of(seed, 150).per_mille(200);
+        plan
+    }
+
+    /// The plan of that seed with Pub/Sub, and with resizes instead of the whole command table.
+    pub fn with_pubsub(seed: u64) -> Plan {
+        let plan = Some(Plan::of(seed)).filter(|it| !it.has_table());
+        Plan {
+            pubsub: true,
+            ..plan.unwrap_or_else(|| Plan::with_resizes(seed))
         }
     }
 
@@ -223,6 +237,7 @@ impl Plan {
             apply_allowance: apply_allowance(seed).filter(|_| !long_reads),
             slice_steps: slice_steps(seed).filter(|_| apply_allowance(seed).is_none()),
             archive: false,
+            pubsub: false,
             newer,
             older_format,
             patient: patient(seed),

@@ -111,11 +111,15 @@ pub enum Planted {
     DoneBeforeAllRan,
     /// A coordinator takes a decision that was forgotten for one that was never made, and runs its commands again.
     RetriedAfterForgotten,
+    /// Subscribers stay connected although their node has missed messages or events.
+    GapIgnored,
+    /// A subscription begins before its node has caught up.
+    SubscribedWhileBehind,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 48] = [
+    pub const ALL: [Planted; 50] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -164,6 +168,8 @@ impl Planted {
         Planted::LateVoteAccepted,
         Planted::DoneBeforeAllRan,
         Planted::RetriedAfterForgotten,
+        Planted::GapIgnored,
+        Planted::SubscribedWhileBehind,
     ];
 
     /// The format that has this bug, if it is one of a release or of its protocol.
@@ -235,6 +241,7 @@ impl Planted {
                         .any(|request| request.op.ttl().is_some())
             }
             Planted::ApplyBlocksConsensus => several && plan.apply_allowance.is_some(),
+            Planted::GapIgnored | Planted::SubscribedWhileBehind => several && plan.pubsub,
             Planted::SkippedCutValidation => plan.has_calls(),
             Planted::StaleReadIndex | Planted::AnswerToPreviousProcess => {
                 several && plan.has_calls()

@@ -15,6 +15,7 @@ mod operator;
 mod orders;
 mod outside;
 pub mod peers;
+mod pubsub;
 mod reads;
 mod requests;
 mod resize;
@@ -77,6 +78,8 @@ pub struct Settings {
     pub has_calls: bool,
     /// Whether nodes have a continuous backup.
     pub has_archive: bool,
+    /// See [`Plan::pubsub`](crate::plan::Plan::pubsub).
+    pub has_pubsub: bool,
     /// See [`Plan::oldest_format`](crate::plan::Plan::oldest_format).
     pub oldest_format: base::Format,
     /// How many shards a founder makes.

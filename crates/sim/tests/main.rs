@@ -5,6 +5,7 @@ mod calls;
 mod moves;
 mod placement;
 mod planted;
+mod pubsub;
 mod regressions;
 mod resize;
 mod seeds;

@@ -66,6 +66,8 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::SealIgnored | Planted::DoneBeforeAllRan => &[2],
         Planted::RetriedAfterForgotten => &[3],
         Planted::LateVoteAccepted => &[4],
+        Planted::GapIgnored => &[1],
+        Planted::SubscribedWhileBehind => &[2],
     }
 }
 
@@ -76,7 +78,13 @@ fn plan_for(bug: Planted, seed: u64) -> Plan {
         Planted::LateVoteAccepted => (ProtocolStep::Prepare, Some(1), 2_300),
         Planted::DoneBeforeAllRan => (ProtocolStep::Run, Some(1), 2_300),
         Planted::RetriedAfterForgotten => (ProtocolStep::Run, None, 100),
-        _ => return Plan::of(seed),
+        Planted::GapIgnored | Planted::SubscribedWhileBehind => return Plan::with_pubsub(seed),
+        _ => {
+            return Plan {
+                pubsub: false,
+                ..Plan::of(seed)
+            };
+        }
     };
     let mut plan = Plan::with_transactions(seed);
     let (at, delay) = (Duration::from_secs(3), Duration::from_millis(delay_ms));
@@ -129,6 +137,7 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 Planted::SkippedCutValidation => Invariant::Cut,
                 Planted::StaleReadIndex => Invariant::Barrier,
                 Planted::AnswerToPreviousProcess => Invariant::Calls,
+                Planted::GapIgnored | Planted::SubscribedWhileBehind => Invariant::PubSub,
                 _ => violation.invariant,
             };
             (violation.invariant == wanted).then_some(())?;

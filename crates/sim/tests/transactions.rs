@@ -28,6 +28,7 @@ fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duratio
         apply_allowance: None,
         slice_steps: None,
         archive: false,
+        pubsub: false,
         newer: Machines(if format == Format::LATEST { 0 } else { 2 }),
         older_format: format.number().into(),
         patient: Machines(0),

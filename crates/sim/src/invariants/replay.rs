@@ -14,12 +14,12 @@ use commands::log::{BatchHeader, decode};
 use commands::transaction::{EXEC, ReadBudget, run_sliced};
 use commands::watch::with_slice;
 use commands::{Reply, WriteContext, apply};
-use keyspace::{ShardState, TransactionId};
+use keyspace::{Class, Classes, ShardState, TransactionId};
 use node::startup::empty_keyspace;
 use shard::batch_of;
 
 use super::state_machine::{StateMachine, digest};
-use super::{Invariant, Violation, violated};
+use super::{Invariant, Violation, pubsub, violated};
 use crate::op::Words;
 
 /// The commands of the protocol that run no command of a client.
@@ -66,6 +66,7 @@ pub(super) struct Replayed {
     /// The writes of all shards, in the order in which they were first applied.
     pub(super) executed: Vec<Executed>,
     pub(super) keyspaces: Vec<ShardState>,
+    pub(super) streams: pubsub::Streams,
 }
 
 /// `hash_seed` is that of the cluster.
@@ -86,11 +87,17 @@ pub(super) fn replay(
             }
             last = index;
             let progress = machine.progress_at(shard, index);
+            (keyspace.events).want(Classes::default().with(Class::String));
             if let Some(batch) = batch_of(&entry.payload)
                 && apply_batch(&mut keyspace, batch, (index, progress), &mut all.executed).is_none()
             {
                 let text = format!("entry {index} of shard {} cannot be read", shard.0);
                 return violated(Invariant::Acknowledged, text);
+            }
+            let mut notices = keyspace.events.take();
+            commands::messages::end_entry(&mut keyspace, index, &mut notices);
+            for notice in &notices {
+                pubsub::note(&mut all.streams, shard, &node::wire::Heard::of(notice));
             }
         }
         let known = machine.digest_after(shard, last);

@@ -216,6 +216,10 @@ pub fn digest(keyspace: &ShardState) -> u64 {
                 ^ u64::from(vote.is_sealed));
         }
     }
+    let messages = &keyspace.messages;
+    for entry in messages.relayed.values().chain([&messages.last]) {
+        mix(entry.index << 20 ^ entry.stamp.millis());
+    }
     for (id, decision) in &locks.decisions {
         mix(id.nonce ^ decision.time.millis());
     }

@@ -47,7 +47,12 @@ impl Link for Wire {
             && kind == Kind::Question
             && !matches!(
                 Message::decode(parts[1]),
-                Some(Message::ReadIndex(_) | Message::Batch(..) | Message::Read(..))
+                Some(
+                    Message::Listening(_)
+                        | Message::ReadIndex(_)
+                        | Message::Batch(..)
+                        | Message::Read(..)
+                )
             );
         if !is_lost {
             self.lock().sent.push((to, kind, parts.concat()));

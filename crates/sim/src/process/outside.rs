@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::{Moment, Rng};
 use keyspace::ShardState;
-use node::{LogNumber, Outside};
+use node::{Interest, LogNumber, Outside};
 use shard::{Job, Priority};
 use wal::WalError;
 
@@ -25,6 +25,7 @@ pub(super) struct SimOutside<'t> {
     /// A job is applying an entry to it.
     pub(super) is_lent: bool,
     pub(super) chance: &'t mut Rng,
+    pub(super) interest: Interest,
     /// What was handed to the log.
     pub(super) records: Vec<u8>,
 }
@@ -81,6 +82,10 @@ impl Outside for SimOutside<'_> {
         let job = self.write_keyspace(work);
         self.is_lent = job.is_some();
         job
+    }
+
+    fn interest(&self) -> Interest {
+        self.interest
     }
 
     fn read_keyspace<R>(&mut self, work: impl FnOnce(&ShardState) -> R) -> R {

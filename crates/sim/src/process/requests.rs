@@ -40,6 +40,8 @@ pub enum Caller {
     Pipeline(usize),
     /// One piece of the plan's multi-key work.
     Work(usize),
+    /// A transaction or script that publishes the message with this number.
+    Publisher(usize),
 }
 
 /// See the module.
@@ -47,6 +49,7 @@ pub struct FrontEnd {
     connections: BTreeMap<Caller, Connection>,
     pub(super) port: Port,
     pool: Pool,
+    pub(super) listeners: super::pubsub::Listeners,
     batcher: Task<Infallible>,
     changes: Vec<Task<Reply<'static>>>,
     repair: Option<Task<()>>,
@@ -86,6 +89,7 @@ impl FrontEnd {
             connections: BTreeMap::new(),
             port,
             pool: Pool::default(),
+            listeners: super::pubsub::Listeners::default(),
             changes: Vec::new(),
             repair: None,
             next_repair: Duration::ZERO,
@@ -111,7 +115,7 @@ impl FrontEnd {
         match caller {
             Caller::Call(call) => port.blocking = Some(call as u64),
             Caller::Work(number) => port.work = Some(number),
-            Caller::Pipeline(_) => {}
+            Caller::Pipeline(_) | Caller::Publisher(_) => {}
         }
         self.connections.insert(caller, Connection::new(port));
     }
@@ -136,7 +140,7 @@ impl FrontEnd {
     pub fn calls(&self) -> Vec<usize> {
         let call = |caller: &Caller| match caller {
             Caller::Call(call) => Some(*call),
-            Caller::Pipeline(_) | Caller::Work(_) => None,
+            Caller::Pipeline(_) | Caller::Work(_) | Caller::Publisher(_) => None,
         };
         self.connections.keys().filter_map(call).collect()
     }
@@ -378,6 +382,12 @@ impl Process {
         match (caller, hold) {
             (Caller::Call(call), Some(_)) => {
                 self.answer(call, &connection.output[0], scene);
+                false
+            }
+            (Caller::Publisher(number), Some(_)) => {
+                (self.front.listeners.replies)
+                    .extend(connection.output.pop().map(|it| (number, it)));
+                self.front.port.node.borrow_mut().has_new_errands = true;
                 false
             }
             (Caller::Pipeline(number), Some(hold @ (Hold::Release | Hold::Close))) => {

@@ -244,6 +244,9 @@ impl Process {
         if settings.has_archive {
             process.start_archiver();
         }
+        if settings.has_pubsub {
+            process.start_pubsub();
+        }
         if identity.cluster.is_some() {
             process.start_shards(clock, scene)?;
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use base::ShardId;
+use keyspace::{Class, Classes};
 use node::Outputs;
 
 use super::Process;
@@ -39,6 +40,9 @@ impl Process {
         let led = (host.turn.leads(), host.turn.leader());
         let term = host.turn.shard().map_or(0, shard::Shard::term);
         let pause_in_read = scene.pause_in_read(machine);
+        if self.settings.has_pubsub {
+            (host.keyspace.events).want(Classes::default().with(Class::String));
+        }
         let mut outside = SimOutside {
             clock,
             now: scene.now(),
@@ -49,6 +53,7 @@ impl Process {
             is_lent: host.turn.is_applying()
                 && host.inputs.job.as_ref().is_none_or(shard::JobDone::is_open),
             chance: &mut self.chance,
+            interest: self.front.listeners.interest.get(),
             records: Vec::new(),
         };
         if !host.turn.run(&mut host.inputs, &mut outside, &mut out) {
@@ -122,6 +127,7 @@ impl Process {
         if let Some(job) = out.job.take() {
             self.begin_job(shard, job, scene);
         }
+        self.deliver_events(shard, &mut out, scene);
         for response in out.responses.drain(..) {
             self.respond(response, scene);
         }

@@ -1,0 +1,282 @@
+//! The publishers and subscribers of a process, and what the server does for them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{Feature, Rng, ShardId};
+use commands::Reply;
+use commands::messages::{ORDERED, Published};
+use coordinator::pubsub::{self, Delivered};
+use coordinator::{NodeHost, Refusal, Timers};
+use keyspace::{Class, LOST};
+use node::wire::{Heard, Topics};
+use node::{Outputs, SharedInterest};
+
+use super::Process;
+use super::host::Port;
+use super::requests::Caller;
+use crate::invariants::pubsub::{DB, KEY_PREFIX, Publication, Subscriber, note};
+use crate::op::Words;
+use crate::planted::Planted;
+use crate::scene::Scene;
+
+/// Clients go on for this long after the faults.
+const LASTS: Duration = Duration::from_secs(7);
+const SCRIPT: &str = "redis.call('publish', 'news', ARGV[1])
+    if KEYS[2] then redis.call('set', KEYS[2], 1) redis.call('del', KEYS[2]) end
+    return {redis.call('incr', KEYS[1])}";
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Listeners {
+    pub(super) interest: SharedInterest,
+    /// How many clients subscribe or are about to: to messages, and to keyspace events too.
+    wanted: [usize; 2],
+    /// By their numbers at the witness.
+    connections: BTreeMap<usize, Arc<()>>,
+    /// The last reply to each [`Caller::Publisher`].
+    pub(super) replies: BTreeMap<usize, Reply<'static>>,
+}
+
+impl Process {
+    pub(super) fn start_pubsub(&mut self) {
+        for role in 0..4 {
+            let (port, rng) = (self.front.port.clone(), Rng::of(self.chance.draw(), 150));
+            self.spawn(async move {
+                while port.shard_count() == 0 || port.known.format().lacks(Feature::OrderedMessages)
+                {
+                    port.sleep(Duration::from_millis(20)).await;
+                }
+                match role {
+                    0 => port.tick_listeners().await,
+                    1 => port.keep_publishing(rng).await,
+                    _ => port.keep_subscribing(rng).await,
+                }
+            });
+        }
+    }
+
+    fn follow_subscribers(&mut self) {
+        let (listeners, calls) = (&self.front.listeners, &self.front.port.calls);
+        let topics = Topics::default().and_if(listeners.wanted[1] > 0, Topics::EVENTS);
+        (listeners.interest).set(topics.and_if(calls.wants_messages(), Topics::MESSAGES));
+    }
+
+    /// Delivers the events of a turn, and relays its messages.
+    pub(super) fn deliver_events(&mut self, shard: ShardId, out: &mut Outputs, scene: &mut Scene) {
+        if let Some(commands) = out.relay.take() {
+            let port = self.front.port.clone();
+            self.spawn(async move {
+                let order = pubsub::relay(&port, *commands).await;
+                port.once(move |process, _| process.inputs(shard).orders.push(order))
+                    .await;
+            });
+        }
+        let remote = out.events.iter().map(|events| Heard::decode_all(events));
+        let local = out
+            .notices
+            .iter()
+            .map(|(_, all)| all.iter().map(Heard::of).collect());
+        let ignores_gaps = scene.has(Planted::GapIgnored);
+        let (connections, subscribers) = (
+            &mut self.front.listeners.connections,
+            &mut scene.witness.pubsub.subscribers,
+        );
+        for entry in remote.chain(local) {
+            let mut delivered = Delivered::default();
+            for heard in &entry {
+                connections.retain(|number, _| {
+                    let subscriber = &mut subscribers[*number];
+                    let is_wanted =
+                        subscriber.with_events || heard.class.contains(Class::Published);
+                    if is_wanted && heard.event != LOST {
+                        note(&mut subscriber.streams, shard, heard);
+                    }
+                    !is_wanted || heard.event != LOST || ignores_gaps
+                });
+                if heard.event == ORDERED {
+                    delivered.add(
+                        heard.key,
+                        Published::all(heard.text).iter().map(|_| connections.len()),
+                    );
+                    self.front.is_due = true;
+                }
+            }
+            delivered.report(&self.front.port.calls);
+        }
+    }
+}
+
+impl Port {
+    async fn once<T: 'static>(
+        &self,
+        work: impl FnOnce(&mut Process, &mut Scene) -> T + 'static,
+    ) -> T {
+        let mut work = Some(work);
+        self.on_process(move |process, scene, _| Some(work.take()?(process, scene)))
+            .await
+    }
+
+    /// Waits for that time. Returns whether clients go on.
+    async fn pause(&self, time: Duration) -> bool {
+        self.sleep(time).await;
+        self.once(|_, scene| scene.now() < scene.faults_end + LASTS)
+            .await
+    }
+
+    async fn tick_listeners(&self) {
+        loop {
+            self.sleep(Duration::from_secs(1)).await;
+            self.once(|process, _| {
+                let Listeners {
+                    wanted,
+                    connections,
+                    ..
+                } = &process.front.listeners;
+                (process.front.port.calls)
+                    .tick_listeners(|| (*wanted != [0; 2], !connections.is_empty()));
+                process.follow_subscribers();
+            })
+            .await;
+        }
+    }
+
+    async fn keep_subscribing(&self, mut rng: Rng) {
+        let most_ms = *rng.pick(&[50, 50, 2_000, 15_000]);
+        while self.pause(rng.millis(0, most_ms)).await {
+            let with_events = rng.per_mille(300);
+            if let Some(number) = self.subscribe(with_events).await {
+                pubsub::announce(self).await;
+                for _ in 0..*rng.pick(&[2, 20, u32::MAX]) {
+                    if !self.pause(Duration::from_millis(200)).await {
+                        return;
+                    }
+                    if !self
+                        .once(move |process, _| {
+                            process.front.listeners.connections.contains_key(&number)
+                        })
+                        .await
+                    {
+                        break;
+                    }
+                }
+                self.once(move |process, _| process.front.listeners.connections.remove(&number))
+                    .await;
+            }
+            self.once(move |process, _| {
+                process.front.listeners.wanted[usize::from(with_events)] -= 1;
+            })
+            .await;
+        }
+    }
+
+    async fn subscribe(&self, with_events: bool) -> Option<usize> {
+        let join = move |process: &mut Process, scene: &mut Scene| {
+            process.front.port.calls.expect_subscriber();
+            process.front.listeners.wanted[usize::from(with_events)] += 1;
+            process.follow_subscribers();
+            (scene.now(), scene.has(Planted::SubscribedWhileBehind))
+        };
+        let (asked, skips_barrier) = self.once(join).await;
+        (skips_barrier || pubsub::catch_up(self, with_events).await).then_some(())?;
+        self.once(move |process, scene| {
+            let (connection, began) = (Arc::new(()), scene.now());
+            let subscribers = &mut scene.witness.pubsub.subscribers;
+            let number = subscribers.len();
+            subscribers.push(Subscriber {
+                asked,
+                began,
+                with_events,
+                streams: BTreeMap::new(),
+                connection: Arc::downgrade(&connection),
+            });
+            process
+                .front
+                .listeners
+                .connections
+                .insert(number, connection);
+            Some(number)
+        })
+        .await
+    }
+
+    async fn keep_publishing(&self, mut rng: Rng) {
+        // Half of the calls follow the one before at once.
+        while self.pause(rng.millis(0, 700) * rng.below(2) as u32).await {
+            let begin = |_: &mut Process, scene: &mut Scene| {
+                let (began, all) = (scene.now(), &mut scene.witness.pubsub.publications);
+                all.push(Publication {
+                    began,
+                    ..Publication::default()
+                });
+                all.len() - 1
+            };
+            let number = self.once(begin).await;
+            let (mut receivers, mut counter, mut is_refused) = (None, None, false);
+            if rng.per_mille(400) {
+                let batch =
+                    Published::of_call([b"publish", b"news", number.to_string().as_bytes()])
+                        .alone();
+                match pubsub::publish(self, &batch, 1).await {
+                    Ok(counts) => receivers = Some(counts[0]),
+                    Err(refusal) => is_refused = refusal != Refusal::Uncertain,
+                }
+            } else {
+                counter = self.transact(number, transaction(number, &mut rng)).await;
+            }
+            self.once(move |_, scene| {
+                let ended = receivers.or(counter).map(|_| scene.now());
+                let it = &mut scene.witness.pubsub.publications[number];
+                *it = Publication {
+                    began: it.began,
+                    ended,
+                    is_refused,
+                    receivers,
+                    counter,
+                };
+            })
+            .await;
+        }
+    }
+
+    /// Returns the new value of the counter.
+    async fn transact(&self, number: usize, commands: Vec<Words>) -> Option<i64> {
+        self.once(move |process, _| {
+            process.front.connect(Caller::Publisher(number));
+            process.front.receive(Caller::Publisher(number), &commands);
+        })
+        .await;
+        match self
+            .on_process(move |process, _, _| process.front.listeners.replies.remove(&number))
+            .await
+        {
+            Reply::Array(replies) if let Some(&Reply::Integer(counter)) = replies.last() => {
+                Some(counter)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A MULTI or a script, in a database of its own. Half of them use a second key, which may be on another shard.
+fn transaction(number: usize, rng: &mut Rng) -> Vec<Words> {
+    let (text, key) = (&*number.to_string(), &*format!("{KEY_PREFIX}{number}"));
+    let (counter, select) = ("published", ["select", &DB.to_string()]);
+    let (multi, rest): (&[&str], [&[&str]; 3]) = (
+        &["multi"],
+        [&["publish", "news", text], &["incr", counter], &["exec"]],
+    );
+    let words = |commands: &[&[&str]]| {
+        let commands = [&select[..]].into_iter().chain(commands.iter().copied());
+        commands
+            .map(|it| it.iter().map(|word| word.as_bytes().to_vec()).collect())
+            .collect()
+    };
+    match rng.below(4) {
+        0 => words(&[&["eval", SCRIPT, "1", counter, text]]),
+        1 => words(&[&["eval", SCRIPT, "2", counter, key, text]]),
+        2 => words(&[&[multi][..], &rest].concat()),
+        _ => words(&[[multi, &["set", key, "1"], &["del", key]], rest].concat()),
+    }
+}
