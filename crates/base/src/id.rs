@@ -1,4 +1,4 @@
-//! Identities of nodes, clusters, shards and databases.
+//! Identities of nodes, clusters and shards.
 
 use std::fmt;
 use std::num::ParseIntError;
@@ -52,49 +52,6 @@ macro_rules! hex_id {
 hex_id!(NodeId);
 hex_id!(ClusterId);
 
-/// One of the [`Db::COUNT`] databases that `SELECT` chooses among.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Db(u8);
-
-impl Db {
-    /// The number of databases.
-    pub const COUNT: usize = 16;
-
-    /// The database of that number.
-    ///
-    /// # Errors
-    /// [`DbOutOfRange`] for 16 and above.
-    pub const fn new(number: u8) -> Result<Db, DbOutOfRange> {
-        if (number as usize) < Db::COUNT {
-            Ok(Db(number))
-        } else {
-            Err(DbOutOfRange)
-        }
-    }
-
-    /// All databases, 0 first.
-    pub fn all() -> impl Iterator<Item = Db> {
-        (0..Db::COUNT as u8).map(Db)
-    }
-
-    /// The number, 0 to 15.
-    pub const fn number(self) -> u8 {
-        self.0
-    }
-}
-
-/// A database number was 16 or above.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DbOutOfRange;
-
-impl fmt::Display for DbOutOfRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a database number is below {}", Db::COUNT)
-    }
-}
-
-impl std::error::Error for DbOutOfRange {}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -105,12 +62,5 @@ mod tests {
         assert_eq!(id.to_string(), "00abcdef01234567");
         assert_eq!("00abcdef01234567".parse(), Ok(id));
         assert_eq!(format!("{id:?}"), "NodeId(00abcdef01234567)");
-    }
-
-    #[test]
-    fn databases_end_at_fifteen() {
-        assert_eq!(Db::new(15).map(Db::number), Ok(15));
-        assert_eq!(Db::new(16), Err(DbOutOfRange));
-        assert_eq!(Db::all().count(), Db::COUNT);
     }
 }

@@ -201,7 +201,7 @@ macro_rules! converted {
 }
 
 converted!(Plain: bool as u8, u8::from, |byte| (byte <= 1).then_some(byte == 1));
-converted!(Plain: Db as u8, Db::number, |number| Db::new(number).ok());
+converted!(Plain: Db as u8, Db::number, |number| Some(Db::new(number)));
 converted!(Plain: Slot as u16, Slot::number, |it| (usize::from(it) < Slot::COUNT).then(|| Slot::new(it)));
 converted!(Plain: ShardId as u32, |id| id.0, |id| Some(ShardId(id)));
 converted!(Plain: Incarnation as u64, |it| it.0, |it| Some(Incarnation(it)));

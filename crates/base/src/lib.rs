@@ -3,6 +3,7 @@
 //! Also the primitives whose output is part of the formats: the seeded RNG, varints and byte layouts. And the
 //! [`spare`] memory of the process.
 
+mod db;
 mod double;
 mod family;
 pub mod field;
@@ -19,10 +20,11 @@ mod time;
 pub mod usage;
 pub mod varint;
 
+pub use db::{Db, DbSet, PerDb, Swaps};
 pub use double::DoubleText;
 pub use family::{FAMILIES_MAX, KeyFilter, Prefix};
 pub use format::{Feature, Format};
-pub use id::{ClusterId, Db, DbOutOfRange, Incarnation, NodeId, ReplicaId, ShardId};
+pub use id::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId};
 pub use lineage::Lineage;
 pub use lock::lock;
 pub use rng::Rng;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use base::Timestamp;
+use base::{Db, DbSet, Timestamp};
 use chrono::{DateTime, SecondsFormat};
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -60,8 +60,8 @@ pub type Open<'o> = &'o dyn Fn(&ArchiveArgs) -> Result<Box<dyn Archive>>;
 pub struct RestorePoint {
     /// When it was.
     pub time: Timestamp,
-    /// When keys were flushed since the point before, and a bit for each of their databases.
-    pub flush: Option<(Timestamp, u16)>,
+    /// When keys were flushed since the point before, and their databases.
+    pub flush: Option<(Timestamp, DbSet)>,
 }
 
 /// The result of [`Archive::verify`].
@@ -127,7 +127,7 @@ fn list(points: &[RestorePoint], as_json: bool, out: &mut dyn Write) -> Result<(
     let periods = Vec::from_iter(periods);
     let gaps = periods.windows(2).map(|pair| (pair[0].1, pair[1].0));
     let flushes = points.iter().filter_map(|it| it.flush);
-    let flushes = flushes.map(|(at, bits)| (at, (0..16).filter(move |db| bits >> db & 1 == 1)));
+    let flushes = flushes.map(|(at, dbs)| (at, dbs.iter().map(Db::number)));
     if as_json {
         let period = |&(from, to, count): &(_, _, usize)| json!({ "from": shown(from), "to": shown(to), "points": count });
         let gap = |(from, to)| json!({ "from": shown(from), "to": shown(to) });
@@ -277,7 +277,7 @@ mod tests {
         let points = [(0, None), (10, Some((at(7), 0b101))), (75, None)];
         let points = points.map(|(time, flush)| RestorePoint {
             time: at(time),
-            flush,
+            flush: flush.map(|(at, bits)| (at, DbSet::of_standard_bits(bits))),
         });
         let mut out = Vec::new();
         list(&points, false, &mut out).unwrap();

@@ -128,7 +128,7 @@ fn flushall(keyspace: &mut Keyspace, args: &[&[u8]], _context: WriteContext) -> 
 fn swapdb(keyspace: &mut Keyspace, args: &[&[u8]], _context: WriteContext) -> Outcome<'static> {
     small_integer(args[1]).map_err(|_| Reply::refusal("ERR invalid first DB index"))?;
     small_integer(args[2]).map_err(|_| Reply::refusal("ERR invalid second DB index"))?;
-    keyspace.swap_dbs(database(args[1])?, database(args[2])?);
+    keyspace.swap_dbs(database(keyspace, args[1])?, database(keyspace, args[2])?);
     Ok(Reply::Ok)
 }
 

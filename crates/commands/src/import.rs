@@ -16,7 +16,7 @@
 
 pub mod atomic;
 
-use base::{Db, ShardId, Slot, SlotMap, Timestamp, varint};
+use base::{Db, DbSet, ShardId, Slot, SlotMap, Timestamp, varint};
 use keyspace::{Discarded, Import, Keyspace, ShardState};
 
 use crate::argument::{SYNTAX, is, parse_integer};
@@ -91,11 +91,17 @@ fn decode<'a>(command: &'a [u8], words: &mut Vec<&'a [u8]>) -> Option<Db> {
     while !rest.is_empty() {
         words.push(varint::take_bytes(&mut rest).ok()?);
     }
-    Db::new(db).ok().filter(|_| !words.is_empty())
+    (!words.is_empty()).then_some(Db::new(db))
 }
 
 fn commands<'a, 'b>(args: &'a [&'b [u8]]) -> &'a [&'b [u8]] {
     args.get(FIRST_COMMAND..).unwrap_or_default()
+}
+
+/// Whether a command of the batch is for a database beyond the first `count`.
+pub fn exceeds_db_count(args: &[&[u8]], count: usize) -> bool {
+    let mut dbs = commands(args).iter().filter_map(|command| command.first());
+    dbs.any(|db| usize::from(*db) >= count)
 }
 
 fn known(words: &[&[u8]]) -> Option<&'static Command> {
@@ -177,11 +183,11 @@ fn progress(state: &ShardState, name: &[u8]) -> Reply<'static> {
     Reply::Array(vec![Reply::Array(vec![
         Reply::Integer(import.sequence as i64),
         bulk(&import.position),
-        Reply::Integer(import.foreign.into()),
+        Reply::Integer(import.foreign.standard_bits().into()),
         Reply::Integer(import.is_stale.into()),
         Reply::Integer(import.held_until.millis() as i64),
         Reply::Array(refusals.collect()),
-        Reply::Integer(import.written_since_end(state).into()),
+        Reply::Integer(import.written_since_end(state).standard_bits().into()),
     ])])
 }
 
@@ -240,27 +246,27 @@ fn admit(state: &ShardState, args: &[&[u8]], kind: Kind) -> Result<Option<u64>, 
         return Ok(None);
     } else if !(after..sequence).contains(&import.sequence) {
         return Err(GAP);
+    } else if exceeds_db_count(args, state.db_count()) {
+        return Err(SYNTAX);
     }
-    let (mut words, mut wiped) = (Vec::new(), 0_u16);
+    let (mut words, mut wiped) = (Vec::new(), DbSet::default());
     for encoded in commands(args) {
         let db = decode(encoded, &mut words).ok_or(SYNTAX)?;
         let role = crate::by_name(words[0]).map_or(Role::Plain, |command| command.spec.role);
         if role == Role::FlushDb || is(words[0], "flushslots") {
-            wiped |= 1 << db.number();
+            wiped.insert(db);
         } else if role == Role::FlushAll {
-            wiped = u16::MAX;
+            wiped = DbSet::ALL;
         } else if role == Role::SwapDb {
             let dbs = words[1..].iter().filter_map(|word| number(word));
-            wiped = dbs
-                .filter(|&db| db < 16)
-                .fold(wiped, |all, db| all | 1 << db);
+            wiped.extend(dbs.filter_map(|db| Db::among(state.db_count(), db)));
         } else if kind == Kind::Plain
             && known(&words).is_some_and(|command| eviction::is_refused(state, command))
         {
             return Err(eviction::refusal(state));
         }
     }
-    match wiped & import.foreign != 0 && !args[7].contains(&FORCE) {
+    match !(wiped & import.foreign).is_empty() && !args[7].contains(&FORCE) {
         true => Err(FOREIGN),
         false => Ok(Some(sequence)),
     }
@@ -299,8 +305,8 @@ fn run_all(
             },
         }
         // A database that was emptied holds only the import's keys from here on.
-        if import.foreign != 0 && state.len(context.db) == 0 {
-            import.foreign &= !(1 << context.db.number());
+        if !import.foreign.is_empty() && state.len(context.db) == 0 {
+            import.foreign.remove(context.db);
         }
     }
     discarded
@@ -411,7 +417,7 @@ fn older_keys(
     words: &[&[u8]],
     db: Db,
 ) -> Vec<(usize, Db, KeyFlags)> {
-    let numbered = |word: &[u8]| Db::new(u8::try_from(parse_integer(word)?).ok()?).ok();
+    let numbered = |word: &[u8]| Db::among(keyspace.db_count(), parse_integer(word)?);
     let elsewhere = match command.spec.keys {
         _ if !command.spec.has(Traits::OTHER_DB) => None,
         [_] => numbered(words[2]).map(|db| (1, db)),

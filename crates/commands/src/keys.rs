@@ -263,10 +263,8 @@ fn rename_to(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> 
 }
 
 /// The database of that number.
-pub(crate) fn database(arg: &[u8]) -> Result<Db, Reply<'static>> {
-    u8::try_from(small_integer(arg)?)
-        .ok()
-        .and_then(|number| Db::new(number).ok())
+pub(crate) fn database(keyspace: &Keyspace, arg: &[u8]) -> Result<Db, Reply<'static>> {
+    Db::among(keyspace.db_count(), small_integer(arg)?)
         .ok_or(Reply::refusal("ERR DB index is out of range"))
 }
 
@@ -281,7 +279,7 @@ fn copy(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
         } else if is(arg, "DB")
             && let [number, tail @ ..] = rest
         {
-            to_db = database(number)?;
+            to_db = database(keyspace, number)?;
             rest = tail;
         } else {
             return Err(SYNTAX);
@@ -301,7 +299,7 @@ fn copy(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
 }
 
 fn move_key(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    let (key, to_db) = (args[1], database(args[2])?);
+    let (key, to_db) = (args[1], database(keyspace, args[2])?);
     if to_db == context.db {
         return Err(SAME_OBJECT);
     }

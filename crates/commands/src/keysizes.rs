@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use base::Db;
 use keyspace::{Keyspace, View};
 
 use crate::spec::{Flags, Spec};
@@ -40,7 +39,7 @@ type Histograms = BTreeMap<(u8, usize), [u64; BINS]>;
 
 fn count<'k>(keyspace: &'k Keyspace, _: &[&[u8]], context: ReadContext) -> Reply<'k> {
     let mut histograms = Histograms::new();
-    for db in Db::all().filter(|db| keyspace.len(*db) > 0) {
+    for db in keyspace.dbs().filter(|db| keyspace.len(*db) > 0) {
         keyspace.for_each(db, context.now, &mut |entry| {
             let (kind, length) = match keyspace.view(entry) {
                 View::String(bytes) => (0, bytes.len()),

@@ -43,9 +43,6 @@ pub enum LogError {
         "the entry holds a command of id {0}, which this program does not know: was it written by a newer one?"
     )]
     UnknownCommand(u64),
-    /// There are 16 databases.
-    #[error("the entry names database {0}")]
-    Database(u8),
     /// The command takes another number of arguments.
     #[error("the entry holds {command} with {arguments} arguments")]
     Arity {
@@ -284,7 +281,7 @@ pub(crate) fn decode_with<'a>(
         return Err(LogError::UnknownCommand(id));
     };
     let &db = rest.split_off_first().ok_or(LogError::Truncated)?;
-    let db = Db::new(db).map_err(|_| LogError::Database(db))?;
+    let db = Db::new(db);
     let count = varint::take(&mut rest)?;
     // Each argument takes a byte at the least: no garbage makes this reserve more than the entry's size.
     if count > rest.len() as u64 {
@@ -387,10 +384,8 @@ mod tests {
         assert_eq!(decoded(b"\xff\x03\0\0"), Err(LogError::UnknownCommand(511)));
         assert_eq!(decoded(b"\x82\0\0\x01\x01k"), Err(LogError::Malformed));
         assert_eq!(decoded(&[0xff; 11]), Err(LogError::Malformed));
-        assert_eq!(
-            decoded(b"\x02\x10\x02\x01k\x01v"),
-            Err(LogError::Database(16))
-        );
+        let highest = decode(&mut &b"\x02\xff\x02\x01k\x01v"[..], &mut Vec::new());
+        assert_eq!(highest.map(|(_, db)| db), Ok(Db::new(255)));
         let arity = LogError::Arity {
             command: "set",
             arguments: 2,
@@ -431,7 +426,7 @@ mod tests {
             let mut written = Vec::new();
             for (index, db, args) in &calls {
                 let command = &COMMANDS[*index];
-                let db = Db::new(*db).unwrap();
+                let db = Db::new(*db);
                 let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
                 let call = [&[command.spec.name.as_bytes()], args.as_slice()].concat();
                 if command.spec.check(&call).is_ok() {

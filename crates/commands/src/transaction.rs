@@ -205,7 +205,7 @@ pub fn watched(mut bytes: &[u8]) -> impl Iterator<Item = (Db, Version, &[u8])> {
 /// Takes a watched key from the front.
 fn take_watched<'a>(bytes: &mut &'a [u8]) -> Result<(Db, Version, &'a [u8]), LogError> {
     let [db, tag] = take(bytes)?;
-    let db = Db::new(db).map_err(|_| LogError::Database(db))?;
+    let db = Db::new(db);
     let version = match tag {
         0 => Version::Absent(u64::from_le_bytes(take(bytes)?)),
         1 => Version::Present(u32::from_le_bytes(take(bytes)?)),
@@ -546,7 +546,7 @@ mod tests {
         for (db, call) in calls {
             let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
             let command = by_name(args[0]).unwrap();
-            log::encode(&mut commands, command.id, Db::new(*db).unwrap(), &args[1..]);
+            log::encode(&mut commands, command.id, Db::new(*db), &args[1..]);
         }
         commands
     }
@@ -717,7 +717,7 @@ mod tests {
                 Some(LogError::Truncated)
             );
         }
-        assert_eq!(decode(&[16, 0], b""), Some(LogError::Database(16)));
+        assert_eq!(decode(&[16, 0], b""), Some(LogError::Truncated));
         assert_eq!(decode(&[0, 2], b""), Some(LogError::Malformed));
     }
 }

@@ -26,7 +26,7 @@ fn entries(seed: u64, count: usize) -> Vec<Vec<u8>> {
                 calls.generated(|_| true)
             };
             let args: Vec<&[u8]> = call.iter().map(Vec::as_slice).collect();
-            let db = Db::new(random.below(3) as u8).unwrap();
+            let db = Db::new(random.below(3) as u8);
             if let Some(command) = by_name(args[0])
                 && command.handler.is_write()
                 && command.spec.check(&args).is_ok()
@@ -67,7 +67,7 @@ fn queued(random: &mut Random, calls: &mut RandomCalls) -> Vec<u8> {
         if let Some(command) = by_name(args[0])
             && command.spec.check(&args).is_ok()
         {
-            let db = Db::new(random.below(3) as u8).unwrap();
+            let db = Db::new(random.below(3) as u8);
             log::encode(&mut commands, command.id, db, &args[1..]);
         }
     }

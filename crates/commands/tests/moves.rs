@@ -155,7 +155,7 @@ fn move_slots(number: u64, source: &mut ShardState, target: &mut ShardState, ran
 /// Each key with all of its state.
 fn content(keyspace: &ShardState) -> BTreeMap<(Db, Vec<u8>), (String, Vec<u8>)> {
     let mut all = BTreeMap::new();
-    for db in Db::all() {
+    for db in Db::standard() {
         keyspace.for_each(db, NOW, &mut |entry| {
             let version = keyspace.version(db, entry.key(), NOW);
             let head = (entry.kind(), entry.encoding(), entry.expires_at(), version);
@@ -202,7 +202,7 @@ fn every_key_arrives_as_it_is_while_writes_and_leaders_change() {
             });
             let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
             if let Some(command) = by_name(args[0]).filter(|it| it.spec.check(&args).is_ok()) {
-                let db = Db::new(random.pick(&[0, 0, 3])).unwrap();
+                let db = Db::new(random.pick(&[0, 0, 3]));
                 entry(keyspace, &[(command, db, &args[1..])]);
             }
             if random.one_in(150) {

@@ -64,7 +64,7 @@ fn eval(process: &mut InProcess, script: &str, calls: &[Call]) -> String {
 /// All keys as snapshots hold them, also the expired ones.
 fn state(keyspace: &ShardState) -> (Vec<(String, Vec<u8>)>, usize) {
     let mut keys = Vec::new();
-    for db in Db::all() {
+    for db in Db::standard() {
         keyspace.for_each(db, Timestamp::ZERO, &mut |entry| {
             let (key, mut value) = (entry.key(), Vec::new());
             entry.for_each_piece(&mut |piece| value.extend_from_slice(piece));

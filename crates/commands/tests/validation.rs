@@ -14,7 +14,7 @@ type Digests = BTreeMap<(Db, Vec<u8>), Vec<u8>>;
 /// All that a consistency check hashes of each live key, except its version.
 fn digests(keyspace: &ShardState) -> Digests {
     let mut digests = Digests::new();
-    for db in Db::all() {
+    for db in Db::standard() {
         keyspace.for_each(db, keyspace.stamp(), &mut |entry| {
             let head = (entry.kind(), entry.encoding(), entry.expires_at());
             let mut bytes = format!("{head:?}").into_bytes();
@@ -57,7 +57,7 @@ fn moved(source: &ShardState, early: &[u8], since: u64) -> Option<Digests> {
 
 /// What a cut compares.
 fn mark(keyspace: &ShardState) -> (u64, usize) {
-    let keys = Db::all().map(|db| keyspace.len(db));
+    let keys = Db::standard().map(|db| keyspace.len(db));
     (keyspace.changes(), keys.sum())
 }
 

@@ -120,6 +120,11 @@ pub trait Host: Timers {
     /// Puts settings in force on this node, unless it has newer ones.
     fn adopt_settings(&self, settings: Settings);
 
+    /// The number of databases, as far as this node knows.
+    fn db_count(&self) -> usize {
+        Db::COUNT_MIN
+    }
+
     /// The same as [`Replicas::slot_map`].
     fn routing(&self) -> Rc<SlotMap>;
 

@@ -614,7 +614,7 @@ mod tests {
             Message::Pause(pauses.announce(at(14))),
             Message::Monitor,
             Message::Call(b"line"),
-            Message::IdleTime(ShardId(7), Db::new(8).unwrap(), b"key"),
+            Message::IdleTime(ShardId(7), Db::new(8), b"key"),
             Message::Scan(7),
             Message::SettingsVersion,
             Message::Password,

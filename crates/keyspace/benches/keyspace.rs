@@ -13,10 +13,7 @@ use keyspace::{Expiry, ShardState, SnapshotLoader};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const DB: Db = match Db::new(0) {
-    Ok(db) => db,
-    Err(_) => unreachable!(),
-};
+const DB: Db = Db::new(0);
 
 struct Bench {
     keys: u64,

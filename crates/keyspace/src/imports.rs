@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use base::varint::{self, VarintError};
-use base::{Db, Timestamp};
+use base::{Db, DbSet, PerDb, Timestamp};
 
 use crate::keyspace::Keyspace;
 
@@ -31,17 +31,17 @@ pub struct Import {
     pub held_until: Timestamp,
     /// Something may have expired while it was not held, or slots have moved, so the source's later writes may not apply.
     pub is_stale: bool,
-    /// A bit for each database that may hold keys which others wrote.
-    pub foreign: u16,
+    /// The databases that may hold keys which others wrote.
+    pub foreign: DbSet,
     /// By reason: how many commands were not applied, and the first one's key.
     pub refusals: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
-    /// A bit for each database that it wrote to.
-    written: u16,
+    /// The databases that it wrote to.
+    written: DbSet,
     /// The shard's change counter at its start, and after its last batch.
     began: u64,
     seen: u64,
     /// The flush marks of the databases, and the earliest expiry, after its last batch.
-    flushed: [u64; Db::COUNT],
+    flushed: PerDb<u64>,
     next_expiry: Option<Timestamp>,
 }
 
@@ -61,21 +61,17 @@ impl Import {
     ///
     /// If it `merges`, they also count as written by others: they may come from another source.
     pub fn restart(&mut self, keyspace: &Keyspace, merges: bool) {
-        for db in Db::all().filter(|&db| merges && keyspace.len(db) > 0) {
-            self.foreign |= 1 << db.number();
-        }
+        self.foreign
+            .extend(keyspace.dbs().filter(|&db| merges && keyspace.len(db) > 0));
         self.refusals.clear();
         self.is_stale = false;
         self.began = keyspace.versions.changes();
     }
 
-    /// A bit for each database that others have written to since the last batch.
-    pub fn written_since_end(&self, keyspace: &Keyspace) -> u16 {
+    /// The databases that others have written to since the last batch.
+    pub fn written_since_end(&self, keyspace: &Keyspace) -> DbSet {
         let is_written = |db: &Db| keyspace.versions.marks(*db).0 > self.seen;
-        Db::all()
-            .filter(is_written)
-            .map(|db| 1 << db.number())
-            .sum()
+        keyspace.versions.dbs().filter(is_written).collect()
     }
 
     /// Whether the key exists and was last changed before [`Import::restart`].
@@ -93,17 +89,16 @@ impl Imports {
     /// The import of that name, updated with what others did since it was stored; a new one if there is none.
     pub fn get(&self, name: &[u8], keyspace: &Keyspace) -> Import {
         let mut import = self.0.get(name).cloned().unwrap_or_default();
-        for db in Db::all() {
+        for db in keyspace.versions.dbs() {
             let (written, flushed) = keyspace.versions.marks(db);
-            let bit = 1 << db.number();
-            if import.written & bit != 0 && flushed != import.flushed[usize::from(db.number())] {
+            if import.written.contains(db) && flushed != import.flushed[db] {
                 import.token.clear();
                 import.position.clear();
             }
             if keyspace.len(db) == 0 {
-                import.foreign &= !bit;
+                import.foreign.remove(db);
             } else if written > import.seen {
-                import.foreign |= bit;
+                import.foreign.insert(db);
             }
         }
         import.is_stale |= import.held_until <= keyspace.stamp
@@ -119,10 +114,10 @@ impl Imports {
         keyspace: &Keyspace,
         before: u64,
     ) {
-        for db in Db::all() {
+        for db in keyspace.versions.dbs() {
             let (written, flushed) = keyspace.versions.marks(db);
-            import.written |= u16::from(written > before) << db.number();
-            import.flushed[usize::from(db.number())] = flushed;
+            import.written.extend((written > before).then_some(db));
+            import.flushed[db] = flushed;
         }
         (import.seen, import.next_expiry) = (keyspace.changes(), keyspace.next_expiry());
         if self.0.len() >= IMPORTS_MAX && !self.0.contains_key(name) {
@@ -158,18 +153,22 @@ impl Imports {
             for bytes in [name, &import.token, &import.position] {
                 varint::put_bytes(out, bytes);
             }
-            let numbers = [
+            for number in [
                 import.sequence,
                 import.held_until.millis(),
                 import.is_stale.into(),
-                import.foreign.into(),
-                import.written.into(),
+            ] {
+                varint::put(out, number);
+            }
+            put_dbs(out, import.foreign);
+            put_dbs(out, import.written);
+            let numbers = [
                 import.began,
                 import.seen,
                 import.next_expiry.map_or(0, Timestamp::millis),
                 import.refusals.len() as u64,
             ];
-            for number in numbers.into_iter().chain(import.flushed) {
+            for number in numbers.into_iter().chain(import.flushed.numbers()) {
                 varint::put(out, number);
             }
             for (reason, (count, key)) in &import.refusals {
@@ -192,8 +191,8 @@ impl Imports {
                 sequence: varint::take(bytes)?,
                 held_until: Timestamp::from_millis(varint::take(bytes)?),
                 is_stale: varint::take(bytes)? != 0,
-                foreign: varint::take(bytes)? as u16,
-                written: varint::take(bytes)? as u16,
+                foreign: take_dbs(bytes)?,
+                written: take_dbs(bytes)?,
                 began: varint::take(bytes)?,
                 seen: varint::take(bytes)?,
                 next_expiry: Some(Timestamp::from_millis(varint::take(bytes)?))
@@ -201,9 +200,8 @@ impl Imports {
                 ..Import::default()
             };
             let reasons = varint::take(bytes)?;
-            for mark in &mut import.flushed {
-                *mark = varint::take(bytes)?;
-            }
+            import.flushed =
+                PerDb::from_numbers(|| varint::take(bytes).ok()).ok_or(VarintError::Truncated)?;
             for _ in 0..reasons {
                 let (reason, count) = (text(bytes)?, varint::take(bytes)?);
                 import.refusals.insert(reason, (count, text(bytes)?));
@@ -212,4 +210,28 @@ impl Imports {
         }
         Ok(imports)
     }
+}
+
+/// Above the bits of the standard databases: the set has extra ones.
+const HAS_EXTRA: u64 = 1 << Db::COUNT_MIN;
+
+/// The bits of the standard databases, or [`HAS_EXTRA`] and a byte string of all numbers.
+fn put_dbs(out: &mut Vec<u8>, dbs: DbSet) {
+    if dbs.has_extra() {
+        varint::put(out, HAS_EXTRA);
+        varint::put_bytes(out, &Vec::from_iter(dbs.iter().map(Db::number)));
+    } else {
+        varint::put(out, dbs.standard_bits().into());
+    }
+}
+
+fn take_dbs(bytes: &mut &[u8]) -> Result<DbSet, VarintError> {
+    Ok(match varint::take(bytes)? {
+        HAS_EXTRA => varint::take_bytes(bytes)?
+            .iter()
+            .copied()
+            .map(Db::new)
+            .collect(),
+        bits => DbSet::of_standard_bits(bits as u16),
+    })
 }

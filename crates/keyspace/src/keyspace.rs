@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicUsize;
 
-use base::{Db, Feature, Format, Rng, Slot, Timestamp};
+use base::{Db, DbSet, Feature, Format, PerDb, Rng, Slot, Timestamp};
 
 use crate::events::Events;
 use crate::memory::budget::Budget;
@@ -26,7 +26,7 @@ pub struct Keyspace {
     pub(crate) logged_format: Format,
     /// See [`Keyspace::is_applying`].
     pub(crate) is_applying: bool,
-    pub(crate) databases: [Database; Db::COUNT],
+    pub(crate) databases: PerDb<Database>,
     /// The number of the last snapshot, modulo 256. Entries that it has written, or that are newer,
     /// carry it.
     pub(crate) epoch: u8,
@@ -80,7 +80,7 @@ impl Discarded {
     /// Takes over what another one holds, or frees that now if it already holds much: a script that fills and flushes in
     /// a loop must not keep every generation.
     pub fn join(&mut self, mut other: Discarded) {
-        const DATABASES_MAX: usize = 2 * Db::COUNT;
+        const DATABASES_MAX: usize = 2 * Db::COUNT_MIN;
         other._databases.retain(|database| database.len() > 0);
         let held: usize = self._databases.iter().map(Database::data_bytes).sum();
         if held > crate::write::DISCARDED_BYTES || self._databases.len() > DATABASES_MAX {
@@ -120,7 +120,7 @@ impl Keyspace {
             format: Format::LATEST,
             logged_format: Format::LATEST,
             is_applying: false,
-            databases: std::array::from_fn(|_| Database::default()),
+            databases: PerDb::default(),
             epoch: 0,
             stale_epochs: 0,
             snapshot: None,
@@ -203,7 +203,7 @@ impl Keyspace {
     pub fn has_leftovers(&self) -> bool {
         !self.leftovers.is_empty()
             || !self.discarded.is_empty()
-            || Db::all().any(|db| self.is_emptied(db))
+            || self.dbs().any(|db| self.is_emptied(db))
     }
 
     /// Whether a database has lost its last key, but still has its tables.
@@ -217,22 +217,32 @@ impl Keyspace {
     pub fn take_leftovers(&mut self) -> Discarded {
         let mut discarded = self.take_discarded().unwrap_or_default();
         discarded._databases.append(&mut self.leftovers);
-        for db in Db::all() {
+        for db in self.dbs().collect::<DbSet>().iter() {
             if self.is_emptied(db) {
-                discarded
-                    ._databases
-                    .push(std::mem::take(self.database_mut(db)));
+                discarded._databases.push(self.databases.take(db));
             }
         }
         discarded
     }
 
-    pub(crate) fn database(&self, db: Db) -> &Database {
-        &self.databases[usize::from(db.number())]
+    /// The number of databases that commands may name.
+    pub fn db_count(&self) -> usize {
+        Db::COUNT_MIN
     }
 
+    /// The databases in use, in ascending order. Replicas differ in which empty ones are among them.
+    pub fn dbs(&self) -> impl Iterator<Item = Db> {
+        self.databases.dbs()
+    }
+
+    #[inline]
+    pub(crate) fn database(&self, db: Db) -> &Database {
+        &self.databases[db]
+    }
+
+    #[inline]
     pub(crate) fn database_mut(&mut self, db: Db) -> &mut Database {
-        &mut self.databases[usize::from(db.number())]
+        &mut self.databases[db]
     }
 
     /// The entry of a key for a read, unless it expires at or before `now`. It counts among the [`Lookups`].
@@ -371,7 +381,7 @@ impl Keyspace {
     /// The earliest `expires_at` among all keys and hash fields, leaving out those that no sweep will remove.
     pub fn next_expiry(&self) -> Option<Timestamp> {
         self.databases
-            .iter()
+            .values()
             .filter_map(Database::next_expiry)
             .min()
     }
@@ -379,7 +389,7 @@ impl Keyspace {
     /// Asserts that all parts agree with each other.
     #[cfg(test)]
     pub(crate) fn check(&self) {
-        for database in &self.databases {
+        for database in self.databases.values() {
             database.check(self.hasher);
         }
     }

@@ -14,7 +14,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use base::{Db, KeyFilter, ShardId, Slot, SlotMap, SlotRange, Timestamp, lock, varint};
+use base::{DbSet, KeyFilter, ShardId, Slot, SlotMap, SlotRange, Timestamp, lock, varint};
 
 pub(crate) use frozen::Frozen;
 use pages::Decoded;
@@ -154,7 +154,7 @@ impl ShardState {
         limit_bytes: usize,
     ) -> (SlotRange, usize) {
         let (mut batch, mut total, mut passed) = (range, 0, 0);
-        let databases: Vec<_> = self.databases.iter().filter(|db| db.len() > 0).collect();
+        let databases: Vec<_> = self.databases.values().filter(|db| db.len() > 0).collect();
         for slot in range.slots() {
             let tables = databases.iter().filter_map(|db| db.slot(slot));
             let sizes = tables.map(|slot| {
@@ -180,7 +180,7 @@ impl ShardState {
 
     /// The number of keys in these slots.
     pub fn keys_in(&self, range: SlotRange) -> usize {
-        let of_all = self.databases.iter().flat_map(|database| {
+        let of_all = self.databases.values().flat_map(|database| {
             let tables = database.slots_from(range.first.index());
             tables.take_while(|(slot, _)| *slot <= range.last)
         });
@@ -260,7 +260,7 @@ impl ShardState {
     /// Gives these keys of some slots away: removes them without any notification. Blocked clients look at their keys again.
     pub fn drop_slots(&mut self, range: SlotRange, keys: &KeyFilter, to: ShardId) {
         let hasher = self.hasher;
-        for db in Db::all() {
+        for db in self.dbs().collect::<DbSet>().iter() {
             let tables = self.database(db).slots_from(range.first.index());
             let slots = tables.map(|(slot, _)| slot);
             for slot in slots
@@ -294,7 +294,10 @@ impl ShardState {
     /// The estimated memory of a slot in all databases, and the number of entries that were looked at. `visit` gets the key of
     /// each, with the memory that it stands for.
     pub fn slot_bytes(&self, slot: Slot, mut visit: impl FnMut(&[u8], usize)) -> (usize, usize) {
-        let tables = Db::all().filter_map(|db| Some(&self.database(db).slot(slot)?.table));
+        let tables = self
+            .databases
+            .values()
+            .filter_map(|it| Some(&it.slot(slot)?.table));
         tables.fold((0, 0), |(bytes, visited), table| {
             let (count, mut sampled) = (table.len().min(SAMPLE_ENTRIES), 0);
             for item in table.iter().take(SAMPLE_ENTRIES) {

@@ -19,7 +19,7 @@ pub(crate) mod scan;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use base::{Db, Slot};
+use base::{Db, PerDb, Slot, Swaps};
 
 use crate::ShardState;
 use crate::memory::size_class;
@@ -53,8 +53,8 @@ pub(crate) struct Snapshot {
     entries: u64,
     /// The databases that held something at the beginning.
     dbs: Vec<Db>,
-    /// For each current database number, the one that its content had at the beginning.
-    origins: [Db; Db::COUNT],
+    /// Since the beginning.
+    swaps: Swaps,
     position: Position,
     /// Former entries that were not written yet.
     kept: VecDeque<Kept>,
@@ -156,25 +156,21 @@ impl Snapshot {
 
     /// Takes over a lacking entry that the keyspace has no more.
     pub(crate) fn keep(&mut self, db: Db, item: Item) {
-        let (db, bytes) = (self.origin(db), item.occupied().allocated_bytes());
+        let (db, bytes) = (self.swaps.origin(db), item.occupied().allocated_bytes());
         self.kept_bytes += bytes;
         self.kept.push_back(Kept { db, item, bytes });
     }
 
     /// Keeps the former state of a lacking entry that is about to change.
     pub(crate) fn keep_copy(&mut self, db: Db, entry: Entry<'_>) {
-        let kept = Kept::copy_of(self.origin(db), entry);
+        let kept = Kept::copy_of(self.swaps.origin(db), entry);
         self.kept_bytes += kept.bytes;
         self.kept.push_back(kept);
     }
 
     /// The databases of these numbers were swapped.
-    pub(crate) fn note_swap(&mut self, [one, other]: [usize; 2]) {
-        self.origins.swap(one, other);
-    }
-
-    fn origin(&self, db: Db) -> Db {
-        self.origins[usize::from(db.number())]
+    pub(crate) fn note_swap(&mut self, one: Db, other: Db) {
+        self.swaps.swap(one, other);
     }
 
     /// All that the snapshot keeps of the values, to be freed.
@@ -186,7 +182,7 @@ impl Snapshot {
 
     /// Takes over a flushed database; gives it back if it holds nothing that is lacking.
     pub(crate) fn set_aside(&mut self, db: Db, database: Database) -> Option<Database> {
-        let db = self.origin(db);
+        let db = self.swaps.origin(db);
         let is_aside = self.aside.iter().any(|(aside, _)| *aside == db);
         if is_aside || !self.dbs.contains(&db) || self.position.slot == Slot::COUNT {
             return Some(database);
@@ -206,7 +202,7 @@ impl Snapshot {
     /// Appends slices until `budget` bytes were written or looked at; true when all is written.
     fn step(
         &mut self,
-        databases: &[Database; Db::COUNT],
+        databases: &PerDb<Database>,
         hasher: Hasher,
         budget: usize,
         out: &mut Vec<u8>,
@@ -308,7 +304,7 @@ impl Snapshot {
     /// entries cost, which may end the slice when it comes to `room`.
     fn walk(
         &mut self,
-        databases: &[Database; Db::COUNT],
+        databases: &PerDb<Database>,
         hasher: Hasher,
         room: usize,
         out: &mut Vec<u8>,
@@ -327,10 +323,7 @@ impl Snapshot {
         // What stands in a database after its flush is new.
         let database = match &aside {
             Some((_, database)) => database,
-            None => {
-                let current = self.origins.iter().position(|origin| *origin == db);
-                &databases[current.expect("swaps only permute the numbers")]
-            }
+            None => &databases[self.swaps.current(db)],
         };
         let mut passed = 0;
         let mut rest = None;
@@ -407,7 +400,7 @@ impl ShardState {
             // After 255 abandoned snapshots, the next number might stand in an entry already.
             let tables = self
                 .databases
-                .iter()
+                .values()
                 .flat_map(|database| database.slots_from(0));
             tables
                 .flat_map(|(_, slot)| slot.table.iter())
@@ -445,10 +438,8 @@ impl ShardState {
             }),
             crc: 0,
             entries: 0,
-            dbs: Db::all().filter(|&db| self.len(db) > 0).collect(),
-            origins: std::array::from_fn(|number| {
-                Db::new(number as u8).expect("it is below the count")
-            }),
+            dbs: self.dbs().filter(|&db| self.len(db) > 0).collect(),
+            swaps: Swaps::default(),
             position: Position::default(),
             kept: VecDeque::new(),
             kept_bytes: 0,

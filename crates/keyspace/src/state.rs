@@ -268,7 +268,7 @@ impl ShardState {
     /// The memory in use, in bytes, by the allocator's size classes. Not part of the state: it depends on
     /// how tables and strings came to their size. It includes what prepared transactions have reserved.
     pub fn memory_used(&self) -> usize {
-        let databases = self.databases.iter();
+        let databases = self.databases.values();
         size_of::<ShardState>()
             + databases.map(Database::memory_used).sum::<usize>()
             + self.scripts.memory_used()

@@ -12,7 +12,7 @@ pub(crate) mod edits;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 
-use base::Db;
+use base::{Db, Swaps};
 
 use self::edits::Edits;
 use crate::events::EventMark;
@@ -65,8 +65,7 @@ pub(crate) struct Pin {
 }
 
 struct Databases {
-    /// For each current number, the one at the start.
-    origins: [Db; Db::COUNT],
+    swaps: Swaps,
     /// What the first flush of each database removed.
     flushed: Vec<(Db, Database)>,
     marks: DatabaseMarks,
@@ -137,7 +136,7 @@ impl Undo {
 
     fn origin(&self, db: Db) -> Db {
         let all = self.databases.as_ref();
-        all.map_or(db, |all| all.origins[usize::from(db.number())])
+        all.map_or(db, |all| all.swaps.origin(db))
     }
 
     fn is_flushed(&self, origin: Db) -> bool {
@@ -295,14 +294,6 @@ impl Undo {
     }
 }
 
-impl Databases {
-    /// The current number of a database.
-    fn current(&self, origin: Db) -> Db {
-        let is_there = |db: &Db| self.origins[usize::from(db.number())] == origin;
-        Db::all().find(is_there).expect("swaps only permute")
-    }
-}
-
 impl Keyspace {
     /// Opens the undo log, unless it is open. [`Keyspace::keep_changes`] or [`Keyspace::roll_back`] must close it within the same
     /// command.
@@ -349,9 +340,8 @@ impl Keyspace {
 
     fn undo_databases(&mut self) -> &mut Databases {
         self.undo.databases.get_or_insert_with(|| {
-            let mut all = Db::all();
             Box::new(Databases {
-                origins: std::array::from_fn(|_| all.next().expect("there are that many")),
+                swaps: Swaps::default(),
                 flushed: Vec::new(),
                 marks: self.versions.database_marks(),
             })
@@ -370,9 +360,9 @@ impl Keyspace {
     }
 
     /// The databases of these numbers are about to be swapped.
-    pub(crate) fn undo_swap(&mut self, [one, other]: [usize; 2]) {
+    pub(crate) fn undo_swap(&mut self, one: Db, other: Db) {
         if self.undo.is_open() {
-            self.undo_databases().origins.swap(one, other);
+            self.undo_databases().swaps.swap(one, other);
         }
     }
 
@@ -388,7 +378,7 @@ impl Keyspace {
             match before {
                 Before::Whole => {
                     let all = self.undo.databases.as_ref();
-                    self.keep_or_drop(all.map_or(db, |all| all.current(db)), item);
+                    self.keep_or_drop(all.map_or(db, |all| all.swaps.current(db)), item);
                 }
                 Before::Edited(edits) if edits.has_whole() => {
                     let whole = edits.into_former(None);
@@ -401,7 +391,7 @@ impl Keyspace {
         let mut discarded = Discarded::default();
         for (origin, database) in std::mem::take(&mut all.flushed) {
             discarded._databases.extend(match &mut self.snapshot {
-                Some(snapshot) => snapshot.set_aside(all.current(origin), database),
+                Some(snapshot) => snapshot.set_aside(all.swaps.current(origin), database),
                 None => Some(database),
             });
         }
@@ -426,19 +416,21 @@ impl Keyspace {
     }
 
     fn restore_databases(&mut self, mut all: Databases) -> Discarded {
-        for origin in Db::all() {
-            let numbers = [origin, all.current(origin)].map(|db| usize::from(db.number()));
-            all.origins.swap(numbers[0], numbers[1]);
-            self.databases.swap(numbers[0], numbers[1]);
+        for origin in all.swaps.dbs().iter() {
+            let current = all.swaps.current(origin);
+            all.swaps.swap(origin, current);
+            self.databases.swap(origin, current);
             if let Some(snapshot) = &mut self.snapshot {
-                snapshot.note_swap(numbers);
+                snapshot.note_swap(origin, current);
             }
         }
-        self.versions.restore_database_marks(&all.marks);
+        self.versions.restore_database_marks(all.marks);
         let mut discarded = Discarded::default();
         for (db, database) in all.flushed {
-            let filled = std::mem::replace(self.database_mut(db), database);
-            discarded._databases.push(filled);
+            discarded._databases.push(self.databases.take(db));
+            if database.memory_used() > 0 {
+                self.databases[db] = database;
+            }
         }
         discarded
     }

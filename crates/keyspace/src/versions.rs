@@ -17,7 +17,7 @@
 //!
 //! Left out: that a key which was there expires meanwhile is for the reader's time to tell ([`Keyspace::is_at`]).
 
-use base::{Db, Feature, Slot, SlotRange, Timestamp, varint};
+use base::{Db, Feature, PerDb, Slot, SlotRange, Timestamp, varint};
 
 use crate::change_times::ChangeTimes;
 use crate::keyspace::Keyspace;
@@ -31,6 +31,8 @@ use crate::{Absent, Encoding, StreamMut, WrongKind};
 pub(crate) const BUCKETS: usize = 4096;
 /// The removals of earlier owners are told apart by so many blocks of slots.
 const BLOCKS: usize = 1024;
+/// In the encoding, the first bucket for the counters of extra databases.
+const EXTRA: usize = BUCKETS + Db::COUNT_MIN + BLOCKS;
 
 fn block(slot: Slot) -> usize {
     slot.index() / (Slot::COUNT / BLOCKS)
@@ -42,25 +44,26 @@ pub(crate) struct History {
     changes: u64,
     /// No higher version was removed.
     removed: u64,
-    swapped: [u64; Db::COUNT],
+    swapped: PerDb<u64>,
 }
 
 impl History {
     /// Appends the fields as varints.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        for number in [self.changes, self.removed].into_iter().chain(self.swapped) {
+        for number in [self.changes, self.removed]
+            .into_iter()
+            .chain(self.swapped.numbers())
+        {
             varint::put(out, number);
         }
     }
 
     pub(crate) fn decode(bytes: &mut &[u8]) -> Option<History> {
         let changes = varint::take(bytes).ok().filter(|it| *it < u64::MAX / 2)?;
-        let mut number = || varint::take(bytes).ok().filter(|it| *it <= changes);
-        let (removed, mut swapped) = (number()?, [0; Db::COUNT]);
-        for mark in &mut swapped {
-            *mark = number()?;
-        }
-        Some(History {
+        let removed = varint::take(bytes).ok()?;
+        let swapped = PerDb::from_numbers(|| varint::take(bytes).ok())?;
+        let is_valid = swapped.values().chain([&removed]).all(|it| *it <= changes);
+        is_valid.then_some(History {
             changes,
             removed,
             swapped,
@@ -83,13 +86,13 @@ pub(crate) struct Versions {
     /// The last number that was drawn.
     changes: u64,
     /// The last number that was drawn for each database.
-    written: [u64; Db::COUNT],
+    written: PerDb<u64>,
     /// What `written` was when a flush last took something out.
-    pub(crate) flushed: [u64; Db::COUNT],
+    pub(crate) flushed: PerDb<u64>,
     /// The highest version that was removed, for each bucket; empty before the first.
     removed: Vec<u64>,
     /// The number that the last swap of each database drew.
-    swapped: [u64; Db::COUNT],
+    swapped: PerDb<u64>,
     /// The highest version that earlier owners may have removed, for each block of slots; empty before the first arrive.
     inherited: Vec<u64>,
     /// Not part of the state.
@@ -97,30 +100,30 @@ pub(crate) struct Versions {
 }
 
 /// The last flush and the last swap of each database.
-pub(crate) struct DatabaseMarks([u64; Db::COUNT], [u64; Db::COUNT]);
+pub(crate) struct DatabaseMarks(PerDb<u64>, PerDb<u64>);
 
 impl Versions {
     pub(crate) fn database_marks(&self) -> DatabaseMarks {
-        DatabaseMarks(self.flushed, self.swapped)
+        DatabaseMarks(self.flushed.clone(), self.swapped.clone())
     }
 
     /// The flushes and swaps since those marks were rolled back.
-    pub(crate) fn restore_database_marks(&mut self, marks: &DatabaseMarks) {
+    pub(crate) fn restore_database_marks(&mut self, marks: DatabaseMarks) {
         (self.flushed, self.swapped) = (marks.0, marks.1);
     }
 
     /// For slots that are about to leave.
     pub(crate) fn history(&self, range: SlotRange) -> History {
         let inherited = self.inherited.get(block(range.first)..=block(range.last));
-        let all = [
-            &self.removed,
-            &self.flushed[..],
-            inherited.unwrap_or_default(),
-        ];
+        let all = self
+            .removed
+            .iter()
+            .chain(self.flushed.values())
+            .chain(inherited.unwrap_or_default());
         History {
             changes: self.changes,
-            removed: all.into_iter().flatten().copied().max().unwrap_or(0),
-            swapped: self.swapped,
+            removed: all.copied().max().unwrap_or(0),
+            swapped: self.swapped.clone(),
         }
     }
 
@@ -132,14 +135,14 @@ impl Versions {
         for removed in &mut self.inherited[block(range.first)..=block(range.last)] {
             *removed = history.removed.max(*removed);
         }
-        for (own, other) in self.swapped.iter_mut().zip(history.swapped) {
-            *own = other.max(*own);
+        for (db, other) in history.swapped.iter() {
+            self.swapped[db] = self.swapped[db].max(*other);
         }
     }
 
     /// A key of these slots is put into that database.
     pub(crate) fn note_arrival(&mut self, db: Db) {
-        self.written[usize::from(db.number())] = self.changes;
+        self.written[db] = self.changes;
     }
 
     /// Slots leave. Their removal is no change of their keys, but one of the shard.
@@ -150,7 +153,7 @@ impl Versions {
     /// The version of a key of that database that changes now.
     pub(crate) fn draw(&mut self, db: Db) -> u32 {
         self.changes += 1;
-        self.written[usize::from(db.number())] = self.changes;
+        self.written[db] = self.changes;
         self.changes as u32
     }
 
@@ -164,9 +167,13 @@ impl Versions {
         self.changes
     }
 
+    /// The databases that were ever written to.
+    pub(crate) fn dbs(&self) -> impl Iterator<Item = Db> {
+        self.written.dbs()
+    }
+
     /// The last number drawn for a database, and the last one before its last flush.
     pub(crate) fn marks(&self, db: Db) -> (u64, u64) {
-        let db = usize::from(db.number());
         (self.written[db], self.flushed[db])
     }
 
@@ -182,24 +189,23 @@ impl Versions {
 
     /// All entries of a database are removed.
     pub(crate) fn note_flush(&mut self, db: Db) {
-        let db = usize::from(db.number());
         self.flushed[db] = self.written[db];
         self.times.note_change_of_all();
         self.times.flushed_at = self.times.all_changed_at;
     }
 
     /// The databases of these numbers are swapped.
-    pub(crate) fn note_swap(&mut self, dbs: [usize; 2]) {
+    pub(crate) fn note_swap(&mut self, one: Db, other: Db) {
         self.changes += 1;
         self.times.note_change_of_all();
-        for db in dbs {
+        for db in [one, other] {
             (self.written[db], self.swapped[db]) = (self.changes, self.changes);
         }
     }
 
     /// The version of a present key. It is the one that the entry carries until the database is first swapped.
     fn of_present(&self, db: Db, carried: u32) -> u32 {
-        let swapped = self.swapped[usize::from(db.number())];
+        let swapped = self.swapped[db];
         carried ^ (swapped.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
     }
 
@@ -217,21 +223,30 @@ impl Versions {
             .max(self.inherited.get(block(place.slot)))
             .unwrap_or(&0);
         let stale = stale.map_or(0, |version| self.whole(version));
-        let db = usize::from(db.number());
         removed > since || stale > since || self.flushed[db].max(self.swapped[db]) > since
     }
 
-    /// Appends all of it: the counter, `written` and `flushed` of each database, and of each bucket that is not 0 its
+    /// Appends all of it: the counter, `written` and `flushed` of each standard database, and of each bucket that is not 0 its
     /// number, as u16, and what it holds; all else is u64. `swapped` and `inherited` follow like further
-    /// buckets.
+    /// buckets, and from [`EXTRA`] on `written`, `flushed` and `swapped` of the extra databases, in 256 buckets each.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.changes.to_le_bytes());
-        for number in self.written.iter().chain(&self.flushed) {
-            out.extend_from_slice(&number.to_le_bytes());
+        for counters in [&self.written, &self.flushed] {
+            out.extend(Db::standard().flat_map(|db| counters[db].to_le_bytes()));
         }
-        let swapped = (BUCKETS..).zip(self.swapped.iter().chain(&self.inherited));
-        for (bucket, version) in self.removed.iter().enumerate().chain(swapped) {
-            if *version > 0 {
+        let swapped = Db::standard().map(|db| self.swapped[db]);
+        let further = (BUCKETS..).zip(swapped.chain(self.inherited.iter().copied()));
+        let extra = (EXTRA..)
+            .step_by(Db::COUNT_MAX)
+            .zip([&self.written, &self.flushed, &self.swapped])
+            .flat_map(|(first, counters)| {
+                counters
+                    .extra()
+                    .map(move |(db, it)| (first + usize::from(db.number()), it))
+            });
+        let removed = self.removed.iter().copied().enumerate();
+        for (bucket, version) in removed.chain(further).chain(extra) {
+            if version > 0 {
                 out.extend_from_slice(&(bucket as u16).to_le_bytes());
                 out.extend_from_slice(&version.to_le_bytes());
             }
@@ -244,33 +259,43 @@ impl Versions {
             changes: take_u64(&mut bytes)?,
             ..Versions::default()
         };
-        for number in versions.written.iter_mut().chain(&mut versions.flushed) {
-            *number = take_u64(&mut bytes)?;
+        for counters in [&mut versions.written, &mut versions.flushed] {
+            let read = Db::standard().map(|db| take_u64(&mut bytes).map(|it| (db, it)));
+            *counters = read.collect::<Result<_, _>>()?;
         }
         let mut least = 0;
         while let Some((bucket, rest)) = bytes.split_first_chunk() {
             bytes = rest;
             let bucket = usize::from(u16::from_le_bytes(*bucket));
-            if bucket < least || bucket >= BUCKETS + Db::COUNT + BLOCKS {
+            if bucket < least || bucket >= EXTRA + 3 * Db::COUNT_MAX {
                 return Err("removals are out of order");
             }
             least = bucket + 1;
-            if let Some(block) = bucket.checked_sub(BUCKETS + Db::COUNT) {
+            if let Some(at) = bucket.checked_sub(EXTRA) {
+                let counters = [
+                    &mut versions.written,
+                    &mut versions.flushed,
+                    &mut versions.swapped,
+                ];
+                counters[at / Db::COUNT_MAX][Db::new(at as u8)] = take_u64(&mut bytes)?;
+                continue;
+            }
+            if let Some(block) = bucket.checked_sub(BUCKETS + Db::COUNT_MIN) {
                 versions.inherited.resize(BLOCKS, 0);
                 versions.inherited[block] = take_u64(&mut bytes)?;
                 continue;
             }
             if let Some(db) = bucket.checked_sub(BUCKETS) {
-                versions.swapped[db] = take_u64(&mut bytes)?;
+                versions.swapped[Db::new(db as u8)] = take_u64(&mut bytes)?;
                 continue;
             }
             versions.removed.resize(BUCKETS, 0);
             versions.removed[bucket] = take_u64(&mut bytes)?;
         }
-        let numbers = versions.written.iter().chain(&versions.flushed);
+        let numbers = versions.written.values().chain(versions.flushed.values());
         if numbers
             .chain(&versions.removed)
-            .chain(&versions.swapped)
+            .chain(versions.swapped.values())
             .chain(&versions.inherited)
             .any(|&number| number > versions.changes)
             || !bytes.is_empty()
@@ -542,7 +567,7 @@ mod tests {
             keyspace.rename(db(), KEY, b"other");
             keyspace.rename(db(), b"other", KEY);
         }));
-        let other = Db::new(1).expect("there are 16");
+        let other = Db::new(1);
         assert!(stays(made, |keyspace| drop(keyspace.flush_db(other))));
         assert!(stays(made, |keyspace| {
             keyspace.copy(db(), KEY, other, KEY);

@@ -1,10 +1,11 @@
 //! How the keyspace is written: all is judged at the stamp, and a running snapshot keeps what it
 //! has not written yet.
 
-use base::{Db, Slot, Timestamp};
+use base::{Db, DbSet, PerDb, Slot, Timestamp};
 
 use crate::events::Class;
 use crate::keyspace::{Discarded, Keyspace};
+use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Head, Item};
 use crate::tables::hasher::Place;
 use crate::tables::places::Placed;
@@ -70,7 +71,7 @@ impl Keyspace {
         value: &[u8],
         expiry: Expiry,
     ) -> bool {
-        let item = self.databases[usize::from(db.number())].item_mut(place, spot);
+        let item = self.databases[db].item_mut(place, spot);
         let entry = item.occupied();
         let expires_at = entry.expires_at();
         if entry.object().is_some()
@@ -126,7 +127,7 @@ impl Keyspace {
         };
         let (stamp, counted) = (self.stamp, self.eviction.policy.counts_uses());
         let snapshot = self.snapshot.as_ref();
-        let database = &mut self.databases[usize::from(db.number())];
+        let database = &mut self.databases[db];
         match found {
             Err(spot) => {
                 self.events.new_key(db, key);
@@ -315,7 +316,7 @@ impl Keyspace {
         if from == to {
             return true;
         }
-        let database = &mut self.databases[usize::from(db.number())];
+        let database = &mut self.databases[db];
         let item = database.remove(self.hasher, place, spot);
         let removed = item.occupied().version();
         self.versions.note_removal(db, place.hash, removed);
@@ -379,7 +380,7 @@ impl Keyspace {
     /// Empties a database; what was there, for the caller to drop. While a snapshot runs, it keeps
     /// what it has yet to write, and frees it bit by bit.
     pub fn flush_db(&mut self, db: Db) -> Discarded {
-        let database = std::mem::take(self.database_mut(db));
+        let database = self.databases.take(db);
         let had_keys = database.len() > 0;
         let database = match &mut self.snapshot {
             _ if self.undo.is_open() => self.undo_flush(db, database),
@@ -399,14 +400,19 @@ impl Keyspace {
 
     /// For each database a number that a flush of its keys raises, and the time of the last flush. That time is not replicated,
     /// and zero if this replica has not applied one.
-    pub fn flushes(&self) -> ([u64; Db::COUNT], Timestamp) {
-        (self.versions.flushed, self.versions.times.flushed_at)
+    pub fn flushes(&self) -> (PerDb<u64>, Timestamp) {
+        (
+            self.versions.flushed.clone(),
+            self.versions.times.flushed_at,
+        )
     }
 
     /// Empties all databases, as [`Keyspace::flush_db`] does one.
     pub fn flush_all(&mut self) -> Discarded {
         let mut databases = std::mem::take(&mut self.leftovers);
-        for db in Db::all() {
+        // The size of the undo log depends on which empty databases are flushed, so replicas must agree on them.
+        let filled = self.dbs().filter(|db| self.len(*db) > 0);
+        for db in Db::standard().chain(filled).collect::<DbSet>().iter() {
             databases.append(&mut self.flush_db(db)._databases);
         }
         Discarded {
@@ -421,13 +427,12 @@ impl Keyspace {
         if one == other || self.len(one) + self.len(other) == 0 {
             return;
         }
-        let numbers = [one, other].map(|db| usize::from(db.number()));
-        self.undo_swap(numbers);
-        self.databases.swap(numbers[0], numbers[1]);
+        self.undo_swap(one, other);
+        self.databases.swap(one, other);
         if let Some(snapshot) = &mut self.snapshot {
-            snapshot.note_swap(numbers);
+            snapshot.note_swap(one, other);
         }
-        self.versions.note_swap(numbers);
+        self.versions.note_swap(one, other);
         self.events.swapped(one);
     }
 
@@ -437,7 +442,7 @@ impl Keyspace {
         while removed < limit
             && let Some((db, slot)) = self.first_due()
         {
-            let database = &mut self.databases[usize::from(db.number())];
+            let database = &mut self.databases[db];
             let item = database
                 .remove_earliest(self.hasher, slot)
                 .expect("an expiry has its entry as long as it is marked");
@@ -455,11 +460,9 @@ impl Keyspace {
     }
 
     fn first_due(&self) -> Option<(Db, Slot)> {
-        let earliest = Db::all()
-            .filter_map(|db| self.database(db).earliest())
-            .min();
+        let earliest = self.databases.values().filter_map(Database::earliest).min();
         let earliest = earliest.filter(|&at| at <= self.stamp)?;
-        Db::all()
+        self.dbs()
             .filter(|&db| self.database(db).earliest() == Some(earliest))
             .filter_map(|db| Some((self.database(db).earliest_slot()?, db)))
             .min()
@@ -474,7 +477,7 @@ impl Keyspace {
     /// Where a live key is, or else where it would be inserted; an expired one is dropped.
     pub(crate) fn find_or_gap(&mut self, db: Db, place: Place, key: &[u8]) -> Result<Spot, Spot> {
         let spot = self.database(db).find(self.hasher, place, key)?;
-        let database = &self.databases[usize::from(db.number())];
+        let database = &self.databases[db];
         let entry = database.item(place, spot).occupied();
         if entry.is_live(self.stamp) {
             return Ok(spot);
@@ -512,7 +515,7 @@ impl Keyspace {
     ) -> R {
         let (epoch, hasher, undo) = (self.epoch, self.hasher, &mut self.undo);
         let snapshot = self.snapshot.as_mut();
-        let database = &mut self.databases[usize::from(db.number())];
+        let database = &mut self.databases[db];
         database.update(self.hasher, place, spot, |item| {
             if let Some(snapshot) = snapshot
                 && snapshot.lacks(item.occupied())
@@ -572,7 +575,7 @@ impl Keyspace {
 
     /// Removes an entry.
     pub(crate) fn discard(&mut self, db: Db, place: Place, spot: Spot) {
-        let database = &mut self.databases[usize::from(db.number())];
+        let database = &mut self.databases[db];
         let item = database.remove(self.hasher, place, spot);
         if self.events.wants_overwrites() && item.occupied().is_live(self.stamp) {
             let kind = item.occupied().kind();

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
-use base::{Clock, Db, Moment, NodeId, Rng, ShardId, lock};
+use base::{Clock, Moment, NodeId, Rng, ShardId, lock};
 use keyspace::ShardState;
 use meta::ReplicaStatus;
 use node::dispatch::Dispatched;
@@ -573,7 +573,7 @@ impl Cell {
             let learners = status.as_ref().map_or(0, ReplicaStatus::caught_up_learners);
             self.caught_up_learners.store(learners, Ordering::Relaxed);
             if let Some(keyspace) = self.keyspace.read() {
-                let keys = Db::all().map(|db| keyspace.len(db)).sum();
+                let keys = keyspace.dbs().map(|db| keyspace.len(db)).sum();
                 self.keys.store(keys, Ordering::Relaxed);
             }
             *lock(&self.replica) = status;

@@ -4,18 +4,18 @@
 //! reads, which keeps writers out, or the only one for a long apply, which keeps readers out too. So no core waits for a job.
 
 use std::ops::Deref;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use base::{Db, Timestamp};
-use keyspace::{Classes, Lookups, ShardState};
+use base::{Db, PerDb, Timestamp, lock};
+use keyspace::{Classes, Keyspace, Lookups, ShardState};
 
 pub(crate) struct SharedKeyspace {
     slot: RwLock<Slot>,
     /// The classes of notifications that writes collect.
     notices: AtomicU16,
     /// The last results of [`SharedKeyspace::average_ttl_millis`].
-    average_ttls: [AtomicU64; Db::COUNT],
+    average_ttls: Mutex<PerDb<u64>>,
 }
 
 enum Slot {
@@ -47,11 +47,11 @@ impl Deref for KeyspaceGuard<'_> {
 #[derive(Clone, Debug)]
 pub struct KeyspaceMetrics {
     /// The number of keys, by database.
-    pub keys: [usize; Db::COUNT],
+    pub keys: PerDb<usize>,
     /// The number of keys with an expiry, by database.
-    pub expiring: [usize; Db::COUNT],
+    pub expiring: PerDb<usize>,
     /// See [`keyspace::Keyspace::hashes_with_expiry`], by database.
-    pub hashes_with_expiry: [usize; Db::COUNT],
+    pub hashes_with_expiry: PerDb<usize>,
     /// See [`ShardState::live_bytes`].
     pub memory_used: usize,
     /// See [`keyspace::Keyspace::retained_bytes`].
@@ -71,7 +71,7 @@ pub struct KeyspaceMetrics {
     /// See [`keyspace::Scripts::sizes`].
     pub script_bytes: (usize, usize),
     /// See [`keyspace::Metrics::script_calls`].
-    pub script_calls: Arc<std::sync::Mutex<keyspace::ScriptCalls>>,
+    pub script_calls: Arc<Mutex<keyspace::ScriptCalls>>,
     /// See [`keyspace::Metrics::script_keys`].
     pub script_keys: Arc<base::usage::ShapeSampler>,
     /// Whether a snapshot is being written.
@@ -84,16 +84,13 @@ pub struct KeyspaceMetrics {
 
 impl KeyspaceMetrics {
     fn of(keyspace: &ShardState) -> KeyspaceMetrics {
-        let (mut keys, mut expiring) = ([0; Db::COUNT], [0; Db::COUNT]);
-        let mut hashes_with_expiry = [0; Db::COUNT];
-        for (at, db) in Db::all().enumerate() {
-            hashes_with_expiry[at] = keyspace.hashes_with_expiry(db);
-            (keys[at], expiring[at]) = (keyspace.len(db), keyspace.expiring_len(db));
-        }
+        let by_db = |count: fn(&Keyspace, Db) -> usize| {
+            keyspace.dbs().map(|db| (db, count(keyspace, db))).collect()
+        };
         KeyspaceMetrics {
-            keys,
-            expiring,
-            hashes_with_expiry,
+            keys: by_db(Keyspace::len),
+            expiring: by_db(Keyspace::expiring_len),
+            hashes_with_expiry: by_db(Keyspace::hashes_with_expiry),
             memory_used: keyspace.live_bytes(),
             retained_bytes: keyspace.retained_bytes(),
             lookups: keyspace.metrics.lookups(),
@@ -117,7 +114,7 @@ impl SharedKeyspace {
         SharedKeyspace {
             slot: RwLock::new(Slot::Present(Arc::new(keyspace))),
             notices: AtomicU16::default(),
-            average_ttls: Default::default(),
+            average_ttls: Mutex::default(),
         }
     }
 
@@ -199,12 +196,11 @@ impl SharedKeyspace {
 
     /// Samples many keys, so it is not among the metrics. During a long apply, the last result.
     pub(crate) fn average_ttl_millis(&self, db: Db, now: Timestamp) -> u64 {
-        let last = &self.average_ttls[usize::from(db.number())];
         if let Some(keyspace) = self.read() {
             let average = keyspace.average_ttl_millis(db, now.max(keyspace.stamp()));
-            last.store(average, Ordering::Relaxed);
+            lock(&self.average_ttls)[db] = average;
         }
-        last.load(Ordering::Relaxed)
+        lock(&self.average_ttls)[db]
     }
 
     #[inline]

@@ -331,7 +331,7 @@ impl Call<'_, '_> {
             .get(3..)
             .filter(|_| self.command.spec.has(Traits::OTHER_DB))?;
         let number = options.windows(2).rfind(|pair| is(pair[0], "db"))?[1];
-        Db::new(parse_integer(number)?.try_into().ok()?).ok()
+        Db::among(self.run.base.db_count(), parse_integer(number)?)
     }
 
     /// Copies keys to the scratch keyspace, shard by shard. An empty string stands in for a value that does not matter.

@@ -1,6 +1,6 @@
 //! Keeps ordinary commands away from locked keys, and from slots of other shards.
 
-use base::{Db, Feature};
+use base::{Db, DbSet, Feature};
 use keyspace::{Holder, Locks, Mode, ShardState, TransactionId};
 
 use super::{EXPECT, Halt, owner, runs_script, work};
@@ -31,10 +31,12 @@ pub(crate) fn keys_of<'a>(
     db: Db,
     args: &'a [&'a [u8]],
 ) -> impl Iterator<Item = (Db, &'a [u8])> + use<'a> {
-    let names_database = spec.has(Traits::OTHER_DB);
-    let dbs = move || Db::all().filter(move |other| names_database || *other == db);
+    let mut dbs = DbSet::from_iter([db]);
+    if spec.has(Traits::OTHER_DB) {
+        dbs.extend(Db::standard());
+    }
     spec.key_positions(args)
-        .flat_map(move |key| dbs().map(move |db| (db, args[key])))
+        .flat_map(move |key| dbs.iter().map(move |db| (db, args[key])))
 }
 
 /// The transaction that keeps a call from running. Reads of the whole keyspace are never blocked: their coordinator waits.

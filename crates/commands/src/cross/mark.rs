@@ -1,6 +1,6 @@
 //! The state of a whole shard in brief, from which a reader of all shards learns that it saw them at one moment.
 
-use base::{Db, SlotMap, Timestamp, varint};
+use base::{PerDb, SlotMap, Timestamp, varint};
 use keyspace::{LogPosition, ShardState, TransactionId};
 
 use super::protocol::{self, MALFORMED, number, time};
@@ -37,7 +37,7 @@ pub struct Mark {
     /// The last entry that is applied. Like the next two, format 2 does not send it.
     pub position: Option<LogPosition>,
     /// See [`keyspace::Keyspace::flushes`].
-    pub flushed: [u64; Db::COUNT],
+    pub flushed: PerDb<u64>,
     /// The same.
     pub flushed_at: Timestamp,
 }
@@ -45,7 +45,7 @@ pub struct Mark {
 impl Mark {
     /// See [`Mark::version`].
     pub fn version_of(state: &ShardState) -> (u64, u64) {
-        let keys: usize = Db::all().map(|db| state.len(db)).sum();
+        let keys: usize = state.dbs().map(|db| state.len(db)).sum();
         (state.changes(), keys as u64)
     }
 
@@ -79,7 +79,7 @@ impl Mark {
         }
         self.slots.encode(&mut out);
         let (term, index) = self.position.map_or((0, 0), |it| (it.term, it.index));
-        let flushes = self.flushed.into_iter().chain([self.flushed_at.millis()]);
+        let flushes = self.flushed.numbers().chain([self.flushed_at.millis()]);
         for field in [term, index].into_iter().chain(flushes) {
             varint::put(&mut out, field);
         }
@@ -102,7 +102,7 @@ impl Mark {
             position: (number(bytes).zip(number(bytes)))
                 .map(|(term, index)| LogPosition { term, index })
                 .filter(|it| it.term > 0),
-            flushed: std::array::from_fn(|_| number(bytes).unwrap_or(0)),
+            flushed: PerDb::from_numbers(|| number(bytes)).unwrap_or_default(),
             flushed_at: time(bytes).unwrap_or_default(),
         })
     }

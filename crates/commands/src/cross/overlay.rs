@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{Db, SlotRange, Timestamp};
+use base::{Db, DbSet, SlotRange, Swaps, Timestamp};
 use keyspace::{Budget, Expiry, Keyspace, ShardState};
 
 use super::deferred::{self, Deferred};
@@ -30,8 +30,9 @@ pub(super) struct Overlay<B> {
     /// The memory of the copied strings, and what the writes have added.
     bytes: usize,
     limit_bytes: usize,
-    /// The database of the base that lies under each one; none after a flush.
-    under: Vec<Option<Db>>,
+    swaps: Swaps,
+    /// The databases of the base that a flush hides.
+    flushed: DbSet,
 }
 
 impl<B> Overlay<B> {
@@ -46,7 +47,8 @@ impl<B> Overlay<B> {
             deferred: self.deferred,
             bytes: self.bytes,
             limit_bytes: self.limit_bytes,
-            under: self.under,
+            swaps: self.swaps,
+            flushed: self.flushed,
         }
     }
 
@@ -67,12 +69,14 @@ impl<'k> Overlay<&'k ShardState> {
             deferred: BTreeMap::new(),
             bytes: 0,
             limit_bytes,
-            under: Db::all().map(Some).collect(),
+            swaps: Swaps::default(),
+            flushed: DbSet::default(),
         }
     }
 
+    /// The database of the base that lies under this one; none after a flush.
     fn under(&self, db: Db) -> Option<Db> {
-        self.under[usize::from(db.number())]
+        Some(self.swaps.origin(db)).filter(|origin| !self.flushed.contains(*origin))
     }
 
     fn is_copied(&self, db: Db, key: &[u8]) -> bool {
@@ -136,8 +140,8 @@ impl<'k> Overlay<&'k ShardState> {
         }
         let reply = self.run_on_scratch(command, args, context)?;
         match (spec.role, &reply) {
-            (Role::FlushAll, Reply::Ok) => self.under.fill(None),
-            (Role::FlushDb, Reply::Ok) => self.under[usize::from(db.number())] = None,
+            (Role::FlushAll, Reply::Ok) => self.flushed = DbSet::ALL,
+            (Role::FlushDb, Reply::Ok) => self.flushed.insert(self.swaps.origin(db)),
             (Role::SwapDb, Reply::Ok) => drop(self.swap(args[1], args[2])),
             _ => {}
         }
@@ -245,9 +249,9 @@ impl<'k> Overlay<&'k ShardState> {
     }
 
     fn swap(&mut self, one: &[u8], other: &[u8]) -> Option<()> {
-        let db = |number| Db::new(parse_integer(number)?.try_into().ok()?).ok();
+        let db = |number| Db::among(Db::COUNT_MAX, parse_integer(number)?);
         let (one, other) = (db(one)?, db(other)?);
-        self.under.swap(one.number().into(), other.number().into());
+        self.swaps.swap(one, other);
         let swapped = |db| {
             if db == one {
                 other

@@ -15,7 +15,7 @@
 //! From format 3 on, only moves and transactions of one shard have a home that decides. Others prepare all their participants, and
 //! [`commit`](mod@commit) has their further steps.
 
-use base::{Db, Feature, ShardId, Timestamp, varint};
+use base::{Db, DbSet, Feature, ShardId, Timestamp, varint};
 use keyspace::{
     Claim, Decision, Holder, Locks, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Vote,
 };
@@ -544,6 +544,7 @@ fn remove_expiring(state: &mut ShardState, ops: &[u8], claim: &Claim, time: Time
     if time <= state.stamp() {
         return;
     }
+    let dbs: DbSet = state.dbs().collect();
     let mut remove = |db, key: &[u8]| {
         // Keys that have expired by the shard's own time stay for the readers with an earlier one.
         if state.expires_by(db, key, time) {
@@ -556,7 +557,7 @@ fn remove_expiring(state: &mut ShardState, ops: &[u8], claim: &Claim, time: Time
     // Speculation has read keys that no command names.
     for lock in claim.locks() {
         if let (Some(key), Mode::Exclusive) = lock {
-            Db::all().for_each(|db| remove(db, key));
+            dbs.iter().for_each(|db| remove(db, key));
         }
     }
 }

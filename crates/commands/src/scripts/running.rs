@@ -588,9 +588,9 @@ impl<'k> Running<'k> {
                 let number = std::str::from_utf8(number)
                     .ok()
                     .and_then(|text| text.parse().ok());
-                match number.map(Db::new) {
-                    Some(Ok(db)) => self.context.db = db,
-                    Some(Err(_)) => return Err("ERR DB index is out of range".into()),
+                match number.map(|number: u8| Db::among(self.state().db_count(), number)) {
+                    Some(Some(db)) => self.context.db = db,
+                    Some(None) => return Err("ERR DB index is out of range".into()),
                     None => return Err("ERR value is not an integer or out of range".into()),
                 }
                 Reply::Ok

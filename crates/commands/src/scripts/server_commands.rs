@@ -5,7 +5,6 @@
 
 use std::fmt::Write;
 
-use base::Db;
 use keyspace::{Keyspace, ShardState};
 
 use super::running::NOT_ALLOWED;
@@ -164,7 +163,7 @@ fn info<'k>(state: &'k ShardState, args: &[&[u8]], _: ReadContext) -> Outcome<'k
 
 fn databases(keyspace: &Keyspace) -> String {
     let mut fields = String::new();
-    for db in Db::all().filter(|db| keyspace.len(*db) > 0) {
+    for db in keyspace.dbs().filter(|db| keyspace.len(*db) > 0) {
         let (number, keys, expires) = (db.number(), keyspace.len(db), keyspace.expiring_len(db));
         write!(fields, "db{number}:keys={keys},expires={expires}\r\n")
             .expect("a String takes any text");

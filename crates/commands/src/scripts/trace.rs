@@ -84,7 +84,7 @@ impl<'t> Traced<'t> {
     fn take(bytes: &mut &'t [u8]) -> Option<Traced<'t>> {
         let kind = *bytes.split_off_first()?;
         if kind == CALL {
-            let db = Db::new(*bytes.split_off_first()?).ok()?;
+            let db = Db::new(*bytes.split_off_first()?);
             let count = varint::take(bytes).ok()?;
             let args = (0..count).map(|_| varint::take_bytes(bytes).ok());
             return Some(Traced::Call(db, args.collect::<Option<_>>()?));

@@ -117,7 +117,7 @@ impl InProcess {
         let number = std::str::from_utf8(number)
             .ok()
             .and_then(|number| number.parse().ok());
-        match number.and_then(|number| Db::new(number).ok()) {
+        match number.and_then(|number: u8| Db::among(Db::COUNT_MIN, number)) {
             Some(db) => {
                 self.db = db;
                 Reply::Ok

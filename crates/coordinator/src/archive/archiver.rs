@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base::layout::{Layout, Plain};
-use base::{ClusterId, Db, Feature, NodeId, Rng, ShardId, Timestamp, lock};
+use base::{ClusterId, DbSet, Feature, NodeId, Rng, ShardId, Timestamp, lock};
 use commands::cross::mark::Mark;
 use keyspace::LogPosition;
 use node::ArchiveStatus;
@@ -653,7 +653,7 @@ impl Chain {
             position: *position,
             log_bytes: self.tracks[shard].log_bytes,
             version: mark.version,
-            flushed: mark.flushed,
+            flushed: mark.flushed.clone(),
         });
         let shards = Vec::from_iter(shards);
         let name = PointName {
@@ -665,13 +665,16 @@ impl Chain {
     }
 
     /// See [`PointName::flush`]. Its time is after that of the point before, so that a restore at this time takes that one.
-    fn flush(&self, cut: &Moment, time: Timestamp) -> Option<(Timestamp, u16)> {
+    fn flush(&self, cut: &Moment, time: Timestamp) -> Option<(Timestamp, DbSet)> {
         let (before, shards) = self.newest.as_ref()?;
         let flushes = cut.marks.iter().filter_map(|(shard, _, mark)| {
             let known = shards.iter().find(|it| it.shard == *shard)?;
-            let flushed = (0..Db::COUNT).filter(|db| mark.flushed[*db] > known.flushed[*db]);
-            let databases: u16 = flushed.map(|db| 1 << db).sum();
-            (databases != 0).then_some((mark.flushed_at, databases))
+            let flushed = mark
+                .flushed
+                .dbs()
+                .filter(|db| mark.flushed[*db] > known.flushed[*db]);
+            let databases: DbSet = flushed.collect();
+            (!databases.is_empty()).then_some((mark.flushed_at, databases))
         });
         let (at, databases) = flushes.reduce(|one, other| (one.0.min(other.0), one.1 | other.1))?;
         let earliest = Timestamp::from_millis(before.millis() + 1);

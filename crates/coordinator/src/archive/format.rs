@@ -14,7 +14,7 @@ use std::fmt;
 
 use base::field::DecodeError;
 use base::layout::{Appended, Layout, List, Plain, Record, Repeated};
-use base::{ClusterId, Db, ShardId, Timestamp, layout};
+use base::{ClusterId, DbSet, PerDb, ShardId, Timestamp, layout};
 use keyspace::LogPosition;
 use node::StoredEntry;
 
@@ -71,7 +71,7 @@ pub struct ShardPoint {
     /// The [version](commands::cross::mark::Mark::version) of the state then.
     pub version: (u64, u64),
     /// Its [flush marks](keyspace::Keyspace::flushes).
-    pub flushed: [u64; Db::COUNT],
+    pub flushed: PerDb<u64>,
 }
 
 layout!(ShardPoint {
@@ -80,7 +80,7 @@ layout!(ShardPoint {
     position: Position,
     log_bytes,
     version: (Plain, Plain),
-    flushed: [Plain; Db::COUNT]
+    flushed
 });
 
 /// An archived snapshot file.
@@ -120,8 +120,8 @@ pub struct PointName {
     pub time: Timestamp,
     /// The time of its oldest base.
     pub oldest: Timestamp,
-    /// When keys were flushed since the point before, and a bit for each of their databases.
-    pub flush: Option<(Timestamp, u16)>,
+    /// When keys were flushed since the point before, and their databases.
+    pub flush: Option<(Timestamp, DbSet)>,
 }
 
 impl PointName {
@@ -130,7 +130,7 @@ impl PointName {
         let (time, oldest, flush) = match name.split('-').collect::<Vec<_>>()[..] {
             [time, oldest] => (time, oldest, None),
             [time, oldest, "flush", at, databases] => {
-                let databases = u16::from_str_radix(databases, 16).ok()?;
+                let databases = DbSet::parse(databases.as_bytes())?;
                 (time, oldest, Some((parse_time(at)?, databases)))
             }
             _ => return None,
@@ -148,7 +148,7 @@ impl fmt::Display for PointName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", digits(self.time), digits(self.oldest))?;
         match self.flush {
-            Some((at, databases)) => write!(f, "-flush-{}-{databases:04x}", digits(at)),
+            Some((at, databases)) => write!(f, "-flush-{}-{databases}", digits(at)),
             None => Ok(()),
         }
     }
@@ -281,7 +281,7 @@ mod tests {
             position: at(9, 10),
             log_bytes: 11,
             version: (12, 13),
-            flushed: std::array::from_fn(|db| db as u64),
+            flushed: base::Db::standard().zip(0..).collect(),
         };
         let point = Point {
             cluster: ClusterId(1),
@@ -306,7 +306,9 @@ mod tests {
             Plain::encode(&Owner { id: 7 }),
             Plain::encode(&point),
             name(None).to_string().into(),
-            name(Some((time(8), 0x8001))).to_string().into(),
+            name(Some((time(8), DbSet::of_standard_bits(0x8001))))
+                .to_string()
+                .into(),
             [log.into(), encode_entries(&entries)].concat(),
         ]
     }

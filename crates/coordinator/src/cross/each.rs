@@ -38,6 +38,12 @@ pub(super) async fn run<H: Host>(
     if call.command.spec.split == Split::ByCursor {
         return scan(context, call).await;
     }
+    // Only the shard of the key would refuse it, and the others would apply their parts.
+    if call.command.id == IMPORT.id
+        && commands::import::exceeds_db_count(&call.args, context.host.db_count())
+    {
+        return Ok(crate::refusals::text("ERR syntax error"));
+    }
     let (is_write, mut has_written) = (call.command.handler.is_write(), false);
     let is_atomic_import = call.command.id == IMPORT.id
         && (context.client().format).is_some_and(|it| it.has(Feature::AtomicImport));

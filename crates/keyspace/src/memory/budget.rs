@@ -70,7 +70,7 @@ impl Entry<'_> {
 impl Keyspace {
     /// The size of all keys and values and of what prepared transactions have reserved, equal on all replicas at the same log index.
     pub fn data_bytes(&self) -> usize {
-        let stored: usize = self.databases.iter().map(Database::data_bytes).sum();
+        let stored: usize = self.databases.values().map(Database::data_bytes).sum();
         stored + self.reserved_bytes
     }
 
@@ -108,7 +108,7 @@ impl Keyspace {
 
     #[inline]
     fn refuses_at(&self, size: usize) -> bool {
-        size >= self.budget.refuse_bytes && Db::all().all(|db| self.evictable(db) == 0)
+        size >= self.budget.refuse_bytes && self.dbs().all(|db| self.evictable(db) == 0)
     }
 
     fn evictable(&self, db: Db) -> usize {
@@ -156,7 +156,7 @@ impl ShardState {
     /// Removes one key, chosen without access times, which are not replicated. False if the policy allows none.
     #[cold]
     fn evict_one(&mut self, random: u64) -> bool {
-        let total: usize = Db::all().map(|db| self.evictable(db)).sum();
+        let total: usize = self.dbs().map(|db| self.evictable(db)).sum();
         if total == 0 {
             return false;
         }
@@ -176,7 +176,7 @@ impl ShardState {
         let candidates = (0..samples).filter_map(|sample| {
             let random = mixed(!random ^ sample);
             let (index, mut end) = ((random % total as u64) as usize, 0);
-            let db = Db::all().find(|&db| {
+            let db = self.dbs().find(|&db| {
                 end += self.evictable(db);
                 index < end
             })?;

@@ -267,13 +267,13 @@ impl Keyspace {
     }
 
     fn candidate_count(&self) -> usize {
-        Db::all().map(|db| self.candidates_in(db)).sum()
+        self.dbs().map(|db| self.candidates_in(db)).sum()
     }
 
     /// One of the `total` keys that the policy allows to evict.
     fn draw_candidate(&self, total: usize, random: u64, now: Timestamp) -> Option<(Db, Entry<'_>)> {
         let (index, mut end) = (random.checked_rem(total as u64)? as usize, 0);
-        let db = Db::all().find(|&db| {
+        let db = self.dbs().find(|&db| {
             end += self.candidates_in(db);
             index < end
         })?;
@@ -290,7 +290,7 @@ impl Keyspace {
             let key_bytes = self.database(db).data_bytes().checked_div(self.len(db));
             key_bytes.unwrap_or(0) * self.candidates_in(db)
         };
-        Db::all().map(of_db).sum()
+        self.dbs().map(of_db).sum()
     }
 
     /// Samples the keys that the policy allows to evict; `None` without any.
@@ -352,7 +352,7 @@ mod tests {
                 0 => Expiry::Clear,
                 _ => Expiry::At(at(100_000 + number)),
             };
-            let db = Db::new((number % 3) as u8).unwrap_or_default();
+            let db = Db::new((number % 3) as u8);
             keyspace.set(db, &key(number), &[b'x'; 100], expiry);
         }
         let limit = keyspace.memory_used() as i64 + spare;
@@ -371,7 +371,7 @@ mod tests {
     fn gone(policy: &str, used: impl Fn(u64) -> bool) -> Vec<u64> {
         let mut keyspace = filled(policy, -30_000);
         let now = at(KEYS + 600);
-        for db in Db::all() {
+        for db in Db::standard() {
             keyspace.for_each(db, now, &mut |entry| {
                 let number = std::str::from_utf8(&entry.key()[4..]).unwrap_or_default();
                 if used(number.parse().unwrap_or_default()) {
@@ -488,7 +488,7 @@ mod tests {
     #[test]
     fn who_no_longer_expires_is_safe() {
         let mut keyspace = filled("volatile-lru", -1);
-        let db = Db::new(1).unwrap_or_default();
+        let db = Db::new(1);
         assert!(keyspace.set_expiry(db, &key(1), None));
         assert!(!keyspace.evict(db, &key(1)));
         assert!(keyspace.evict(db, &key(7)) && !keyspace.evict(db, &key(7)));

@@ -234,7 +234,7 @@ impl ShardState {
         }
         frozen.pages += 1;
         let [first_db, first_slot, first_hash, _] = cursor.position;
-        for db in Db::all().filter(|db| u64::from(db.number()) >= first_db) {
+        for db in self.dbs().filter(|db| u64::from(db.number()) >= first_db) {
             let resumes = u64::from(db.number()) == first_db;
             let from = usize::try_from(first_slot).ok().filter(|_| resumes);
             let from = range.first.index().max(from.unwrap_or(0));
@@ -337,8 +337,7 @@ impl Decoded {
     /// Takes a record that is no piece. Returns the key if its pieces follow.
     fn decode_key(&mut self, tag: u8, bytes: &mut &[u8]) -> Result<Option<Open>, &'static str> {
         const MALFORMED: &str = "malformed page";
-        let db = take(bytes).and_then(|[db]| Db::new(db).ok());
-        let db = db.ok_or(MALFORMED)?;
+        let db = take(bytes).map(|[db]| Db::new(db)).ok_or(MALFORMED)?;
         if tag == KEEP {
             let identity = u64::from_le_bytes(take(bytes).ok_or(MALFORMED)?);
             self.kept.insert((db, identity), None);

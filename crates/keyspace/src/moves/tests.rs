@@ -170,7 +170,7 @@ fn the_locked_pass_carries_only_changes_and_notices_what_the_early_one_lacks() {
     assert!(pass(&source, range, Phase::Since(since)).concat().len() < 1100);
     let since = Some(since);
 
-    let other = Db::new(1).unwrap();
+    let other = Db::new(1);
     source.swap_dbs(db(), other);
     assert_eq!(accept(&source, &mut target, range, &early, since), None);
     assert!(!target.slots.is_for(b"key2") && target.staging.bytes() == 0);
@@ -318,7 +318,7 @@ fn the_slots_add_up_to_about_the_memory_in_use() {
     let mut keyspace = ShardState::new(1);
     for number in 0..20_000 {
         let key = format!("{{{}}}{number}", number % 4);
-        let db = Db::new(u8::from(number % 8 == 0)).unwrap();
+        let db = Db::new(u8::from(number % 8 == 0));
         keyspace.set(db, key.as_bytes(), &[0; 200], Expiry::Clear);
     }
     let slots = base::SlotRange::ALL.slots();

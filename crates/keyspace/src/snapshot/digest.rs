@@ -107,8 +107,12 @@ impl StateDigest {
             keyspace.discarded.push(item);
         }
         let hasher = keyspace.hasher;
-        while let Some(database) = keyspace.databases.get(self.position.0) {
-            let (db, first_slot, first_hash) = self.position;
+        for (db, database) in keyspace.databases.iter() {
+            let db = usize::from(db.number());
+            if db < self.position.0 {
+                continue;
+            }
+            let (_, first_slot, first_hash) = self.position.max((db, 0, 0));
             for (slot, table) in database.slots_from(first_slot) {
                 let slot = slot.index();
                 let low = if slot == first_slot { first_hash } else { 0 };
@@ -128,13 +132,13 @@ impl StateDigest {
                     }
                 }
             }
-            self.position = (db + 1, 0, 0);
         }
+        self.position = (Db::COUNT_MAX, 0, 0);
     }
 
     /// Whether every key has been visited.
     pub fn is_complete(&self) -> bool {
-        self.position.0 == Db::COUNT
+        self.position.0 == Db::COUNT_MAX
     }
 
     /// The digest so far. An incomplete one differs from a complete one of the same keys.

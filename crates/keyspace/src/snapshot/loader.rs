@@ -273,7 +273,7 @@ impl SnapshotLoader {
         if self.open.is_some() {
             return Err(self.malformed("an entry lacks its last fragment"));
         }
-        let db = Db::new(header.db).map_err(|_| self.malformed("no such database"))?;
+        let db = Db::new(header.db);
         let slot = match header.kind {
             WALK if usize::from(header.slot) < Slot::COUNT => Some(Slot::new(header.slot)),
             KEPT if header.slot == 0 => None,
@@ -339,7 +339,7 @@ impl SnapshotLoader {
 
     /// Takes a piece of an entry whose value is made of parts.
     fn load_piece(&mut self, header: SliceHeader, body: &[u8]) -> Result<(), SnapshotError> {
-        let db = Db::new(header.db).map_err(|_| self.malformed("no such database"))?;
+        let db = Db::new(header.db);
         if header.slot != 0 || header.count > 1 {
             return Err(self.malformed("a fragment has an unexpected slot or count"));
         }

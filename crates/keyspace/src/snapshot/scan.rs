@@ -146,10 +146,6 @@ impl<R: Read + Seek> Scan<R> {
         decoded.map_err(|what| invalid(SnapshotError::Malformed { offset, what }))
     }
 
-    fn db(&self, header: SliceHeader) -> io::Result<Db> {
-        self.valid(Db::new(header.db).map_err(|_| "no such database"))
-    }
-
     fn has_expired(&self, head: &StoredHead<'_>) -> bool {
         head.expires_at.is_some_and(|at| at <= self.stamp)
     }
@@ -160,7 +156,7 @@ impl<R: Read + Seek> Scan<R> {
         mut body: &[u8],
         visit: &mut Visit<'_>,
     ) -> io::Result<()> {
-        let db = self.db(header)?;
+        let db = Db::new(header.db);
         while !body.is_empty() {
             let (head, bytes) = self.valid(decode_entry(&mut body))?;
             if self.has_expired(&head) {
@@ -186,7 +182,7 @@ impl<R: Read + Seek> Scan<R> {
         mut body: &[u8],
         visit: &mut Visit<'_>,
     ) -> io::Result<()> {
-        let db = self.db(header)?;
+        let db = Db::new(header.db);
         let head = self.valid(decode_head(&mut body))?;
         let has_expired = self.has_expired(&head);
         if header.count == 1 && !has_expired {

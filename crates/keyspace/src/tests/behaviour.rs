@@ -47,7 +47,7 @@ proptest! {
         }
         model.assert_shown_by(&keyspace);
         let now = model.stamp;
-        for db in Db::all() {
+        for db in Db::standard() {
             let live: BTreeSet<Vec<u8>> = model
                 .map
                 .iter()
@@ -119,7 +119,7 @@ proptest! {
 #[test]
 fn a_scan_of_an_empty_database_ends_at_once() {
     let mut keyspace = ShardState::new(1);
-    let (zero, one) = (Db::default(), Db::new(1).expect("below 16"));
+    let (zero, one) = (Db::default(), Db::new(1));
     keyspace.set(one, b"key", b"value", Expiry::Clear);
     let visit = &mut |_: crate::Entry<'_>| panic!("nothing is there");
     assert_eq!(keyspace.scan(zero, 0, 10, Timestamp::ZERO, visit), 0);

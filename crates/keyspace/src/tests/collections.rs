@@ -5,10 +5,7 @@ use base::{Db, Timestamp};
 use super::model::Model;
 use crate::{Absent, Encoding, Expiry, ShardState, SnapshotLoader};
 
-const DB: Db = match Db::new(0) {
-    Ok(db) => db,
-    Err(_) => unreachable!(),
-};
+const DB: Db = Db::new(0);
 
 fn field(number: u32) -> Vec<u8> {
     format!("field:{number:07}").into_bytes()

@@ -19,7 +19,7 @@ fn at(millis: u64) -> Timestamp {
 }
 
 fn db(number: usize) -> Db {
-    Db::new(number as u8).expect("it is below 16")
+    Db::new(number as u8)
 }
 
 fn change<R>(
@@ -61,7 +61,7 @@ fn earliest(fields: &Fields) -> Option<Timestamp> {
 fn visible(keyspace: &ShardState) -> Hashes {
     keyspace.check();
     let mut hashes = Hashes::new();
-    for db in Db::all() {
+    for db in Db::standard() {
         keyspace.for_each(db, keyspace.stamp(), &mut |entry| {
             let View::Hash(hash) = keyspace.view(entry) else {
                 panic!("there are only hashes");
@@ -279,7 +279,7 @@ fn replicas_agree_with_the_model_and_each_other_whatever_snapshots_they_went_thr
             model.values().filter_map(earliest).min()
         );
         assert_eq!(
-            Db::all().map(|db| keyspace.len(db)).sum::<usize>(),
+            Db::standard().map(|db| keyspace.len(db)).sum::<usize>(),
             model.len()
         );
     }

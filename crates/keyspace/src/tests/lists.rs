@@ -9,10 +9,7 @@ use proptest::prelude::*;
 
 use crate::{Absent, Encoding, End, Entry, Limits, List, ListMut, ShardState, SnapshotLoader};
 
-const DB: Db = match Db::new(0) {
-    Ok(db) => db,
-    Err(_) => unreachable!(),
-};
+const DB: Db = Db::new(0);
 const KEY: &[u8] = b"list";
 
 /// A change; places are taken modulo the length.

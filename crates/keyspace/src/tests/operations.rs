@@ -111,8 +111,7 @@ pub(super) fn field() -> impl Strategy<Value = Field> {
 }
 
 fn db() -> impl Strategy<Value = Db> {
-    prop_oneof![4 => Just(0), 2 => Just(1), 1 => 0..16_u8]
-        .prop_map(|number| Db::new(number).expect("the number is below 16"))
+    prop_oneof![4 => Just(0), 2 => Just(1), 1 => 0..16_u8].prop_map(Db::new)
 }
 
 fn bytes() -> impl Strategy<Value = Bytes> {

@@ -35,7 +35,7 @@ pub(super) fn fill_hash(keyspace: &mut ShardState, key: &[u8], fields: u64, valu
 pub(super) fn sample(keys: u64) -> ShardState {
     let mut keyspace = ShardState::new(42);
     for number in 0..keys {
-        let db = Db::new((number % 3) as u8).expect("below 16");
+        let db = Db::new((number % 3) as u8);
         let at = Timestamp::from_millis(1000 + number);
         let expiry = if number % 4 == 0 {
             Expiry::At(at)
@@ -265,7 +265,7 @@ fn a_snapshot_that_cannot_be_is_refused_though_its_checksums_match() {
     let bytes = whole_snapshot(&mut sample(200));
     assert!(forged(&bytes, |_| {}) == bytes);
     type Change = fn(&mut Vec<Vec<u8>>);
-    let changes: [(&str, Change); 14] = [
+    let changes: [(&str, Change); 13] = [
         (
             "versions and settings are repeated or out of order",
             |parts| {
@@ -288,7 +288,6 @@ fn a_snapshot_that_cannot_be_is_refused_though_its_checksums_match() {
         ("the trailer has the wrong entry count", |parts| {
             drop(parts.remove(3));
         }),
-        ("no such database", |parts| parts[3][1] = 16),
         ("no such slot", |parts| parts[3][3] = 0x40),
         ("unknown slice type", |parts| parts[3][0] = 9),
         ("a slice is too short for its entries", |parts| {

@@ -11,10 +11,7 @@ use super::operations::{Field, field};
 use crate::types::packed::{self, Element, pack};
 use crate::{Absent, Encoding, Kind, ShardState, SnapshotLoader, SortedSet, WrongKind};
 
-const DB: Db = match Db::new(0) {
-    Ok(db) => db,
-    Err(_) => unreachable!(),
-};
+const DB: Db = Db::new(0);
 
 /// A change of a sorted set, for the random operations.
 #[derive(Clone, Copy, Debug)]

@@ -15,10 +15,7 @@ use crate::{
 
 pub(super) use simple::{Simple, StreamChange, stream_change};
 
-const DB: Db = match Db::new(0) {
-    Ok(db) => db,
-    Err(_) => unreachable!(),
-};
+const DB: Db = Db::new(0);
 
 fn id(number: u64) -> StreamId {
     StreamId {

@@ -207,7 +207,7 @@ impl<'n> Heard<'n> {
             Some(Heard {
                 class: Classes::of_bits(u16::from_le_bytes([low, high])),
                 event: std::str::from_utf8(event).ok()?,
-                db: Db::new(db).ok()?,
+                db: Db::new(db),
                 key,
                 text,
             })

@@ -44,7 +44,7 @@ fn a_founder_gets_exactly_its_replicas_and_the_meta_shard_holds_the_map() {
             );
             let expected = (shard == ShardId(0)).then_some(&map);
             assert_eq!(replica.shard.map(), expected);
-            assert!(Db::all().all(|db| replica.keyspace.len(db) == 0));
+            assert!(Db::standard().all(|db| replica.keyspace.len(db) == 0));
         }
     }
     assert!(

@@ -154,7 +154,7 @@ impl Node {
         let mut stored = Vec::new();
         for shard in 0..self.store.shards() {
             let keyspace = self.store.read(shard).unwrap();
-            for db in Db::all() {
+            for db in Db::standard() {
                 keyspace.for_each(db, keyspace.stamp(), &mut |entry| {
                     let (key, value) = (entry.key().to_vec(), entry.string().unwrap().to_vec());
                     stored.push((shard, db, key, value, entry.expires_at()));

@@ -82,7 +82,7 @@ impl Server {
             keys: shared
                 .store()
                 .keyspace_metrics()
-                .flat_map(|keyspace| keyspace.keys)
+                .map(|keyspace| keyspace.keys.values().sum::<usize>())
                 .sum(),
             cross_shard: (shared.store().shards() > 1).then(|| shared.store().cross_shard_stats()),
         }

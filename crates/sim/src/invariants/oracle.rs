@@ -121,7 +121,7 @@ impl<'r> Cursor<'r> {
     fn new(record: &'r Record) -> Cursor<'r> {
         Cursor {
             record,
-            db: Db::new(record.session.db).expect("the database exists"),
+            db: Db::new(record.session.db),
             replies: record.replies().0,
             steps: vec![(0, None); record.session.requests.len()],
             next: 0,

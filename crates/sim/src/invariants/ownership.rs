@@ -116,7 +116,7 @@ fn owned<'m>(
 
 fn check_keys(shard: ShardId, keyspace: &ShardState) -> Result<(), Violation> {
     let mut stray = None;
-    for db in Db::all().filter(|db| !keyspace.slots.is_whole() && keyspace.len(*db) > 0) {
+    for db in Db::standard().filter(|db| !keyspace.slots.is_whole() && keyspace.len(*db) > 0) {
         keyspace.for_each(db, Timestamp::ZERO, &mut |entry| {
             if !keyspace.slots.is_for(entry.key()) {
                 stray = Some(String::from_utf8_lossy(entry.key()).into_owned());

@@ -223,7 +223,7 @@ pub fn digest(keyspace: &ShardState) -> u64 {
     for (id, decision) in &locks.decisions {
         mix(id.nonce ^ decision.time.millis());
     }
-    for db in Db::all() {
+    for db in Db::standard() {
         if keyspace.len(db) == 0 {
             continue;
         }

@@ -154,7 +154,7 @@ impl Connection {
                     b"watch" => round.watch(session, &args),
                     // Only ever a connection's first command, with one digit.
                     b"select" => {
-                        session.db = Db::new(args[1][0] - b'0').expect("the database exists");
+                        session.db = Db::new(args[1][0] - b'0');
                         Taken::Reply(Reply::Ok)
                     }
                     name => {

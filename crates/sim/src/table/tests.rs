@@ -28,7 +28,7 @@ fn every_read_succeeds_and_every_write_changes_a_key() {
             let Work::Table(session) = planned.work else {
                 unreachable!("the plan has no other work");
             };
-            let db = Db::new(session.db).unwrap();
+            let db = Db::new(session.db);
             let time = Timestamp::from_millis(EPOCH_MILLIS as u64 + planned.at.as_millis() as u64);
             for request in &session.requests {
                 let words = request.commands().remove(0);

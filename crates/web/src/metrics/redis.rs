@@ -123,7 +123,7 @@ pub(super) fn write(out: &mut Exposition, server: &Server) {
     }
     for (key, divisor, name, help) in DB_PARTS {
         out.family(name, help);
-        for db in base::Db::all().map(|db| format!("db{}", db.number())) {
+        for db in base::Db::standard().map(|db| format!("db{}", db.number())) {
             out.sample(
                 &[("db", &db)],
                 info.get(&*db).map_or(0.0, |parts| part(parts, key)) / divisor,

@@ -82,9 +82,8 @@ impl Plan {
             for key in &keys {
                 if let Reply::Bulk(key) = key
                     && let Some((&db, key)) = key.split_first()
-                    && let Ok(db) = Db::new(db)
                 {
-                    work.push(delete, db, &[b"del", key]);
+                    work.push(delete, Db::new(db), &[b"del", key]);
                 }
             }
             work.set_savepoint();

@@ -109,7 +109,7 @@ impl Keyspace {
             && let Some(db) = self.first_with_expired_field()
         {
             let (place, spot) = self.database(db).earliest_hash(self.hasher);
-            let database = &self.databases[usize::from(db.number())];
+            let database = &self.databases[db];
             let entry = database.item(place, spot).occupied();
             if !entry.is_live(self.stamp) {
                 self.events.entry_expired(db, entry, self.stamp);
@@ -133,14 +133,17 @@ impl Keyspace {
             std::mem::take(&mut hash.expired)
         });
         let count = fields.count();
-        let item = self.databases[usize::from(db.number())].item(place, spot);
+        let item = self.databases[db].item(place, spot);
         self.events
             .fields_expired(db, item.occupied().key(), fields);
         count
     }
 
     fn first_with_expired_field(&self) -> Option<Db> {
-        let earliest = Db::all().filter_map(|db| Some((self.database(db).earliest_field()?, db)));
+        let earliest = self
+            .databases
+            .iter()
+            .filter_map(|(db, it)| Some((it.earliest_field()?, db)));
         let (expires_at, db) = earliest.min()?;
         (expires_at <= self.stamp).then_some(db)
     }

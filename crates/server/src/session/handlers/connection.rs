@@ -135,10 +135,7 @@ pub(crate) fn selected(arg: &[u8]) -> Result<Db, Reply<'static>> {
             "ERR value is out of range, value must between -2147483648 and 2147483647",
         ));
     }
-    match u8::try_from(number).map(Db::new) {
-        Ok(Ok(db)) => Ok(db),
-        _ => Err(refusal("ERR DB index is out of range")),
-    }
+    Db::among(Db::COUNT_MIN, number).ok_or(refusal("ERR DB index is out of range"))
 }
 
 fn quit(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {

@@ -94,7 +94,7 @@ fn stats(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let keys: usize = shared
         .store()
         .keyspace_metrics()
-        .map(|keyspace| keyspace.keys.iter().sum::<usize>())
+        .map(|keyspace| keyspace.keys.values().sum::<usize>())
         .sum();
     let resident = platform::Process::current()
         .resident_bytes()

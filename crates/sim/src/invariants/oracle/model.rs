@@ -33,7 +33,7 @@ pub(super) struct KeyState {
 
 /// The databases of the workload.
 fn databases() -> impl Iterator<Item = Db> {
-    Db::all().take(2)
+    Db::first(2)
 }
 
 fn read(keyspace: &ShardState, db: Db, args: &[&[u8]], now: Timestamp) -> Reply<'static> {

@@ -114,7 +114,7 @@ fn proposed(
 /// How a request stands in the log of a single shard. A transaction is given without its watched keys.
 fn logged_forms(request: &Request, db: u8) -> Vec<Words> {
     let commands = request.commands();
-    let (db, mut queued) = (base::Db::new(db).expect("the database exists"), Vec::new());
+    let (db, mut queued) = (base::Db::new(db), Vec::new());
     let mut forms = Vec::new();
     for words in &commands {
         let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();

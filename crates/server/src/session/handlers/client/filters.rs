@@ -238,7 +238,7 @@ fn seconds(value: &[u8], option: &str) -> Result<u64, Reply<'static>> {
 }
 
 fn db(value: &[u8], option: &str) -> Result<i64, Reply<'static>> {
-    let (number, last) = (integer(value, option)?, Db::COUNT as i64 - 1);
+    let (number, last) = (integer(value, option)?, Db::COUNT_MIN as i64 - 1);
     match (0..=last).contains(&number) {
         true => Ok(number),
         false => Err(Reply::error(format_args!(

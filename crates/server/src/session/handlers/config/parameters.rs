@@ -90,7 +90,7 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     },
     Parameter {
         name: "databases",
-        get: |_| Db::COUNT.to_string(),
+        get: |_| Db::COUNT_MIN.to_string(),
         set: Set::Never("the number of databases is fixed"),
     },
     Parameter {

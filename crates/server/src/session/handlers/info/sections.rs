@@ -1,6 +1,6 @@
 //! What each section of INFO tells.
 
-use base::{Db, ShardId, lock};
+use base::{DbSet, ShardId, lock};
 use platform::Process;
 
 use super::super::redis_version;
@@ -341,17 +341,18 @@ pub(super) fn keyspace(shared: &Shared, fields: &mut Fields) {
 /// Counts the keys in this node's replicas of some shards.
 pub(super) fn keyspace_of(shared: &Shared, fields: &mut Fields, counts: impl Fn(ShardId) -> bool) {
     let metrics: Vec<_> = shared.store().keyspace_metrics().collect();
-    for (at, db) in Db::all().enumerate() {
+    let dbs: DbSet = metrics.iter().flat_map(|it| it.keys.dbs()).collect();
+    for db in dbs.iter() {
         let (mut keys, mut expires, mut hashes) = (0, 0, 0);
         let mut ttls = 0;
         for (shard, keyspace) in metrics.iter().enumerate() {
             if !counts(ShardId(shard as u32)) {
                 continue;
             }
-            let expiring = keyspace.expiring[at];
-            keys += keyspace.keys[at];
+            let expiring = keyspace.expiring[db];
+            keys += keyspace.keys[db];
             expires += expiring;
-            hashes += keyspace.hashes_with_expiry[at];
+            hashes += keyspace.hashes_with_expiry[db];
             ttls += u128::from(shared.store().average_ttl_millis(shard, db)) * expiring as u128;
         }
         if keys > 0 {
