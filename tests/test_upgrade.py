@@ -288,6 +288,27 @@ def test_lrm_eviction_waits_for_format_3(make_cluster, released):
     assert client.config_set("maxmemory-policy", "allkeys-lrm")
 
 
+def test_more_databases_wait_for_format_3(make_cluster, released):
+    cluster = start(make_cluster, released(2))
+    first, *others = cluster.nodes
+    cluster.stop(first)
+    first.program = NEW
+    client = first.start(PICCOLO_SETTINGS_DATABASES="64").client()
+    cluster.wait_until_ok().wait_until_caught_up()
+    first.wait_for_text("cannot store all of [settings] yet")
+    with pytest.raises(redis.ResponseError, match="fixed while the cluster uses format 2"):
+        client.config_set("databases", 17)
+    assert client.config_set("databases", 16) and client.set("key", "kept") and client.swapdb(0, 15)
+    for words in ("SELECT", 16), ("SWAPDB", 15, 16), ("EVAL", "redis.call('select', 16)", 0):
+        with pytest.raises(redis.ResponseError, match="DB index is out of range"):
+            client.execute_command(*words)
+    assert verify(first) == (0, ["consistent"])
+    for node in others:
+        switch(cluster, node, NEW)
+    wait_until(lambda: client.config_get("databases") == {"databases": "64"}, "the initial value is stored")
+    assert client.swapdb(15, 63) and first.client(db=63).get("key") == "kept"
+
+
 def test_an_initial_value_with_newer_event_classes_waits_for_format_2(make_cluster, released):
     cluster = start(make_cluster, released(1))
     first, *others = cluster.nodes

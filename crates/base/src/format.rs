@@ -115,6 +115,8 @@ features! {
     V3 {
         /// WATCH, FUNCTION, SCRIPT and reads of whole shards wait for prepared transactions.
         WaitForCommit,
+        /// The setting `databases` can exceed 16.
+        ExtraDatabases,
         /// Time never goes backwards between shards.
         SharedTime,
         /// Validation sees changes of stream metadata and of a hash's encoding.

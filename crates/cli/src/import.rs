@@ -14,6 +14,7 @@ mod aof;
 mod batches;
 mod config;
 mod content;
+mod databases;
 mod directories;
 mod files;
 mod follow;
@@ -284,6 +285,7 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
     };
     let users = config::select(fields.users.as_deref(), args.users, "users")?;
     let settings = config::select(fields.settings.as_deref(), args.settings, "settings")?;
+    let settings = Side::Target.of(config::raise_databases(&target, settings))?;
     let mut tally = match &source {
         Source::File(files) if files.has_commands => aof::replay(files, &target, args)?,
         _ if args.flush => bail!(

@@ -15,6 +15,7 @@ pub mod batch;
 mod claim_order;
 pub mod commit;
 mod deferred;
+mod extra_dbs;
 mod flows;
 mod halt;
 pub mod handover;
@@ -32,6 +33,7 @@ mod work;
 
 use base::{ShardId, SlotMap};
 
+pub use extra_dbs::{NO_DB, without_missing_dbs};
 pub use halt::{GUARD, Guard, blocked, halts_local_read, needs_all_slots, spans_keyspace};
 pub(crate) use halt::{blocker, keys_of};
 pub(crate) use ops::{CACHE, PUBLISH, PUT};

@@ -174,21 +174,28 @@ fn cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
 }
 
 /// `[[sequence, position, foreign databases, is stale, held until, [[reason, count, key] ...], databases written since the end]]`
+///
+/// Both sets are bitmasks of the first 16 databases. If either has more, both follow in full, in hexadecimal.
 fn progress(state: &ShardState, name: &[u8]) -> Reply<'static> {
     let import = state.imports.get(name, state);
     let bulk = |bytes: &[u8]| Reply::Bulk(bytes.to_vec().into());
     let refusals = import.refusals.iter().map(|(reason, (count, key))| {
         Reply::Array(vec![bulk(reason), Reply::Integer(*count as i64), bulk(key)])
     });
-    Reply::Array(vec![Reply::Array(vec![
+    let (foreign, written) = (import.foreign, import.written_since_end(state));
+    let mut fields = vec![
         Reply::Integer(import.sequence as i64),
         bulk(&import.position),
-        Reply::Integer(import.foreign.standard_bits().into()),
+        Reply::Integer(foreign.standard_bits().into()),
         Reply::Integer(import.is_stale.into()),
         Reply::Integer(import.held_until.millis() as i64),
         Reply::Array(refusals.collect()),
-        Reply::Integer(import.written_since_end(state).standard_bits().into()),
-    ])])
+        Reply::Integer(written.standard_bits().into()),
+    ];
+    if (foreign | written).has_extra() {
+        fields.extend([foreign, written].map(|dbs| bulk(dbs.to_string().as_bytes())));
+    }
+    Reply::Array(vec![Reply::Array(fields)])
 }
 
 fn import(state: &mut ShardState, args: &[&[u8]], context: WriteContext, kind: Kind) -> Applied {

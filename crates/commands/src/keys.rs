@@ -262,10 +262,12 @@ fn rename_to(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> 
     done
 }
 
+/// The reply to a database that the cluster does not have.
+pub const DB_OUT_OF_RANGE: Reply<'static> = Reply::refusal("ERR DB index is out of range");
+
 /// The database of that number.
 pub(crate) fn database(keyspace: &Keyspace, arg: &[u8]) -> Result<Db, Reply<'static>> {
-    Db::among(keyspace.db_count(), small_integer(arg)?)
-        .ok_or(Reply::refusal("ERR DB index is out of range"))
+    Db::among(keyspace.db_count(), small_integer(arg)?).ok_or(DB_OUT_OF_RANGE)
 }
 
 fn copy(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {

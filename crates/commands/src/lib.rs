@@ -82,6 +82,7 @@ mod work;
 pub use clock::hangs_on_clock;
 pub use dump::file::{ExportedConfig, RdbFile};
 pub use geo::with_one_destination;
+pub use keys::DB_OUT_OF_RANGE;
 pub use long::{SHORT_BYTES, effort};
 pub use reply::Reply;
 pub use script::redis_version;

@@ -4,10 +4,10 @@
 //! which has all of them, and [`ADOPT`] tells another shard what matters to its data. That a text fits its name is for the
 //! session to check; the shards keep what they are given.
 
-use base::Feature;
+use base::{Db, Feature};
 use keyspace::{Settings, SettingsFull, ShardState};
 
-use crate::argument::{Outcome, SYNTAX};
+use crate::argument::{Outcome, SYNTAX, parse_integer};
 use crate::table::{internal, writes};
 use crate::{Command, Reply, WriteContext};
 
@@ -34,6 +34,20 @@ const SET: u8 = b'=';
 const FULL: Reply<'static> = Reply::refusal(
     "ERR the cluster settings would exceed 1 MiB, including ACL users; free space with ACL DELUSER",
 );
+
+/// Refuses a change of settings that would leave fewer than the present `count` of databases.
+///
+/// # Errors
+/// The reason.
+pub fn check_db_count(name: &str, text: Option<&[u8]>, count: usize) -> Result<(), String> {
+    let wanted = text.and_then(parse_integer).unwrap_or(Db::COUNT_MIN as i64);
+    match name == "databases" && wanted < count as i64 {
+        true => Err(format!(
+            "databases is {count} and can only be raised, because a lower number could hide keys"
+        )),
+        false => Ok(()),
+    }
+}
 
 /// A text as [`CONFIGURE`] takes it.
 pub fn text(text: &[u8]) -> Vec<u8> {
@@ -75,6 +89,9 @@ fn configure(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome
             Some((&SET, text)) => Some(text),
             Some(_) => return Err(SYNTAX),
         };
+        // The session has checked it too, but may not have known the latest value.
+        check_db_count(name, text, state.db_count())
+            .map_err(|why| Reply::error(format_args!("ERR {why}")))?;
         changes.push((name, text));
     }
     let changed = state.change_settings(&changes);
@@ -96,7 +113,7 @@ fn adopt(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'st
 
 #[cfg(test)]
 mod tests {
-    use base::{Db, Format, Timestamp};
+    use base::{Format, Timestamp};
 
     use super::*;
     use crate::{apply, log};
@@ -113,6 +130,21 @@ mod tests {
             seed: 1,
         };
         apply(keyspace, command, &args, context).reply
+    }
+
+    #[test]
+    fn the_number_of_databases_never_falls() {
+        let mut state = ShardState::new(1);
+        for (value, is_refused, count) in [
+            (&b"=64"[..], false, 64),
+            (b"=63", true, 64),
+            (NOTHING, true, 64),
+            (b"=64", false, 64),
+            (b"=256", false, 256),
+        ] {
+            let reply = run(&mut state, &CONFIGURE, &[b"databases", value]);
+            assert_eq!((reply.is_error(), state.db_count()), (is_refused, count));
+        }
     }
 
     #[test]

@@ -8,6 +8,8 @@
 mod batches;
 #[path = "pipelines/contenders.rs"]
 mod contenders;
+#[path = "pipelines/databases.rs"]
+mod databases;
 #[path = "pipelines/speculation.rs"]
 mod speculation;
 mod support;
@@ -277,6 +279,10 @@ impl Host for Cluster {
     }
 
     fn adopt_settings(&self, _: Settings) {}
+
+    fn db_count(&self) -> usize {
+        self.shards.borrow()[0].db_count()
+    }
 
     fn routing(&self) -> Rc<SlotMap> {
         self.routing.borrow().clone()

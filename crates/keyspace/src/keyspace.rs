@@ -227,7 +227,7 @@ impl Keyspace {
 
     /// The number of databases that commands may name.
     pub fn db_count(&self) -> usize {
-        Db::COUNT_MIN
+        self.limits.databases
     }
 
     /// The databases in use, in ascending order. Replicas differ in which empty ones are among them.

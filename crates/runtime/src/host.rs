@@ -105,6 +105,10 @@ impl Host for Core {
         self.store().broadcast(message)
     }
 
+    fn db_count(&self) -> usize {
+        keyspace::Limits::of(&self.store().settings()).databases
+    }
+
     fn adopt_settings(&self, settings: Settings) {
         self.store().hear_settings(settings);
     }

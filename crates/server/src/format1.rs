@@ -1,6 +1,6 @@
 //! What clients may not do while the cluster uses an old format, because its older nodes would not understand it.
 
-use base::{Feature, Format};
+use base::{Db, Feature, Format};
 use commands::{Reply, Spec};
 use coordinator::acl::Catalog;
 use keyspace::Policy;
@@ -48,6 +48,11 @@ const CONTAINERS: &[(&str, &str)] = &[
 
 /// The value of a setting that the format does not allow to change.
 pub(crate) fn fixed_setting(name: &str, format: Format) -> Option<u64> {
+    if name == "databases" {
+        return format
+            .lacks(Feature::ExtraDatabases)
+            .then_some(Db::COUNT_MIN as u64);
+    }
     commands::format1::fixed_setting(name).filter(|_| format.lacks(Feature::ScriptLimits))
 }
 

@@ -36,6 +36,7 @@ numbers! {
     LatencyTracking = "latency-tracking",
     AcllogMaxLen = "acllog-max-len",
     Timeout = "timeout",
+    Databases = "databases",
     TrackingTableMaxKeys = "tracking-table-max-keys",
     MaxMemory = "maxmemory",
     TcpKeepalive = "tcp-keepalive",
@@ -116,6 +117,11 @@ impl Settings {
     #[inline]
     pub(crate) fn number(&self, number: Number) -> i64 {
         self.numbers[number as usize].load(Ordering::Relaxed)
+    }
+
+    /// The number of databases.
+    pub(crate) fn db_count(&self) -> usize {
+        self.number(Number::Databases) as usize
     }
 
     /// Whether `READONLY` takes effect.

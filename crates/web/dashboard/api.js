@@ -8,6 +8,7 @@ import { base64, decode, encode } from './text.js';
 /** Longer than the server's own limit. */
 const COMMAND_TIMEOUT_MS = 60_000;
 export const POLL_TIMEOUT_MS = 5000;
+/** Every cluster has at least this many. */
 export const DATABASES = 16;
 
 /** Emits `change` at login and logout. */

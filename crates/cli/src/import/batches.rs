@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context, Result, anyhow, bail};
-use base::varint;
+use base::{DbSet, varint};
 use resp::Value;
 use resp::client::request;
 
-use super::Side;
 use super::position::Position;
+use super::{Side, databases};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
 use crate::progress;
@@ -25,14 +25,14 @@ const BATCH_COMMANDS: usize = 2000;
 pub(super) struct ShardState {
     pub(super) sequence: u64,
     pub(super) position: Option<Position>,
-    /// A bit for each database that may hold keys which others wrote.
-    pub(super) foreign: u16,
+    /// The databases that may hold keys which others wrote.
+    pub(super) foreign: DbSet,
     /// Keys may have expired while no importer ran.
     pub(super) is_stale: bool,
     /// In Unix milliseconds; in the future while an importer runs.
     pub(super) held_until: u64,
-    /// A bit for each database that others have written to since the import ended.
-    pub(super) written_since_end: u16,
+    /// The databases that others have written to since the import ended.
+    pub(super) written_since_end: DbSet,
     refusals: Vec<(String, u64, Vec<u8>)>,
 }
 
@@ -63,16 +63,21 @@ impl ShardState {
             },
             _ => None,
         };
+        let standard = |bits: i64| DbSet::of_standard_bits(bits as u16);
+        let (foreign, written_since_end) = match newer {
+            [_, Bulk(foreign), Bulk(written), ..] => {
+                (DbSet::parse(foreign)?, DbSet::parse(written)?)
+            }
+            [Integer(written), ..] => (standard(*foreign), standard(*written)),
+            _ => (standard(*foreign), DbSet::default()),
+        };
         Some(ShardState {
             sequence: *sequence as u64,
             position: serde_json::from_slice(position).ok(),
-            foreign: *foreign as u16,
+            foreign,
             is_stale: *is_stale != 0,
             held_until: *held_until as u64,
-            written_since_end: match newer {
-                [Integer(databases), ..] => *databases as u16,
-                _ => 0,
-            },
+            written_since_end,
             refusals: refusals.iter().map(refusal).collect::<Option<_>>()?,
         })
     }
@@ -85,6 +90,8 @@ pub(super) struct Batches<'s> {
     link: Link<'s>,
     name: String,
     token: String,
+    /// How many databases the target had at the start.
+    pub(super) db_count: u64,
     /// As of the last reply.
     pub(super) shards: Vec<ShardState>,
     /// The batch is the last one of an earlier run, which only some shards have. It keeps its number, so that those ignore it.
@@ -103,10 +110,12 @@ impl<'s> Batches<'s> {
         stop: &'s AtomicBool,
     ) -> Result<Batches<'s>> {
         let token = getrandom::u64().map_err(|error| anyhow!("no random numbers: {error}"))?;
+        let mut link = Side::Target.of(Link::new(target, stop))?;
         let mut batches = Batches {
             target,
             stop,
-            link: Side::Target.of(Link::new(target, stop))?,
+            db_count: Side::Target.of(databases::count(&mut link))?,
+            link,
             name,
             token: format!("{token:016x}"),
             shards: Vec::new(),
@@ -125,16 +134,20 @@ impl<'s> Batches<'s> {
         Ok(())
     }
 
-    /// A bit for each database that has keys.
-    pub(super) fn occupied(&mut self) -> Result<u16> {
+    /// The databases that have keys.
+    pub(super) fn occupied(&mut self) -> Result<DbSet> {
         // To an import that does not exist, all keys are foreign.
         let shards = self.call(&[b"PICCOLO", b"IMPORTED", b""])?;
-        Ok(shards.iter().fold(0, |all, shard| all | shard.foreign))
+        Ok(shards
+            .iter()
+            .fold(DbSet::default(), |all, shard| all | shard.foreign))
     }
 
-    /// A bit for each database that may hold keys which this import did not write.
-    pub(super) fn foreign(&self) -> u16 {
-        self.shards.iter().fold(0, |all, shard| all | shard.foreign)
+    /// The databases that may hold keys which this import did not write.
+    pub(super) fn foreign(&self) -> DbSet {
+        self.shards
+            .iter()
+            .fold(DbSet::default(), |all, shard| all | shard.foreign)
     }
 
     /// Fences every other importer.
@@ -172,6 +185,11 @@ impl<'s> Batches<'s> {
             0,
             &[b"REFUSE", reason.as_bytes(), &key[..key.len().min(200)]],
         );
+    }
+
+    /// The same for a key of a database that the target lacks.
+    pub(super) fn refuse_database(&mut self, key: &[u8]) {
+        self.refuse(databases::warn_of_missing(self.db_count), key);
     }
 
     /// Publishes a message after the batch, at most once.

@@ -7,6 +7,7 @@ use rdb::auxiliary::{self, Pairs};
 use resp::Value;
 use resp::client::request;
 
+use super::databases;
 use crate::control::Target;
 use crate::link::{Link, Patience, may_pass};
 use crate::tally::Tally;
@@ -40,6 +41,28 @@ pub(super) fn select(field: Option<&[u8]>, is_wanted: bool, flag: &str) -> Resul
         format!("--{flag} needs a file that `piccolo export` wrote with its {flag}; nothing was imported")
     })?;
     auxiliary::decode_pairs(field).with_context(|| format!("the {flag} in the file are malformed"))
+}
+
+/// Restores `databases`, which the keys need, unless the target has more. Returns the settings for [`restore`].
+///
+/// # Errors
+/// The target refuses it.
+pub(super) fn raise_databases(target: &Target, mut settings: Pairs) -> Result<Pairs> {
+    if let Some((name, value)) = settings.iter_mut().find(|(name, _)| name == b"databases") {
+        let stop = AtomicBool::new(false);
+        let mut link = Link::new(target, &stop)?;
+        let count = databases::count(&mut link)?;
+        if String::from_utf8_lossy(value)
+            .parse()
+            .is_ok_and(|wanted: u64| wanted <= count)
+        {
+            *value = count.to_string().into_bytes();
+        } else {
+            link.call(0, &[b"CONFIG", b"SET", name, value])
+                .context("cannot raise the setting `databases`; nothing was imported")?;
+        }
+    }
+    Ok(settings)
 }
 
 /// Replaces the target's users and settings of the same names. Returns how many of each it accepted; the others go into

@@ -9,13 +9,13 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use base::{Db, DbSet};
 use flate2::Crc;
 use flate2::read::MultiGzDecoder;
 use rdb::auxiliary;
 
 use super::config::Fields;
 use super::manifest;
-use super::replay::scope_of;
 use super::writes::{Decoder, Write};
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -34,8 +34,8 @@ pub(crate) struct Files {
     pub(super) fields: Fields,
     /// Whether there are commands to replay.
     pub(super) has_commands: bool,
-    /// A bit for each database that is used.
-    pub(super) databases: u16,
+    /// The databases that are used.
+    pub(super) databases: DbSet,
     /// The keys of other databases are left out.
     pub(super) only_db: Option<u64>,
     /// Of the uncompressed content.
@@ -203,7 +203,7 @@ impl Files {
             };
             while let Some(part) = rdb.next_part_with(&mut note)? {
                 if let rdb::Part::Entry(entry) = part {
-                    self.databases |= scope_of(Some(entry.db));
+                    self.databases.extend(Db::among(Db::COUNT_MAX, entry.db));
                 }
             }
             rdb_bytes = rdb.offset();
@@ -234,7 +234,7 @@ impl Files {
                 let named = named.into_iter().flatten().rev().take(2);
                 let named = named.filter_map(|word| str::from_utf8(word).ok()?.parse().ok());
                 for db in named.chain([db]) {
-                    self.databases |= scope_of(Some(db));
+                    self.databases.extend(Db::among(Db::COUNT_MAX, db));
                 }
             }
         }

@@ -13,16 +13,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use base::DbSet;
 
 use super::batches::Batches;
 use super::position::{Offset, Position, Redo};
 use super::redis_cluster::{self, Primary};
 use super::replay::{Replay, scope_of};
 use super::replica::{Event, Replica};
-use super::source::DATABASES;
 use super::verify::{self, Comparison};
 use super::writes::Decoder;
-use super::{ImportArgs, Side};
+use super::{ImportArgs, Side, databases};
 use crate::admin::interrupt;
 use crate::bench::thousands;
 use crate::control::{Control, Target};
@@ -86,13 +86,13 @@ pub(super) fn follow(
     target: &Target,
     args: &ImportArgs,
 ) -> Result<(Tally, Option<Comparison>)> {
-    ensure!(
-        db.unwrap_or(0) < DATABASES,
-        "the target has only the databases 0 to 15"
-    );
     let primaries = Side::Source.of(redis_cluster::primaries(seed))?;
     let stop = AtomicBool::new(false);
     let batches = Batches::open(target, import_name(db), &stop)?;
+    ensure!(
+        db.unwrap_or(0) < batches.db_count,
+        databases::advice(batches.db_count)
+    );
     if batches.shards.len() > 1 {
         eprintln!(
             "warning: the target has several shards: until the cut-over, its readers may see a transaction in part"
@@ -156,9 +156,17 @@ impl<'s> Follower<'s> {
         replay.batches.claim()?;
         let (mut position, mut redo) = resume(&replay.batches);
         let is_known = |name: &String| primaries.iter().any(|primary| primary.name == *name);
-        if !position.streams.keys().all(is_known) {
+        let has_new_databases = position.db_count < replay.batches.db_count
+            && replay.batches.refusals().contains_key(databases::MISSING);
+        if has_new_databases {
+            progress::note("the target now has more databases: loading a new snapshot");
+        }
+        if has_new_databases || !position.streams.keys().all(is_known) {
             position.streams.clear();
             redo = None;
+        }
+        if position.streams.is_empty() {
+            position.db_count = replay.batches.db_count;
         }
         let now = Instant::now();
         let stream = |primary: &Primary| Stream {
@@ -482,7 +490,7 @@ impl<'s> Follower<'s> {
             self.replay.restart(merges);
         } else if was_loaded {
             self.replay.must_merge(foreign, false)?;
-            self.replay.flush(u16::MAX, primary.slots.as_deref());
+            self.replay.flush(DbSet::ALL, primary.slots.as_deref());
         }
         self.replay.position.servers = self.servers();
         self.replay.position.streams.insert(primary.name, None);

@@ -27,6 +27,9 @@ pub(super) struct Position {
     pub(super) merges: bool,
     /// An AOF was replayed to its end.
     pub(super) is_complete: bool,
+    /// How many databases the target had when the snapshots began.
+    #[serde(default)]
+    pub(super) db_count: u64,
 }
 
 /// The rest of a batch that only some shards applied: the next batch must end exactly there.

@@ -3,11 +3,12 @@
 use std::io::Read;
 
 use anyhow::{Context, Result, bail};
+use base::{Db, DbSet};
 use rdb::{File, Part};
 
 use super::batches::Batches;
 use super::position::Position;
-use super::source::{DATABASES, NO_DATABASE, library_name};
+use super::source::library_name;
 use super::writes::Write;
 use super::{ImportArgs, Side};
 use crate::progress::Progress;
@@ -21,25 +22,28 @@ pub(super) struct Replay<'s> {
     pub(super) tally: Tally,
     /// The only database to import.
     db: Option<u64>,
-    /// A bit for each database that the import fills and may flush.
-    scope: u16,
+    /// The databases that the import fills and may flush.
+    scope: DbSet,
     args: &'s ImportArgs,
     /// The next batch starts the import over.
     restarts: bool,
 }
 
 /// The scope of an import of all databases, or of one.
-pub(super) fn scope_of(db: Option<u64>) -> u16 {
-    db.map_or(u16::MAX, |db| if db < DATABASES { 1 << db } else { 0 })
+pub(super) fn scope_of(db: Option<u64>) -> DbSet {
+    db.map_or(DbSet::ALL, |db| {
+        DbSet::from_iter(Db::among(Db::COUNT_MAX, db))
+    })
 }
 
 impl<'s> Replay<'s> {
     pub(super) fn new(
         batches: Batches<'s>,
         db: Option<u64>,
-        scope: u16,
+        scope: DbSet,
         args: &'s ImportArgs,
     ) -> Replay<'s> {
+        let scope = scope & Db::first(batches.db_count as usize).collect();
         Replay {
             batches,
             position: Position::default(),
@@ -55,12 +59,11 @@ impl<'s> Replay<'s> {
     ///
     /// # Errors
     /// There are such keys, and no flag says what becomes of them.
-    pub(super) fn must_merge(&self, foreign: u16, may_merge: bool) -> Result<bool> {
-        let foreign = foreign & self.scope;
-        if foreign == 0 || self.args.flush {
+    pub(super) fn must_merge(&self, foreign: DbSet, may_merge: bool) -> Result<bool> {
+        let first = (foreign & self.scope).first().map(Db::number);
+        let Some(db) = first.filter(|_| !self.args.flush) else {
             return Ok(false);
-        }
-        let db = foreign.trailing_zeros();
+        };
         if !may_merge {
             bail!(
                 "the source must be loaded again, but database {db} of the target has keys that this import did not \
@@ -82,13 +85,16 @@ impl<'s> Replay<'s> {
     /// Clients have written to the target since. `--flush` does not override that, because the command may have had it all along.
     pub(super) fn check_no_cut_over(&self) -> Result<()> {
         let shards = self.batches.shards.iter();
-        let written = shards.fold(0, |all, it| all | it.written_since_end) & self.scope;
-        if written != 0 && !self.args.force {
+        let written =
+            shards.fold(DbSet::default(), |all, it| all | it.written_since_end) & self.scope;
+        if let Some(db) = written.first()
+            && !self.args.force
+        {
             bail!(
                 "clients have written to database {} of the target since this import ended, or it was resized, and following the source \
                  again would overwrite or delete their data; nothing was imported. If the applications have moved, \
                  the import is complete. Otherwise import into an empty cluster, or add --force",
-                written.trailing_zeros()
+                db.number()
             );
         }
         Ok(())
@@ -106,8 +112,8 @@ impl<'s> Replay<'s> {
     }
 
     /// Deletes the keys of these databases that are in the scope; with a bitmap of `slots`, only those in them.
-    pub(super) fn flush(&mut self, databases: u16, slots: Option<&[u8]>) {
-        for db in (0..DATABASES as u8).filter(|db| (databases & self.scope) >> db & 1 == 1) {
+    pub(super) fn flush(&mut self, databases: DbSet, slots: Option<&[u8]>) {
+        for db in (databases & self.scope).iter().map(Db::number) {
             match slots {
                 Some(slots) => self.batches.push(db, &[b"FLUSHSLOTS", slots]),
                 None => self.batches.push(db, &["FLUSHDB"]),
@@ -145,8 +151,8 @@ impl<'s> Replay<'s> {
                     .batches
                     .refuse("what modules keep beside the keys", name.as_bytes()),
                 Part::Entry(entry) if self.db.is_some_and(|db| db != entry.db) => {}
-                Part::Entry(entry) if entry.db >= DATABASES => {
-                    self.batches.refuse(NO_DATABASE, &entry.key);
+                Part::Entry(entry) if entry.db >= self.batches.db_count => {
+                    self.batches.refuse_database(&entry.key);
                 }
                 Part::Entry(entry) => match entry.value {
                     Err(foreign) => self.batches.refuse(&foreign.to_string(), &entry.key),
@@ -203,7 +209,7 @@ impl<'s> Replay<'s> {
         };
         let is_imported = |db: u64| self.db.is_none_or(|only| only == db);
         match (&name[..], is_imported(from), is_imported(to)) {
-            (b"flushall", ..) => self.flush(u16::MAX, slots),
+            (b"flushall", ..) => self.flush(DbSet::ALL, slots),
             (b"function", ..) => self.function(words),
             (b"script", ..) => self.batches.push(0, words),
             (_, false, false) | (b"copy", true, false) => return Ok(()),
@@ -214,7 +220,7 @@ impl<'s> Replay<'s> {
                 String::from_utf8_lossy(word(0))
             ),
             (b"flushdb", ..) => self.flush(scope_of(Some(*db)), slots),
-            _ if from.max(to) >= DATABASES => self.batches.refuse(NO_DATABASE, word(1)),
+            _ if from.max(to) >= self.batches.db_count => self.batches.refuse_database(word(1)),
             (b"swapdb", ..) => self.batches.push(0, words),
             _ => self.batches.push(from as u8, words),
         }

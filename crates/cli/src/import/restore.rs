@@ -15,8 +15,8 @@ use clap::Args;
 use resp::Value;
 
 use super::files::Files;
-use super::source::{DATABASES, Source};
-use super::{Report, Side, config, copy};
+use super::source::Source;
+use super::{Report, Side, config, copy, databases};
 use crate::admin::{Ended, NodeToAsk, interrupt};
 use crate::backup::{self, Archive, ArchiveArgs, Open, shown};
 use crate::control::Target;
@@ -103,6 +103,7 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
     let settings = select(&files.fields.settings, "settings")?;
     // Applications may have begun to write meanwhile.
     check_target(&target, args)?;
+    let settings = Side::Target.of(config::raise_databases(&target, settings))?;
     let again = format!(
         "run it again with {} --at {}",
         if args.keep { "--keep" } else { "--replace" },
@@ -161,7 +162,7 @@ fn check_target(target: &Target, args: &RestoreArgs) -> Result<()> {
     let stop = AtomicBool::new(false);
     let count = || {
         let (mut link, mut keys) = (Link::new(target, &stop)?, 0);
-        for db in 0..DATABASES {
+        for db in 0..databases::count(&mut link)? {
             match link.call(db, &[b"DBSIZE"])? {
                 Value::Integer(count) => keys += count,
                 _ => bail!("unexpected reply to DBSIZE"),

@@ -22,8 +22,6 @@ use crate::url::{Scheme, Url};
 /// A piece of work has at most so many keys, and values of about so many bytes.
 const PIECE_KEYS: usize = 500;
 const PIECE_BYTES: usize = 1 << 20;
-pub(super) const DATABASES: u64 = 16;
-pub(super) const NO_DATABASE: &str = "keys of databases that the target does not have";
 
 /// A piece of what is to be done.
 pub(crate) enum Work {
@@ -94,10 +92,7 @@ impl Server {
     fn open(target: Target, db: Option<u64>) -> Result<Server> {
         let mut control = Control::connect(&target)?;
         Ok(Server {
-            keys: databases(&mut control, db)?
-                .iter()
-                .map(|(_, keys)| keys)
-                .sum(),
+            keys: databases(&target, db)?.iter().map(|(_, keys)| keys).sum(),
             state: ServerState::of(&mut control)?,
             target,
         })
@@ -257,7 +252,7 @@ impl Source {
                     let mut link = Link::new(target, stop)?;
                     read_libraries(&mut link, target, *once, &mut libraries, &pieces)?;
                     // Listed only now: a server that was still loading had not shown all of them.
-                    for (db, _) in databases(&mut Control::connect(target)?, *db)? {
+                    for (db, _) in databases(target, *db)? {
                         scan(&mut link, target, db, *once, |keys| {
                             read += keys.len() as u64;
                             pieces.hand_out(
@@ -380,12 +375,13 @@ pub(super) fn library_name(code: &[u8]) -> &[u8] {
         .unwrap_or(line)
 }
 
-/// The databases that have keys, and how many; or only that one. A node of Piccolo counts what it has itself, which may be nothing, and
-/// the first key of a database may come any time: there all are read.
-pub(super) fn databases(control: &mut Control, wanted: Option<u64>) -> Result<Vec<(u64, u64)>> {
-    let mut databases = Vec::new();
+/// The databases that have keys, and how many; or only that one. Of Piccolo all are read: a released node
+/// counts only its own replicas in `INFO`.
+pub(super) fn databases(server: &Target, wanted: Option<u64>) -> Result<Vec<(u64, u64)>> {
+    let (mut control, mut databases) = (Control::connect(server)?, Vec::new());
     if control.info("piccolo")?.contains_key("piccolo_version") {
-        for db in (0..DATABASES).filter(|db| wanted.is_none_or(|only| only == *db)) {
+        let count = super::databases::count(&mut Link::new(server, &AtomicBool::new(false))?)?;
+        for db in (0..count).filter(|db| wanted.is_none_or(|only| only == *db)) {
             control.call(&[b"SELECT", db.to_string().as_bytes()])?;
             let Value::Integer(keys) = control.call(&[b"DBSIZE"])? else {
                 bail!("the reply to DBSIZE is not an integer");

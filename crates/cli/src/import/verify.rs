@@ -21,9 +21,9 @@ use super::content::Content;
 use super::files::Files;
 use super::follow::import_name;
 use super::redis_cluster::Primary;
-use super::source::{self, DATABASES};
+use super::{databases, source};
 use crate::bench::thousands;
-use crate::control::{Control, Target, fields, refused};
+use crate::control::{Target, fields, refused};
 use crate::link::{Link, Patience, may_pass};
 use crate::progress::{self, Status};
 use crate::tally::{Several, Tally};
@@ -271,7 +271,7 @@ fn scan(
     let stop = AtomicBool::new(false);
     let mut all = || {
         let mut link = Link::new(server, &stop)?;
-        for (db, _) in source::databases(&mut Control::connect(server)?, only)? {
+        for (db, _) in source::databases(server, only)? {
             let mut taken = Ok(());
             source::scan(&mut link, server, db, false, |keys| {
                 taken = take(db, keys);
@@ -288,6 +288,8 @@ struct Verifier<'s, 'r> {
     primaries: &'s [Primary],
     sources: Vec<Reader<'s>>,
     target: Reader<'s>,
+    /// How many databases the target has.
+    db_count: u64,
     reach: Option<Reach<'r>>,
     /// The import that another process is running.
     importer: Option<Batches<'s>>,
@@ -317,10 +319,13 @@ pub(super) fn servers(
     let sources = primaries
         .iter()
         .map(|primary| Reader::new(Side::Source, &primary.target, &stop));
+    let sources = sources.collect::<Result<_>>()?;
+    let mut reader = Reader::new(Side::Target, target, &stop)?;
     let mut verifier = Verifier {
         primaries,
-        sources: sources.collect::<Result<_>>()?,
-        target: Reader::new(Side::Target, target, &stop)?,
+        sources,
+        db_count: Side::Target.of(databases::count(&mut reader.link))?,
+        target: reader,
         reach,
         importer: importer.flatten().filter(is_running),
         page_keys: 16,
@@ -379,7 +384,7 @@ impl Verifier<'_, '_> {
     }
 
     fn compare(&mut self, index: usize, db: u64, mut keys: &[Vec<u8>]) -> Result<()> {
-        if db >= DATABASES {
+        if db >= self.db_count {
             keys.iter()
                 .for_each(|key| self.comparison.add(MISSING, key));
             return Ok(());
@@ -503,6 +508,7 @@ pub(super) fn file(files: &Files, target: &Target) -> Result<Comparison> {
     }
     let stop = AtomicBool::new(false);
     let mut reader = Reader::new(Side::Target, target, &stop)?;
+    let db_count = Side::Target.of(databases::count(&mut reader.link))?;
     let (mut comparison, mut libraries) = (Comparison::default(), BTreeSet::new());
     // The file cannot be asked for a key, so extra keys are only counted.
     let mut extra = 0_u64;
@@ -521,7 +527,7 @@ pub(super) fn file(files: &Files, target: &Target) -> Result<Comparison> {
             source::Piece::Work(source::Work::Entries { db, entries }) => {
                 let keys: Vec<_> = entries.iter().map(|entry| entry.key.clone()).collect();
                 let start = Instant::now();
-                let found = match db < DATABASES {
+                let found = match db < db_count {
                     true => reader.read(db, &keys, false)?.found,
                     false => keys.iter().map(|_| None).collect(),
                 };

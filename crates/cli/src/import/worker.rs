@@ -9,9 +9,9 @@ use anyhow::{Result, anyhow, bail};
 use resp::Value;
 use resp::client::request;
 
-use super::source::{NO_DATABASE, Server, Work};
+use super::source::{Server, Work};
 use super::verify::{Found, Reader, now_millis};
-use super::{News, Side};
+use super::{News, Side, databases};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
 use crate::tally::Tally;
@@ -57,20 +57,6 @@ pub(super) struct Worker<'s> {
     databases: u64,
 }
 
-/// How many databases a server has; 16 where it does not tell, as they are by default.
-fn databases(link: &mut Link<'_>) -> Result<u64> {
-    let mut bytes = Vec::new();
-    request(&mut bytes, &[b"CONFIG", b"GET", b"databases"]);
-    let told = match link.ask(0, &bytes, 1)?.replies.pop() {
-        Some(Value::Array(pair)) => match pair.last() {
-            Some(Value::Bulk(digits)) => std::str::from_utf8(digits)?.parse().ok(),
-            _ => None,
-        },
-        _ => None,
-    };
-    Ok(told.unwrap_or(16))
-}
-
 /// What becomes of a refusal.
 enum Verdict {
     /// The same may be taken later. If `in_doubt`, it may have been taken now.
@@ -101,7 +87,7 @@ impl<'s> Worker<'s> {
     ) -> Result<Worker<'s>> {
         let mut link = Link::new(target, stop)?;
         Ok(Worker {
-            databases: databases(&mut link)?,
+            databases: databases::count(&mut link)?,
             target: link,
             address: target,
             sources,
@@ -135,11 +121,12 @@ impl<'s> Worker<'s> {
     fn take(&mut self, work: Work, tally: &mut Tally) -> Result<()> {
         match work {
             Work::Names { db, keys, .. } if db >= self.databases => {
-                keys.iter().for_each(|key| tally.refuse(NO_DATABASE, key));
+                keys.iter()
+                    .for_each(|key| tally.refuse(databases::warn_of_missing(self.databases), key));
             }
             Work::Entries { db, entries } if db >= self.databases => {
                 let keys = entries.iter().map(|entry| &entry.key);
-                keys.for_each(|key| tally.refuse(NO_DATABASE, key));
+                keys.for_each(|key| tally.refuse(databases::warn_of_missing(self.databases), key));
             }
             Work::Names {
                 server,

@@ -3,7 +3,7 @@
 use base::{Db, DbSet, Feature};
 use keyspace::{Holder, Locks, Mode, ShardState, TransactionId};
 
-use super::{EXPECT, Halt, owner, runs_script, work};
+use super::{EXPECT, Halt, extra_dbs, owner, runs_script, work};
 use crate::blocking::{ENDS, TAKE};
 use crate::import::IMPORT;
 use crate::spec::{Flags, Role, Spec, Traits};
@@ -33,7 +33,7 @@ pub(crate) fn keys_of<'a>(
 ) -> impl Iterator<Item = (Db, &'a [u8])> + use<'a> {
     let mut dbs = DbSet::from_iter([db]);
     if spec.has(Traits::OTHER_DB) {
-        dbs.extend(Db::standard());
+        dbs.extend(Db::standard().chain(extra_dbs::named(spec, args).map(|(_, db)| db)));
     }
     spec.key_positions(args)
         .flat_map(move |key| dbs.iter().map(move |db| (db, args[key])))

@@ -303,6 +303,9 @@ impl Proposal {
         let claim = self.work.claim();
         self.validate(state, &claim, state.stamp())?;
         if claim.covers(None, Mode::Exclusive) {
+            if super::extra_dbs::is_behind(state, &self.work.ops) {
+                return Err(Outcome::Conflict);
+            }
             crate::import::atomic::vote(state, &self.work.ops).map_err(Outcome::Refused)?;
         }
         match growth::of_staged(state, &self.work.ops) {

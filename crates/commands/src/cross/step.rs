@@ -623,9 +623,9 @@ impl<'k> Speculation<'k> {
         self.is_rolled_back && scripts::watch::is_interrupted(reply)
     }
 
-    /// Whether no earlier step has made a call; to be asked before the first one.
-    pub(crate) fn is_first(&self) -> bool {
-        self.replayed.is_empty()
+    /// Whether calls of earlier steps remain to be repeated.
+    pub(crate) fn is_replaying(&self) -> bool {
+        !self.replayed.is_empty()
     }
 
     /// Whether an earlier command of the transaction may have changed the script cache.
@@ -657,6 +657,13 @@ impl<'k> Speculation<'k> {
         args: &[&[u8]],
     ) -> Result<Reply<'static>, Stop> {
         if let Some(args) = geo::with_one_destination(&command.spec, args) {
+            return self.call(command, db, &args);
+        }
+        // Nodes of format 2, which copies no parts, expect the call as it was made.
+        if self.copies_parts
+            && let Some(args) =
+                super::without_missing_dbs(&command.spec, args, || self.base.db_count())
+        {
             return self.call(command, db, &args);
         }
         if command.spec.split == Split::ByCursor {
@@ -829,7 +836,9 @@ impl<'k> Speculation<'k> {
             || spans_keyspace(&command.spec) && !owner::is_true(base, &belief(self.slots, shard));
         let work = self.work.entry(shard).or_default();
         work.reads_all |= spans_keyspace(&command.spec);
-        for (db, key) in keys_of(&command.spec, context.db, args) {
+        // Nodes of format 2 cannot decode a read in an extra database.
+        let exists = |db: Db| db == context.db || usize::from(db.number()) < base.db_count();
+        for (db, key) in keys_of(&command.spec, context.db, args).filter(|(db, _)| exists(*db)) {
             work.reads.entry((db, key.to_vec())).or_insert_with(|| {
                 self.bytes.0 += key.len() + READ_BYTES;
                 self.base.version_as_of(db, key, self.time)

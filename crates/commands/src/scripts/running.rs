@@ -590,7 +590,12 @@ impl<'k> Running<'k> {
                     .and_then(|text| text.parse().ok());
                 match number.map(|number: u8| Db::among(self.state().db_count(), number)) {
                     Some(Some(db)) => self.context.db = db,
-                    Some(None) => return Err("ERR DB index is out of range".into()),
+                    Some(None) => {
+                        if let Some(speculated) = self.speculated {
+                            speculated.has_missed_db.set(true);
+                        }
+                        return Err("ERR DB index is out of range".into());
+                    }
                     None => return Err("ERR value is not an integer or out of range".into()),
                 }
                 Reply::Ok

@@ -54,6 +54,8 @@ pub(super) struct Speculated {
     pub(super) is_halted: Cell<bool>,
     /// Its staged writes must be dropped.
     pub(super) is_rolled_back: Cell<bool>,
+    /// A `SELECT` was out of range.
+    pub(super) has_missed_db: Cell<bool>,
     /// Its state, if it can be resumed.
     suspended: Cell<Option<Box<Resumable>>>,
 }
@@ -170,7 +172,7 @@ pub(crate) fn speculate(
     let is_new = !is_function
         && !is_read
         && first == base.slots.shard()
-        && run.is_first()
+        && !run.is_replaying()
         && (run.follows_script_command() || base.scripts.get(&sha1(&text)).is_none());
     if is_new && check(sha1(&text), &text, true).is_ok() {
         run.stage_unrecorded(first, &CACHE, db, &[b"cache", &text]);
@@ -294,6 +296,11 @@ fn drive(
         }
     }
     if !speculated.is_halted.get() {
+        // It came further at a shard that already has more databases.
+        if speculated.has_missed_db.get() && !speculated.is_rolled_back.get() && run.is_replaying()
+        {
+            return Err(Stop::Diverged);
+        }
         run.trace = speculated.trace.encode();
         return Ok(reply);
     }

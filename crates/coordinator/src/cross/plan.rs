@@ -213,8 +213,11 @@ impl Plan {
                 }
                 _ => {}
             }
-            if let Some(route) = cross::route(spec, &call.args, &context.slots) {
-                let (parts, gather) = cross::parts_of(route, &call.args);
+            let failing = cross::without_missing_dbs(spec, &call.args, || context.host.db_count())
+                .filter(|_| has(context, Feature::ExtraDatabases));
+            let args = failing.as_deref().unwrap_or(&call.args);
+            if let Some(route) = cross::route(spec, args, &context.slots) {
+                let (parts, gather) = cross::parts_of(route, args);
                 let parts = parts.into_iter().map(|part| {
                     let position =
                         self.work_mut(part.shard)

@@ -47,7 +47,7 @@ proptest! {
         }
         model.assert_shown_by(&keyspace);
         let now = model.stamp;
-        for db in Db::standard() {
+        for db in Db::standard().chain([62, 255].map(Db::new)) {
             let live: BTreeSet<Vec<u8>> = model
                 .map
                 .iter()

@@ -35,6 +35,42 @@ fn each_key_is_hashed_once_whatever_the_step_size_and_the_history() {
 }
 
 #[test]
+fn extra_databases_are_hashed_and_loaded_with_their_marks() {
+    let [flushed, empty, swapped, last] = [16, 30, 62, 255].map(Db::new);
+    let mut state = ShardState::new(1);
+    state.change_import(b"name", |state, import| {
+        for db in [flushed, empty, swapped] {
+            state.set(db, b"key", b"value", Expiry::Clear);
+        }
+        drop(state.flush_db(flushed));
+        state.remove(empty, b"key");
+        state.swap_dbs(swapped, last);
+        import.restart(state, true);
+    });
+    let mut loaded = load(&whole_snapshot(&mut state), 1000).expect("it is whole");
+    assert_eq!(Vec::from_iter(loaded.dbs()), [last]);
+    assert_eq!(loaded.versions.marks(flushed), (1, 1));
+    assert!(loaded.is_at(last, b"key", state.version(last, b"key", Timestamp::ZERO)));
+    let import = loaded.imports.get(b"name", &loaded);
+    assert_eq!(Vec::from_iter(import.foreign.iter()), [last]);
+    assert_eq!(import, state.imports.get(b"name", &state));
+    // Only one of the two still has tables for the empty databases.
+    for state in [&mut state, &mut loaded] {
+        state.set(last, b"key", b"same", Expiry::Clear);
+    }
+    assert_eq!(
+        digest(&mut loaded, 1, |_| {}),
+        digest(&mut state, 1, |_| {})
+    );
+    state.set(last, b"key", b"one", Expiry::Clear);
+    loaded.set(last, b"key", b"two", Expiry::Clear);
+    assert_ne!(
+        digest(&mut loaded, 1, |_| {}),
+        digest(&mut state, 1, |_| {})
+    );
+}
+
+#[test]
 fn a_large_collection_takes_several_steps_and_is_hashed_as_it_was() {
     let mut keyspace = ShardState::new(1);
     fill_hash(&mut keyspace, b"large", 3000, &[b'v'; 100]);

@@ -116,7 +116,7 @@ impl Model {
     /// What a keyspace shows of itself before `now`, the beginning of time.
     pub(super) fn of(keyspace: &ShardState) -> Model {
         let mut map = BTreeMap::new();
-        for db in Db::standard() {
+        for db in Db::first(Db::COUNT_MAX) {
             keyspace.for_each(db, Timestamp::ZERO, &mut |entry| {
                 let old = map.insert((db, entry.key().to_vec()), Value::of(keyspace, db, entry));
                 assert!(old.is_none(), "a walk visits each key once");
@@ -391,7 +391,7 @@ impl Model {
     pub(super) fn assert_shown_by(&self, keyspace: &ShardState) {
         keyspace.check();
         assert_eq!(&Model::of(keyspace), self);
-        for db in Db::standard() {
+        for db in Db::first(Db::COUNT_MAX) {
             let of_db = || self.map.iter().filter(|((of, _), _)| *of == db);
             let expiring = of_db()
                 .filter(|(_, value)| value.expires_at.is_some())

@@ -111,7 +111,8 @@ pub(super) fn field() -> impl Strategy<Value = Field> {
 }
 
 fn db() -> impl Strategy<Value = Db> {
-    prop_oneof![4 => Just(0), 2 => Just(1), 1 => 0..16_u8].prop_map(Db::new)
+    prop_oneof![4 => Just(0), 2 => Just(1), 1 => 0..16_u8, 1 => Just(62), 1 => Just(255)]
+        .prop_map(Db::new)
 }
 
 fn bytes() -> impl Strategy<Value = Bytes> {

@@ -1,4 +1,6 @@
-//! How large a collection may be and still be packed, and the budgets of scripts.
+//! How large a collection may be and still be packed, the budgets of scripts, and the number of databases.
+
+use base::Db;
 
 use crate::settings::Settings;
 use crate::types::stream_log::Idmp;
@@ -39,6 +41,8 @@ pub struct Limits {
     pub script_max_steps: u64,
     /// `script-max-memory`: bytes of Lua values.
     pub script_max_memory: usize,
+    /// `databases`. It never falls.
+    pub databases: usize,
 }
 
 impl Limits {
@@ -47,7 +51,7 @@ impl Limits {
     pub(crate) const PACKED_ELEMENTS_MAX: usize = 16 << 10;
 
     /// What the settings say, and the defaults where they say nothing.
-    pub(crate) fn of(settings: &Settings) -> Limits {
+    pub fn of(settings: &Settings) -> Limits {
         let mut limits = Limits::default();
         for (name, text) in settings.without_users() {
             let number = std::str::from_utf8(text).ok();
@@ -83,6 +87,7 @@ impl Limits {
             "hll-sparse-max-bytes" => self.hll_sparse_max_bytes = size,
             "script-max-steps" => self.script_max_steps = number.unsigned_abs(),
             "script-max-memory" => self.script_max_memory = size,
+            "databases" => self.databases = size.clamp(Db::COUNT_MIN, Db::COUNT_MAX),
             _ => return false,
         }
         true
@@ -108,6 +113,7 @@ impl Default for Limits {
             hll_sparse_max_bytes: 3000,
             script_max_steps: 3_000_000_000,
             script_max_memory: 1 << 30,
+            databases: Db::COUNT_MIN,
         }
     }
 }

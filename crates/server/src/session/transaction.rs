@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use commands::{Flags, Reply, Role, Spec, Traits};
+use commands::{DB_OUT_OF_RANGE, Flags, Reply, Role, Spec, Traits};
 use coordinator::pubsub::Receipts;
 use coordinator::{LocalCall, Taken};
 
@@ -192,9 +192,13 @@ impl Taking<'_> {
         if let Some(refusal) = session.refusal_to_queue(spec, args) {
             return self.refuse(session, refusal);
         }
-        let selects = (spec.role == Role::Select)
-            .then(|| selected(args[1]).ok())
-            .flatten();
+        let selects = (spec.role == Role::Select).then(|| selected(session, args[1]));
+        let args = match &selects {
+            // The next commands are queued for the old database, so it must fail even if `databases` is raised before EXEC.
+            Some(Err(refusal)) if *refusal == DB_OUT_OF_RANGE => &[args[0], commands::cross::NO_DB],
+            _ => args,
+        };
+        let selects = selects.and_then(Result::ok);
         let messages = session.state.queued_messages();
         let taken = self
             .round

@@ -125,7 +125,10 @@ impl InitialSettings {
             let (mut changes, mut deferred) = (Changes::new(), None);
             for (&name, value) in missing {
                 if format1::fixed_setting(name, store.format()).is_some() {
-                    deferred = Some(format!("{name} is fixed while the cluster uses format 1"));
+                    deferred = Some(format!(
+                        "{name} is fixed while the cluster uses format {}",
+                        store.format()
+                    ));
                 } else if let Err(why) = format1::check_setting(name, value, store.format()) {
                     deferred = Some(why);
                 } else {

@@ -138,6 +138,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("cluster-require-full-coverage", "yes", Form::YesNo).idle(SLOTS),
     setting("crash-log-enabled", "yes", Form::YesNo).idle(PROCESS),
     setting("crash-memcheck-enabled", "yes", Form::YesNo).idle(PROCESS),
+    setting("databases", "16", Form::Number(16, 256))
+        .says("The number of databases, from 16 to 256. It can only be raised, and only once the cluster uses format 3."),
     setting("dynamic-hz", "yes", Form::YesNo).idle(EXPIRY),
     setting("hash-max-listpack-entries", "512", COUNT).formerly("hash-max-ziplist-entries")
         .says("Maximum number of fields in a packed hash."),

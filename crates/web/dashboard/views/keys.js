@@ -54,6 +54,10 @@ function create(db, onCreated) {
 /** @returns {import('../dom.js').View} */
 export function keys() {
   const db = select('Database', Array.from({ length: DATABASES }, (_, number) => [String(number), `db${number}`]));
+  // A user who may not read settings gets only those.
+  call(['CONFIG', 'GET', 'databases']).then(([, count]) => {
+    while (db.length < Number(show(count))) db.append(h('option', { value: String(db.length) }, `db${db.length}`));
+  }, () => undefined);
   const type = select('Type filter', [['', 'All types'], ...TYPES]);
   const pattern = h('input', { type: 'search', class: 'grow', placeholder: 'Text, or a pattern such as user:*' });
   pattern.ariaLabel = 'Pattern';

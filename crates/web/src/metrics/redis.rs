@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use base::{Db, DbSet};
 use server::{Server, Statistics};
 
 use super::exposition::Exposition;
@@ -121,9 +122,13 @@ pub(super) fn write(out: &mut Exposition, server: &Server) {
             },
         );
     }
+    let filled = info
+        .keys()
+        .filter_map(|field| field.strip_prefix("db")?.parse().ok());
+    let dbs: DbSet = Db::standard().chain(filled.map(Db::new)).collect();
     for (key, divisor, name, help) in DB_PARTS {
         out.family(name, help);
-        for db in base::Db::standard().map(|db| format!("db{}", db.number())) {
+        for db in dbs.iter().map(|db| format!("db{}", db.number())) {
             out.sample(
                 &[("db", &db)],
                 info.get(&*db).map_or(0.0, |parts| part(parts, key)) / divisor,

@@ -5,6 +5,7 @@ pub(super) mod parameters;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use commands::settings::check_db_count;
 use commands::{Reply, Role, Spec, Traits, glob};
 use coordinator::settings::{Changes, UserChange, change};
 use coordinator::{Replicas, refusals};
@@ -281,14 +282,19 @@ impl Configure {
                 if setting.form.read(value)? == known.value(shared) {
                     return Ok(());
                 }
-                return Err(
-                    "it is fixed while the cluster uses format 1; upgrade all nodes first".into(),
-                );
+                return Err(format!(
+                    "it is fixed while the cluster uses format {format}; upgrade all nodes first"
+                ));
             }
             Known::Cluster(setting) => {
                 if value != HIDDEN.as_bytes() || known.value(shared) != HIDDEN {
                     let text = setting.form.read(value)?;
                     format1::check_setting(setting.name, &text, format)?;
+                    check_db_count(
+                        setting.name,
+                        Some(text.as_bytes()),
+                        shared.settings.db_count(),
+                    )?;
                     // A copy of all settings can be set again.
                     if text != known.value(shared) {
                         check_protection(setting.name, &text, shared.cluster().voters)?;

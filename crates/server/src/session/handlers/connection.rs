@@ -1,7 +1,7 @@
 //! Commands about the connection itself: PING, ECHO, SELECT, QUIT, RESET.
 
 use base::Db;
-use commands::{Categories, Flags, Reply, Role, Spec, Traits};
+use commands::{Categories, DB_OUT_OF_RANGE, Flags, Reply, Role, Spec, Traits};
 
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, bulk, parse_integer, refusal};
@@ -115,7 +115,7 @@ fn echo(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
 }
 
 fn select(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
-    match selected(args[1]) {
+    match selected(session, args[1]) {
         Ok(db) => {
             session.state.db = db;
             Reply::Ok
@@ -128,14 +128,14 @@ fn select(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
 ///
 /// # Errors
 /// Its refusal.
-pub(crate) fn selected(arg: &[u8]) -> Result<Db, Reply<'static>> {
+pub(crate) fn selected(session: &Session, arg: &[u8]) -> Result<Db, Reply<'static>> {
     let number = parse_integer(arg).ok_or(NOT_AN_INTEGER)?;
     if i32::try_from(number).is_err() {
         return Err(refusal(
             "ERR value is out of range, value must between -2147483648 and 2147483647",
         ));
     }
-    Db::among(Db::COUNT_MIN, number).ok_or(refusal("ERR DB index is out of range"))
+    Db::among(session.shared.settings.db_count(), number).ok_or(DB_OUT_OF_RANGE)
 }
 
 fn quit(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {

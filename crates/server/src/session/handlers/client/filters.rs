@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
-use base::Db;
 use commands::Reply;
 
 use super::list::{capabilities, flags, node_name};
@@ -63,6 +62,7 @@ impl<'a> Filters<'a> {
     pub(super) fn parse(
         action: Action,
         mut options: &[&'a [u8]],
+        db_count: usize,
     ) -> Result<Filters<'a>, Reply<'static>> {
         let mut filters = Filters {
             all: Vec::new(),
@@ -108,7 +108,11 @@ impl<'a> Filters<'a> {
                 b"lib-name" => Filter::LibraryName(value),
                 b"lib-ver" => Filter::LibraryVersion(value),
                 b"node" => Filter::Node(value),
-                b"db" => Filter::Db(db(value, if is_negated { "NOT-DB" } else { "DB" })?),
+                b"db" => Filter::Db(db(
+                    value,
+                    if is_negated { "NOT-DB" } else { "DB" },
+                    db_count,
+                )?),
                 b"flags" => Filter::Flags(letters(value, FLAGS, "flags", is_negated)?),
                 b"capa" => Filter::Capabilities(letters(value, b"r", "capa", is_negated)?),
                 _ if is_negated => return Err(unknown),
@@ -237,8 +241,8 @@ fn seconds(value: &[u8], option: &str) -> Result<u64, Reply<'static>> {
     }
 }
 
-fn db(value: &[u8], option: &str) -> Result<i64, Reply<'static>> {
-    let (number, last) = (integer(value, option)?, Db::COUNT_MIN as i64 - 1);
+fn db(value: &[u8], option: &str, count: usize) -> Result<i64, Reply<'static>> {
+    let (number, last) = (integer(value, option)?, count as i64 - 1);
     match (0..=last).contains(&number) {
         true => Ok(number),
         false => Err(Reply::error(format_args!(

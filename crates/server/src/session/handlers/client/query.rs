@@ -73,7 +73,7 @@ fn parse<'a>(
     args: &[&'a [u8]],
     session: &Session,
 ) -> Result<Filters<'a>, Reply<'static>> {
-    let filters = Filters::parse(action, &args[2..])?;
+    let filters = Filters::parse(action, &args[2..], session.shared.settings.db_count())?;
     filters.check_users(&session.shared)?;
     Ok(filters)
 }
@@ -99,7 +99,7 @@ pub(crate) fn answer_clients(args: &[&[u8]], shared: &Shared) -> Vec<u8> {
         [name, options @ ..] if is(name, "kill") && !options.is_empty() => (Action::Kill, options),
         _ => return Vec::new(),
     };
-    let Ok(filters) = Filters::parse(action, options) else {
+    let Ok(filters) = Filters::parse(action, options, base::Db::COUNT_MAX) else {
         let text = format!(
             "ERR node {} does not know these filters; upgrade it",
             node_name(shared)

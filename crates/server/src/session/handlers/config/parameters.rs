@@ -2,7 +2,6 @@
 
 use std::str::FromStr;
 
-use base::Db;
 use resp::Limits;
 use runtime::Fsync;
 
@@ -87,11 +86,6 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
         name: "daemonize",
         get: |_| "no".into(),
         set: Set::Never("can't set immutable config: a node runs in the foreground"),
-    },
-    Parameter {
-        name: "databases",
-        get: |_| Db::COUNT_MIN.to_string(),
-        set: Set::Never("the number of databases is fixed"),
     },
     Parameter {
         name: "io-threads",
