@@ -6,7 +6,7 @@ import pytest
 import redis
 
 from support.certificates import connect
-from support.resp import Connection, ReplyError, command
+from support.resp import Closed, Connection, ReplyError, command
 from support.waiting import wait_until
 
 
@@ -79,7 +79,9 @@ def test_a_node_is_a_replica_only_to_a_host_that_it_was_listed_to(make_cluster, 
 
     wait_until(lambda: master(connections[0]), "a master")
     assert roles() == [b"master"] * 3
-    wait_until(lambda: listed(connections[0], "REPLICAS") and roles() == [b"master", b"slave", b"slave"], "two replicas")
+    wait_until(
+        lambda: listed(connections[0], "REPLICAS") and roles() == [b"master", b"slave", b"slave"], "two replicas"
+    )
     assert [connection.call("INCR", "n") for connection in connections] == [1, 2, 3]
 
 
@@ -165,6 +167,29 @@ def test_a_node_without_quorum_disconnects_only_sentinel_clients(make_cluster, k
     assert master(monitoring) is None
     assert "o_down" in fields(monitoring.call("SENTINEL", "MASTER", "mymaster"))["flags"]
     assert b"no_quorum" in monitoring.call("PICCOLO", "STATUS")
+
+
+def test_a_cut_off_node_closes_the_connection_of_a_lookup(make_cluster, keep):
+    """After a null, Predis would never ask another node."""
+    cluster = make_cluster(3, redis__sentinel_port=0).start()
+    node, *others = cluster.nodes
+    kept = keep(Connection(node.bound("sentinel")))
+    for other in others:
+        other.kill()
+    with pytest.raises(Closed):
+        wait_until(lambda: master(kept) and False, "the connection is closed", 30, 0.05)
+    for port in ("redis", "sentinel"):
+        connection = keep(Connection(node.bound(port)))
+        connection.send(command("PING") + command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"))
+        assert connection.closed() == b"+PONG\r\n"
+
+
+def test_the_idle_timeout_spares_the_connection_of_a_lookup(node, keep):
+    sentinel, ordinary = keep(node.connect()), keep(node.connect())
+    wait_until(lambda: master(sentinel), "a master")
+    ordinary.call("CONFIG", "SET", "timeout", 1)
+    assert ordinary.closed() == b""
+    assert master(sentinel) == node.redis_address
 
 
 def test_an_upgraded_node_names_itself_among_format_1_nodes(make_cluster, released, keep):

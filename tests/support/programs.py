@@ -63,6 +63,10 @@ class Programs:
     def node_that_serves(self, command):
         def serves(node):
             with node.connect() as connection:
-                return f" cmd={command} ".encode() in connection.call("CLIENT", "LIST")
+                # The list covers all nodes. The upper bits of an id identify the node.
+                ids = re.findall(
+                    rf"^id=(\d+) .* cmd={command} ", connection.call("CLIENT", "LIST").decode(), re.MULTILINE
+                )
+                return connection.call("CLIENT", "ID") >> 32 in {int(it) >> 32 for it in ids}
 
         return wait_until(lambda: next(filter(serves, self.cluster.nodes), None), f"a node serves {command}")

@@ -10,6 +10,7 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use base::NodeId;
@@ -47,6 +48,8 @@ pub struct Discovery {
     nodes: BTreeMap<NodeId, Announcement>,
     leader: Option<NodeId>,
     down_since: Option<Duration>,
+    is_running: bool,
+    reaches_majority: bool,
     /// By [`Transport`].
     published: [Published; 2],
 }
@@ -81,6 +84,8 @@ impl Discovery {
             nodes: [(node, own)].into(),
             leader: None,
             down_since: None,
+            is_running: false,
+            reaches_majority: false,
             published: Default::default(),
         }
     }
@@ -119,6 +124,8 @@ impl Discovery {
         self.nodes
             .retain(|node, _| *node == self.own || seen.reachable.contains(node));
         self.leader = seen.leaders.first().copied().flatten();
+        self.is_running = seen.is_running;
+        self.reaches_majority = (1..2 * seen.reachable.len()).contains(&seen.members);
         let health = self.health(seen);
         self.nodes
             .entry(self.own)
@@ -148,6 +155,24 @@ impl Discovery {
     pub fn is_cut_off(&self, now: Duration) -> bool {
         self.down_since
             .is_some_and(|since| now >= since + self.election)
+    }
+
+    /// Whether a lookup that finds no master ends the connection. Predis asks its next Sentinel only then, and never returns, so
+    /// a node keeps it through a short outage, and through one that most nodes share.
+    pub fn turns_lookups_away(&self, now: Duration) -> bool {
+        !self.is_running || self.is_cut_off(now) && !self.reaches_majority
+    }
+
+    /// The master, if this node was listed as its replica to a client on `host`.
+    pub fn listed_under(
+        &self,
+        referrals: &Referrals,
+        host: IpAddr,
+        transport: Transport,
+        now: Duration,
+    ) -> Option<&Announcement> {
+        self.master(transport)
+            .filter(|it| it.node != self.own && referrals.expects_replica(host, now))
     }
 
     /// The node to name: among the healthiest, the leader of shard 0, else the last published master, else the lowest id.

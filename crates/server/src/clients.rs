@@ -66,6 +66,10 @@ pub(crate) struct Flags {
     pub(crate) encrypted: Flag,
     /// It found this node by Sentinel discovery.
     pub(crate) referred: Flag,
+    /// It has asked this node as a Sentinel.
+    pub(crate) looks_up: Flag,
+    /// It has sent `INFO`, so it may be monitoring this very node.
+    pub(crate) inspects: Flag,
     pub(crate) on_cluster_port: Flag,
     /// It has lost its access: the commands that it has already sent do not run.
     pub(crate) revoked: Flag,

@@ -429,6 +429,13 @@ impl Serving<'_, '_, '_> {
             );
             return Ok(Some(Box::pin(reply).await));
         }
+        if let Asked::Sentinel(lookup) = asked {
+            let reply = Box::pin(lookup.carry_out(self.server)).await;
+            if session.is_turned_away(&reply) {
+                return self.close_after(output, CUT_OFF).await.map(|_| None);
+            }
+            return Ok(Some(reply));
+        }
         let blocks = matches!(asked, Asked::Replicas(_));
         let stops = matches!(asked, Asked::Shutdown(_));
         if (blocks || stops) && !output.is_empty() {

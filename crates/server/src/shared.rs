@@ -306,6 +306,8 @@ impl Shared {
         for client in self.clients.list() {
             let waits = client.is_blocked()
                 || client.flags.monitoring.get()
+                // Predis never returns to a Sentinel that has closed its connection.
+|| client.flags.looks_up.get()
                 || client.subscriptions() != [0; 3];
             if now.since(client.active()).as_secs() > seconds && !waits {
                 client.kill();

@@ -35,7 +35,7 @@ impl Referrals {
     }
 
     /// Whether a client on `host` takes this node for a replica, unless it is the master.
-    pub fn expects_replica(&self, host: IpAddr, now: Duration) -> bool {
+    pub(super) fn expects_replica(&self, host: IpAddr, now: Duration) -> bool {
         self.is_recent(host, now) && self.hosts[&self.key(host)].1
     }
 

@@ -155,6 +155,17 @@ fn one_unavailable_shard_moves_clients_only_if_another_node_may_do_better() {
 }
 
 #[test]
+fn only_a_lasting_minority_turns_lookups_away() {
+    for (reachable, turns_away) in [(&[2][..], true), (&[1, 2], false)] {
+        let mut discovery = discovery(Health::Down);
+        assert!(discovery.turns_lookups_away(at(0)), "it is loading");
+        discovery.observe(at(0), &seen(false, None, reachable));
+        assert!(!discovery.turns_lookups_away(at(0)));
+        assert_eq!(discovery.turns_lookups_away(at(1)), turns_away);
+    }
+}
+
+#[test]
 fn a_referral_covers_one_host_for_a_while() {
     let (host, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
     for is_behind_nat in [false, true] {

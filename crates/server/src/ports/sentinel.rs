@@ -89,13 +89,11 @@ impl Sentinel {
         self.referrals().add_reader(host, SystemClock.monotonic());
     }
 
-    /// The master, if this node was listed as its replica to a client on `host`.
+    /// See [`Discovery::listed_under`].
     pub(crate) fn listed_under(&self, host: IpAddr, transport: Transport) -> Option<Announcement> {
-        let is_listed = self
-            .referrals()
-            .expects_replica(host, SystemClock.monotonic());
-        let master = is_listed.then(|| self.observe().master(transport).cloned())?;
-        master.filter(|it| it.node != self.store.config().node)
+        self.observe()
+            .listed_under(&self.referrals(), host, transport, SystemClock.monotonic())
+            .cloned()
     }
 
     pub(crate) fn is_cut_off(&self) -> bool {

@@ -86,6 +86,17 @@ impl Session {
             && (self.uses_cluster || !self.subscriptions.is_empty())
     }
 
+    /// Whether the connection is closed in place of this reply to a Sentinel lookup.
+    pub(crate) fn is_turned_away(&self, reply: &Reply<'_>) -> bool {
+        *reply == Reply::NullArray
+            && !self.client.flags.inspects.get()
+            && self
+                .shared
+                .sentinel
+                .discovery()
+                .turns_lookups_away(SystemClock.monotonic())
+    }
+
     /// Replaces the ACL check on the Sentinel port.
     #[cold]
     pub(super) fn check_on_sentinel_port(

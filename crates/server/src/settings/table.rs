@@ -274,7 +274,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("tcp-keepalive", "300", SMALL)
         .says("Seconds of silence after which TCP probes a client; three unanswered probes close the connection. Applies to new connections; 0 disables it."),
     setting("timeout", "0", SMALL)
-        .says("Closes a connection that is idle for this many seconds; 0 disables it. Subscribers and blocked clients are exempt."),
+        .says("Closes a connection that is idle for this many seconds; 0 disables it. Subscribers, blocked clients and connections with Sentinel lookups are exempt."),
     setting("tracking-table-max-keys", "1000000", COUNT)
         .says("The most keys that each node tracks for client-side caching; beyond it, some are invalidated. 0 means no limit."),
     setting("zset-max-listpack-entries", "128", COUNT).formerly("zset-max-ziplist-entries")

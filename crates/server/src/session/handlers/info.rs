@@ -115,6 +115,7 @@ fn info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     } else {
         SECTIONS
     };
+    session.client.flags.inspects.set(true);
     let topology = session.topology();
     verbatim(text(
         &session.shared,

@@ -132,6 +132,7 @@ fn look_up(session: &mut Session, args: &[&[u8]], form: Form) -> Reply<'static> 
         _ => return UNKNOWN_NAME,
     }
     let client = session.client();
+    client.flags.looks_up.set(true);
     session.ask(Asked::Sentinel(SentinelLookup {
         form,
         host: client.address.ip(),
