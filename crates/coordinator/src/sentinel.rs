@@ -103,13 +103,27 @@ impl Discovery {
     /// Records another node's announcement.
     pub fn receive(&mut self, announcement: Announcement) {
         if announcement.node != self.own {
-            self.nodes.insert(announcement.node, announcement);
+            let (node, was_named) = (announcement.node, announcement.was_named);
+            self.nodes.insert(node, announcement);
+            if was_named {
+                self.note_named(node);
+            }
         }
     }
 
-    /// A client is being given this node as the master.
-    pub fn note_named(&mut self) {
-        (self.nodes.entry(self.own)).and_modify(|own| own.was_named = true);
+    /// A client is being given that node as the master. It may be lost before the next [`Discovery::take_switch`].
+    pub fn note_named(&mut self, node: NodeId) {
+        let Some(named) = self.nodes.get_mut(&node) else {
+            return;
+        };
+        named.was_named = true;
+        for transport in [Transport::Plain, Transport::Tls] {
+            if named.serves(transport) {
+                self.published[transport as usize]
+                    .named
+                    .insert(node, named.clone());
+            }
+        }
     }
 
     /// Sets what this node announces for the cluster port.

@@ -81,7 +81,7 @@ impl Sentinel {
     /// A client on `host` is being sent to this node.
     pub(crate) fn expect_client(&self, host: IpAddr) {
         self.referrals().add(host, SystemClock.monotonic());
-        self.discovery().note_named();
+        self.discovery().note_named(self.store.config().node);
     }
 
     /// A client on `host` is being given the list of replicas.
@@ -129,20 +129,31 @@ impl Sentinel {
             let (referral, timeout) = (Message::Referral(host), store.config().election / 2);
             let call = store.calls.call(master.node, &referral.encode(), timeout);
             if call.await == Ok(message::encode_done(true)) {
+                self.discovery().note_named(master.node);
                 return Some(master);
             }
         }
         let own = self.discovery().own().clone();
-        own.serves(transport).then(|| {
-            self.expect_client(host);
-            own
-        })
+        if !own.serves(transport) {
+            return None;
+        }
+        self.expect_client(host);
+        if !own.was_named {
+            // The others must publish the loss of this node, however soon it comes.
+            let named = self.discovery().own().clone();
+            self.broadcast(&Message::Announce(named)).await;
+        }
+        Some(own)
     }
 
     /// A client on `host` may connect to any node.
     pub(crate) async fn refer_to_all(&self, host: IpAddr) {
         self.expect_reader(host);
-        let answers = self.store.broadcast(&Message::Listing(host).encode());
+        self.broadcast(&Message::Listing(host)).await;
+    }
+
+    async fn broadcast(&self, message: &Message<'_>) {
+        let answers = self.store.broadcast(&message.encode());
         // One unresponsive node must not fail the lookup.
         tokio::time::timeout(self.store.config().election / 2, answers)
             .await
