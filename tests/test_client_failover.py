@@ -64,3 +64,26 @@ def test_a_library_carries_on_when_a_killed_leader_returns(failover, programs):
     failover.wait_until_discoverable()
     programs.wait_for_streak(3 * KEYS)
     assert programs.numbers("producer") <= failover.stored()
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_phpredis_outlives_a_restart_of_every_node(make_cluster, tmp_path, shards):
+    """It starts while a node is down, so it meets a primary that it does not know, and then ones that it gave up on."""
+    require_php(*PHP["phpredis"])
+    failover = Failover(make_cluster, "cluster", cluster__shards=shards)
+    cluster, seeds = failover.cluster, ["{}:{}".format(*it) for it in failover.seeds()]
+    with Programs(cluster, tmp_path) as programs:
+        for node in cluster.nodes:
+            failover.make_leader(node)
+            node.kill()
+            cluster.wait_until_led()
+            if not programs.processes:
+                programs.start(
+                    "producer", "php", PROGRAMS / "failover_client.php", "phpredis", "cluster", str(KEYS), *seeds
+                )
+            programs.wait_for_streak(KEYS)
+            cluster.restart(node)
+            cluster.wait_until_ok()
+            failover.make_leader(node)
+            programs.wait_for_streak(3 * KEYS)
+        assert programs.numbers("producer") <= failover.stored()

@@ -45,10 +45,16 @@ def with_ports(cluster):
     return cluster
 
 
+def slots_for_a_library(node):
+    with connect(node) as connection:
+        connection.send(command("CLIENT", "SETINFO", "lib-name", "test") + command("CLUSTER", "SLOTS"))
+        return [connection.reply(), connection.reply()][1]
+
+
 def agreed_slots(nodes):
     """The reply to CLUSTER SLOTS, if these nodes give the same one and it lists them all."""
-    first, *others = [call(node, "CLUSTER", "SLOTS") for node in nodes]
-    if isinstance(first, str) or any(other != first for other in others):
+    first, *others = [slots_for_a_library(node) for node in nodes]
+    if isinstance(first, ReplyError) or any(other != first for other in others):
         return None
     return first if {node[1] for entry in first for node in entry[2:]} == set(map(port, nodes)) else None
 
@@ -270,6 +276,33 @@ def test_a_node_stands_in_for_a_leader_without_a_cluster_port(make_cluster, rele
     listed[0].kill()
     wait_until(lambda: str(call(listed[1], "CLUSTER", "SLOTS")).startswith("CLUSTERDOWN"), "it lists no slots")
     assert b"cluster_state:fail" in call(listed[1], "CLUSTER", "INFO")
+
+
+def test_anonymous_clients_see_a_deputy_that_adds_nothing_to_totals(make_cluster):
+    cluster = with_ports(make_cluster(3, cluster__election_ms=3000)).start()
+    leader = cluster.leader()
+    fill(leader)
+    for node in cluster.others(leader):
+        wait_until(lambda node=node: str(call(node, "GET", "a")).startswith("MOVED"), "it knows the leader")
+    assert len(wait_until(lambda: agreed_slots(cluster.nodes), "the nodes agree")) == 1
+    most, last = call(leader, "CLUSTER", "SLOTS")
+    assert (most[:2], most[2][1], len(most[3:])) == ([0, 16382], port(leader), 2)
+    assert (last[:2], len(last[3:])) == ([16383, 16383], 1)
+    (deputy,) = [it for it in cluster.others(leader) if port(it) == last[2][1]]
+    assert (call(deputy, "DBSIZE"), call(deputy, "KEYS", "*"), scan(deputy)) == (0, [], [])
+    assert call(leader, "DBSIZE") == len(scan(leader)) == len(KEYS)
+
+    key = next(it for it in (b"%d" % number for number in range(10**6)) if key_slot(it) == 16383)
+    call(leader, "CONFIG", "SET", "notify-keyspace-events", "E$")
+    with connect(deputy) as anonymous, connect(deputy) as reader:
+        reader.call("READONLY")
+        wait_until(lambda: reader.call("DBSIZE") == len(KEYS), "it is still a replica")
+        for subscriber in (anonymous, reader):
+            subscriber.call("SUBSCRIBE", "__keyevent@0__:set")
+        assert call(deputy, "SET", key, 1) == call(leader, "SET", key, 2) == "OK"
+        assert reader.reply()[2] == reader.reply()[2] == key
+        call(deputy, "PUBLISH", "__keyevent@0__:set", "end")
+        assert anonymous.reply()[2] == b"end"
 
 
 def test_connected_slaves_can_be_awaited_and_a_cut_off_node_lists_no_nodes(make_cluster):

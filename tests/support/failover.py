@@ -16,8 +16,8 @@ SECONDS = 90
 class Failover:
     """A started cluster, as the clients of one mode use it."""
 
-    def __init__(self, make_cluster, mode):
-        self.cluster, self.mode = make_cluster(3), mode
+    def __init__(self, make_cluster, mode, **settings):
+        self.cluster, self.mode = make_cluster(3, **settings), mode
         for node in self.cluster.nodes:
             node.settings[PORTS[mode]] = free_port()
         self.cluster.start()

@@ -139,6 +139,8 @@ features! {
         Deltas,
         /// The policies `allkeys-lrm` and `volatile-lrm`.
         LrmEviction,
+        /// A cluster with one primary shows a second one to some cluster clients.
+        Deputy,
         /// A node without `redis.password` requires that of the others.
         InheritedPassword,
         /// Followers keep log space for new leaders and for releasing locks.

@@ -185,6 +185,13 @@ pub(crate) struct Described {
     pub(crate) follows_redirects: bool,
 }
 
+impl Described {
+    /// Whether it may be phpredis or redisc. Before version 5.8, ioredis shows only in the names of its connections.
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.library_name.is_empty() && !self.resp3 && !self.name.starts_with("ioredis")
+    }
+}
+
 impl Client {
     pub(crate) fn transport(&self) -> Transport {
         match self.flags.encrypted.get() {

@@ -253,7 +253,7 @@ impl Session {
             self.state.stale = self.shared.settings.serves_stale_data();
         }
         if let Origin::ClusterPort(cluster) = &mut self.origin {
-            cluster.refresh();
+            cluster.refresh(&self.client);
         }
         let lookups = Lookups::of_thread();
         self.calls.began = Instant::now();

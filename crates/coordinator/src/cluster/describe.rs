@@ -6,7 +6,7 @@ use std::iter::once;
 use base::{Slot, Timestamp};
 use commands::Reply;
 
-use super::topology::{Span, Topology};
+use super::topology::{DEPUTY_SLOT, Span, Topology};
 use crate::refusals::text;
 use crate::sentinel::Transport;
 
@@ -16,8 +16,8 @@ const DOWN: Reply<'static> = text(
 );
 
 impl Topology {
-    /// `CLUSTER SLOTS`.
-    pub fn slots(&self) -> Reply<'static> {
+    /// `CLUSTER SLOTS`, the only reply that shows the deputy.
+    pub fn slots(&self, is_anonymous: bool) -> Reply<'static> {
         if !self.is_up() {
             return DOWN;
         }
@@ -26,11 +26,28 @@ impl Topology {
             let (host, id) = (bulk(&member.host), bulk(&member.id));
             Reply::Array(vec![host, integer(member.port), id, Reply::Map(Vec::new())])
         };
+        let may_add_primary = self.cluster_size > self.primaries().count();
+        let entry = |bounds: [u16; 2], primary: usize| {
+            let replicas = self.replicas_of(self.members[primary].primary);
+            let mut nodes = vec![primary];
+            nodes.extend(replicas.filter(|it| *it != primary));
+            // phpredis crashes if a primary without replicas redirects it to a new one.
+            if is_anonymous && may_add_primary && nodes.len() == 1 {
+                nodes.push(primary);
+            }
+            let nodes = nodes.into_iter().map(node);
+            Reply::Array(bounds.map(integer).into_iter().chain(nodes).collect())
+        };
+        if let Some(deputy) = self.deputy.filter(|_| is_anonymous) {
+            return Reply::Array(vec![
+                entry([0, DEPUTY_SLOT - 1], self.own().primary),
+                entry([DEPUTY_SLOT; 2], deputy),
+            ]);
+        }
         let runs = self.spans.chunk_by(|one, next| one.primary == next.primary);
         let range = |run: &[Span]| {
             let bounds = [*run[0].slots.start(), *run[run.len() - 1].slots.end()];
-            let nodes = self.with_replicas(run[0].primary).map(node);
-            Reply::Array(bounds.map(integer).into_iter().chain(nodes).collect())
+            entry(bounds, run[0].primary)
         };
         Reply::Array(runs.map(range).collect())
     }

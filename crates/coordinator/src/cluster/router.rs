@@ -7,11 +7,15 @@ use std::time::Duration;
 use base::Slot;
 use commands::{Command, Reply};
 
+use super::scope::fingerprint;
+use super::topology::DEPUTY_SLOT;
 use super::{FanOut, Topology};
 use crate::Session;
 
 /// Commands that arrive within this time after a redirect may have been sent before the client saw it.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
+/// An anonymous client that sends one command this often in a row, and for longer than [`IN_FLIGHT`], cannot follow its redirect.
+const REPEATS_MAX: u32 = 64;
 
 /// What to do with a command.
 #[derive(Debug)]
@@ -28,9 +32,43 @@ pub enum Routing {
 pub struct Router {
     /// The front end replaces it between rounds.
     pub topology: Arc<Topology>,
+    /// The client has not named its library. The front end keeps this current.
+    pub is_anonymous: bool,
     /// The client is resending commands for these slots elsewhere. Later ones must not overtake those by running here.
     redirected: BTreeSet<Slot>,
     redirected_at: Duration,
+    repeated: Repeated,
+    /// The ids of the nodes that the client cannot reach. phpredis never reconnects to a primary that it has seen down.
+    unreachable: BTreeSet<String>,
+}
+
+/// The last redirect, and its identical predecessors.
+#[derive(Default)]
+struct Repeated {
+    fingerprint: u64,
+    count: u32,
+    since: Duration,
+}
+
+impl Repeated {
+    /// Counts a redirect. Returns whether the client is in a loop.
+    fn note(&mut self, target: &str, args: &[&[u8]], now: Duration) -> bool {
+        let words = args.iter().copied().chain([target.as_bytes()]);
+        let fingerprint = fingerprint(
+            words
+                .flat_map(|it| it.iter().take(256))
+                .map(|it| u64::from(*it)),
+        );
+        if fingerprint != self.fingerprint {
+            *self = Repeated {
+                fingerprint,
+                count: 0,
+                since: now,
+            };
+        }
+        self.count += 1;
+        self.count >= REPEATS_MAX && now >= self.since + IN_FLIGHT
+    }
 }
 
 impl Router {
@@ -38,9 +76,17 @@ impl Router {
     pub fn new(topology: Arc<Topology>) -> Router {
         Router {
             topology,
+            is_anonymous: false,
             redirected: BTreeSet::new(),
             redirected_at: Duration::ZERO,
+            repeated: Repeated::default(),
+            unreachable: BTreeSet::new(),
         }
+    }
+
+    /// Whether the client uses this node as the deputy, and not as a replica.
+    pub fn is_at_deputy(&self, session: &Session) -> bool {
+        self.is_anonymous && self.topology.is_deputy() && !session.read_only
     }
 
     /// Routes an authorized command by its first key, as clients do. `now` is monotonic.
@@ -57,7 +103,7 @@ impl Router {
         }
         let Some(key) = command.spec.key_positions(args).next() else {
             return match session.queued() {
-                None => FanOut::of(command, args, &self.topology)
+                None => FanOut::of(command, args, &self.topology, self.is_at_deputy(session))
                     .map_or(Routing::Execute, Routing::FanOut),
                 Some(_) => Routing::Execute,
             };
@@ -69,19 +115,28 @@ impl Router {
         let now = now();
         if now >= self.redirected_at + IN_FLIGHT {
             self.redirected.clear();
+            self.repeated = Repeated::default();
         }
         let is_replica_read = session.read_only
             && !command.handler.is_write()
             && (span.is_held || span.primary == topology.own().primary);
         let in_transaction = session.queued().is_some() || session.watched() > 0;
-        if (!span.is_confirmed || is_replica_read || in_transaction)
-            && !self.redirected.contains(&slot)
-        {
+        let primary = &topology.members[span.primary];
+        // phpredis reloads its map only when it is sent to a node that it knows as a replica, such as the stand-in.
+        let has_target = span.is_confirmed || topology.has_lost_primary && self.is_anonymous;
+        let is_forwarded = !has_target
+            || topology.is_deputy() && slot.number() == DEPUTY_SLOT
+            || self.unreachable.contains(&primary.id);
+        if (is_forwarded || is_replica_read || in_transaction) && !self.redirected.contains(&slot) {
+            return Routing::Execute;
+        }
+        if self.is_anonymous && self.repeated.note(&primary.id, args, now) {
+            self.unreachable.insert(primary.id.clone());
+            self.redirected.clear();
             return Routing::Execute;
         }
         self.redirected.insert(slot);
         self.redirected_at = now;
-        let primary = &topology.members[span.primary];
         Routing::Moved(Reply::error(format_args!(
             "MOVED {} {}:{}",
             slot.number(),

@@ -1,7 +1,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use base::{NodeId, Rng, ShardId, Slot, SlotMap, SlotRange, Timestamp};
+use base::{Format, NodeId, Rng, ShardId, Slot, SlotMap, SlotRange, Timestamp};
 use commands::Reply;
 use keyspace::Keyspace;
 
@@ -51,6 +51,10 @@ fn nodes() -> Vec<Announcement> {
 
 /// The topology of `nodes[own]`, which reaches these nodes of four.
 fn view_of(nodes: &[Announcement], own: usize, map: &SlotMap) -> Topology {
+    view_after(&Topology::new(&nodes[own]).unwrap(), nodes, own, map)
+}
+
+fn view_after(old: &Topology, nodes: &[Announcement], own: usize, map: &SlotMap) -> Topology {
     let it = nodes[own].clone();
     let mut discovery = Discovery::new(it.node, it.run_id, it.endpoints, Duration::ZERO);
     discovery.set_roles(it.roles);
@@ -64,8 +68,7 @@ fn view_of(nodes: &[Announcement], own: usize, map: &SlotMap) -> Topology {
         members: 4,
     };
     discovery.observe(Duration::ZERO, &seen);
-    let first = Topology::new(discovery.own()).unwrap();
-    first.next(&discovery, &seen, map)
+    old.next(&discovery, &seen, map, Format::LATEST)
 }
 
 fn view(nodes: &[Announcement], own: usize) -> Topology {
@@ -150,8 +153,8 @@ fn a_leader_that_clients_cannot_use_gets_a_stand_in_that_forwards() {
 #[test]
 fn an_isolated_node_lists_no_slots() {
     let topology = view(&nodes()[2..], 0);
-    assert!(topology.slots().is_error() && topology.shards().is_error());
-    assert_eq!(topology.nodes(Timestamp::ZERO), topology.slots());
+    assert!(topology.slots(false).is_error() && topology.shards().is_error());
+    assert_eq!(topology.nodes(Timestamp::ZERO), topology.slots(false));
     assert_eq!(Client::new(topology).route("dbsize"), "runs");
 }
 
@@ -208,6 +211,41 @@ fn no_command_overtakes_one_that_was_redirected() {
     assert_eq!(client.route("set c 3"), "MOVED 7365 n1:7000");
     client.now += Duration::from_secs(1);
     assert_eq!(client.route("set c 4"), "runs");
+}
+
+#[test]
+fn the_deputy_of_a_lost_primary_sends_anonymous_clients_to_the_stand_in() {
+    let (map, nodes) = (
+        SlotMap::even(1),
+        [1, 2, 3, 4].map(|id| node(id, &[(0, 2, id == 1)])),
+    );
+    let mut topology = view_of(&nodes, 3, &map);
+    for _ in 0..2 {
+        topology = view_after(&topology, &nodes[1..], 2, &map);
+        let mut client = Client::new(topology.clone());
+        assert_eq!(client.route("get b"), "runs");
+        client.router.is_anonymous = true;
+        assert_eq!(client.route("get b"), "MOVED 3300 n2:7000");
+    }
+}
+
+#[test]
+fn only_a_client_that_loops_on_one_command_is_forwarded() {
+    for (commands, pause_ms, loops) in [
+        (1, 20, true),
+        (2, 20, false),
+        (1, 0, false),
+        (1, 1000, false),
+    ] {
+        let mut client = Client::new(view(&nodes(), 2));
+        client.router.is_anonymous = true;
+        for number in 0..100 {
+            client.now += Duration::from_millis(pause_ms);
+            client.route(&format!("set c {}", number % commands));
+        }
+        assert_eq!(client.route("get c") == "runs", loops);
+        assert_eq!(client.route("get b"), "MOVED 3300 n1:7000");
+    }
 }
 
 #[test]

@@ -2,15 +2,21 @@
 //!
 //! A node that leads shards is their primary. Every other node is a replica of one primary. A shard without a listed leader gets
 //! a stand-in, which forwards. All of this is a function of the announcements, so nodes agree once these have arrived.
+//!
+//! phpredis and redisc replace a dead primary only by asking another primary. So a sole primary gets a *deputy*: a replica that
+//! *anonymous* clients, which do not name their library, see as the primary of one slot.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use base::{ShardId, Slot, SlotMap};
+use base::{Feature, Format, ShardId, Slot, SlotMap};
 
 use super::scope::{Scope, Share, fingerprint};
 use crate::sentinel::{Announcement, Discovery, Health, Observation, Transport};
+
+/// The deputy forwards the commands for this slot, which is the last one.
+pub(super) const DEPUTY_SLOT: u16 = Slot::COUNT as u16 - 1;
 
 /// A node that cluster clients can use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +62,12 @@ pub struct Topology {
     unlisted: BTreeSet<ShardId>,
     /// Each shard of which this node is the primary has replicas on at least so many other members.
     copies: usize,
+    /// An index into the members.
+    pub(super) deputy: Option<usize>,
+    /// This node is the deputy, its primary is gone, and no successor is elected yet.
+    pub(super) has_lost_primary: bool,
+    /// The number of nodes in the cluster map, listed or not.
+    pub(super) cluster_size: usize,
 }
 
 impl Topology {
@@ -71,6 +83,9 @@ impl Topology {
                 share: Share::default(),
                 unlisted: BTreeSet::new(),
                 copies: 0,
+                deputy: None,
+                has_lost_primary: false,
+                cluster_size: 0,
             })
         })
     }
@@ -79,7 +94,13 @@ impl Topology {
     ///
     /// A node that is cut off lists no slots. It would otherwise stand in for all shards, and clients would forget the others.
     #[must_use]
-    pub fn next(&self, discovery: &Discovery, seen: &Observation, map: &SlotMap) -> Topology {
+    pub fn next(
+        &self,
+        discovery: &Discovery,
+        seen: &Observation,
+        map: &SlotMap,
+        format: Format,
+    ) -> Topology {
         let own = discovery.own();
         let mut leaders = seen.leaders.iter().flatten();
         // The health changes only after a timeout.
@@ -108,6 +129,9 @@ impl Topology {
             share: self.share.clone(),
             unlisted: map.owners(),
             copies: 0,
+            deputy: None,
+            has_lost_primary: false,
+            cluster_size: seen.members,
         };
         next.unlisted.retain(|shard| !primaries.contains_key(shard));
         let copies = next.own_shards().into_iter().map(|shard| {
@@ -128,7 +152,22 @@ impl Topology {
                 scope: next.scope_of(next.own().primary),
             };
         }
+        if format.has(Feature::Deputy) && next.primaries().count() == 1 {
+            // Stand-ins come from the other end, and usually the next leader too. phpredis reloads its map only for such a node.
+            next.deputy = next.replicas_of(next.own().primary).last();
+        }
+        if self.is_deputy() && next.is_deputy() {
+            let lost = &self.members[self.own().primary].id;
+            next.has_lost_primary = next.members.iter().all(|it| it.epoch == 0)
+                && (self.has_lost_primary || next.members.iter().all(|it| it.id != *lost));
+        }
         next
+    }
+
+    /// Whether anonymous clients take this replica for a primary. It must add nothing to their totals over all primaries.
+    #[inline]
+    pub fn is_deputy(&self) -> bool {
+        self.deputy == Some(self.own)
     }
 
     /// Whether every slot has a primary.

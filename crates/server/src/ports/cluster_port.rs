@@ -54,7 +54,7 @@ impl ClusterPort {
         let map = store.slot_map();
         discovery.set_roles(Roles::new(&map, replicas));
         let old = self.topology();
-        let new = Arc::new(old.next(discovery, seen, &map));
+        let new = Arc::new(old.next(discovery, seen, &map, store.format()));
         if new == old {
             return;
         }

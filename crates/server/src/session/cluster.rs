@@ -9,6 +9,7 @@ use runtime::SystemClock;
 
 use super::taking::{Outcome, Taking};
 use super::{Asked, Origin, Session};
+use crate::clients::Client;
 use crate::ports::cluster_port::ClusterPort;
 use crate::shared::Shared;
 use crate::stats::Counted;
@@ -36,7 +37,8 @@ impl ClusterSession {
     }
 
     /// To be called before each round.
-    pub(super) fn refresh(&mut self) {
+    pub(super) fn refresh(&mut self, client: &Client) {
+        self.router.is_anonymous = client.described().is_anonymous();
         let version = self.port.version();
         if version != self.version {
             (self.version, self.router.topology) = (version, self.port.topology());
@@ -50,13 +52,18 @@ impl Session {
         matches!(self.origin, Origin::ClusterPort(_))
     }
 
+    /// See [`Router::is_at_deputy`].
+    pub(super) fn is_at_deputy(&self) -> bool {
+        matches!(&self.origin, Origin::ClusterPort(it) if it.router.is_at_deputy(&self.state))
+    }
+
     /// The node's topology, brought up to date; `None` on the other ports.
     pub(crate) fn topology(&mut self) -> Option<Arc<Topology>> {
         let Origin::ClusterPort(cluster) = &mut self.origin else {
             return None;
         };
         drop(self.shared.sentinel.observe());
-        cluster.refresh();
+        cluster.refresh(&self.client);
         Some(Arc::clone(&cluster.router.topology))
     }
 }

@@ -177,7 +177,10 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         2,
         "",
         "Lists each range of slots with its primary and replicas.",
-        |session, _| describe(session, Topology::slots),
+        |session, _| {
+            let is_anonymous = session.client.described().is_anonymous();
+            describe(session, |it| it.slots(is_anonymous))
+        },
     ),
 ];
 
