@@ -127,6 +127,27 @@ def test_the_sentinel_port_needs_no_password_and_gives_no_access_to_data(make_no
                 connection.call(*line.split())
 
 
+def test_sentinel_is_dangerous_but_stays_open_to_sentinel_clients(node, keep):
+    admin = keep(node.connect())
+    for category in ("admin", "dangerous"):
+        assert b"sentinel|masters" in admin.call("ACL", "CAT", category)
+    for rules, first, is_allowed in [
+        ("+@all -@dangerous -@admin", "CLIENT SETINFO lib-name redis-py", True),
+        ("(+@slow -@admin)", "PING", True),
+        ("+@all -@dangerous", "CONFIG GET databases", False),
+        ("+@all -@dangerous", "CLIENT SETINFO lib-name SE.Redis", False),
+        ("+@all -@dangerous +sentinel", "CONFIG GET databases", True),
+        ("+@all -sentinel -@dangerous", "PING", False),
+        ("+@read", "PING", False),
+    ]:
+        admin.call("ACL", "SETUSER", "app", "reset", "on", ">pw", *rules.split())
+        connection = keep(node.connect())
+        connection.call("AUTH", "app", "pw")
+        connection.send(command(*first.split()) + command("SENTINEL", "MASTERS"))
+        connection.reply()
+        assert str(connection.reply()).startswith("NOPERM") != is_allowed, (rules, first)
+
+
 def test_without_plaintext_the_sentinel_port_uses_tls(make_node, ca, keep):
     node = make_node(redis__sentinel_port=0, redis__tls_port=0, redis__plaintext=False, **ca.issue("node").settings)
     node.spawn().wait_until_ready()

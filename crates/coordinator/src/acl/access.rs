@@ -15,6 +15,8 @@ pub struct Access {
     version: u64,
     authenticated: bool,
     unrestricted: bool,
+    /// See [`Access::note_probe`].
+    probes: bool,
     denial: Option<Box<Denial>>,
 }
 
@@ -80,8 +82,15 @@ impl Access {
             unrestricted: user.is_unrestricted(),
             user,
             version,
+            probes: false,
             denial: None,
         }
+    }
+
+    /// The client tries commands to learn what kind of server this is, and would take a reply to `SENTINEL` for proof of a Sentinel.
+    /// Other clients keep that command under `-@admin` and `-@dangerous`.
+    pub fn note_probe(&mut self) {
+        self.probes = true;
     }
 
     /// The user.
@@ -149,6 +158,11 @@ impl Access {
     #[cold]
     fn check_rules(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply<'static>> {
         Refused::of(&self.user, spec, args).map_or(Ok(()), |refused| {
+            if !self.probes && self.user.may_discover(spec) {
+                return Ok(());
+            }
+            // StackExchange.Redis begins with CONFIG GET, which no Sentinel has.
+            self.probes |= spec.flags.contains(Flags::ADMIN);
             self.denial = refused.denial.map(Box::new);
             Err(refused.reply)
         })

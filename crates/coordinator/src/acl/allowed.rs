@@ -129,6 +129,19 @@ impl Allowed {
         self.all && self.rules.iter().all(|rule| rule.allow)
     }
 
+    /// Whether the command would be allowed without the rules for `@admin` and `@dangerous`.
+    pub(super) fn allows_if_harmless(&self, spec: &Spec) -> bool {
+        self.catalog.by_name.get(spec.name).is_some_and(|place| {
+            let counts = |rule: &&Rule| {
+                rule.decides.has(*place) && !["@admin", "@dangerous"].contains(&&*rule.name)
+            };
+            self.rules
+                .iter()
+                .rfind(counts)
+                .map_or(self.all, |rule| rule.allow)
+        })
+    }
+
     /// Applies a rule: `+get`, `-config|set`, `+@string`.
     pub(super) fn apply(&mut self, allow: bool, name: &str) -> Result<(), UserError> {
         if let Some(category) = name.strip_prefix('@') {

@@ -9,7 +9,7 @@ use super::user::UserError;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
     /// The rules that its commands follow from.
-    allowed: Allowed,
+    pub(super) allowed: Allowed,
     permission: Permission,
 }
 

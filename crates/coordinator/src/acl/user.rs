@@ -172,6 +172,12 @@ impl User {
         permission::check(self.permissions(), spec, args)
     }
 
+    /// Whether the call is one of `SENTINEL` that format 2 allowed, where that was neither `@admin` nor `@dangerous`.
+    pub(super) fn may_discover(&self, spec: &Spec) -> bool {
+        let mut selectors = std::iter::once(&self.root).chain(&self.others);
+        spec.group == "sentinel" && selectors.any(|it| it.allowed.allows_if_harmless(spec))
+    }
+
     /// What its selectors allow, for those who check what its scripts call.
     pub fn encode_permissions(&self) -> Vec<u8> {
         let mut bytes = Vec::new();

@@ -333,6 +333,9 @@ fn set_name(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
 
 fn set_info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let (attribute, value) = (args[2], args[3]);
+    if value.starts_with(b"SE.Redis") {
+        session.state.access.note_probe();
+    }
     let client = session.client();
     let mut described = client.described();
     let noted = match attribute {

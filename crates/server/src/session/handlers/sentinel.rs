@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use commands::{Flags, Reply, Spec, Traits};
+use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::sentinel::{Announcement, Health, Transport};
 
 use super::argument::{bulk, refusal, word};
@@ -15,6 +15,7 @@ const UNKNOWN_NAME: Reply<'static> = refusal("ERR No such master with that name"
 const CONTAINER: Spec = Spec {
     name: "sentinel",
     arity: -2,
+    categories: Categories::ADMIN.with(Categories::DANGEROUS),
     group: "sentinel",
     since: "2.8.4",
     summary: "Lets clients in Sentinel mode find a node that can serve.",
