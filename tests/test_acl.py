@@ -6,7 +6,7 @@ import pytest
 import redis
 from redis.exceptions import AuthenticationError, NoPermissionError
 
-from support.resp import ReplyError
+from support.resp import Connection, ReplyError
 from support.waiting import wait_until
 
 
@@ -110,3 +110,26 @@ def refuses(call):
     except NoPermissionError:
         return True
     return False
+
+
+def test_rules_can_name_every_cluster_subcommand_of_redis(node, make_redis):
+    with Connection(("127.0.0.1", make_redis(version="redis-8.8").port)) as reference, node.connect() as connection:
+        rules = [b"-" + it for it in reference.call("COMMAND", "LIST", "FILTERBY", "PATTERN", "cluster|*")]
+        assert len(rules) == 31
+        connection.call("ACL", "SETUSER", "app", "+@all", *rules)
+        assert b" ".join([b"+@all", *rules]) in connection.call("ACL", "GETUSER", "app")
+        with pytest.raises(ReplyError, match="cluster support disabled"):
+            connection.call("CLUSTER", "RESET")
+
+
+def test_in_format_2_rules_can_name_exactly_its_commands(make_cluster, released):
+    cluster = make_cluster(2)
+    cluster.nodes[0].program = released(2)
+    cluster.start()
+    with cluster.nodes[0].connect() as old, cluster.nodes[1].connect() as new:
+        wait_until(lambda: b"redis_version:8" in new.call("INFO", "server"), "format 2 is in use")
+        known = set(old.call("COMMAND", "LIST"))
+        new.call("ACL", "SETUSER", "app", *[b"+" + it for it in known])
+        for name in set(new.call("COMMAND", "LIST")) - known:
+            with pytest.raises(ReplyError, match="format 2; upgrade all nodes first"):
+                new.call("ACL", "SETUSER", "app", b"+" + name)

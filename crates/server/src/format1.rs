@@ -46,6 +46,22 @@ const CONTAINERS: &[(&str, &str)] = &[
     ("slowlog", "get help len reset"),
 ];
 
+/// The subcommands in `d9b8d5c` of the containers that have grown since.
+const FORMAT2_CONTAINERS: &[(&str, &str)] = &[
+    (
+        "cluster",
+        "countkeysinslot getkeysinslot help info keyslot links myid myshardid nodes replicas shards slaves slots",
+    ),
+    (
+        "piccolo",
+        "health help import imported node replicas shard status verify",
+    ),
+    (
+        "sentinel",
+        "get-master-addr-by-name help master masters myid replicas sentinels slaves",
+    ),
+];
+
 /// The value of a setting that the format does not allow to change.
 pub(crate) fn fixed_setting(name: &str, format: Format) -> Option<u64> {
     if name == "databases" {
@@ -83,21 +99,23 @@ pub(crate) fn tracking_refusal(store: &Store) -> Option<Reply<'static>> {
     })
 }
 
-/// The refusal of ACL rules that name a command which a format 1 node does not know: it would disable the user. Rules are stored
+/// The refusal of ACL rules that name a command which an older node does not know: it would disable the user. Rules are stored
 /// by name, so a category stays valid on such a node, whatever commands it has gained.
 pub(crate) fn rules_refusal(
     rules: &[&[u8]],
     catalog: &Catalog,
     format: Format,
 ) -> Option<Reply<'static>> {
-    let is_new = |rule: &&[u8]| names_new_command(rule, catalog);
-    (format.lacks(Feature::CommandOptions) && rules.iter().any(is_new)).then(|| {
-        Reply::error("ERR ACL rules cannot name a newer command while the cluster uses format 1; upgrade all nodes first")
+    let is_new = |rule: &&[u8]| names_new_command(rule, catalog, format);
+    (format.lacks(Feature::SubcommandRules) && rules.iter().any(is_new)).then(|| {
+        Reply::error(format_args!(
+            "ERR ACL rules cannot name a newer command while the cluster uses format {format}; upgrade all nodes first"
+        ))
     })
 }
 
-/// Whether a rule, or a selector of rules, names a command or subcommand that format 1 lacks.
-fn names_new_command(rule: &[u8], catalog: &Catalog) -> bool {
+/// Whether a rule, or a selector of rules, names a command or subcommand that format 1 or 2 lacks.
+fn names_new_command(rule: &[u8], catalog: &Catalog, format: Format) -> bool {
     let rule = String::from_utf8_lossy(rule);
     let words = rule
         .split_ascii_whitespace()
@@ -109,21 +127,27 @@ fn names_new_command(rule: &[u8], catalog: &Catalog) -> bool {
         let spec = [name, command]
             .into_iter()
             .find_map(|name| catalog.by_name(name.as_bytes()));
-        spec.is_some_and(is_new)
+        spec.is_some_and(|spec| is_new(spec, format))
     })
 }
 
-fn is_new(spec: &Spec) -> bool {
+fn is_new(spec: &Spec, format: Format) -> bool {
+    let is_first = format == Format::V1;
     let (name, subcommand) = spec.name.split_once('|').unzip();
     let name = name.unwrap_or(spec.name);
     if let Some(command) = commands::by_name(name.as_bytes()) {
-        return command.in_format(Format::V1).is_none()
-            || commands::format1::lacks_subcommand(spec);
+        return command.in_format(format).is_none()
+            || is_first && commands::format1::lacks_subcommand(spec);
     }
     let lists = |list: &str, name: &str| list.split(' ').any(|known| known == name);
-    match CONTAINERS.iter().find(|(container, _)| *container == name) {
+    let containers = if is_first {
+        CONTAINERS
+    } else {
+        FORMAT2_CONTAINERS
+    };
+    match containers.iter().find(|(container, _)| *container == name) {
         Some((_, known)) => subcommand.is_some_and(|subcommand| !lists(known, subcommand)),
-        None => !lists(PLAIN, name),
+        None => is_first && !lists(PLAIN, name),
     }
 }
 
@@ -136,14 +160,24 @@ mod tests {
     fn rules_of_format_1_are_told_from_newer_ones() {
         let old = "+get -@write +@all +select|0 +script +script|load -client|list +piccolo ~+sentinel +unknown";
         for rule in old.split(' ').chain(["(+get ~a)"]) {
-            assert!(!names_new_command(rule.as_bytes(), &CATALOG), "{rule}");
+            assert!(
+                !names_new_command(rule.as_bytes(), &CATALOG, Format::V1),
+                "{rule}"
+            );
         }
         let new = "+SENTINEL -sentinel|master +piccolo|verify +script|show -commandlog +module|loadex +trimslots|a";
         for rule in new.split(' ').chain(["(~a +hotkeys)"]) {
-            assert!(names_new_command(rule.as_bytes(), &CATALOG), "{rule}");
+            assert!(
+                names_new_command(rule.as_bytes(), &CATALOG, Format::V1),
+                "{rule}"
+            );
         }
         for command in commands::COMMANDS {
-            let is_new = names_new_command(format!("+{}", command.spec.name).as_bytes(), &CATALOG);
+            let is_new = names_new_command(
+                format!("+{}", command.spec.name).as_bytes(),
+                &CATALOG,
+                Format::V1,
+            );
             assert_eq!(
                 is_new,
                 command.format() > Format::V1 && command.spec.name != "swapdb",

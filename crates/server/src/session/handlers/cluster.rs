@@ -86,7 +86,24 @@ const fn command(
     }
 }
 
+/// A management subcommand of Redis or Valkey. It has a record so that their ACL rules are valid here.
+const fn unsupported(name: &'static str) -> SessionCommand {
+    const REFUSAL: Reply<'static> = refusal(
+        "ERR this CLUSTER subcommand is not supported: manage nodes and shards with PICCOLO",
+    );
+    let mut it = command(name, -2, "", "Not supported: use PICCOLO.", |session, _| {
+        answer(session, REFUSAL)
+    });
+    it.spec.flags = it.spec.flags.with(Flags::ADMIN);
+    it
+}
+
 const SUBCOMMANDS: &[SessionCommand] = &[
+    unsupported("cluster|addslots"),
+    unsupported("cluster|addslotsrange"),
+    unsupported("cluster|bumpepoch"),
+    unsupported("cluster|cancelslotmigrations"),
+    unsupported("cluster|count-failure-reports"),
     command(
         "cluster|countkeysinslot",
         3,
@@ -94,6 +111,12 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         "Counts the keys of a slot that this node answers for.",
         keys_in_slot,
     ),
+    unsupported("cluster|delslots"),
+    unsupported("cluster|delslotsrange"),
+    unsupported("cluster|failover"),
+    unsupported("cluster|flushslot"),
+    unsupported("cluster|flushslots"),
+    unsupported("cluster|forget"),
     command(
         "cluster|getkeysinslot",
         4,
@@ -101,6 +124,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         "Lists keys of a slot that this node answers for.",
         keys_in_slot,
     ),
+    unsupported("cluster|getslotmigrations"),
     help_of("cluster|help", "cluster"),
     command(
         "cluster|info",
@@ -123,6 +147,9 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         "Returns an empty list: nodes do not use Redis's cluster bus.",
         |session, _| answer(session, Reply::Array(Vec::new())),
     ),
+    unsupported("cluster|meet"),
+    unsupported("cluster|migrateslots"),
+    unsupported("cluster|migration"),
     command(
         "cluster|myid",
         2,
@@ -158,6 +185,11 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         "Lists the replicas of a primary.",
         |session, args| replicas(session, args[2]),
     ),
+    unsupported("cluster|replicate"),
+    unsupported("cluster|reset"),
+    unsupported("cluster|saveconfig"),
+    unsupported("cluster|set-config-epoch"),
+    unsupported("cluster|setslot"),
     command(
         "cluster|shards",
         2,
@@ -172,6 +204,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         "The old name of CLUSTER REPLICAS.",
         |session, args| replicas(session, args[2]),
     ),
+    unsupported("cluster|slot-stats"),
     command(
         "cluster|slots",
         2,
@@ -182,6 +215,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             describe(session, |it| it.slots(is_anonymous))
         },
     ),
+    unsupported("cluster|syncslots"),
 ];
 
 fn answer(session: &Session, reply: Reply<'static>) -> Reply<'static> {

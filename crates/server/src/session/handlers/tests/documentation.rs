@@ -35,7 +35,8 @@ fn list() -> String {
             let mut name = spec.name.to_uppercase();
             let subcommands = spec.subcommands.iter().filter_map(|subcommand| {
                 let (_, name) = subcommand.name.split_once('|')?;
-                (name != "help").then(|| name.to_uppercase())
+                let is_stub = subcommand.summary == "Not supported: use PICCOLO.";
+                (name != "help" && !is_stub).then(|| name.to_uppercase())
             });
             let subcommands: Vec<String> = subcommands.collect();
             if !subcommands.is_empty() {
