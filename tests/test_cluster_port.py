@@ -14,6 +14,7 @@ from support.node import binary, environment, free_port
 from support.resp import Connection, ReplyError, command
 from support.sizes import FULL
 from support.waiting import wait_until
+from support.web import local_keys
 
 PROGRAMS = Path(__file__).parent / "programs"
 LIBRARIES = ["redis-py", "ioredis", "node-redis", "redis-rs", *["ioredis5"] * FULL]
@@ -290,6 +291,7 @@ def test_anonymous_clients_see_a_deputy_that_adds_nothing_to_totals(make_cluster
     assert (last[:2], len(last[3:])) == ([16383, 16383], 1)
     (deputy,) = [it for it in cluster.others(leader) if port(it) == last[2][1]]
     assert (call(deputy, "DBSIZE"), call(deputy, "KEYS", "*"), scan(deputy)) == (0, [], [])
+    assert b"db0" not in call(deputy, "INFO", "keyspace")
     assert call(leader, "DBSIZE") == len(scan(leader)) == len(KEYS)
 
     key = next(it for it in (b"%d" % number for number in range(10**6)) if key_slot(it) == 16383)
@@ -303,6 +305,27 @@ def test_anonymous_clients_see_a_deputy_that_adds_nothing_to_totals(make_cluster
         assert reader.reply()[2] == reader.reply()[2] == key
         call(deputy, "PUBLISH", "__keyevent@0__:set", "end")
         assert anonymous.reply()[2] == b"end"
+
+
+def test_info_keyspace_covers_shards_without_a_local_replica(make_cluster):
+    cluster = with_ports(make_cluster(3, cluster__shards=2, cluster__replicas=1)).start()
+    holders = [cluster.leader(shard) for shard in range(2)]
+    (empty,) = cluster.others(*holders)
+    fill(empty)
+    empty.client(db=3).set("a", 1, ex=10_000)
+
+    def is_whole(info):
+        return {db: (it["keys"], it["expires"]) for db, it in info.items()} == {"db0": (len(KEYS), 0), "db3": (1, 1)}
+
+    for node in cluster.nodes:
+        wait_until(lambda node=node: is_whole(node.client().info("keyspace")), "all keys are counted")
+    assert is_whole(empty.client().pipeline().get("a").info("keyspace").execute()[1])
+    assert sum(map(local_keys, cluster.nodes)) == len(KEYS) + 1
+    wait_until(lambda: 0 < call(empty, "DBSIZE") < len(KEYS), "it answers for one primary")
+    assert b"db0:keys=%d," % call(empty, "DBSIZE") in call(empty, "INFO", "keyspace")
+    holders[0].pause()
+    holders[1].kill()
+    assert is_whole(empty.client().info("keyspace"))
 
 
 def test_connected_slaves_can_be_awaited_and_a_cut_off_node_lists_no_nodes(make_cluster):

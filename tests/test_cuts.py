@@ -11,7 +11,7 @@ import redis
 
 from support.sizes import FULL
 from support.waiting import wait_until
-from support.web import metrics
+from support.web import local_keys, metrics
 from test_backup import piccolo, start_sync
 
 SHARDS = 16
@@ -110,7 +110,7 @@ def test_a_node_without_replicas_exports_and_leaves_no_lock_when_it_dies(make_cl
     with repeating(count(client), transfer(client, 1)) as completed:
         counted = completed[0]
         piccolo("export", tmp_path / "backup.rdb", exporter)
-    assert exporter.client().info("keyspace") == {}
+    assert local_keys(exporter) == 0
     assert_one_moment(load(tmp_path / "backup.rdb"), counted)
 
     def export(_):

@@ -15,6 +15,7 @@ from support.resizing import MERGE, OTHER, SPLIT, Clients, check_keys, fill
 from support.resp import ReplyError
 from support.sizes import FULL
 from support.waiting import wait_until
+from support.web import local_keys
 from test_backup import piccolo
 from test_cuts import ACCOUNTS, STEPS, assert_one_moment, count, repeating, transfer
 from test_upgrade import NEW, start, switch, wait_for_current_format
@@ -48,10 +49,6 @@ def has_shards(shards):
 
 def is_moving(status):
     return status["resize"] is not None and 0 < status["resize"]["slots_moved"] < status["resize"]["slots"]
-
-
-def local_keys(node):
-    return sum(database["keys"] for database in node.client().info("keyspace").values())
 
 
 def snapshot_shards(node):

@@ -205,6 +205,20 @@ def test_a_cut_off_node_closes_the_connection_of_a_lookup(make_cluster, keep):
         assert connection.closed() == b"+PONG\r\n"
 
 
+def test_ckquorum_follows_the_quorum(make_cluster, keep):
+    cluster = make_cluster(3, redis__sentinel_port=0).start()
+    connection = keep(Connection(cluster.nodes[-1].bound("sentinel")))
+
+    def check(name="mymaster"):
+        connection.send(command("SENTINEL", "CKQUORUM", name))
+        return str(connection.reply())
+
+    assert "No such master" in check("other")
+    for node, state in zip(cluster.nodes, ["OK 3", "OK 2", "NOQUORUM 1"], strict=True):
+        wait_until(lambda state=state: check().startswith(f"{state} usable Sentinels."), state, 60, 0.05)
+        node.kill()
+
+
 def test_the_idle_timeout_spares_the_connection_of_a_lookup(node, keep):
     sentinel, ordinary = keep(node.connect()), keep(node.connect())
     wait_until(lambda: master(sentinel), "a master")

@@ -63,3 +63,8 @@ def metrics(node, **options):
     samples = {name: float(value) for name, value in lines}
     assert len(samples) == len(lines), "a series occurs twice"
     return samples
+
+
+def local_keys(node):
+    """The number of keys in the node's replicas."""
+    return int(sum(value for name, value in metrics(node).items() if name.startswith("redis_db_keys{")))

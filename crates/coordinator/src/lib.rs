@@ -23,6 +23,7 @@ mod fence;
 mod format1;
 mod host;
 pub mod idle_time;
+pub mod key_counts;
 pub mod libraries;
 mod local_reads;
 pub mod message;

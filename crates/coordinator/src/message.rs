@@ -30,6 +30,7 @@ const READ: u8 = 36;
 const ARCHIVE: u8 = 37;
 const SETTINGS: u8 = 64;
 const CLIENTS: u8 = 66;
+const KEY_COUNTS: u8 = 72;
 const SETTINGS_CHANGE: u8 = 82;
 const USAGE: u8 = 90;
 
@@ -41,7 +42,7 @@ pub const REFUSED: &[u8] = &[0];
 pub enum Pace {
     /// At once, on the thread that also carries the heartbeats.
     Inline,
-    /// On another thread, because it takes time in proportion to the node's clients, or waits for them.
+    /// On another thread, because it takes time in proportion to the node's clients or shards, or waits for them.
     Blocking,
     /// By a task of the coordinator, because it waits for replicas or the disk.
     Task,
@@ -52,7 +53,10 @@ pub enum Pace {
 impl Pace {
     pub(crate) fn of(message: &[u8]) -> Pace {
         match message {
-            [CLIENTS | SETTINGS | SETTINGS_CHANGE | USAGE, ..] => Pace::Blocking,
+            [
+                CLIENTS | KEY_COUNTS | SETTINGS | SETTINGS_CHANGE | USAGE,
+                ..,
+            ] => Pace::Blocking,
             [POSITIONS | SAVE | BATCH | READ | ARCHIVE, ..] => Pace::Task,
             _ => Pace::Inline,
         }
@@ -107,6 +111,8 @@ pub enum Message<'m> {
     IdleTime(ShardId, Db, &'m [u8]),
     /// Note a scan. The fingerprint of its assignment of slots; format 3. Answer: 1 if a recent scan had another, or 0.
     Scan(u64),
+    /// Count the keys in your replicas of these shards; format 3. Answer: [`crate::key_counts::encode`].
+    KeyCounts(BTreeSet<ShardId>),
     /// Report the version of the settings. Answer: the version, u64, from the leader of shard 0; 0 from others.
     SettingsVersion,
     /// Report your `redis.password`; format 3. Answer: [`NodePassword`], once the node has joined.
@@ -139,6 +145,7 @@ tagged!(Message<'a>, "call", {
     69 => Call(line: Rest),
     70 => IdleTime(shard, db, key: Rest),
     71 => Scan(assignment: Last),
+    KEY_COUNTS => KeyCounts(shards: List),
     80 => SettingsVersion,
     81 => Password,
     SETTINGS_CHANGE => SettingsChange(version, changes: Repeated<Setting>),
@@ -624,6 +631,7 @@ mod tests {
             Message::Read(ShardId(3), b"argument"),
             Message::Archive(7, b"call"),
             Message::Listing([10, 2, 3, 4].into()),
+            Message::KeyCounts([ShardId(7)].into()),
         ];
         check("calls", calls.map(|it| it.encode()), |bytes| {
             Some(Message::decode(bytes)?.encode())

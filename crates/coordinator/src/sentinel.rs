@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use base::NodeId;
+use commands::Reply;
 use shard::Refusal;
 
 use crate::cluster::Roles;
@@ -163,6 +164,19 @@ impl Discovery {
         } else {
             Health::Down
         }
+    }
+
+    /// `SENTINEL CKQUORUM`, in the words of Redis, which exporters parse. A failover needs a quorum of every shard.
+    pub fn check_quorum(&self) -> Reply<'static> {
+        let usable = self.nodes.len();
+        if self.own().health == Health::Serving {
+            return Reply::Status(format!(
+                "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
+            ));
+        }
+        Reply::error(format_args!(
+            "NOQUORUM {usable} usable Sentinels. This node cannot reach a quorum of every shard"
+        ))
     }
 
     /// Whether Sentinel clients should leave this node.

@@ -4,8 +4,9 @@ use std::sync::atomic::{AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use base::{Clock, Db, NodeId, ShardId};
+use base::{Clock, NodeId, ShardId};
 use coordinator::calls::Endpoint;
+use coordinator::key_counts::{KeyCount, KeyCounts};
 use meta::{ReplicaStatus, SHARDS_MAX};
 use node::transfer::Settings;
 use node::{Order, Outputs, ReadView, TurnConfig};
@@ -248,11 +249,26 @@ impl Store {
         self.cells().map(|cell| cell.keyspace.metrics())
     }
 
-    /// The estimated average TTL of the expiring keys of a shard. During a long apply it is the last estimate.
-    pub fn average_ttl_millis(&self, shard: usize, db: Db) -> u64 {
-        self.cell(shard)
-            .keyspace
-            .average_ttl_millis(db, self.clock.now())
+    /// The keys in this node's replicas of the wanted shards.
+    pub fn key_counts(&self, is_wanted: impl Fn(ShardId) -> bool) -> KeyCounts {
+        let mut counts = KeyCounts::new();
+        for (shard, cell) in (0..).map(ShardId).zip(self.cells()) {
+            let status = cell.status();
+            if !is_wanted(shard) || status.applied == 0 || status.quarantined {
+                continue;
+            }
+            let (metrics, of_shard) = (cell.keyspace.metrics(), counts.entry(shard).or_default());
+            for db in metrics.keys.dbs().filter(|db| metrics.keys[*db] > 0) {
+                let count = KeyCount {
+                    keys: metrics.keys[db] as u64,
+                    expiring: metrics.expiring[db] as u64,
+                    average_ttl_millis: cell.keyspace.average_ttl_millis(db, self.clock.now()),
+                    hashes_with_expiry: metrics.hashes_with_expiry[db] as u64,
+                };
+                of_shard.insert(db, count);
+            }
+        }
+        counts
     }
 
     /// Half a heartbeat has passed. Called by a timer.

@@ -9,6 +9,7 @@ use base::{Clock, Timestamp};
 use coordinator::Pool;
 use coordinator::acl::{Catalog, Users};
 use coordinator::cluster::Scans;
+use coordinator::key_counts::RemoteCounts;
 use resp::Limits;
 use runtime::{Core, Heard, Store, SystemClock};
 use tokio::sync::Semaphore;
@@ -94,6 +95,7 @@ pub(crate) struct Shared {
     attack_logged: AtomicU64,
     pub(crate) sentinel: Sentinel,
     pub(crate) scans: Mutex<Scans>,
+    pub(crate) remote_counts: RemoteCounts,
     pub(crate) placement: Placement,
     pub(crate) tls_refusals: Arc<Semaphore>,
 }
@@ -145,6 +147,7 @@ impl Shared {
             attack_logged: AtomicU64::new(0),
             sentinel: Sentinel::new(&facts, &store, &links, &loading, &pubsub),
             scans: Mutex::default(),
+            remote_counts: RemoteCounts::default(),
             placement: Placement::new(store.cores()),
             tls_refusals: Arc::new(Semaphore::new(TLS_REFUSALS_MAX)),
             config,

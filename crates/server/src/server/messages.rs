@@ -28,6 +28,10 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
                 return coordinator::idle_time::answer(&view, db, key, view.now());
             }
         }
+        Message::KeyCounts(shards) => {
+            let counts = shared.store().key_counts(|it| shards.contains(&it));
+            return coordinator::key_counts::encode(&counts);
+        }
         Message::Referral(host) => {
             shared.sentinel.expect_client(host);
             return message::encode_done(true);

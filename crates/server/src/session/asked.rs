@@ -43,6 +43,8 @@ pub(crate) enum Asked {
     Sentinel(SentinelLookup),
     /// The shards that this node answers for on the cluster port.
     FanOut(Box<FanOut>),
+    /// The shards without a replica here, for their numbers of keys.
+    Info(Box<handlers::Info>),
     /// All nodes, for snapshots.
     Save,
     /// This node, to stop.
@@ -88,6 +90,7 @@ impl Asked {
                 reply
             }
             Asked::Sentinel(lookup) => lookup.carry_out(server).await,
+            Asked::Info(info) => info.carry_out(server).await,
             Asked::Save => handlers::save(core).await,
             Asked::Shutdown(shutdown) => shutdown.carry_out(core).await,
             Asked::Replicas(wait) => wait.carry_out(core).await,

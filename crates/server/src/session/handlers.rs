@@ -41,7 +41,7 @@ pub(crate) use authentication::authenticate;
 pub(crate) use client::{ClientsQuery, answer_clients, line as client_line};
 pub(crate) use config::{Configure, is_parameter};
 pub(crate) use connection::selected;
-pub(crate) use info::full_info;
+pub(crate) use info::{Info, full_info};
 pub(crate) use persistence::{Shutdown, save};
 pub(crate) use replicas::ReplicaWait;
 pub(crate) use sentinel::SentinelLookup;

@@ -129,6 +129,7 @@ impl Session {
                 Some(
                     asked @ (Asked::Client(..)
                     | Asked::Clients(_)
+                    | Asked::Info(_)
                     | Asked::Broadcast(_)
                     | Asked::PubSub(_)),
                 ) => asks.push((all.len(), asked)),

@@ -7,14 +7,19 @@ mod cluster;
 mod sections;
 mod sentinel;
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base::ShardId;
 use commands::keysizes::KEYSIZES;
 use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::cluster::Topology;
+use coordinator::key_counts::KeyCounts;
 
 use super::SessionCommand;
 use super::argument::{is, verbatim};
-use crate::session::Session;
-use crate::shared::Shared;
+use crate::session::{Asked, Session};
+use crate::shared::{CoreServer, Shared};
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
@@ -65,6 +70,9 @@ impl Section {
     }
 }
 
+/// The section whose fields come from [`Info::counts`].
+const KEYSPACE: &str = "Keyspace";
+
 /// In the order of the answer. Each is part of `all` and `everything`.
 const SECTIONS: &[Section] = &[
     section("Server", sections::server),
@@ -79,7 +87,7 @@ const SECTIONS: &[Section] = &[
     section("Errorstats", sections::error_stats),
     section("Latencystats", sections::latency_stats).on_request(),
     section("Cluster", sections::cluster),
-    section("Keyspace", sections::keyspace),
+    section(KEYSPACE, |_, _| {}),
     section("Piccolo", sections::piccolo),
 ];
 
@@ -116,34 +124,73 @@ fn info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         SECTIONS
     };
     session.client.flags.inspects.set(true);
-    let topology = session.topology();
-    verbatim(text(
-        &session.shared,
-        topology.as_deref(),
-        sections.iter().filter(wanted),
-    ))
-}
-
-/// The text of all sections.
-pub(crate) fn full_info(shared: &Shared) -> String {
-    text(shared, None, SECTIONS.iter())
-}
-
-fn text(
-    shared: &Shared,
-    topology: Option<&Topology>,
-    sections: impl Iterator<Item = &'static Section>,
-) -> String {
-    let mut fields = Fields::default();
-    for section in sections {
-        if !fields.0.is_empty() {
-            fields.0.push_str("\r\n");
-        }
-        fields.0.push_str(&format!("# {}\r\n", section.title));
-        match topology {
-            Some(topology) => cluster::write(section, shared, topology, &mut fields),
-            None => (section.write)(shared, &mut fields),
-        }
+    let mut info = Info {
+        sections: sections.iter().filter(wanted).collect(),
+        topology: session.topology(),
+        ..Info::default()
+    };
+    let shared = Arc::clone(&session.shared);
+    let store = shared.store();
+    if info.sections.iter().any(|it| it.title == KEYSPACE)
+        && store.shards() > 0
+        && !session.is_at_deputy()
+    {
+        let own = info.topology.as_deref().map(Topology::own_shards);
+        info.missing = own.unwrap_or_else(|| store.slot_map().owners());
+        info.counts = store.key_counts(|it| info.missing.contains(&it));
+        info.missing.retain(|it| !info.counts.contains_key(it));
     }
-    fields.0
+    match info.missing.is_empty() {
+        true => verbatim(info.text(&shared)),
+        false => session.ask(Asked::Info(Box::new(info))),
+    }
+}
+
+/// The text of all sections, with the keys of this node's replicas only.
+pub(crate) fn full_info(shared: &Shared) -> String {
+    let info = Info {
+        sections: SECTIONS.iter().collect(),
+        counts: shared.store().key_counts(|_| true),
+        ..Info::default()
+    };
+    info.text(shared)
+}
+
+/// A call of `INFO`.
+#[derive(Default)]
+pub(crate) struct Info {
+    sections: Vec<&'static Section>,
+    topology: Option<Arc<Topology>>,
+    counts: KeyCounts,
+    /// The shards that other nodes must count.
+    missing: BTreeSet<ShardId>,
+}
+
+impl Info {
+    pub(crate) async fn carry_out(mut self, server: &CoreServer) -> Reply<'static> {
+        let (shared, core) = (&server.shared, &*server.core);
+        let remote = shared
+            .remote_counts
+            .fetch(core, &core.store().calls, &self.missing);
+        self.counts.extend(remote.await);
+        verbatim(self.text(shared))
+    }
+
+    fn text(mut self, shared: &Shared) -> String {
+        let mut fields = Fields::default();
+        for section in self.sections {
+            if !fields.0.is_empty() {
+                fields.0.push_str("\r\n");
+            }
+            fields.0.push_str(&format!("# {}\r\n", section.title));
+            match &self.topology {
+                _ if section.title == KEYSPACE => {
+                    sections::keyspace(std::mem::take(&mut self.counts), &mut fields);
+                }
+                Some(topology) => cluster::write(section, shared, topology, &mut fields),
+                None => (section.write)(shared, &mut fields),
+            }
+        }
+        fields.0
+    }
 }

@@ -62,6 +62,15 @@ const fn subcommand(
 
 const SUBCOMMANDS: &[SessionCommand] = &[
     subcommand(
+        "sentinel|ckquorum",
+        "master-name",
+        "Checks that this node reaches a quorum of every shard.",
+        |session, args| match is_known(session, args) {
+            true => session.shared.sentinel.observe().check_quorum(),
+            false => UNKNOWN_NAME,
+        },
+    ),
+    subcommand(
         "sentinel|get-master-addr-by-name",
         "master-name",
         "Returns the address of a node that can serve, preferably the leader.",

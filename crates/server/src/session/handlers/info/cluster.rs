@@ -2,15 +2,11 @@
 
 use coordinator::cluster::Topology;
 
-use super::{Fields, Section, sections};
+use super::{Fields, Section};
 use crate::shared::Shared;
 
 /// Appends the fields of a section.
 pub(super) fn write(section: &Section, shared: &Shared, topology: &Topology, fields: &mut Fields) {
-    if section.title == "Keyspace" {
-        let shards = topology.own_shards();
-        return sections::keyspace_of(shared, fields, |shard| shards.contains(&shard));
-    }
     let mut ordinary = Fields::default();
     (section.write)(shared, &mut ordinary);
     for (field, value) in ordinary.0.lines().filter_map(|line| line.split_once(':')) {

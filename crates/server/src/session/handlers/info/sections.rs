@@ -1,6 +1,7 @@
 //! What each section of INFO tells.
 
-use base::{DbSet, ShardId, lock};
+use base::lock;
+use coordinator::key_counts::{self, KeyCounts};
 use platform::Process;
 
 use super::super::redis_version;
@@ -334,34 +335,15 @@ pub(super) fn cluster(_: &Shared, fields: &mut Fields) {
     fields.put("cluster_enabled", 0);
 }
 
-pub(super) fn keyspace(shared: &Shared, fields: &mut Fields) {
-    keyspace_of(shared, fields, |_| true);
-}
-
-/// Counts the keys in this node's replicas of some shards.
-pub(super) fn keyspace_of(shared: &Shared, fields: &mut Fields, counts: impl Fn(ShardId) -> bool) {
-    let metrics: Vec<_> = shared.store().keyspace_metrics().collect();
-    let dbs: DbSet = metrics.iter().flat_map(|it| it.keys.dbs()).collect();
-    for db in dbs.iter() {
-        let (mut keys, mut expires, mut hashes) = (0, 0, 0);
-        let mut ttls = 0;
-        for (shard, keyspace) in metrics.iter().enumerate() {
-            if !counts(ShardId(shard as u32)) {
-                continue;
-            }
-            let expiring = keyspace.expiring[db];
-            keys += keyspace.keys[db];
-            expires += expiring;
-            hashes += keyspace.hashes_with_expiry[db];
-            ttls += u128::from(shared.store().average_ttl_millis(shard, db)) * expiring as u128;
-        }
-        if keys > 0 {
-            let average = ttls / (expires.max(1) as u128);
-            fields.put(
-                &format!("db{}", db.number()),
-                format_args!("keys={keys},expires={expires},avg_ttl={average},subexpiry={hashes}"),
-            );
-        }
+pub(super) fn keyspace(counts: KeyCounts, fields: &mut Fields) {
+    for (db, it) in key_counts::total(counts) {
+        fields.put(
+            &format!("db{}", db.number()),
+            format_args!(
+                "keys={},expires={},avg_ttl={},subexpiry={}",
+                it.keys, it.expiring, it.average_ttl_millis, it.hashes_with_expiry
+            ),
+        );
     }
 }
 
