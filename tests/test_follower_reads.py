@@ -1,6 +1,8 @@
 """Followers serve pipelined reads themselves, with the guarantees of the leader."""
 
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -133,3 +135,20 @@ def test_idle_time_and_eviction_count_reads_through_followers(make_cluster):
     client.config_set("maxmemory-policy", "allkeys-lfu")
     cluster.wait_until_caught_up()
     assert not serves_alone(cluster, follower, get_all)
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_hotkeys_has_the_counts_of_the_leaders_on_every_node(make_cluster, tool, shards):
+    # That of Redis 7.0 does not send READONLY.
+    cli = Path(tool("PICCOLO_ORACLE_8")).with_name("redis-cli")
+    cluster = make_cluster(3, cluster__shards=shards, cluster__election_ms=3000).start().wait_until_balanced()
+    client = cluster.leader().client()
+    client.config_set("maxmemory-policy", "allkeys-lfu")
+    client.mset(dict.fromkeys(["hot", *range(20)], 1))
+    wait_until(lambda: client.get("hot") and client.object("freq", "hot") >= 10, "the key is hot", 60, 0.001)
+    for node in cluster.nodes:
+        wait_until(lambda node=node: node.read_local("DBSIZE") == 21, "the keys are replicated")
+        words = [cli, "-p", str(node.redis_address[1]), "--hotkeys"]
+        hottest = subprocess.check_output(words, text=True, timeout=60).split("hot key found with counter:")[1].split()
+        assert int(hottest[0]) > 7
+        assert hottest[2].strip('"') == "hot"

@@ -41,6 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
                 since: "4.0.0",
                 summary: "Returns a key's LFU counter.",
                 traits: Traits::OF_ONE_REPLICA,
+                role: Role::Frequency,
                 ..SUBCOMMAND
             },
             help::record("object|help", "6.2.0", &SUBCOMMAND),

@@ -58,6 +58,8 @@ pub struct Round<'h, R: Replicas, M> {
     pub(crate) batch: Box<Batch>,
     /// The batch takes no further commands.
     sealed: bool,
+    /// The batch goes to the leader even after `READONLY`.
+    needs_leader: bool,
     reading: Option<Reading<'h, R, M>>,
     rewind: Option<M>,
     may_read: bool,
@@ -88,6 +90,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             batch: pool.take_batch(&slots),
             slots,
             sealed: false,
+            needs_leader: false,
             reading: None,
             rewind: None,
             may_read: true,
@@ -155,7 +158,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             hang_up: session.hang_up.clone(),
             caller: session.caller.clone(),
             no_touch,
-            stale: session.stale,
+            stale: session.stale && !self.needs_leader,
             format: Some(format),
         };
         self.batch.seal(client, || self.replicas.random());
@@ -264,8 +267,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
                 Some(Kind::Blocking(wait.timeout)),
             );
         }
-        if IdleTime::is_asked(command, args) && !session.stale {
-            return self.idle_time(shard, command, session.db, args);
+        if let Some(taken) = self.take_usage(session, shard, command, args) {
+            return taken;
         }
         if let Some(read) = self.local_read(command)
             && let Some(context) = self.begin_read(session, shard, command, args, mark)
@@ -325,6 +328,28 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         };
         session.abort();
         Some(self.reply(refusal))
+    }
+
+    /// Takes a question about the uses of a key, unless this replica's own answer will do.
+    #[inline]
+    fn take_usage(
+        &mut self,
+        session: &Session,
+        shard: ShardId,
+        command: &'static Command,
+        args: &[&[u8]],
+    ) -> Option<Taken<'static>> {
+        if !session.stale {
+            return IdleTime::is_asked(command, args)
+                .then(|| self.idle_time(shard, command, session.db, args));
+        }
+        // `redis-cli --hotkeys` sends READONLY.
+        (command.spec.called(args)?.role == Role::Frequency && self.replicas.has_leader(shard))
+            .then(|| {
+                let taken = self.push(shard, command, session.db, args, Some(Kind::Plain));
+                self.needs_leader = self.sealed;
+                taken
+            })
     }
 
     #[cold]

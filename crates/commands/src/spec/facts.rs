@@ -188,6 +188,8 @@ pub enum Role {
     KillFunction,
     /// It returns the time since any replica used a key.
     IdleTime,
+    /// It returns how often a key is used, which only the leader knows.
+    Frequency,
     /// It opens a transaction.
     Multi,
     /// It runs the open transaction.
