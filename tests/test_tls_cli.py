@@ -5,8 +5,9 @@ import os
 
 import pytest
 
-from support.certificates import Authority
+from support.certificates import ECDSA, EXPIRED, Authority
 from support.node import environment, free_port, run
+from support.waiting import wait_until
 
 
 @pytest.fixture
@@ -89,3 +90,50 @@ def test_import_reads_a_redis_over_tls(node, make_redis, ca, piccolo):
     piccolo(*words, "--source-cacert", ca.cert, "--source-cert", own.cert, "--source-key", own.key)
     assert node.client().get("key") == "value"
     piccolo("import", f"redis://name@127.0.0.1:{source.port}", *words[2:])
+
+
+def tls_options(identity, port):
+    files = ["--tls-cert-file", identity.cert, "--tls-key-file", identity.key, "--tls-ca-cert-file", identity.ca]
+    return ["--bind", "127.0.0.1", "--tls-port", str(port), *files]
+
+
+@pytest.mark.parametrize("key", [ECDSA, "rsa:2048"], ids=["ecdsa", "rsa"])
+@pytest.mark.parametrize("protocol", ["TLSv1.2", "TLSv1.3"])
+def test_import_accepts_version_1_certificates(node, make_redis, ca, piccolo, protocol, key):
+    own, port = ca.issue_version_1("old", key=key), free_port()
+    source = make_redis(*tls_options(own, port), "--tls-protocols", protocol).client()
+    source.set("key", "value")
+
+    def imports(*options, query="", code=0):
+        words = ["import", f"rediss://127.0.0.1:{port}{query}", "-u", "{}:{}".format(*node.redis_address)]
+        return piccolo(*words, "--source-cert", own.cert, "--source-key", own.key, *options, code=code)
+
+    trusted, named = ["--source-cacert", ca.cert], ["--source-sni", f"{ca.directory.name}-old"]
+    imports("--source-insecure")
+    assert node.client().get("key") == "value"
+    imports(*trusted, *named)
+    imports(*trusted, query="?ssl_check_hostname=false")
+    assert "not valid for name" in imports(*trusted, code=1)
+    namesake = Authority(ca.directory / ca.directory.name)
+    assert "not signed by a trusted CA" in imports("--source-cacert", namesake.cert, *named, code=1)
+    expired = ca.issue_version_1("expired", dates=EXPIRED)
+    source.config_set("tls-cert-file", str(expired.cert), "tls-key-file", str(expired.key))
+    assert "expired at" in imports(*trusted, query="?ssl_check_hostname=false", code=1)
+
+
+def test_import_uses_the_host_names_of_a_redis_cluster(node, make_redis, ca, piccolo):
+    own = ca.issue("named", names="DNS:localhost", usage="serverAuth,clientAuth")
+    options = ["--cluster-enabled", "yes", "--tls-cluster", "yes", "--tls-auth-clients", "no"]
+    options += ["--cluster-announce-hostname", "localhost", "--cluster-port"]
+    ports = [(free_port(), free_port()) for _ in range(2)]
+    first, second = [make_redis(*tls_options(own, port), *options, str(bus)).client() for port, bus in ports]
+    first.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 8000)
+    second.execute_command("CLUSTER", "ADDSLOTSRANGE", 8001, 16383)
+    first.execute_command("CLUSTER", "MEET", "127.0.0.1", *ports[1])
+    for client, key in [(first, "b"), (second, "a")]:
+        wait_until(lambda it=client: b"state:ok" in it.execute_command("CLUSTER", "INFO"), "it serves", 60, 0.1)
+        client.set(key, key)
+    wait_until(lambda: first.execute_command("CLUSTER", "NODES").count(b"localhost") == 2, "both names are known")
+    target = "{}:{}".format(*node.redis_address)
+    piccolo("import", f"rediss://localhost:{ports[0][0]}", "-u", target, "--source-cacert", ca.cert)
+    assert node.client().mget("a", "b") == ["a", "b"]

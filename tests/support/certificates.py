@@ -36,6 +36,23 @@ FUTURE = ("20990101000000Z", "21000101000000Z")
 ECDSA = "ec -pkeyopt ec_paramgen_curve:P-256"
 
 
+def der(tag, content):
+    length = len(content).to_bytes(1 + (len(content) > 255), "big")
+    return bytes([tag] if len(content) < 128 else [tag, 128 + len(length)]) + length + content
+
+
+def der_items(sequence):
+    def bounds(at):
+        start = at + 2 + max(sequence[at + 1] - 128, 0)
+        return start, start + (int.from_bytes(sequence[at + 2 : start], "big") or sequence[at + 1])
+
+    items, (at, end) = [], bounds(0)
+    while at < end:
+        items.append(sequence[at : bounds(at)[1]])
+        at += len(items[-1])
+    return items
+
+
 @dataclass
 class Identity:
     """A certificate, its key, and the certificate of the CA that issued it."""
@@ -68,6 +85,17 @@ class Authority:
 
     def issue(self, name, names="IP:127.0.0.1,DNS:localhost", usage="serverAuth", dates=VALID, key=ECDSA):
         return self.sign(name, [f"subjectAltName={names}", f"extendedKeyUsage={usage}"], dates, key, "-cert ca.crt")
+
+    def issue_version_1(self, name, **options):
+        """OpenSSL 3.2 and later make none, so this strips a certificate and signs it again."""
+        identity = self.issue(name, **options)
+        signed, algorithm, _ = der_items(identity.der)
+        signed = der(0x30, b"".join(der_items(signed)[1:7]))
+        (self.directory / "signed").write_bytes(signed)
+        self.openssl("dgst -sha256 -sign ca.key -out signature signed")
+        signature = der(3, b"\0" + (self.directory / "signature").read_bytes())
+        identity.cert.write_text(ssl.DER_cert_to_PEM_cert(der(0x30, signed + algorithm + signature)))
+        return identity
 
     def sign(self, name, extensions, dates, key, issuer):
         added = " ".join(f"-addext {extension}" for extension in extensions)

@@ -106,7 +106,7 @@ impl Files {
     }
 
     fn load(self, config: &Config) -> Result<Loaded, Error> {
-        let (pair, not_after) = self.cert.with_key(&self.key)?;
+        let (pair, not_after) = self.cert.with_key(&self.key, false)?;
         let chain = pair.cert.clone();
         let own = Arc::new(SingleCertAndKey::from(pair));
         let authorities = self.ca.as_ref().map(Authorities::of).transpose()?;

@@ -11,6 +11,7 @@ use rustls::{ClientConfig, ClientConnection};
 use crate::pem::{Error, Pem};
 use crate::session::Session;
 use crate::trust::{Authorities, Verifier};
+use crate::version1::WithVersion1;
 
 /// What the command line asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,18 +45,19 @@ impl Client {
             Some(path) => Authorities::of(&Pem::read("CA file", path)?)?,
             None => Authorities::of_system(),
         };
+        let verifier = match options.ignores_name && !options.is_insecure {
+            true => Verifier::of_peers(authorities),
+            false => Verifier::of_servers(authorities, options.is_insecure),
+        };
         let builder = ClientConfig::builder_with_provider(crate::provider())
             .with_safe_default_protocol_versions()
             .expect(crate::VERSIONS)
             .dangerous()
-            .with_custom_certificate_verifier(match options.ignores_name && !options.is_insecure {
-                true => Verifier::of_peers(authorities),
-                false => Verifier::of_servers(authorities, options.is_insecure),
-            });
+            .with_custom_certificate_verifier(Arc::new(WithVersion1(verifier)));
         let config = match options.identity {
             Some((cert, key)) => {
-                let (pair, _) =
-                    Pem::read("certificate file", cert)?.with_key(&Pem::read("key file", key)?)?;
+                let (pair, _) = Pem::read("certificate file", cert)?
+                    .with_key(&Pem::read("key file", key)?, true)?;
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair)))
             }
             None => builder.with_no_client_auth(),

@@ -3,13 +3,14 @@
 //! - [`Certificates`]: a node's certificate, key and CAs, validated and reloaded.
 //! - [`Client`]: the configuration of a command that connects to a server.
 //! - [`Session`]: the encryption of one connection whose owner does the I/O.
-//! - `pem`: reading the files. `trust`: which certificates are accepted.
+//! - `pem`: reading the files. `trust` and `version1`: which certificates are accepted.
 
 mod certificates;
 mod client;
 mod pem;
 mod session;
 mod trust;
+mod version1;
 
 use std::sync::Arc;
 use std::time::Duration;

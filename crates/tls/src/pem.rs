@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
-use der::{DateTime, Decode, Tagged};
+use der::{DateTime, Decode, Encode, Tag, Tagged};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::sign::CertifiedKey;
 
 /// Many times the size of a system's CA bundle.
@@ -34,6 +34,7 @@ pub(crate) struct Pem {
 #[derive(Clone, Debug)]
 pub(crate) struct Certificate {
     pub(crate) der: CertificateDer<'static>,
+    pub(crate) is_version1: bool,
     not_before: DateTime,
     pub(crate) not_after: DateTime,
     /// The encoded names of its issuer and of itself.
@@ -45,7 +46,7 @@ pub(crate) struct Certificate {
 
 impl Certificate {
     /// rustls does not expose the dates. The layout is that of RFC 5280, section 4.1.
-    fn parse(der: CertificateDer<'static>) -> Option<Certificate> {
+    pub(crate) fn parse(der: CertificateDer<'static>) -> Option<Certificate> {
         let parts = Vec::<AnyRef<'_>>::from_der(&der).ok()?;
         let fields: Vec<AnyRef<'_>> = parts.first()?.decode_as().ok()?;
         let has_version = fields.first()?.tag().is_context_specific();
@@ -64,6 +65,7 @@ impl Certificate {
             )
         };
         Some(Certificate {
+            is_version1: !has_version && fields.len() == 6,
             issuer: field(2)?,
             subject: field(4)?,
             public_key: field(5)?,
@@ -71,6 +73,12 @@ impl Certificate {
             not_after: date(times.get(1)?)?,
             der,
         })
+    }
+
+    /// Its public key, as rustls takes it.
+    pub(crate) fn key_info(&self) -> Option<SubjectPublicKeyInfoDer<'static>> {
+        let sequence = AnyRef::new(Tag::Sequence, &self.public_key).ok()?;
+        Some(sequence.to_der().ok()?.into())
     }
 
     /// The error is a phrase such as "expired at ...".
@@ -129,9 +137,14 @@ impl Pem {
     }
 
     /// Pairs the chain in this file with its key. Also returns when the first part of the chain expires.
-    pub(crate) fn with_key(&self, key: &Pem) -> Result<(CertifiedKey, DateTime), Error> {
+    pub(crate) fn with_key(
+        &self,
+        key: &Pem,
+        allows_version1: bool,
+    ) -> Result<(CertifiedKey, DateTime), Error> {
         let (mut chain, mut not_after) = (Vec::new(), DateTime::INFINITY);
-        for certificate in self.certificates()? {
+        let certificates = self.certificates()?;
+        for certificate in &certificates {
             let which = if chain.is_empty() {
                 "the"
             } else {
@@ -140,7 +153,7 @@ impl Pem {
             let dates = certificate.check_dates(UnixTime::now());
             dates.map_err(|problem| self.error(format!("{which} certificate {problem}")))?;
             not_after = not_after.min(certificate.not_after);
-            chain.push(certificate.der);
+            chain.push(certificate.der.clone());
         }
         let der = PrivateKeyDer::from_pem_slice(&key.bytes).map_err(|_| {
             key.error("no unencrypted PEM private key found; if it has a passphrase, remove that with `openssl pkey`")
@@ -149,7 +162,12 @@ impl Pem {
             key.error("unsupported key; use RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")
         })?;
         let pair = CertifiedKey::new(chain, signer);
-        match pair.keys_match() {
+        let matched = match allows_version1 && certificates[0].is_version1 {
+            true if pair.key.public_key() == certificates[0].key_info() => Ok(()),
+            true => Err(rustls::InconsistentKeys::KeyMismatch.into()),
+            false => pair.keys_match(),
+        };
+        match matched {
             Ok(()) => Ok((pair, not_after)),
             Err(rustls::Error::InconsistentKeys(_)) => Err(key.error(format!(
                 "the key does not match the first certificate in {}",

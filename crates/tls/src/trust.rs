@@ -16,10 +16,10 @@ use crate::pem::{Certificate, Error, Pem};
 /// The trusted certificate authorities.
 #[derive(Clone, Debug)]
 pub(crate) struct Authorities {
-    roots: Arc<RootCertStore>,
+    pub(crate) roots: Arc<RootCertStore>,
     /// Also accepted as they are. `openssl req -x509` marks a self-signed certificate as a CA, and rustls refuses a CA as
     /// an end entity.
-    listed: Vec<Certificate>,
+    pub(crate) listed: Vec<Certificate>,
 }
 
 impl Authorities {
@@ -71,7 +71,7 @@ impl Authorities {
 
 /// What the other side of a connection must be.
 #[derive(Debug)]
-enum Role {
+pub(crate) enum Role {
     /// A server under the name that was dialled.
     Server,
     /// A server under any name, whichever side dialled. A certificate limited to `clientAuth` is thus no ticket to the
@@ -87,9 +87,9 @@ enum Role {
 
 #[derive(Debug)]
 pub(crate) struct Verifier {
-    authorities: Authorities,
-    role: Role,
-    algorithms: WebPkiSupportedAlgorithms,
+    pub(crate) authorities: Authorities,
+    pub(crate) role: Role,
+    pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Verifier {

@@ -11,7 +11,7 @@ const SLOTS: u64 = 16384;
 /// A master that has slots.
 #[derive(Debug, PartialEq, Eq)]
 struct Master {
-    /// None for the node that was asked.
+    /// As listed: `IP:PORT@BUS[,HOSTNAME]`. None for the node that was asked.
     address: Option<String>,
     /// As listed: `7`, `0-5460`, or `[7->-ID]` during a migration.
     slots: Vec<String>,
@@ -97,8 +97,7 @@ pub(super) fn primaries(seed: &Target) -> Result<Vec<Primary>> {
             .find(|words| words[2].contains("myself"))
             .map(|words| words[0]);
         let replicas = lines().filter(|words| Some(words[3]) == id);
-        let replicas =
-            replicas.filter_map(|words| seed.at(words[1].split(['@', ',']).next()?).ok());
+        let replicas = replicas.flat_map(|words| targets(seed, Some(words[1])).unwrap_or_default());
         primaries.push(Primary {
             name: format!(
                 "{}:{:08x}",
@@ -123,14 +122,39 @@ pub(super) fn primaries(seed: &Target) -> Result<Vec<Primary>> {
 pub(super) fn owner(seed: &Target, primary: &Primary) -> Result<Option<Target>> {
     let mut masters = ask(&mut Control::connect(seed)?)?.into_iter();
     let owner = masters.find(|master| Some(bitmap(&master.slots)) == primary.slots);
-    let owner = owner.map(|master| {
-        master
-            .address
-            .map_or_else(|| Ok(seed.clone()), |address| seed.at(&address))
-    });
-    Ok(owner
-        .transpose()?
-        .filter(|owner| owner.to_string() != primary.target.to_string()))
+    let Some(owner) = owner else {
+        return Ok(None);
+    };
+    let targets = targets(seed, owner.address.as_deref())?;
+    let is_new = targets
+        .iter()
+        .all(|it| it.to_string() != primary.target.to_string());
+    Ok(is_new.then(|| first_usable(&targets)))
+}
+
+/// A listed node by its IP address, and by its host name if it announces one.
+fn targets(seed: &Target, listed: Option<&str>) -> Result<Vec<Target>> {
+    let Some(listed) = listed else {
+        return Ok(vec![seed.clone()]);
+    };
+    let address = listed.split(['@', ',']).next().unwrap_or(listed);
+    let mut targets = vec![seed.at(address)?];
+    if let Some(name) = listed.split(',').nth(1).filter(|it| !it.is_empty())
+        && let Some((_, port)) = address.rsplit_once(':')
+    {
+        targets.extend(seed.at(&format!("{name}:{port}")));
+    }
+    Ok(targets)
+}
+
+/// A certificate may cover only the name, and either may be unreachable from here.
+fn first_usable(targets: &[Target]) -> Target {
+    let is_usable = |it: &&Target| targets.len() == 1 || Control::connect(it).is_ok();
+    targets
+        .iter()
+        .find(is_usable)
+        .unwrap_or(&targets[0])
+        .clone()
 }
 
 /// Whether no master has exactly the slots of `primary` any more.
@@ -148,9 +172,8 @@ fn parse(nodes: &str) -> Vec<Master> {
         let words: Vec<&str> = line.split(' ').collect();
         let slots = words.get(8..).filter(|slots| !slots.is_empty())?;
         let is_myself = words[2].split(',').any(|flag| flag == "myself");
-        let address = words[1].split(['@', ',']).next()?;
         Some(Master {
-            address: (!is_myself).then(|| address.to_owned()),
+            address: (!is_myself).then(|| words[1].to_owned()),
             slots: slots.iter().map(|&range| range.to_owned()).collect(),
         })
     };
@@ -172,11 +195,7 @@ fn nodes(control: &mut Control) -> Result<String> {
 fn masters(seed: &Target, control: &mut Control) -> Result<Vec<Target>> {
     let masters = ask(control)?.into_iter();
     masters
-        .map(|master| {
-            master
-                .address
-                .map_or_else(|| Ok(seed.clone()), |address| seed.at(&address))
-        })
+        .map(|master| Ok(first_usable(&targets(seed, master.address.as_deref())?)))
         .collect()
 }
 
@@ -226,7 +245,7 @@ mod tests {
             .iter()
             .map(|master| master.address.as_deref())
             .collect();
-        assert_eq!(addresses, [None, Some("::1:7001")]);
+        assert_eq!(addresses, [None, Some("::1:7001@17001,name")]);
         let all = || masters.iter().flat_map(|master| &master.slots);
         assert!(check_slots(all()).is_ok());
         let missing = check_slots(all().skip(1)).unwrap_err();
