@@ -139,6 +139,8 @@ features! {
         Deltas,
         /// The policies `allkeys-lrm` and `volatile-lrm`.
         LrmEviction,
+        /// `client-output-buffer-limit` is a setting of the cluster.
+        OutputLimits,
         /// ACL rules can name further subcommands of `CLUSTER`, `PICCOLO` and `SENTINEL`.
         SubcommandRules,
         /// A cluster with one primary shows a second one to some cluster clients.

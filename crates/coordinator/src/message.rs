@@ -632,6 +632,7 @@ mod tests {
             Message::Archive(7, b"call"),
             Message::Listing([10, 2, 3, 4].into()),
             Message::KeyCounts([ShardId(7)].into()),
+            Message::Listening(true),
         ];
         check("calls", calls.map(|it| it.encode()), |bytes| {
             Some(Message::decode(bytes)?.encode())

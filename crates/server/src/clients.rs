@@ -23,7 +23,7 @@ use tokio::sync::futures::Notified;
 use crate::clients::blocked::BlockedCall;
 use crate::clients::blocking_keys::BlockingKeys;
 use crate::clients::logins::Login;
-use crate::clients::memory::{Account, Buffer, ClientMemory};
+use crate::clients::memory::{Account, Buffer, Class, ClientMemory};
 
 const UNBLOCKED: Reply<'static> = Reply::Error(std::borrow::Cow::Borrowed(
     "UNBLOCKED client unblocked via CLIENT UNBLOCK",
@@ -47,6 +47,8 @@ pub(crate) struct Client {
     pub(crate) flags: Flags,
     pub(crate) counters: Counters,
     pub(crate) account: Account,
+    /// For how many checks in a row, a second apart, its output has been above the soft limit.
+    pub(crate) over_soft_limit: Counter,
     kill: Notify,
     /// Messages that wait for it, as bytes.
     pushes: Mutex<Pushes>,
@@ -71,6 +73,7 @@ pub(crate) struct Flags {
     /// It has sent `INFO`, so it may be monitoring this very node.
     pub(crate) inspects: Flag,
     pub(crate) on_cluster_port: Flag,
+    pub(crate) on_sentinel_port: Flag,
     /// It has lost its access: the commands that it has already sent do not run.
     pub(crate) revoked: Flag,
     /// It waits for the reply to a read of keys that it tracks.
@@ -256,9 +259,15 @@ impl Client {
         (described.no_evict, described.no_touch) = (false, false);
     }
 
-    /// Has a message sent to it, in the form of its protocol; at most so many bytes wait.
+    /// Has a message sent to it, in the form of its protocol; at most so many bytes wait, unless its class has a limit.
     pub(crate) fn push<'f>(&self, frame: impl FnOnce(bool) -> &'f [u8], limit_bytes: usize) {
         let frame = frame(self.described().resp3);
+        let memory = &self.account.memory;
+        let limit_bytes = match self.flags.monitoring.get() {
+            _ if self.flags.on_sentinel_port.get() => limit_bytes,
+            true => memory.class_limit(Class::Normal, limit_bytes),
+            false => memory.class_limit(Class::PubSub, limit_bytes),
+        };
         let mut pushes = lock(&self.pushes);
         if pushes.over {
             return;
@@ -268,7 +277,7 @@ impl Client {
                 client = self.id,
                 address = %self.address,
                 limit_bytes,
-                "disconnecting a subscriber: its pending messages exceed redis.pubsub_buffer_limit"
+                "disconnecting a subscriber: its pending messages exceed redis.pubsub_buffer_limit or client-output-buffer-limit"
             );
             pushes.over = true;
             return self.kill();
@@ -481,6 +490,7 @@ impl Clients {
                 ..Described::default()
             }),
             counters: Counters::default(),
+            over_soft_limit: Counter::default(),
             kill: Notify::new(),
             pushes: Mutex::default(),
             pushed: Notify::new(),

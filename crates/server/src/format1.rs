@@ -72,7 +72,7 @@ pub(crate) fn fixed_setting(name: &str, format: Format) -> Option<u64> {
     commands::format1::fixed_setting(name).filter(|_| format.lacks(Feature::ScriptLimits))
 }
 
-/// Refuses an eviction policy that nodes of the format in use would ignore, and classes of keyspace events for which they would
+/// Refuses an eviction policy or output limits that nodes of the format in use would ignore, and classes of keyspace events for which they would
 /// take the whole value for invalid and publish nothing.
 pub(crate) fn check_setting(name: &str, value: &str, format: Format) -> Result<(), String> {
     let is_lrm = matches!(Policy::of_name(value.as_bytes()), Some(Policy::Lrm(_)));
@@ -83,6 +83,9 @@ pub(crate) fn check_setting(name: &str, value: &str, format: Format) -> Result<(
         }
         "notify-keyspace-events" if has_new_class && format.lacks(Feature::EventClasses) => {
             "the classes 'o' and 'c' and subkey channels are not available while the cluster uses format 1"
+        }
+        "client-output-buffer-limit" if format.lacks(Feature::OutputLimits) => {
+            "redis.output_buffer_limit and redis.pubsub_buffer_limit hold until the cluster uses format 3"
         }
         _ => return Ok(()),
     };

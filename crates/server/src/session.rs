@@ -141,7 +141,7 @@ impl Session {
 
     pub(crate) fn flush_at(&self) -> usize {
         match self.state.fence.is_raised() {
-            true => (self.shared.config.output_limit_bytes / 2).clamp(FLUSH_BYTES, HELD_BYTES),
+            true => (self.shared.output_limit_bytes() / 2).clamp(FLUSH_BYTES, HELD_BYTES),
             false => FLUSH_BYTES,
         }
     }
@@ -255,6 +255,7 @@ impl Session {
         if let Origin::ClusterPort(cluster) = &mut self.origin {
             cluster.refresh(&self.client);
         }
+        self.replies.set_limit(self.shared.output_limit_bytes());
         let lookups = Lookups::of_thread();
         self.calls.began = Instant::now();
         let mut taking = Taking {
@@ -346,7 +347,7 @@ impl Session {
         let bytes = batch.reply_bytes();
         let is_large = bytes >= HELD_BYTES;
         // A buffer that doubles as it fills would need three times their size.
-        if is_large && (self.replies.are_kept || bytes <= self.shared.config.output_limit_bytes) {
+        if is_large && (self.replies.are_kept || bytes <= self.shared.output_limit_bytes()) {
             output.reserve_exact(bytes + FLUSH_BYTES);
         }
         let rest = self.state.complete(batch).for_each(&server.pool, |reply| {

@@ -8,6 +8,7 @@ pub(crate) mod events;
 mod form;
 pub(crate) mod initial;
 pub(crate) mod node_passwords;
+pub(crate) mod output_limits;
 pub(crate) mod table;
 
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -15,6 +16,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use coordinator::acl::Password;
 
+use output_limits::OutputLimits;
 use table::Setting;
 
 /// Defines [`Number`] and [`NUMBERS`] from one list.
@@ -144,6 +146,11 @@ impl Settings {
     pub(crate) fn text_of(&self, name: &str) -> String {
         let setting = table::by_name(name.as_bytes());
         self.text(setting.expect("the setting is in the table"))
+    }
+
+    /// The classes of `client-output-buffer-limit` that were set.
+    pub(crate) fn output_limits(&self) -> OutputLimits {
+        OutputLimits::of(self.known().get(output_limits::NAME))
     }
 
     /// What clients must show, if anything.

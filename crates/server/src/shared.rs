@@ -19,6 +19,7 @@ use crate::access::log::AclLog;
 use crate::access::revoke::revoke;
 use crate::clients::blocked::Departures;
 use crate::clients::logins::Confirmations;
+use crate::clients::memory::Class;
 use crate::clients::pause::Pause;
 use crate::clients::{Clients, memory};
 use crate::messaging::key_events::KeyEvents;
@@ -33,6 +34,7 @@ use crate::ports::sentinel::Sentinel;
 use crate::settings::events::Wanted;
 use crate::settings::initial::InitialSettings;
 use crate::settings::node_passwords::PasswordSurvey;
+use crate::settings::output_limits::{Limit, NORMAL_BYTES_MIN};
 use crate::settings::{Number, Settings};
 use crate::stats::Stats;
 use crate::stats::latency::Latency;
@@ -274,6 +276,16 @@ impl Shared {
         let maxmemory = usize::try_from(settings.number(Number::MaxMemory)).unwrap_or(0);
         let limit = memory::limit_bytes(&budget, maxmemory, self.config.process_bytes);
         clients.memory.set_limit(limit);
+        let [normal, _, pubsub] = settings
+            .output_limits()
+            .0
+            .map(|it| it.map(Limit::most_bytes));
+        let normal = normal.map(|bytes| match self.config.process_bytes {
+            0 => bytes.max(NORMAL_BYTES_MIN),
+            all => bytes.min(all / 5).max(NORMAL_BYTES_MIN),
+        });
+        clients.memory.set_class_limit(Class::Normal, normal);
+        clients.memory.set_class_limit(Class::PubSub, pubsub);
         let wanted = Wanted::parse(settings.text_of("notify-keyspace-events").as_bytes());
         self.key_events.set_wanted(wanted.unwrap_or_default());
     }
@@ -310,10 +322,49 @@ impl Shared {
             let waits = client.is_blocked()
                 || client.flags.monitoring.get()
                 // Predis never returns to a Sentinel that has closed its connection.
-|| client.flags.looks_up.get()
+                || client.flags.looks_up.get()
                 || client.subscriptions() != [0; 3];
             if now.since(client.active()).as_secs() > seconds && !waits {
                 client.kill();
+            }
+        }
+    }
+
+    /// The most bytes of replies that may wait for a connection.
+    #[inline]
+    pub(crate) fn output_limit_bytes(&self) -> usize {
+        self.clients
+            .memory
+            .class_limit(Class::Normal, self.config.output_limit_bytes)
+    }
+
+    /// Enforces the soft limits of `client-output-buffer-limit`. To be called once a second.
+    pub(crate) fn end_slow_readers(&self) {
+        let [normal, _, pubsub] = self.settings.output_limits().0;
+        if normal.or(pubsub).is_none() {
+            return;
+        }
+        for client in self.clients.list() {
+            let bytes = client.waiting_bytes() + client.account.droppable_bytes();
+            let limit = match client.subscriptions() {
+                _ if client.flags.on_sentinel_port.get() => None,
+                [0, 0, 0] => normal,
+                _ => pubsub,
+            };
+            match limit.and_then(|it| it.seconds_for(bytes)) {
+                None => client.over_soft_limit.set(0),
+                Some(seconds) if client.over_soft_limit.get() <= seconds => {
+                    client.over_soft_limit.add(1);
+                }
+                Some(_) => {
+                    tracing::warn!(
+                        client = client.id,
+                        address = %client.address,
+                        bytes,
+                        "disconnecting a client: its output stays above the soft client-output-buffer-limit"
+                    );
+                    client.evict();
+                }
             }
         }
     }

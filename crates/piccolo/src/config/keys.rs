@@ -97,7 +97,6 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("tls_auth_clients", "tls.client_auth"),
     ("tls_replication", "discovery.tls"),
     ("client_query_buffer_limit", "redis.query_buffer_limit"),
-    ("client_output_buffer_limit", "redis.output_buffer_limit"),
 ];
 
 pub(super) fn names() -> impl Iterator<Item = &'static str> {

@@ -37,6 +37,13 @@ pub(crate) enum Buffer {
     Pushes,
 }
 
+/// A class of `client-output-buffer-limit`.
+#[derive(Clone, Copy)]
+pub(crate) enum Class {
+    Normal,
+    PubSub,
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct ClientMemory {
@@ -47,6 +54,8 @@ pub(crate) struct ClientMemory {
     limit_bytes: AtomicUsize,
     /// How far the resident memory is above five eighths of the process limit.
     shortage_bytes: AtomicUsize,
+    /// The hard limits of `client-output-buffer-limit`, by [`Class`]; 0 where it is not set.
+    class_limits: [AtomicUsize; 2],
     evicted: AtomicU64,
     clients: Mutex<BTreeMap<u64, Weak<Client>>>,
     /// Held while clients are chosen, so that two threads do not evict for the same excess.
@@ -56,7 +65,7 @@ pub(crate) struct ClientMemory {
 /// The part of one client in [`ClientMemory`].
 #[derive(Debug)]
 pub(crate) struct Account {
-    memory: Arc<ClientMemory>,
+    pub(super) memory: Arc<ClientMemory>,
     client: u64,
     bytes: [AtomicUsize; 4],
     awaits_write: AtomicBool,
@@ -99,6 +108,19 @@ impl ClientMemory {
     pub(crate) fn set_limit(&self, bytes: usize) {
         self.limit_bytes.store(bytes, Relaxed);
         self.enforce();
+    }
+
+    pub(crate) fn set_class_limit(&self, class: Class, bytes: Option<usize>) {
+        self.class_limits[class as usize].store(bytes.unwrap_or(0), Relaxed);
+    }
+
+    /// The most output that may wait for one client.
+    #[inline]
+    pub(crate) fn class_limit(&self, class: Class, configured_bytes: usize) -> usize {
+        match self.class_limits[class as usize].load(Relaxed) {
+            0 => configured_bytes,
+            bytes => bytes,
+        }
     }
 
     /// How many clients were disconnected since the node started.
@@ -216,6 +238,14 @@ impl Account {
     pub(crate) fn is_congested(&self) -> bool {
         let bytes = self.memory.output_bytes.load(Relaxed);
         bytes > CONGESTED_BYTES && (1..bytes).contains(&self.memory.limit_bytes())
+    }
+
+    /// The output that the socket has not taken, unless it may hold the reply to a write.
+    pub(crate) fn droppable_bytes(&self) -> usize {
+        match self.awaits_write.load(Relaxed) {
+            true => 0,
+            false => self.bytes[Buffer::Output as usize].load(Relaxed),
+        }
     }
 
     fn total_bytes(&self) -> usize {

@@ -181,6 +181,7 @@ async fn look_after(shared: &Shared) {
         shared.metrics.memory_used();
         shared.metrics.rates();
         shared.end_idle(shared.about_now());
+        shared.end_slow_readers();
         shared.limit_tracked_keys();
         shared.pubsub.tick(shared.store());
         shared.key_events.follow_subscribers(&shared.pubsub);

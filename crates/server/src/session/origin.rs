@@ -39,6 +39,7 @@ impl Session {
             .contains(&Some(port))
         {
             self.origin = Origin::SentinelPort;
+            self.client.flags.on_sentinel_port.set(true);
             self.subscriptions = sentinel.events.subscriptions(self.client());
         } else if sentinel
             .referrals()

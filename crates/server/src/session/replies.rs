@@ -71,6 +71,11 @@ impl Replies {
         }
     }
 
+    #[inline]
+    pub(super) fn set_limit(&mut self, bytes: usize) {
+        (self.limit_bytes, self.small_bytes) = (bytes, bytes.min(HELD_BYTES));
+    }
+
     /// `RESET`.
     pub(super) fn reset(&mut self) {
         self.set_protocol(Protocol::Resp2);
@@ -158,7 +163,7 @@ impl Replies {
                 client = self.client.id,
                 address = %self.client.address,
                 limit_bytes = self.limit_bytes,
-                "disconnecting a client: its replies exceed redis.output_buffer_limit"
+                "disconnecting a client: its replies exceed redis.output_buffer_limit or client-output-buffer-limit"
             );
             self.closing = Some(OVER_LIMIT);
         }

@@ -1,6 +1,7 @@
 //! What texts a setting takes, and the one form in which each value is kept and shown. Refusals are Redis's.
 
 use super::events::Wanted;
+use super::output_limits::OutputLimits;
 
 /// What a setting is.
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +22,8 @@ pub(crate) enum Form {
     Text,
     /// The letters of keyspace events.
     Events,
+    /// Classes of clients, each with three limits.
+    OutputLimits,
     /// Numbers in pairs, the first of each above 0: `save`.
     Pairs,
     /// Numbers from 0 to 100.
@@ -82,6 +85,7 @@ impl Form {
                 .ok_or_else(|| {
                     "Invalid event class character. Use 'Ag$lshzxeKEtmdnocSTIV'.".into()
                 }),
+            Form::OutputLimits => Ok(OutputLimits::parse(text)?.to_string()),
             Form::Pairs => {
                 let numbers = text.split_ascii_whitespace().map(str::parse::<u32>);
                 let numbers: Result<Vec<u32>, _> = numbers.collect();
@@ -139,7 +143,7 @@ fn one_of(words: &[&str]) -> String {
 }
 
 /// The bytes that `100mb` and its kin stand for.
-fn bytes(text: &str) -> Option<i128> {
+pub(super) fn bytes(text: &str) -> Option<i128> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = text[digits.len()..].to_ascii_lowercase();
     let unit: i128 = match unit.as_str() {

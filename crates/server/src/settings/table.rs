@@ -120,6 +120,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("auto-aof-rewrite-percentage", "100", SMALL).idle(LOG),
     setting("busy-reply-threshold", "5000", COUNT).formerly("lua-time-limit")
         .says("Milliseconds after which a [long script](scripts.md#long-scripts) can be killed, and other clients of its shard get `BUSY`. With 0, and in an upgraded cluster until it is set, they wait."),
+    setting("client-output-buffer-limit", "", Form::OutputLimits)
+        .says("[Limits on the unread output](limits.md#output-buffers) of each client. Overrides `redis.output_buffer_limit` and `redis.pubsub_buffer_limit`."),
     setting("cluster-allow-pubsubshard-when-down", "yes", Form::YesNo).idle(SLOTS),
     setting("cluster-allow-reads-when-down", "no", Form::YesNo).idle(SLOTS),
     setting("cluster-allow-replica-migration", "yes", Form::YesNo).idle(SLOTS),

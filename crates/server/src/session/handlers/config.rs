@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use commands::settings::check_db_count;
 use commands::{Reply, Role, Spec, Traits, glob};
-use coordinator::settings::{Changes, UserChange, change};
+use coordinator::settings::{Changes, UserChange, change, change_at};
 use coordinator::{Replicas, refusals};
 use runtime::Core;
 
@@ -16,6 +16,7 @@ use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, run_subcommand, 
 use crate::format1;
 use crate::session::{Asked, Session};
 use crate::settings::check_protection;
+use crate::settings::output_limits::{self, OutputLimits};
 use crate::settings::table::{self, SETTINGS, Setting};
 use crate::shared::{CoreServer, Shared};
 
@@ -117,6 +118,12 @@ impl Known {
             Known::Cluster(setting) if setting.name == "requirepass" => {
                 let password = shared.settings.password();
                 password.map_or_else(String::new, |_| HIDDEN.into())
+            }
+            Known::Cluster(setting) if setting.name == output_limits::NAME => {
+                let config = &shared.config;
+                let own =
+                    OutputLimits::configured(config.output_limit_bytes, config.pubsub_limit_bytes);
+                shared.settings.output_limits().or(own).to_string()
             }
             Known::Cluster(setting) => {
                 match format1::fixed_setting(setting.name, shared.store().format()) {
@@ -236,6 +243,20 @@ async fn change_cluster(
         (None, _) if changes.is_empty() => Reply::Ok,
         (_, 0) => refusals::no_shards(&core.unavailable()),
         (Some(user), shards) => user.apply(core, shards, &shared.users).await,
+        // The classes that it does not name keep their limits, also those of a concurrent change.
+        (None, shards)
+            if let Some(at) = changes.iter().position(|it| it.0 == output_limits::NAME) =>
+        {
+            loop {
+                let (known, mut changes) = (core.store().settings(), changes.clone());
+                let stored = OutputLimits::of(known.get(output_limits::NAME));
+                let merged = OutputLimits::of(changes[at].1.as_deref()).or(stored);
+                changes[at].1 = Some(merged.to_string().into_bytes());
+                if let Some(reply) = change_at(core, shards, Some(&known), &changes).await {
+                    break reply;
+                }
+            }
+        }
         (None, shards) => change(core, shards, &core.store().settings(), &changes).await,
     }
 }
@@ -289,15 +310,18 @@ impl Configure {
             Known::Cluster(setting) => {
                 if value != HIDDEN.as_bytes() || known.value(shared) != HIDDEN {
                     let text = setting.form.read(value)?;
-                    format1::check_setting(setting.name, &text, format)?;
                     check_db_count(
                         setting.name,
                         Some(text.as_bytes()),
                         shared.settings.db_count(),
                     )?;
+                    let allowed = format1::check_setting(setting.name, &text, format);
                     // A copy of all settings can be set again.
                     if text != known.value(shared) {
+                        allowed?;
                         check_protection(setting.name, &text, shared.cluster().voters)?;
+                    } else if allowed.is_err() {
+                        return Ok(());
                     }
                     if setting.name == "requirepass" {
                         self.cluster.push(shared.users.with_password(&text));

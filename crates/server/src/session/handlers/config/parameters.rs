@@ -64,15 +64,6 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
         set: Set::AtStart("redis.bind_host"),
     },
     Parameter {
-        name: "client-output-buffer-limit",
-        get: |shared| {
-            let limit = shared.config.output_limit_bytes;
-            let pubsub = shared.config.pubsub_limit_bytes;
-            format!("normal {limit} 0 0 slave 0 0 0 pubsub {pubsub} 0 0")
-        },
-        set: Set::AtStart("redis.output_buffer_limit"),
-    },
-    Parameter {
         name: "client-query-buffer-limit",
         get: |shared| shared.config.query_limit_bytes.to_string(),
         set: Set::AtStart("redis.query_buffer_limit"),
