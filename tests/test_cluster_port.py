@@ -290,9 +290,9 @@ def test_anonymous_clients_see_a_deputy_that_adds_nothing_to_totals(make_cluster
     assert (most[:2], most[2][1], len(most[3:])) == ([0, 16382], port(leader), 2)
     assert (last[:2], len(last[3:])) == ([16383, 16383], 1)
     (deputy,) = [it for it in cluster.others(leader) if port(it) == last[2][1]]
-    assert (call(deputy, "DBSIZE"), call(deputy, "KEYS", "*"), scan(deputy)) == (0, [], [])
+    assert (call(deputy, "DBSIZE"), call(deputy, "KEYS", "*")) == (0, [])
     assert b"db0" not in call(deputy, "INFO", "keyspace")
-    assert call(leader, "DBSIZE") == len(scan(leader)) == len(KEYS)
+    assert call(leader, "DBSIZE") == len(scan(leader)) == len(scan(deputy)) == len(KEYS)
 
     key = next(it for it in (b"%d" % number for number in range(10**6)) if key_slot(it) == 16383)
     call(leader, "CONFIG", "SET", "notify-keyspace-events", "E$")
@@ -302,9 +302,7 @@ def test_anonymous_clients_see_a_deputy_that_adds_nothing_to_totals(make_cluster
         for subscriber in (anonymous, reader):
             subscriber.call("SUBSCRIBE", "__keyevent@0__:set")
         assert call(deputy, "SET", key, 1) == call(leader, "SET", key, 2) == "OK"
-        assert reader.reply()[2] == reader.reply()[2] == key
-        call(deputy, "PUBLISH", "__keyevent@0__:set", "end")
-        assert anonymous.reply()[2] == b"end"
+        assert [it.reply()[2] for it in (anonymous, reader) * 2] == [key] * 4
 
 
 def test_info_keyspace_covers_shards_without_a_local_replica(make_cluster):

@@ -13,8 +13,7 @@ use keyspace::Keyspace;
 use shard::Commands;
 
 use super::Topology;
-use super::scope::{Scan, Scans, Scope, Share};
-use super::topology::DEPUTY_SLOT;
+use super::scope::{Scan, Scans, Share};
 use crate::cross::unlocked;
 use crate::host::join_all;
 use crate::message::{self, Message};
@@ -56,16 +55,6 @@ impl FanOut {
         let kind = match command.spec.role {
             _ if !topology.is_up() => return None,
             Role::CountKeys | Role::ListKeys if as_deputy => Kind::Shards(command, Vec::new()),
-            Role::ScanKeys if as_deputy => {
-                let scope = Scope::new([DEPUTY_SLOT..=DEPUTY_SLOT]);
-                Kind::Scan(
-                    number(args[1])?,
-                    Share {
-                        scope,
-                        ..topology.share
-                    },
-                )
-            }
             Role::CountKeys | Role::ListKeys | Role::PickKey
                 if topology.primaries().count() > 1 =>
             {

@@ -166,7 +166,7 @@ impl Topology {
 
     /// Whether anonymous clients take this replica for a primary. It must add nothing to their totals over all primaries.
     #[inline]
-    pub fn is_deputy(&self) -> bool {
+    pub(super) fn is_deputy(&self) -> bool {
         self.deputy == Some(self.own)
     }
 

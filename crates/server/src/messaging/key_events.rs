@@ -143,7 +143,6 @@ impl KeyEvents {
             write!(channel, "__{kind}@{}__:", heard.db.number()).expect("memory takes all");
             channel.extend_from_slice(name);
             let audience = match topology.is_none_or(|it| it.answers_for(Slot::of_key(heard.key))) {
-                true if topology.is_some_and(Topology::is_deputy) => Audience::NotAtDeputy,
                 true => Audience::All,
                 false => Audience::OutsideClusterPort,
             };

@@ -29,18 +29,11 @@ pub(crate) enum Audience {
     All,
     /// An event of a key that another primary answers for: cluster clients get it there.
     OutsideClusterPort,
-    /// The same only for the clients that take this replica for a primary.
-    NotAtDeputy,
 }
 
 impl Audience {
     fn includes(self, client: &Client) -> bool {
-        self == Audience::All
-            || !client.flags.on_cluster_port.get()
-            || self == Audience::NotAtDeputy && {
-                let it = client.described();
-                it.read_only || !it.is_anonymous()
-            }
+        self == Audience::All || !client.flags.on_cluster_port.get()
     }
 }
 
