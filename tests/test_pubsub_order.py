@@ -211,3 +211,18 @@ def test_a_hung_node_without_subscribers_is_not_waited_for(make_cluster, subscri
         assert publisher.call("GET", "waited") is None
     hung.resume()
     assert receive(subscriber, 2) == numbers(2)
+
+
+def test_a_transaction_keeps_shard_channels_apart(make_cluster, subscribe):
+    cluster = make_cluster(2).start()
+    subscriber = subscribe(cluster.nodes[0])
+    subscriber.call("SSUBSCRIBE", "news")
+    with cluster.nodes[1].connect() as publisher:
+        transact(publisher, ["SPUBLISH", "news", "a"], ["PUBLISH", "news", "b"])
+    assert [subscriber.reply(), subscriber.reply()] == [[b"smessage", b"news", b"a"], [b"message", b"news", b"b"]]
+
+
+def test_reset_discards_no_message(node):
+    with node.connect() as connection:
+        connection.send(b"HELLO 3\r\nSUBSCRIBE news\r\nPUBLISH news last\r\nRESET\r\nQUIT\r\n")
+        assert b"last" in connection.closed()

@@ -13,6 +13,8 @@ use crate::{Command, Handler, Reply};
 pub const ORDERED: &str = "ordered";
 /// The event of all batches of an entry on another shard than 0. Its text is a [`Relayed`].
 pub const UNORDERED: &str = "unordered";
+/// The event of a script's message to a shard channel before format 3, and its mark in a transaction across shards.
+pub const SHARDED: &str = "spublish";
 
 /// A Pub/Sub message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,10 +30,10 @@ pub struct Published<'m> {
 layout!(Published<'a> { sharded: Flag, channel, text });
 
 impl<'m> Published<'m> {
-    /// The message of a call of PUBLISH or SPUBLISH.
-    pub fn of_call([name, channel, text]: [&'m [u8]; 3]) -> Published<'m> {
+    /// A message for the subscribers of a channel, or of a shard channel.
+    pub fn new(sharded: bool, channel: &'m [u8], text: &'m [u8]) -> Published<'m> {
         Published {
-            sharded: name.eq_ignore_ascii_case(b"spublish"),
+            sharded,
             channel,
             text,
         }
@@ -57,7 +59,7 @@ impl<'m> Published<'m> {
         if keyspace.format().has(Feature::OrderedMessages) {
             return keyspace.events.publish(ORDERED, &[], self.alone());
         }
-        let event = if self.sharded { "spublish" } else { "publish" };
+        let event = if self.sharded { SHARDED } else { "publish" };
         (keyspace.events).publish(event, self.channel, self.text.to_vec());
     }
 }

@@ -187,7 +187,9 @@ impl Transaction {
             all.extend_from_slice(&start[..start.len() - commands.len()]);
             position = call.position + 1;
             if call.is_logged {
-                let batch = Published::of_call([0, 1, 2].map(|at| &call.args[at][..])).alone();
+                // A shard channel is declared like a key.
+                let sharded = !call.spec.keys.is_empty();
+                let batch = Published::new(sharded, &call.args[1], &call.args[2]).alone();
                 commands::log::encode(&mut all, QUEUED.id, Db::default(), &[tag, &batch]);
             }
         }

@@ -220,7 +220,7 @@ impl Session {
         self.subscriptions.clear();
         self.monitoring = None;
         self.track(None, None);
-        self.client.take_pushes(&mut Vec::new());
+        self.replies.take_pushes_first();
         self.client.reset();
     }
 

@@ -66,8 +66,7 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::SealIgnored | Planted::DoneBeforeAllRan => &[2],
         Planted::RetriedAfterForgotten => &[3],
         Planted::LateVoteAccepted => &[4],
-        Planted::GapIgnored => &[1],
-        Planted::SubscribedWhileBehind => &[2],
+        Planted::GapIgnored | Planted::SubscribedWhileBehind => &[6, 4],
     }
 }
 

@@ -5,7 +5,7 @@ use keyspace::{Class, Keyspace};
 
 use super::claim_order;
 use crate::argument::{owned, parse_integer};
-use crate::messages::Published;
+use crate::messages::{Published, SHARDED};
 use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Shortcut, Spec};
 use crate::table::internal;
 use crate::{
@@ -51,7 +51,7 @@ pub(crate) static PUBLISH: Command = internal(
     "announce",
     4,
     Handler::Write(|state, args, _| {
-        Published::of_call([args[1], args[2], args[3]]).record(state);
+        Published::new(args[1] == SHARDED.as_bytes(), args[2], args[3]).record(state);
         Reply::Ok
     }),
 );

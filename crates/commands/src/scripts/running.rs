@@ -610,9 +610,10 @@ impl<'k> Running<'k> {
                     steps,
                 );
             }
-            ("publish" | "spublish", [channel, text]) => {
-                self.publish(Published::of_call([args[0], channel, text]), steps)?
-            }
+            ("publish" | "spublish", [channel, text]) => self.publish(
+                Published::new(spec.name == "spublish", channel, text),
+                steps,
+            )?,
             _ => return Err(WRONG_NUMBER.into()),
         };
         *steps += CALL_STEPS + args.iter().map(|arg| arg.len() as u64 / 16).sum::<u64>();

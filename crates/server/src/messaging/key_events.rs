@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use base::{Slot, lock};
-use commands::messages::ORDERED;
+use commands::messages::{ORDERED, SHARDED};
 use coordinator::cluster::Topology;
 use coordinator::pubsub::Delivered;
 use keyspace::{CLIENT_EVENT, Class, Classes, LOST, called_args};
@@ -169,12 +169,8 @@ impl KeyEvents {
                             .add(heard.key, pubsub.deliver_all(&messages));
                     }
                     LOST => pubsub.disconnect("messages", is_gapless),
-                    name => {
-                        _ = pubsub.deliver(Message::of_call([
-                            name.as_bytes(),
-                            heard.key,
-                            heard.text,
-                        ]));
+                    event => {
+                        _ = pubsub.deliver(Message::new(event == SHARDED, heard.key, heard.text));
                     }
                 }
                 continue;

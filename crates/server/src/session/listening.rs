@@ -49,9 +49,9 @@ impl Session {
     }
 
     /// A message is to be handed out, with those that come right after it.
-    pub(crate) fn publish(&mut self, args: &[&[u8]]) -> Reply<'static> {
+    pub(crate) fn publish(&mut self, sharded: bool, args: &[&[u8]]) -> Reply<'static> {
         self.uses_cluster = true;
-        (self.pending.publications).push(Message::of_call([args[0], args[1], args[2]]));
+        (self.pending.publications).push(Message::new(sharded, args[1], args[2]));
         Reply::Null
     }
 

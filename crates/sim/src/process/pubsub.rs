@@ -215,9 +215,7 @@ impl Port {
             let number = self.once(begin).await;
             let (mut receivers, mut counter, mut is_refused) = (None, None, false);
             if rng.per_mille(400) {
-                let batch =
-                    Published::of_call([b"publish", b"news", number.to_string().as_bytes()])
-                        .alone();
+                let batch = Published::new(false, b"news", number.to_string().as_bytes()).alone();
                 match pubsub::publish(self, &batch, 1).await {
                     Ok(counts) => receivers = Some(counts[0]),
                     Err(refusal) => is_refused = refusal != Refusal::Uncertain,

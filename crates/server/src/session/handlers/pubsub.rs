@@ -135,7 +135,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             role: Role::Publish,
             ..PUBSUB
         },
-        run: Session::publish,
+        run: |session, args| session.publish(false, args),
     },
     SessionCommand {
         spec: Spec {
@@ -151,7 +151,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             role: Role::Publish,
             ..PUBSUB
         },
-        run: Session::publish,
+        run: |session, args| session.publish(true, args),
     },
     SessionCommand {
         spec: Spec {
