@@ -56,7 +56,9 @@ pub use message::{MessageError, is_urgent};
 pub use origins::Origin;
 pub use recovery::{Recovery, RecoveryError, Replayed, SlowEntries};
 pub use replay::Replay;
-pub use request::{Caller, Commands, CommandsError, HangUp, Refusal, Request, Response, Ticket};
+pub use request::{
+    Caller, Commands, CommandsError, Fields, HangUp, Refusal, Request, Response, Ticket,
+};
 pub use shard::{
     ChangeRefused, Incoming, LogError, Priority, Progress, Shard, Survivors, WantedEntries,
 };

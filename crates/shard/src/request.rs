@@ -1,6 +1,6 @@
 //! What a session hands to a shard, and what it gets back.
 
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -133,7 +133,11 @@ const TRIAL: u8 = 5;
 /// Where some of them write, reads that follow a write of the same session ride along: they run when the entry that holds the
 /// writes is applied, each at its place, and so see all that stands before it.
 #[derive(Debug, Default)]
-pub struct Commands {
+pub struct Commands(Option<Box<Fields>>);
+
+/// The content of [`Commands`]. It is boxed, because a request is moved about twenty times on its way.
+#[derive(Debug)]
+pub struct Fields {
     /// The writes as they stand in a log entry.
     pub(crate) writes: Writes,
     /// The reads, in the same encoding; they never reach the log.
@@ -158,6 +162,52 @@ pub struct Commands {
     pub(crate) stale: bool,
     hang_up: Option<HangUp>,
     pub(crate) caller: Caller,
+}
+
+impl Fields {
+    const EMPTY: Fields = Fields {
+        writes: Writes::Own(Vec::new()),
+        reads: Vec::new(),
+        order: Vec::new(),
+        waits: false,
+        is_at_once: false,
+        is_trial: false,
+        grows: false,
+        amplifies: false,
+        may_serve: false,
+        no_touch: false,
+        stale: false,
+        hang_up: None,
+        caller: Caller {
+            scripts: None,
+            marks_writes: None,
+            tracks: false,
+            shows_calls: false,
+            may_run_scripts: false,
+        },
+    };
+}
+
+impl Deref for Commands {
+    type Target = Fields;
+
+    #[inline]
+    fn deref(&self) -> &Fields {
+        static EMPTY: Fields = Fields::EMPTY;
+        self.0.as_deref().unwrap_or(&EMPTY)
+    }
+}
+
+impl DerefMut for Commands {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Fields {
+        #[cold]
+        #[inline(never)]
+        fn empty() -> Box<Fields> {
+            Box::new(Fields::EMPTY)
+        }
+        self.0.get_or_insert_with(empty)
+    }
 }
 
 /// Encoded writes. They are needed until the request is answered: it may have to be sent elsewhere.
@@ -232,19 +282,24 @@ fn may_amplify(command: &Command, args: &[&[u8]]) -> bool {
 }
 
 impl Commands {
+    fn of(fields: Fields) -> Commands {
+        Commands(Some(Box::new(fields)))
+    }
+
     /// Adds a command. `args[0]` is its name.
     pub fn push(&mut self, command: &Command, db: Db, args: &[&[u8]]) {
-        self.grows |= may_grow(command, args);
-        self.amplifies |= may_amplify(command, args);
+        let it = &mut **self;
+        it.grows |= may_grow(command, args);
+        it.amplifies |= may_amplify(command, args);
         let (access, out) = if command.handler.is_write() {
-            (Access::Write, self.writes.to_mut())
+            (Access::Write, it.writes.to_mut())
         } else {
-            (Access::Read, &mut self.reads)
+            (Access::Read, &mut it.reads)
         };
         commands::log::encode(out, command.id, db, &args[1..]);
-        self.order.push(access);
-        self.waits |= may_wait(command, args);
-        self.may_serve |= may_serve(&command.spec);
+        it.order.push(access);
+        it.waits |= may_wait(command, args);
+        it.may_serve |= may_serve(&command.spec);
     }
 
     /// Adds a command that does what it can at once, and does not wait.
@@ -428,11 +483,12 @@ impl Commands {
     /// Lets this node's replica answer even as a follower, unless a command writes, blocks or watches.
     pub fn allow_stale(&mut self) {
         self.stale = !self.has_writes() && !self.waits;
-        let (mut reads, mut args) = (&self.reads[..], Vec::new());
-        while self.stale
+        let it = &mut **self;
+        let (mut reads, mut args) = (&it.reads[..], Vec::new());
+        while it.stale
             && let Ok((command, _)) = decode(&mut reads, &mut args)
         {
-            self.stale = command.id != commands::transaction::WATCH.id;
+            it.stale = command.id != commands::transaction::WATCH.id;
         }
     }
 
@@ -571,7 +627,7 @@ impl Commands {
                 return Err(CommandsError::Order);
             }
         }
-        Ok(Commands {
+        Ok(Commands::of(Fields {
             writes: Writes::Own(writes.to_vec()),
             reads: reads.to_vec(),
             order,
@@ -585,7 +641,7 @@ impl Commands {
             stale: false,
             hang_up: None,
             caller,
-        })
+        }))
     }
 
     /// The number of commands.
@@ -605,35 +661,34 @@ impl Commands {
 
     /// A copy that suffices to compute the replies while the writes are applied from a log entry.
     pub(crate) fn without_writes(&self) -> Commands {
-        Commands {
+        Commands::of(Fields {
             hang_up: self.hang_up.clone(),
             caller: self.caller.clone(),
             writes: Writes::default(),
             reads: self.reads.clone(),
             order: self.order.clone(),
-            ..*self
-        }
+            ..**self
+        })
     }
 
     /// A copy that suffices to mark the writes as their client's while they are applied; `None` if it does not want that.
     pub fn only_marks(&self) -> Option<Commands> {
         let marks_writes = Some(self.caller.marks_writes?);
-        Some(Commands {
+        Some(Commands::of(Fields {
             order: vec![Access::Write; self.count_writes() as usize],
             caller: Caller {
                 marks_writes,
                 ..Caller::default()
             },
-            ..Commands::default()
-        })
+            ..Fields::EMPTY
+        }))
     }
 
     /// A copy with the same connection.
     pub fn copy_of_call(&self) -> Commands {
-        Commands {
-            writes: self.writes.clone(),
-            ..self.without_writes()
-        }
+        let mut copy = self.without_writes();
+        copy.writes = self.writes.clone();
+        copy
     }
 
     /// How many of them write.
@@ -645,23 +700,24 @@ impl Commands {
     /// Forgets the commands and keeps their memory, up to a bound.
     pub fn clear(&mut self) {
         const KEPT_BYTES: usize = 64 << 10;
-        if let Writes::Shared(_) = self.writes {
-            self.writes = Writes::default();
+        let it = &mut **self;
+        if let Writes::Shared(_) = it.writes {
+            it.writes = Writes::default();
         }
-        for buffer in [self.writes.to_mut(), &mut self.reads] {
+        for buffer in [it.writes.to_mut(), &mut it.reads] {
             buffer.clear();
             buffer.shrink_to(KEPT_BYTES);
         }
-        self.grows = false;
-        self.amplifies = false;
-        self.order.clear();
-        self.order.shrink_to(KEPT_BYTES);
-        (self.waits, self.is_at_once, self.is_trial) = (false, false, false);
-        self.may_serve = false;
-        self.no_touch = false;
-        self.stale = false;
-        self.hang_up = None;
-        self.caller = Caller::default();
+        it.grows = false;
+        it.amplifies = false;
+        it.order.clear();
+        it.order.shrink_to(KEPT_BYTES);
+        (it.waits, it.is_at_once, it.is_trial) = (false, false, false);
+        it.may_serve = false;
+        it.no_touch = false;
+        it.stale = false;
+        it.hang_up = None;
+        it.caller = Caller::default();
     }
 }
 
