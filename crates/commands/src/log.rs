@@ -124,6 +124,13 @@ impl BatchHeader {
         }
     }
 
+    /// The stamp of the header at the front of `bytes`, without decoding the rest.
+    pub fn stamp_of(bytes: &[u8]) -> Option<Timestamp> {
+        let [version, stamp @ ..] = *bytes.first_chunk::<9>()?;
+        Format::from_number(version.into())?;
+        Some(Timestamp::from_millis(u64::from_le_bytes(stamp)))
+    }
+
     /// Takes a header from the front of `bytes`.
     ///
     /// # Errors

@@ -166,18 +166,15 @@ pub(crate) fn is_of_members(entry: &Entry) -> bool {
     payload(entry).first() == Some(&MEMBERS)
 }
 
-/// Whether it may change the cluster map. The map holds the settings, and a change of those begins its entry.
-pub(crate) fn changes_map(entry: &Entry) -> bool {
+/// Whether it changes the members, the owners of slots, or with `has_map` the cluster map. The map holds the settings.
+pub(crate) fn is_structural(entry: &Entry, has_map: bool) -> bool {
     match batch_of(payload(entry)) {
-        Some(mut batch) => BatchHeader::decode(&mut batch).is_ok() && configures(batch),
-        None => payload(entry).first() == Some(&META),
+        Some(mut batch) => {
+            BatchHeader::decode(&mut batch).is_ok()
+                && (must_be_synced(batch) || has_map && configures(batch))
+        }
+        None => is_of_members(entry) || has_map && payload(entry).first() == Some(&META),
     }
-}
-
-/// Whether it decides who owns slots. Such a command begins its entry.
-pub(crate) fn moves_slots(entry: &Entry) -> bool {
-    batch_of(payload(entry))
-        .is_some_and(|mut batch| BatchHeader::decode(&mut batch).is_ok() && must_be_synced(batch))
 }
 
 /// Whether the first of these encoded commands must begin an entry, so that replicas see without a scan that it must be synced.
@@ -231,9 +228,7 @@ pub fn batch_of(payload: &[u8]) -> Option<&[u8]> {
 
 /// The stamp of a batch. What cannot be read stops the shard when it is applied.
 pub(crate) fn stamp(entry: &Entry) -> Option<Timestamp> {
-    let mut batch = batch_of(payload(entry))?;
-    let header = BatchHeader::decode(&mut batch).ok()?;
-    Some(header.stamp)
+    BatchHeader::stamp_of(batch_of(payload(entry))?)
 }
 
 #[cfg(test)]

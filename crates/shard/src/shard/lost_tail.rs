@@ -116,12 +116,10 @@ impl Shard {
             .is_some_and(|now| (now.term, now.vote) != (before.term, before.vote))
             || !ready.snapshot().is_empty()
             || ready.committed_entries().iter().any(entry::is_of_members)
-            || ready.entries().iter().any(|new| {
-                new.index <= store.last()
-                    || entry::is_of_members(new)
-                    || entry::moves_slots(new)
-                    || (has_map && entry::changes_map(new))
-            })
+            || ready
+                .entries()
+                .iter()
+                .any(|new| new.index <= store.last() || entry::is_structural(new, has_map))
     }
 
     /// Adds what the receiver needs to know of lost tails to an outgoing message.
@@ -318,9 +316,7 @@ impl Shard {
         }) {
             self.tail.fork = Some(fork);
             // Its last writes may have been acknowledged too, and no leader will tell. Other changes would affect the cluster.
-            let is_data = |it: &_| {
-                !(entry::is_of_members(it) || entry::changes_map(it) || entry::moves_slots(it))
-            };
+            let is_data = |it: &_| !entry::is_structural(it, true);
             let tail = self.committed() + 1..=self.persisted_index();
             let data = tail.take_while(|index| self.raft.store().get(*index).is_some_and(is_data));
             if let Some(last) = data.last() {
