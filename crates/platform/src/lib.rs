@@ -21,6 +21,12 @@ pub const MULTIPLEXING_API: &str = if cfg!(target_os = "linux") {
     "kqueue"
 };
 
+/// For `send`, so that a closed connection raises no SIGPIPE. macOS has no such flag, and relies on the signal being ignored.
+pub const SEND_FLAGS: rustix::net::SendFlags = cfg_select! {
+    target_os = "linux" => rustix::net::SendFlags::NOSIGNAL,
+    _ => rustix::net::SendFlags::empty(),
+};
+
 /// An identifier that changes with each reboot.
 pub fn boot_id() -> Option<String> {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;

@@ -9,6 +9,8 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use rustix::buffer::spare_capacity;
+use rustix::net::{RecvFlags, recv, send};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -124,6 +126,7 @@ impl Stream {
         input: &mut Vec<u8>,
     ) -> io::Result<Option<usize>> {
         let read = match &mut self.tls {
+            None if let Some(bytes) = try_receive(&self.socket, input)? => return Ok(Some(bytes)),
             None => pin!(self.socket.read_buf(input)).poll(context),
             Some(tls) => tls.poll_read(&mut self.socket, context, input),
         };
@@ -155,13 +158,37 @@ impl Stream {
     #[inline]
     pub(crate) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.tls {
-            None => self.socket.try_write(bytes),
+            None => self.socket.try_io(Interest::WRITABLE, || {
+                Ok(send(&self.socket, bytes, platform::SEND_FLAGS)?)
+            }),
             Some(tls) => tls.session.write(&mut NonBlocking(&self.socket), bytes),
         }
     }
 
     pub(crate) fn poll_write_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.socket.poll_write_ready(context)
+    }
+}
+
+/// Reads from a socket that is known to be readable, with fewer instructions than `read_buf`. It registers no waker.
+#[inline]
+fn try_receive(socket: &TcpStream, input: &mut Vec<u8>) -> io::Result<Option<usize>> {
+    if input.len() == input.capacity() {
+        input.reserve(64);
+    }
+    let mut received = None;
+    let outcome = socket.try_io(Interest::READABLE, || {
+        let (bytes, _) = recv(socket, spare_capacity(input), RecvFlags::empty())?;
+        received = Some(bytes);
+        // A short read has drained the socket. This error clears its readiness, which saves a system call.
+        match bytes > 0 && input.len() < input.capacity() {
+            true => Err(ErrorKind::WouldBlock.into()),
+            false => Ok(()),
+        }
+    });
+    match outcome {
+        Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
+        _ => Ok(received),
     }
 }
 
