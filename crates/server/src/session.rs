@@ -295,6 +295,7 @@ impl Session {
             .stats
             .note_lookups(Lookups::of_thread().since(lookups));
         self.calls.count_replied(&mut taking);
+        server.buffers.give_calls(taking.replied);
         self.calls.unanswered_from = taking.unanswered_from.unwrap_or_default();
         if let Some(name) = taking.last {
             self.calls.note_command(name, self.state.db);

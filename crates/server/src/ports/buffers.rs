@@ -40,9 +40,10 @@ impl Buffers {
         self.calls.take()
     }
 
-    /// Gives it back, whatever it holds.
-    pub(crate) fn give_calls(&self, mut calls: Calls) {
-        calls.clear();
+    /// Gives it back, empty.
+    #[inline]
+    pub(crate) fn give_calls(&self, calls: Calls) {
+        debug_assert!(calls.is_empty());
         self.calls.replace(calls);
     }
 

@@ -57,7 +57,7 @@ impl CallStats {
     /// Shows the last command in `CLIENT LIST`.
     #[inline]
     pub(super) fn note_command(&mut self, name: &'static str, db: Db) {
-        if self.noted != (name, db) {
+        if !std::ptr::eq(self.noted.0, name) || self.noted.1 != db {
             self.noted = (name, db);
             self.client.note_command(name, db);
         }
@@ -99,19 +99,22 @@ impl CallStats {
     /// What was answered at once shares the time that it all took.
     #[inline]
     pub(super) fn count_replied(&mut self, taking: &mut Taking<'_>) {
-        let replied = std::mem::take(&mut taking.replied);
-        let calls = replied.len();
-        if calls > 0 {
-            self.client.counters.commands.add(calls as usize);
-            let each = taking.since.elapsed() / calls;
-            self.stats.note_calls(&replied, each);
-            if self.is_slow(each) {
-                let end = taking.unanswered_from.unwrap_or(taking.consumed);
-                self.note_slow_calls(&taking.input[taking.replied_from..end], true, each);
-            }
+        if !taking.replied.is_empty() {
+            self.count_some_replied(taking);
         }
         taking.replied_from = taking.consumed;
-        taking.server.buffers.give_calls(replied);
+    }
+
+    fn count_some_replied(&mut self, taking: &mut Taking<'_>) {
+        let calls = taking.replied.len();
+        self.client.counters.commands.add(calls as usize);
+        let each = taking.since.elapsed() / calls;
+        self.stats.note_calls(&taking.replied, each);
+        if self.is_slow(each) {
+            let end = taking.unanswered_from.unwrap_or(taking.consumed);
+            self.note_slow_calls(&taking.input[taking.replied_from..end], true, each);
+        }
+        taking.replied.clear();
     }
 
     /// The current command has waited for a key. That was no work, and does not make it a slow one.
@@ -157,7 +160,6 @@ impl CallStats {
     #[cold]
     pub(super) fn begin_alone(&mut self, taking: &mut Taking<'_>) -> Instant {
         self.count_replied(taking);
-        taking.replied = taking.server.buffers.take_calls();
         Instant::now()
     }
 

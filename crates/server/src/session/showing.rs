@@ -147,9 +147,9 @@ impl Session {
         !self.subscriptions.is_empty()
             || self.monitoring.is_some()
             || self.tracked.is_some()
-// It is woken when the node is cut off.
-|| matches!(self.origin, super::Origin::Referred)
-// Another client may redirect what it is told.
+            // It is woken when the node is cut off.
+            || matches!(self.origin, super::Origin::Referred)
+            // Another client may redirect what it is told.
             || self.replies.protocol == Protocol::Resp3
     }
 

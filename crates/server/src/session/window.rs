@@ -1,7 +1,5 @@
 //! The loop over a connection's input. It parses several commands ahead, so that their keys can be prefetched together.
 
-use std::ops::Range;
-
 use base::Db;
 use keyspace::{Keyspace, Located, Sought};
 use resp::{Limits, Parser, ProtocolError};
@@ -16,7 +14,7 @@ struct Window<'i> {
     /// The arguments of all commands.
     args: Vec<&'i [u8]>,
     /// For each command, its length in the input and its part of `args`, which is not empty.
-    commands: [(usize, Range<usize>); COMMANDS],
+    commands: [(usize, [u32; 2]); COMMANDS],
     len: usize,
 }
 
@@ -24,7 +22,7 @@ impl<'i> Window<'i> {
     fn new(args: Vec<&'i [u8]>) -> Window<'i> {
         Window {
             args,
-            commands: [const { (0, 0..0) }; COMMANDS],
+            commands: [(0, [0; 2]); COMMANDS],
             len: 0,
         }
     }
@@ -38,7 +36,7 @@ impl<'i> Window<'i> {
             let Some(length) = parser.parse_short(input, limits, &mut self.args) else {
                 return;
             };
-            *command = (length, start..self.args.len());
+            *command = (length, [start as u32, self.args.len() as u32]);
             self.len += 1;
             input = &input[length..];
         }
@@ -46,12 +44,17 @@ impl<'i> Window<'i> {
 
     /// Makes all of `args` the only command.
     fn set_one(&mut self, length: usize) {
-        (self.commands[0], self.len) = ((length, 0..self.args.len()), 1);
+        (self.commands[0], self.len) = ((length, [0, self.args.len() as u32]), 1);
+    }
+
+    #[inline]
+    fn args_at(&self, [start, end]: [u32; 2]) -> &[&'i [u8]] {
+        &self.args[start as usize..end as usize]
     }
 
     #[inline]
     fn sought(&self, at: usize, db: Db) -> Sought<'_, 'i> {
-        Sought::of_call(db, &self.args[self.commands[at].1.clone()])
+        Sought::of_call(db, self.args_at(self.commands[at].1))
     }
 }
 
@@ -122,7 +125,7 @@ impl Taking<'_> {
         let was_authenticated = session.state.access.is_authenticated();
         let (mut located, mut may_prefetch) = (None, window.len > 1 && was_authenticated);
         for (at, (length, args)) in window.commands[..window.len].iter().enumerate() {
-            let args = &window.args[args.clone()];
+            let args = window.args_at(*args);
             let command = commands::by_name(args[0]);
             // The shard prefetches the keys of writes.
             if may_prefetch

@@ -118,6 +118,11 @@ impl Calls {
         });
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    #[inline]
     pub(crate) fn clear(&mut self) {
         self.0.clear();
         self.0.shrink_to(KEPT_RUNS);
