@@ -16,7 +16,7 @@ use commands::returned::may_hold_data;
 use commands::split::{self, Route};
 use commands::watch::Question;
 use commands::{Command, Reply};
-use shard::{Commands, Refusal};
+use shard::{Commands, Refusal, Response};
 
 use crate::cross::{Client, Context, Pipeline, Shared, blocking};
 use crate::format1::Scatter;
@@ -93,6 +93,8 @@ pub struct Batch {
     pub(crate) needs_all_slots: bool,
     len: usize,
     size_bytes: usize,
+    /// Why the only shard has not answered all commands of `part`.
+    halt: Option<Halt>,
     /// Replies that are known already, each with the number of commands before it.
     known: Vec<(usize, Reply<'static>)>,
 }
@@ -202,6 +204,7 @@ impl Batch {
     }
 
     /// Why a shard refused its part, if one did. A full disk comes last, because its fence is the weakest.
+    #[inline]
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         let refusals = self.parts().iter().filter_map(|part| match part.outcome {
             Ok(_) => part.is_incomplete.then_some(Refusal::Uncertain),
@@ -345,7 +348,12 @@ impl Batch {
 
     /// Sends each shard its part and waits for all. The commands may take effect even if the future is dropped.
     pub async fn submit(&mut self, host: &impl Host) {
-        self.submit_parts(host).await;
+        if self.halt.is_none() {
+            self.submit_parts(host).await;
+        }
+        if let Some(halt) = self.halt.take() {
+            Box::pin(self.reroute(host, &halt)).await;
+        }
         if let Some(call) = self.idle_time.take() {
             Box::pin(call.complete(host, self.only_reply())).await;
         }
@@ -373,28 +381,51 @@ impl Batch {
             (Kind::Question(question), Some(part)) => {
                 match Box::pin(scripts::ask(host, question)).await {
                     Some(reply) => part.outcome = Ok(vec![reply]),
-                    None => Box::pin(self.reroute(host, &Halt::Again)).await,
+                    None => self.halt = Some(Halt::Again),
                 }
             }
             (_, Some(part)) => {
                 if self.needs_all_slots {
                     part.commands.expect(&belief(&self.slots, META));
                 }
-                part.send(host).await;
-                let Ok(replies) = &mut part.outcome else {
-                    return;
-                };
-                let halt = Halt::split_off(replies);
-                replies.drain(..replies.len().min(self.needs_all_slots.into()));
-                let format = self.shared.client.as_ref().and_then(|client| client.format);
-                let lacks_reads = replies.len() < self.len
-                    && !part.commands.has_writes()
-                    && format.is_some_and(|it| it.has(Feature::CrossShard));
-                if let Some(halt) = halt.or(lacks_reads.then_some(Halt::Again)) {
-                    Box::pin(self.reroute(host, &halt)).await;
-                }
+                let response = host.submit(part.shard, std::mem::take(&mut part.commands));
+                self.note_response(response.await);
             }
         }
+    }
+
+    /// Takes out the request of the usual batch: writes for one shard. A driver may submit it directly, which costs less than
+    /// [`Batch::submit`], and must then call [`Batch::note_response`].
+    #[inline]
+    pub fn take_writes(&mut self) -> Option<(ShardId, Commands)> {
+        let part = self.part.as_mut()?;
+        let is_usual =
+            matches!(self.kind, Kind::Plain) && !self.needs_all_slots && self.idle_time.is_none();
+        (is_usual && part.commands.has_writes())
+            .then(|| (part.shard, std::mem::take(&mut part.commands)))
+    }
+
+    /// Takes the response to its only request. If it returns false, [`Batch::submit`] must do the rest.
+    #[inline]
+    pub fn note_response(&mut self, response: Response) -> bool {
+        let part = self.part.as_mut().expect("the request came from it");
+        (part.commands, part.outcome) = (response.commands, response.outcome);
+        let Ok(replies) = &mut part.outcome else {
+            return true;
+        };
+        let halt = Halt::split_off(replies);
+        if self.needs_all_slots && !replies.is_empty() {
+            replies.remove(0);
+        }
+        let format = self.shared.client.as_ref().and_then(|client| client.format);
+        let lacks_reads = replies.len() < self.len
+            && !part.commands.has_writes()
+            && format.is_some_and(|it| it.has(Feature::CrossShard));
+        if halt.is_none() && !lacks_reads {
+            return true;
+        }
+        self.halt = halt.or(Some(Halt::Again));
+        false
     }
 
     /// Runs the commands that the only shard has not answered. None of their writes has taken effect.

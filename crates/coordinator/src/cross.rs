@@ -134,6 +134,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    #[inline]
     pub(crate) fn attach(&self, commands: &mut Commands, needs_leader: bool) {
         commands.set_hang_up(&self.hang_up);
         commands.set_caller(&self.caller);

@@ -131,7 +131,9 @@ impl Session {
         } else if batch.stop_at_lost_read() {
             self.fence.raise_for_lost_read(batch.len());
         }
-        self.written.extend(batch.shared.written.drain(..));
+        if !batch.shared.written.is_empty() {
+            self.written.extend(batch.shared.written.drain(..));
+        }
         if let Some(pending) = self.watch.pending.take()
             && let Some(reply) = batch.only_reply()
         {

@@ -6,10 +6,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 
 use base::{Rng, SlotMap};
 use coordinator::Batcher;
@@ -81,18 +81,21 @@ impl Core {
     /// Hands the commands to the shard and waits for what becomes of them. The commands take effect
     /// even when the future is dropped.
     pub async fn submit(&self, shard: usize, commands: Commands) -> Response {
+        self.submit_now(shard, commands).await
+    }
+
+    /// The same, but it hands them over before the future is polled.
+    #[inline]
+    pub fn submit_now(
+        &self,
+        shard: usize,
+        commands: Commands,
+    ) -> impl Future<Output = Response> + Unpin {
         let slot = self.waiters.borrow_mut().insert();
         let ticket = Ticket((self.index as u64) << CORE_SHIFT | slot as u64);
         self.store.cell(shard).queue(Request { ticket, commands });
         self.request_turn(shard);
-        let guard = WaiterGuard { core: self, slot };
-        poll_fn(
-            |context| match self.waiters.borrow_mut().poll(guard.slot, context.waker()) {
-                Some(response) => Poll::Ready(response),
-                None => Poll::Pending,
-            },
-        )
-        .await
+        WaiterGuard { core: self, slot }
     }
 
     /// As [`Core::submit`], for one command that waits for a key. It waits no longer once `over` resolves; unless
@@ -134,6 +137,7 @@ impl Core {
         response
     }
 
+    #[inline]
     fn request_turn(&self, shard: usize) {
         let mut queued = self.queued.borrow_mut();
         if !queued.contains(&shard) {
@@ -225,6 +229,7 @@ impl Core {
         }
     }
 
+    #[inline]
     fn complete(&self, response: Response) {
         let slot = response.ticket.0 as u32 as usize;
         let waker = self.waiters.borrow_mut().complete(slot, response);
@@ -234,10 +239,24 @@ impl Core {
     }
 }
 
-/// Takes the waiter back when a session is dropped while it waits.
+/// Resolves to the response. Takes the waiter back when a session is dropped while it waits.
 struct WaiterGuard<'c> {
     core: &'c Core,
     slot: usize,
+}
+
+impl Future for WaiterGuard<'_> {
+    type Output = Response;
+
+    #[inline]
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Response> {
+        let response = self
+            .core
+            .waiters
+            .borrow_mut()
+            .poll(self.slot, context.waker());
+        response.map_or(Poll::Pending, Poll::Ready)
+    }
 }
 
 impl Drop for WaiterGuard<'_> {
@@ -290,6 +309,7 @@ enum Waiter {
 }
 
 impl Waiters {
+    #[inline]
     fn insert(&mut self) -> usize {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(Waiter::Free);
@@ -299,6 +319,7 @@ impl Waiters {
         slot
     }
 
+    #[inline]
     fn poll(&mut self, slot: usize, waker: &Waker) -> Option<Response> {
         match &mut self.slots[slot] {
             Waiter::Waiting(kept) => {
@@ -318,6 +339,7 @@ impl Waiters {
         }
     }
 
+    #[inline]
     fn complete(&mut self, slot: usize, response: Response) -> Option<Waker> {
         match std::mem::replace(&mut self.slots[slot], Waiter::Free) {
             Waiter::Waiting(waker) => {
@@ -334,6 +356,7 @@ impl Waiters {
         }
     }
 
+    #[inline]
     fn leave(&mut self, slot: usize) {
         match std::mem::replace(&mut self.slots[slot], Waiter::Free) {
             Waiter::Waiting(_) => self.slots[slot] = Waiter::Gone,

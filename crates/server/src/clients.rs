@@ -74,6 +74,8 @@ pub(crate) struct Flags {
     pub(crate) inspects: Flag,
     pub(crate) on_cluster_port: Flag,
     pub(crate) on_sentinel_port: Flag,
+    /// [`Client::kill`] was called.
+    pub(crate) killed: Flag,
     /// It has lost its access: the commands that it has already sent do not run.
     pub(crate) revoked: Flag,
     /// It waits for the reply to a read of keys that it tracks.
@@ -408,6 +410,7 @@ impl Client {
 
     /// Ends the connection as soon as it has nothing to wait for but its socket.
     pub(crate) fn kill(&self) {
+        self.flags.killed.set(true);
         self.kill.notify_one();
     }
 

@@ -152,6 +152,8 @@ impl Serving<'_, '_, '_> {
         let mut output = Vec::new();
         let mut more = false;
         let mut taken_on = 0;
+        // From now on a kill wakes this task, so `fill` need only look at the flag.
+        poll_fn(|context| Poll::Ready(self.killed.as_mut().poll(context).is_ready())).await;
         loop {
             if taken_on >= TURN_BYTES {
                 // The runtime looks whether others have sent something before it comes back.
@@ -216,16 +218,24 @@ impl Serving<'_, '_, '_> {
                 }
                 Step::NeedsInput => false,
                 Step::Submit(mut batch) => {
-                    let mut is_admitted = refusal.is_none();
+                    let mut must_submit = refusal.is_none();
                     if let Some(refusal) = refusal {
                         batch.refuse_all(refusal);
                     } else if batch.may_write() {
                         self.client.account.set_awaits_write(true);
                         if Serving::must_hold_back(self.client, &batch) {
-                            is_admitted = Box::pin(self.hold_back(&mut batch)).await;
+                            must_submit = Box::pin(self.hold_back(&mut batch)).await;
                         }
                     }
-                    if is_admitted {
+                    if must_submit && let Some((shard, commands)) = batch.take_writes() {
+                        let mut submitted = server.core.submit_now(shard.0 as usize, commands);
+                        let response = match self.before_input(&mut submitted).await {
+                            Some(response) => response,
+                            None => Box::pin(self.watching(submitted, session)).await,
+                        };
+                        must_submit = !batch.note_response(response);
+                    }
+                    if must_submit {
                         self.submit(&mut batch, session).await;
                     }
                     while let Some(mut rest) =
@@ -462,18 +472,17 @@ impl Serving<'_, '_, '_> {
         self.client.account.hold(Buffer::Input, self.input.len());
         let needed = session.needed();
         session.note_answered();
-        let client = session.gets_pushes().then(|| session.client());
+        let (client, gets_pushes) = (self.client, session.gets_pushes());
         let Serving {
             stream,
-            killed,
             input,
             server,
             ..
         } = self;
         loop {
-            let mut pushed = pin!(client.as_ref().map(|client| client.pushed()));
+            let mut pushed = pin!(gets_pushes.then(|| client.pushed()));
             let filled = poll_fn(|context| {
-                if killed.as_mut().poll(context).is_ready() {
+                if client.flags.killed.get() {
                     return Poll::Ready(Ok(Filled::End));
                 }
                 if let Some(pushed) = pushed.as_mut().as_pin_mut()
@@ -539,6 +548,7 @@ impl Serving<'_, '_, '_> {
     }
 
     /// So many more bytes of the input are done with.
+    #[inline]
     fn consume(&mut self, bytes: usize) {
         self.taken += bytes;
         if self.taken == self.input.len() {
@@ -551,6 +561,7 @@ impl Serving<'_, '_, '_> {
     }
 
     /// Moves what is not done with to the front of the input, once it can be added to.
+    #[inline]
     fn compact(&mut self) {
         if self.taken > 0 {
             self.input.drain(..self.taken);

@@ -47,17 +47,35 @@ impl Serving<'_, '_, '_> {
     pub(super) async fn submit(&mut self, batch: &mut Batch, session: &Session) {
         let _invalidations = session.batch_invalidations(batch);
         let mut submitted = pin!(self.server.core.run_batch(batch));
+        if self.before_input(&mut submitted).await.is_none() {
+            Box::pin(self.watching(submitted, session)).await;
+        }
+    }
+
+    /// The result of `awaited`, unless the socket becomes readable first. Go on with [`Serving::watching`] then.
+    #[inline]
+    pub(super) fn before_input<T>(
+        &self,
+        awaited: &mut (impl Future<Output = T> + Unpin),
+    ) -> impl Future<Output = Option<T>> {
+        poll_fn(|context| match Pin::new(&mut *awaited).poll(context) {
+            Poll::Ready(result) => Poll::Ready(Some(result)),
+            Poll::Pending => self.stream.poll_read_ready(context).map(|_| None),
+        })
+    }
+
+    /// The result of `awaited`. Reports a hang-up meanwhile.
+    pub(super) async fn watching<T>(
+        &mut self,
+        mut awaited: impl Future<Output = T> + Unpin,
+        session: &Session,
+    ) -> T {
         tokio::select! {
             biased;
-            () = &mut submitted => return,
-            _ = poll_fn(|context| self.stream.poll_read_ready(context)) => {}
+            result = &mut awaited => return result,
+            () = self.hung_up() => session.note_hang_up(),
         }
-        tokio::select! {
-            biased;
-            () = &mut submitted => return,
-            () = Box::pin(self.hung_up()) => session.note_hang_up(),
-        }
-        submitted.await;
+        awaited.await
     }
 
     /// Whether a batch with writes must wait: the process lacks the memory for its copies in the log and in the keyspace, or its replies
