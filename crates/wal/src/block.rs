@@ -33,14 +33,14 @@ pub(crate) const MAGIC: [u8; 4] = *b"pBlk";
 impl BlockHeader {
     /// Writes the header into the first [`HEADER_BYTES`] of `block`, whose rest is the body, or the front of it: the others
     /// are the rest.
-    pub(crate) fn seal(&self, sequence: u64, block: &mut [u8], others: &[&[u8]]) {
+    pub(crate) fn seal(&self, seed: u32, block: &mut [u8], others: &[&[u8]]) {
         let length = block.len() + others.iter().map(|other| other.len()).sum::<usize>();
         assert_eq!(length, HEADER_BYTES + self.body_length as usize);
         block[8..16].copy_from_slice(&self.position.0.to_le_bytes());
         block[16..24].copy_from_slice(&self.previous.0.to_le_bytes());
         block[24..32].copy_from_slice(&self.synced_upto.0.to_le_bytes());
         block[32..36].copy_from_slice(&self.body_length.to_le_bytes());
-        let crc = checksum(sequence, &block[8..]);
+        let crc = crc32c::crc32c_append(seed, &block[8..]);
         let crc = others
             .iter()
             .fold(crc, |crc, other| crc32c::crc32c_append(crc, other));
@@ -61,10 +61,10 @@ impl BlockHeader {
         (bytes[..4] == MAGIC && header.position == position).then_some(header)
     }
 
-    /// Whether `block`, of which this header was read, is what was once sealed for that segment.
-    pub(crate) fn vouches_for(&self, sequence: u64, block: &[u8]) -> bool {
+    /// Whether `block`, of which this header was read, is what was once sealed with that [`seed`].
+    pub(crate) fn vouches_for(&self, seed: u32, block: &[u8]) -> bool {
         block.len() as u64 == self.block_length()
-            && u32_at(block, 4) == checksum(sequence, &block[8..])
+            && u32_at(block, 4) == crc32c::crc32c_append(seed, &block[8..])
     }
 
     /// Header and body.
@@ -73,8 +73,9 @@ impl BlockHeader {
     }
 }
 
-fn checksum(sequence: u64, bytes: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&sequence.to_le_bytes()), bytes)
+/// The seed of the checksums in the segment of that number.
+pub(crate) fn seed(sequence: u64) -> u32 {
+    crc32c::crc32c(&sequence.to_le_bytes())
 }
 
 /// The number at `offset`, which must lie within `bytes`.
@@ -107,12 +108,12 @@ mod tests {
             body_length: 5,
         };
         let mut block = vec![7; HEADER_BYTES + 5];
-        header.seal(3, &mut block, &[]);
+        header.seal(seed(3), &mut block, &[]);
         let (mut front, rest) = (
             block[..HEADER_BYTES + 1].to_vec(),
             &block[HEADER_BYTES + 1..],
         );
-        header.seal(3, &mut front, &[&rest[..1], &rest[1..]]);
+        header.seal(seed(3), &mut front, &[&rest[..1], &rest[1..]]);
         assert_eq!([&front, rest].concat(), block);
         assert_eq!(BlockHeader::peek(&block, LogPosition(4096)), Some(header));
         block
@@ -122,9 +123,9 @@ mod tests {
     fn a_block_counts_in_its_segment_and_place_only() {
         let block = sealed();
         let header = BlockHeader::peek(&block, LogPosition(4096)).unwrap();
-        assert!(header.vouches_for(3, &block));
-        assert!(!header.vouches_for(4, &block));
-        assert!(!header.vouches_for(3, &block[..block.len() - 1]));
+        assert!(header.vouches_for(seed(3), &block));
+        assert!(!header.vouches_for(seed(4), &block));
+        assert!(!header.vouches_for(seed(3), &block[..block.len() - 1]));
         assert_eq!(BlockHeader::peek(&block, LogPosition(4097)), None);
         assert_eq!(
             BlockHeader::peek(&block[..HEADER_BYTES - 1], LogPosition(4096)),
@@ -140,7 +141,7 @@ mod tests {
             block[bit / 8] ^= 1 << (bit % 8);
             let header = BlockHeader::peek(&block, LogPosition(4096));
             assert!(
-                header.is_none_or(|header| !header.vouches_for(3, &block)),
+                header.is_none_or(|header| !header.vouches_for(seed(3), &block)),
                 "{bit}"
             );
         }

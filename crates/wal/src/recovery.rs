@@ -268,7 +268,7 @@ impl<'a, D: Disk> Window<'a, D> {
 
     /// The block at that place with its header, if it is intact.
     pub(crate) fn block(&mut self, offset: u64) -> Result<Option<(BlockHeader, &[u8])>, WalError> {
-        let (sequence, capacity) = (self.segment.header.sequence, self.segment.header.capacity);
+        let (seed, capacity) = (self.segment.seed, self.segment.header.capacity);
         let position = self.segment.position(offset);
         let header = BlockHeader::peek(self.get(offset, block::HEADER_BYTES)?, position);
         let Some(header) = header else {
@@ -278,9 +278,7 @@ impl<'a, D: Disk> Window<'a, D> {
             return Ok(None);
         }
         let bytes = self.get(offset, header.block_length() as usize)?;
-        Ok(header
-            .vouches_for(sequence, bytes)
-            .then_some((header, bytes)))
+        Ok(header.vouches_for(seed, bytes).then_some((header, bytes)))
     }
 }
 

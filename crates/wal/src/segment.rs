@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::block::{u32_at, u64_at};
+use crate::block::{seed, u32_at, u64_at};
 use crate::error::is_full;
 use crate::wal::LogPosition;
 use crate::{Disk, DiskFile, WalError};
@@ -110,7 +110,7 @@ fn watermark_offset(slot: usize) -> u64 {
 fn encode_watermark(sequence: u64, position: LogPosition) -> [u8; WATERMARK_BYTES] {
     let mut bytes = [0; WATERMARK_BYTES];
     bytes[..8].copy_from_slice(&position.0.to_le_bytes());
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&sequence.to_le_bytes()), &bytes[..8]);
+    let crc = crc32c::crc32c_append(seed(sequence), &bytes[..8]);
     bytes[8..].copy_from_slice(&crc.to_le_bytes());
     bytes
 }
@@ -120,6 +120,8 @@ pub(crate) struct Segment<D: Disk> {
     pub(crate) path: PathBuf,
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<D::File>,
+    /// See [`seed`].
+    pub(crate) seed: u32,
     /// `None` for one that is not intact.
     watermarks: [Option<LogPosition>; 2],
 }
@@ -181,6 +183,7 @@ impl<D: Disk> Segment<D> {
             path,
             header,
             file: Arc::new(file),
+            seed: seed(header.sequence),
             watermarks: [Some(LogPosition(0)); 2],
         }
     }
@@ -227,6 +230,7 @@ impl<D: Disk> Segment<D> {
             path,
             header,
             file: Arc::new(file),
+            seed: seed(sequence),
             watermarks,
         })
     }

@@ -305,7 +305,7 @@ impl<D: Disk> Wal<D> {
             body_length: u32::try_from(front.len() + others_length - block::HEADER_BYTES)
                 .expect("an append and what a segment repeats are far below 4 GiB"),
         };
-        header.seal(self.current.header.sequence, front, others);
+        header.seal(self.current.seed, front, others);
         let end = self.offset + header.block_length();
         let pages_end = end.next_multiple_of(segment::PAGE_BYTES);
         if others.is_empty() && pages_end - self.offset >= segment::PAGE_BYTES {
