@@ -96,6 +96,14 @@ pub trait DiskFile: Send + Sync + 'static {
     /// # Errors
     /// Those of the system.
     fn set_length(&self, length: u64) -> io::Result<()>;
+
+    /// Extends an empty file with zeros and reserves their space on the disk, without writing them.
+    ///
+    /// # Errors
+    /// Those of the system; not every file system supports it.
+    fn allocate(&self, _length: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// The file system of this machine.
@@ -190,5 +198,11 @@ impl DiskFile for File {
 
     fn set_length(&self, length: u64) -> io::Result<()> {
         self.set_len(length)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        let flags = rustix::fs::FallocateFlags::empty();
+        Ok(rustix::fs::fallocate(self, flags, 0, length)?)
     }
 }

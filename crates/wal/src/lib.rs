@@ -3,7 +3,7 @@
 //! # The log
 //! One ordered stream of [`Record`]s per node ([`Wal`]). Order matters across shards and kinds
 //! alike: a vote that overtakes an entry loses data. A group commit is one block, one write and one
-//! sync; blocks stand in segments, files of a fixed size that are filled with zeros ahead of use, so
+//! sync; blocks stand in segments, files of a fixed size whose space is reserved ahead of use, so
 //! that an append allocates nothing on the disk and a full disk is known before it hurts.
 //!
 //! What holds at all times:

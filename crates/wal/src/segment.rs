@@ -115,11 +115,21 @@ fn encode_watermark(sequence: u64, position: LogPosition) -> [u8; WATERMARK_BYTE
     bytes
 }
 
+/// How a segment got its space on the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Space {
+    /// Every byte was written in advance, so a sync changes no metadata.
+    Written,
+    /// By [`DiskFile::allocate`], which halves the bytes written but makes each sync update metadata.
+    Allocated,
+}
+
 /// A segment with its file open.
 pub(crate) struct Segment<D: Disk> {
     pub(crate) path: PathBuf,
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<D::File>,
+    pub(crate) space: Space,
     /// See [`seed`].
     pub(crate) seed: u32,
     /// `None` for one that is not intact.
@@ -135,15 +145,16 @@ impl<D: Disk> Segment<D> {
         disk: &D,
         dir: &Path,
         header: SegmentHeader,
+        preferred: Space,
     ) -> Result<Segment<D>, WalError> {
         let path = dir.join(file_name(header.sequence));
         let temporary = temporary(&path);
-        let filled = fill(disk, &temporary, &header);
+        let filled = fill(disk, &temporary, &header, preferred);
         let file = filled.and_then(|file| match disk.rename(&temporary, &path) {
             Ok(()) => Ok(file),
             Err(error) => Err(refused("rename", &temporary, header.capacity, error)),
         });
-        let file = match file {
+        let (file, space) = match file {
             Ok(file) => file,
             Err(error) => {
                 // Whatever it held of the disk's space goes back; if this fails as well, the next
@@ -154,7 +165,7 @@ impl<D: Disk> Segment<D> {
         };
         disk.sync_dir(dir)
             .map_err(|error| WalError::io("sync", dir, error))?;
-        Ok(Segment::blank(path, header, file))
+        Ok(Segment::blank(path, header, file, space))
     }
 
     /// Gives the file `parked`, of which nothing is needed any more, a new life.
@@ -175,14 +186,15 @@ impl<D: Disk> Segment<D> {
         disk.rename(parked, &path).map_err(io("rename"))?;
         disk.sync_dir(dir)
             .map_err(|error| WalError::io("sync", dir, error))?;
-        Ok(Segment::blank(path, header, file))
+        Ok(Segment::blank(path, header, file, Space::Written))
     }
 
-    fn blank(path: PathBuf, header: SegmentHeader, file: D::File) -> Segment<D> {
+    fn blank(path: PathBuf, header: SegmentHeader, file: D::File, space: Space) -> Segment<D> {
         Segment {
             path,
             header,
             file: Arc::new(file),
+            space,
             seed: seed(header.sequence),
             watermarks: [Some(LogPosition(0)); 2],
         }
@@ -230,6 +242,7 @@ impl<D: Disk> Segment<D> {
             path,
             header,
             file: Arc::new(file),
+            space: Space::Written,
             seed: seed(sequence),
             watermarks,
         })
@@ -261,6 +274,17 @@ impl<D: Disk> Segment<D> {
         LogPosition(self.header.start.0 + offset)
     }
 
+    /// Writes a block or a part of one.
+    pub(crate) fn write(&self, mut bytes: &[u8], mut offset: u64) -> std::io::Result<()> {
+        // These writes bring the file into the cache, where it stays when it is recycled: see `FILL_BYTES`.
+        while self.space == Space::Allocated && bytes.len() > FILL_BYTES {
+            let (piece, rest) = bytes.split_at(FILL_BYTES - offset as usize % FILL_BYTES);
+            self.file.write_at(piece, offset)?;
+            (bytes, offset) = (rest, offset + piece.len() as u64);
+        }
+        self.file.write_at(bytes, offset)
+    }
+
     /// Makes what was written to the file durable.
     pub(crate) fn sync(&self) -> Result<(), WalError> {
         self.file
@@ -283,14 +307,24 @@ impl<D: Disk> Segment<D> {
     }
 }
 
-fn fill<D: Disk>(disk: &D, path: &Path, header: &SegmentHeader) -> Result<D::File, WalError> {
+fn fill<D: Disk>(
+    disk: &D,
+    path: &Path,
+    header: &SegmentHeader,
+    preferred: Space,
+) -> Result<(D::File, Space), WalError> {
     let capacity = header.capacity;
     let refuse = |operation| move |error| refused(operation, path, capacity, error);
     let file = disk.create(path).map_err(refuse("create"))?;
+    let space = match preferred {
+        Space::Allocated if file.allocate(capacity).is_ok() => Space::Allocated,
+        // If the disk is full or failing, the writes report it.
+        _ => Space::Written,
+    };
     let zeros = vec![0; capacity.min(FILL_BYTES as u64) as usize];
     let mut offset = 0;
     let mut synced = 0;
-    while offset < capacity {
+    while space == Space::Written && offset < capacity {
         let count = (capacity - offset).min(FILL_BYTES as u64);
         file.write_at(&zeros[..count as usize], offset)
             .map_err(refuse("write"))?;
@@ -303,7 +337,7 @@ fn fill<D: Disk>(disk: &D, path: &Path, header: &SegmentHeader) -> Result<D::Fil
     file.write_at(&header.encode(), 0)
         .map_err(refuse("write"))?;
     file.sync().map_err(refuse("sync"))?;
-    Ok(file)
+    Ok((file, space))
 }
 
 /// The error of a step in making a file of that size.

@@ -13,7 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use base::lock;
 
-use crate::segment::{HEADER_BYTES, Segment, SegmentHeader, file_name, parked_name, refused};
+use crate::segment::{
+    HEADER_BYTES, Segment, SegmentHeader, Space, file_name, parked_name, refused,
+};
 use crate::wal::LogPosition;
 use crate::{Disk, WalError};
 
@@ -21,6 +23,8 @@ use crate::{Disk, WalError};
 const PARKED_MIN: usize = 2;
 /// More may wait while the free space is this many times their size.
 const FREE_PER_PARKED: u64 = 8;
+/// With more than this in an average sync, writing zeros in advance costs more than it saves.
+const BULK_SYNC_BYTES: u64 = 1 << 20;
 /// Sizes of segments are multiples of it.
 const SIZE_UNIT: u64 = 4096;
 /// Room for some blocks in the smallest segment.
@@ -35,6 +39,8 @@ pub(crate) struct Stock<D: Disk> {
     /// Held during each sync of the log: a file's write error is told to one sync only, so another
     /// that ran at the same time would succeed and mean nothing.
     sync: Mutex<()>,
+    /// The syncs since a segment was last taken. For the segment that was in use at opening, many are assumed.
+    syncs: AtomicU64,
     shelf: Mutex<Shelf<D>>,
     retired: Mutex<VecDeque<SegmentHeader>>,
     /// The capacity of the spare; 0 without one. Changed only under the lock of the shelf.
@@ -49,6 +55,8 @@ struct Shelf<D: Disk> {
     spare: Option<Segment<D>>,
     /// The capacity of the segment that was taken last.
     current_bytes: u64,
+    /// Whether the segment before that one had few syncs; see [`BULK_SYNC_BYTES`].
+    is_bulk: bool,
     next_sequence: u64,
     next_start: LogPosition,
     parked: Vec<PathBuf>,
@@ -78,9 +86,11 @@ impl<D: Disk> Stock<D> {
             segment_size: segment_size.max(SIZE_MIN).next_multiple_of(SIZE_UNIT),
             poisoned: AtomicBool::new(false),
             sync: Mutex::new(()),
+            syncs: AtomicU64::new(u32::MAX.into()),
             shelf: Mutex::new(Shelf {
                 spare,
                 current_bytes: last.map_or(0, |last| last.capacity),
+                is_bulk: false,
                 next_sequence: newest.map_or(1, |newest| newest.sequence + 1),
                 next_start: newest.map_or(LogPosition(0), |newest| newest.end()),
                 parked: Vec::new(),
@@ -145,6 +155,7 @@ impl<D: Disk> Stock<D> {
     pub(crate) fn lock_sync(&self) -> Result<MutexGuard<'_, ()>, WalError> {
         let guard = lock(&self.sync);
         self.check()?;
+        self.syncs.fetch_add(1, Ordering::Relaxed);
         Ok(guard)
     }
 
@@ -173,6 +184,8 @@ impl<D: Disk> Stock<D> {
                 segment,
             }
         };
+        let syncs = self.syncs.swap(0, Ordering::Relaxed);
+        shelf.is_bulk = syncs < shelf.current_bytes / BULK_SYNC_BYTES;
         shelf.current_bytes = taken.segment.header.capacity;
         self.spare_bytes.store(0, Ordering::Release);
         Ok(taken)
@@ -195,18 +208,27 @@ impl<D: Disk> Stock<D> {
                 header.recycled = true;
                 Segment::recycle(&*self.disk, &self.dir, &parked, header)?
             }
-            None => self.create(shelf, header)?,
+            // An oversized segment is filled by a single block.
+            None if shelf.is_bulk || capacity > self.segment_size => {
+                self.create(shelf, header, Space::Allocated)?
+            }
+            None => self.create(shelf, header, Space::Written)?,
         };
         shelf.next_sequence += 1;
         shelf.next_start = header.end();
         Ok(segment)
     }
 
-    fn create(&self, shelf: &mut Shelf<D>, header: SegmentHeader) -> Result<Segment<D>, WalError> {
+    fn create(
+        &self,
+        shelf: &mut Shelf<D>,
+        header: SegmentHeader,
+        space: Space,
+    ) -> Result<Segment<D>, WalError> {
         loop {
             let created = self
                 .check_room(shelf, header)
-                .and_then(|()| Segment::create(&*self.disk, &self.dir, header));
+                .and_then(|()| Segment::create(&*self.disk, &self.dir, header, space));
             match (created, shelf.parked.pop()) {
                 // What is kept for later use takes up room that is needed now.
                 (Err(WalError::NoRoom { .. }), Some(parked)) => self.remove(&parked, header)?,
@@ -346,5 +368,44 @@ impl<D: Disk> Upkeep<D> {
     /// [`WalError::NoRoom`]: try again later, and see [`crate::Wal::room`]. Any other poisons the log.
     pub fn run(self) -> Result<(), WalError> {
         self.stock.work()
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+    use crate::RealDisk;
+
+    const SIZE: u64 = 2 * BULK_SYNC_BYTES;
+
+    fn stock(dir: &Path) -> Stock<RealDisk> {
+        Stock::new(Arc::new(RealDisk), dir.to_owned(), SIZE, None, None)
+    }
+
+    #[test]
+    fn zeros_are_written_unless_the_last_full_segment_had_few_syncs() {
+        let dir = tempfile::tempdir().unwrap();
+        let stock = stock(dir.path());
+        let is_allocated = [1, 2, 0, 0].map(|syncs| {
+            let segment = stock.take(0).unwrap().segment;
+            (0..syncs).for_each(|_| drop(stock.lock_sync()));
+            segment.space == Space::Allocated
+        });
+        assert_eq!(is_allocated, [false, false, true, false]);
+    }
+
+    #[test]
+    fn an_allocated_segment_has_all_its_space_and_zeros_where_it_was_not_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let segment = stock(dir.path()).take(SIZE + 1).unwrap().segment;
+        let capacity = segment.header.capacity;
+        assert_eq!(segment.space, Space::Allocated);
+        assert!(segment.file.metadata().unwrap().blocks() * 512 >= capacity);
+        let mut bytes: Vec<u8> = (1..=u8::MAX).cycle().take(300_000).collect();
+        segment.write(&bytes, HEADER_BYTES).unwrap();
+        bytes.resize((capacity - HEADER_BYTES) as usize, 0);
+        assert!(std::fs::read(&segment.path).unwrap()[HEADER_BYTES as usize..] == bytes);
     }
 }

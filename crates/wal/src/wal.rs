@@ -314,7 +314,7 @@ impl<D: Disk> Wal<D> {
             front.resize((pages_end - self.offset) as usize, 0);
         }
         for piece in [&front[..]].into_iter().chain(others.iter().copied()) {
-            let written = self.current.file.write_at(piece, self.offset);
+            let written = self.current.write(piece, self.offset);
             self.stock
                 .guard(written.map_err(|e| WalError::io("write", &self.current.path, e)))?;
             self.offset += piece.len() as u64;
