@@ -249,12 +249,14 @@ impl<D: Disk> NodeLog<D> {
 
     /// Whether so many bytes of commands are admitted.
     pub fn has_room(&self, bytes: usize, priority: Priority) -> bool {
-        let fits = |reserve| {
-            self.room.load(Ordering::Relaxed)
-                >= self.queued_bytes.load(Ordering::Relaxed) + bytes as u64 + reserve
-        };
+        let pending = || self.queued_bytes.load(Ordering::Relaxed) + bytes as u64;
+        let fits = |reserve| self.room.load(Ordering::Relaxed) >= pending() + reserve;
         match self.is_full() {
             true => fits(self.limits.kept_from(priority)),
+            // A burst could use up small segments, reserves included, before upkeep finds the disk full.
+            false if self.room_on_disk.has_small_segments() => {
+                fits(self.limits.kept_from(priority)) || self.room_on_disk.fits(pending())
+            }
             false => {
                 bytes <= self.limits.part_bytes || fits(0) || self.room_on_disk.fits(bytes as u64)
             }
@@ -543,6 +545,21 @@ mod tests {
         );
         assert_eq!(sync(&log, &mut cursor, SECOND), Some(Woken::All));
         assert!(!log.has_work() && append(&log, 1));
+    }
+
+    #[test]
+    fn small_segments_keep_their_reserves_when_the_disk_fills_unnoticed() {
+        let (disk, dirs) = (Arc::new(MemDisk::new()), Dirs::of(Path::new("node")));
+        let marker = UnsyncedMarker::place(&disk, &dirs, &mut [], Fsync::Always, None).unwrap();
+        let (shared, options) = (Arc::clone(&disk), wal::Options::default());
+        let (wal, _) = Wal::open(shared, &dirs.log, options, &mut |_| Ok(()), &mut |_| {}).unwrap();
+        let (room, limits) = (wal.room(), LogLimits::default());
+        let log = NodeLog::new(wal, marker, Fsync::Always, limits);
+        append(&log, (room - limits.kept_from(Priority::Data)) as usize);
+        assert!(log.has_room(1, Priority::Data));
+        disk.set_free_bytes(Some(0));
+        assert!(!log.has_room(1, Priority::Data));
+        assert!(log.has_room(1, Priority::Freeing));
     }
 
     #[test]

@@ -25,6 +25,10 @@ const PARKED_MIN: usize = 2;
 const FREE_PER_PARKED: u64 = 8;
 /// With more than this in an average sync, writing zeros in advance costs more than it saves.
 const BULK_SYNC_BYTES: u64 = 1 << 20;
+/// The size of the first two segments of a log. Each later one doubles the log, up to the configured size.
+const FIRST_BYTES: u64 = 6 << 20;
+/// With free space for fewer segments than this, the log takes its space early and keeps it.
+const AMPLE_SEGMENTS: u64 = 16;
 /// Sizes of segments are multiples of it.
 const SIZE_UNIT: u64 = 4096;
 /// Room for some blocks in the smallest segment.
@@ -45,6 +49,8 @@ pub(crate) struct Stock<D: Disk> {
     retired: Mutex<VecDeque<SegmentHeader>>,
     /// The capacity of the spare; 0 without one. Changed only under the lock of the shelf.
     spare_bytes: AtomicU64,
+    /// Whether the newest segment is smaller than `segment_size`.
+    is_small: AtomicBool,
     /// So much of the disk stays free when the log grows, and as much again as the log takes.
     left_free: AtomicU64,
     /// Where the oldest segment begins that is needed.
@@ -80,10 +86,11 @@ impl<D: Disk> Stock<D> {
     ) -> Stock<D> {
         let newest = spare.as_ref().map(|spare| spare.header).or(last);
         let spare_bytes = spare.as_ref().map_or(0, |spare| spare.header.capacity);
+        let segment_size = segment_size.max(SIZE_MIN).next_multiple_of(SIZE_UNIT);
         Stock {
             disk,
             dir,
-            segment_size: segment_size.max(SIZE_MIN).next_multiple_of(SIZE_UNIT),
+            segment_size,
             poisoned: AtomicBool::new(false),
             sync: Mutex::new(()),
             syncs: AtomicU64::new(u32::MAX.into()),
@@ -97,6 +104,7 @@ impl<D: Disk> Stock<D> {
             }),
             retired: Mutex::new(VecDeque::new()),
             spare_bytes: AtomicU64::new(spare_bytes),
+            is_small: AtomicBool::new(newest.is_some_and(|it| it.capacity < segment_size)),
             left_free: AtomicU64::new(0),
             oldest_start: AtomicU64::new(0),
         }
@@ -163,6 +171,21 @@ impl<D: Disk> Stock<D> {
         self.spare_bytes.load(Ordering::Acquire)
     }
 
+    pub(crate) fn is_small(&self) -> bool {
+        self.is_small.load(Ordering::Relaxed)
+    }
+
+    fn has_ample_space(&self, shelf: &Shelf<D>) -> bool {
+        self.unreserved_bytes(shelf) / self.segment_size >= AMPLE_SEGMENTS
+    }
+
+    /// The free space that the next snapshot does not need; 0 if unknown.
+    fn unreserved_bytes(&self, shelf: &Shelf<D>) -> u64 {
+        let left_free = self.left_free.load(Ordering::Relaxed) + self.to_cut(shelf);
+        let free = self.disk.free_bytes(&self.dir).unwrap_or(0);
+        free.saturating_sub(left_free)
+    }
+
     /// The next segment, of that capacity at least. Waits for an upkeep that makes one.
     ///
     /// # Errors
@@ -192,10 +215,14 @@ impl<D: Disk> Stock<D> {
     }
 
     fn make(&self, shelf: &mut Shelf<D>, capacity: u64) -> Result<Segment<D>, WalError> {
+        let size = match shelf.next_start.0.max(FIRST_BYTES) {
+            small if small < self.segment_size && self.has_ample_space(shelf) => small,
+            _ => self.segment_size,
+        };
         let mut header = SegmentHeader {
             recycled: false,
             sequence: shelf.next_sequence,
-            capacity: capacity.next_multiple_of(SIZE_UNIT).max(self.segment_size),
+            capacity: capacity.next_multiple_of(SIZE_UNIT).max(size),
             start: shelf.next_start,
         };
         let parked = if header.capacity == self.segment_size {
@@ -209,11 +236,13 @@ impl<D: Disk> Stock<D> {
                 Segment::recycle(&*self.disk, &self.dir, &parked, header)?
             }
             // An oversized segment is filled by a single block.
-            None if shelf.is_bulk || capacity > self.segment_size => {
+            None if shelf.is_bulk || capacity > size => {
                 self.create(shelf, header, Space::Allocated)?
             }
             None => self.create(shelf, header, Space::Written)?,
         };
+        self.is_small
+            .store(header.capacity < self.segment_size, Ordering::Relaxed);
         shelf.next_sequence += 1;
         shelf.next_start = header.end();
         Ok(segment)
@@ -274,9 +303,7 @@ impl<D: Disk> Stock<D> {
     /// How many files of retired segments may be kept. A snapshot retires many at once, and reusing them saves filling new ones
     /// with zeros, which writes each byte of the log twice.
     fn parked_limit(&self, shelf: &Shelf<D>) -> usize {
-        let left_free = self.left_free.load(Ordering::Relaxed) + self.to_cut(shelf);
-        let free = self.disk.free_bytes(&self.dir).unwrap_or(0);
-        let bytes = free.saturating_sub(left_free) / FREE_PER_PARKED;
+        let bytes = self.unreserved_bytes(shelf) / FREE_PER_PARKED;
         let limit = usize::try_from(bytes / self.segment_size).unwrap_or(usize::MAX);
         limit.max(PARKED_MIN)
     }
@@ -318,7 +345,7 @@ impl<D: Disk> Stock<D> {
             lock(&self.retired).pop_front();
         }
         if shelf.spare.is_none() {
-            let spare = self.guard(self.make(&mut shelf, self.segment_size))?;
+            let spare = self.guard(self.make(&mut shelf, 0))?;
             self.spare_bytes
                 .store(spare.header.capacity, Ordering::Release);
             shelf.spare = Some(spare);

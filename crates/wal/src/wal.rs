@@ -33,7 +33,8 @@ pub struct LogPosition(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The size of a segment, rounded up to a multiple of 4 KiB, 16 KiB at least. One that must hold a
-    /// larger block is made as large as that takes. May differ from one opening to the next.
+    /// larger block is made as large as that takes. May differ from one opening to the next. With ample free space, a new
+    /// log begins with segments of at most 6 MiB.
     pub segment_size_bytes: u64,
 }
 
@@ -554,6 +555,11 @@ impl<D: Disk> RoomOnDisk<D> {
     /// The size of an ordinary segment.
     pub fn segment_bytes(&self) -> u64 {
         self.0.segment_size
+    }
+
+    /// Whether the segments have not yet grown to their ordinary size.
+    pub fn has_small_segments(&self) -> bool {
+        self.0.is_small()
     }
 
     /// Whether the next segment is prepared. It is not once the log has begun a new one.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use base::{ReplicaId, ShardId};
 use wal::testing::MemDisk;
-use wal::{Body, Wal};
+use wal::{Body, Options, Wal};
 
-use crate::support::{encode, entry, files, open, segment, upkeep};
+use crate::support::{encode, entry, files, open, open_with, segment, upkeep};
 
 fn append(wal: &mut Wal<MemDisk>, bytes: &[u8]) {
     wal.append([bytes]).unwrap();
@@ -241,6 +241,47 @@ fn retired_files_that_the_log_did_not_need_go_with_the_next_compaction() {
         files(&disk).len() - segments(&disk)
     });
     assert!(parked[0] > 15 && parked[1] < 8, "{parked:?}");
+}
+
+/// Appends entries of shard 0 until so many MiB of segments are in use; the last index.
+fn fill_mib(wal: &mut Wal<MemDisk>, mib: u64) -> u64 {
+    let (term, mut index, payload) = (1, 0, &vec![1; 1 << 20]);
+    while wal.log_bytes() < mib << 20 {
+        index += 1;
+        append(
+            wal,
+            &encode(
+                0,
+                Body::Entry {
+                    term,
+                    index,
+                    payload,
+                },
+            ),
+        );
+        upkeep(wal);
+    }
+    wal.sync().unwrap();
+    index
+}
+
+#[test]
+fn a_new_log_begins_with_small_segments_if_free_space_is_ample() {
+    let segment_size_bytes = 14 << 20;
+    let options = Options { segment_size_bytes };
+    for (free_mib, expected) in [(1000, &[6, 6, 12, 14][..]), (200, &[14, 14, 14])] {
+        let disk = Arc::new(MemDisk::new());
+        disk.set_free_bytes(Some(free_mib << 20));
+        let (mut wal, _, _) = open_with(&disk, options).unwrap();
+        let last = fill_mib(&mut wal, 24);
+        assert!(!wal.room_on_disk().has_small_segments());
+        let mib = |number| disk.contents(&segment(number)).len() >> 20;
+        let sizes: Vec<_> = (1..=segments(&disk) as u64).map(mib).collect();
+        assert_eq!(sizes, expected);
+        disk.crash(1);
+        let (_, _, seen) = open_with(&disk, options).unwrap();
+        assert_eq!(seen.indexes(0), Vec::from_iter(1..=last));
+    }
 }
 
 #[test]
