@@ -76,6 +76,7 @@ pub use tables::hasher::{Located, Reuse};
 pub use tables::prefetch::Sought;
 pub use trial::Checkpoint;
 pub use types::collection::Absent;
+pub use types::distinct::Distinct;
 pub use types::hash::{Hash, HashMut, Pair};
 pub use types::limits::Limits;
 pub use types::list::{End, List, ListMut};

@@ -1,6 +1,7 @@
 //! The value types, and the packed and large representations that they are built from.
 
 pub(crate) mod collection;
+pub(crate) mod distinct;
 pub(crate) mod elements;
 pub(crate) mod hash;
 pub(crate) mod intset;

@@ -1,11 +1,10 @@
 //! What is in several sets: SINTER, SUNION, SDIFF, and what stores their results.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 use base::{Db, Feature, Timestamp};
-use keyspace::{Class, Element, Keyspace, Set};
+use keyspace::{Class, Distinct, Element, Keyspace, Set};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, non_negative};
 use crate::keys::delete;
@@ -179,18 +178,25 @@ fn intersection<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'
 
 fn union<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
     transient::check(keyspace, sets.iter().flatten().map(Set::len).sum(), 0)?;
-    let mut all = Vec::new();
-    let mut seen = BTreeSet::new();
-    let several = sets.iter().flatten().count() > 1;
-    for set in sets.iter().flatten() {
-        set.for_each(&mut |member| {
-            work::element(member, work::INSERT);
-            if !several || seen.insert(member.to_bytes()) {
-                all.push(member);
-            }
-        });
+    let largest = sets.iter().flatten().map(Set::len).max().unwrap_or(0);
+    let for_each = |visit: &mut dyn FnMut(Element<'k>)| {
+        for set in sets.iter().flatten() {
+            set.for_each(&mut |member| {
+                work::element(member, work::INSERT);
+                visit(member);
+            });
+        }
+    };
+    if sets.iter().flatten().count() == 1 {
+        let mut all = Vec::with_capacity(largest);
+        for_each(&mut |member| all.push(member));
+        return Ok(all);
     }
-    Ok(all)
+    let mut all = Distinct::with_capacity(keyspace, largest);
+    for_each(&mut |member| {
+        all.insert(member);
+    });
+    Ok(all.into_elements())
 }
 
 fn difference<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
@@ -203,16 +209,16 @@ fn difference<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k>
     // Either each member is looked for in each set, or all that is in the others is gathered once.
     let gathered: usize = others.iter().map(|set| set.len()).sum();
     if gathered < first.len().saturating_mul(others.len()) / 2 {
-        let mut taken: BTreeSet<Cow<'_, [u8]>> = BTreeSet::new();
+        let mut taken = Distinct::with_capacity(keyspace, 0);
         for set in others {
             set.for_each(&mut |member| {
                 work::element(member, work::INSERT);
-                taken.insert(member.to_bytes());
+                taken.insert(member);
             });
         }
         first.for_each(&mut |member| {
             work::element(member, work::VISIT);
-            if !member.with_bytes(|member| taken.contains(member)) {
+            if !taken.contains(member) {
                 rest.push(member);
             }
         });

@@ -1,11 +1,8 @@
 //! What is in several sets, sorted or not: ZUNION, ZINTER, ZDIFF, and what stores their results. A member of a plain set has
 //! the score 1.
 
-use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
-
 use base::{Db, Feature, Timestamp};
-use keyspace::{Element, Keyspace, Kind, Set, SortedSet};
+use keyspace::{Distinct, Element, Keyspace, Kind, Set, SortedSet};
 
 use super::{SORTED_SET, Scores, into_owned, members_reply, store};
 use crate::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
@@ -328,7 +325,7 @@ impl<'k> Call<'k> {
             Combination::Union => {
                 let sources = self.sources.iter().filter_map(|(source, _)| *source);
                 transient::check(keyspace, sources.map(|source| source.len()).sum(), 0)?;
-                self.union()
+                self.union(keyspace)
             }
             Combination::Inter => {
                 let mut members = Vec::new();
@@ -338,7 +335,7 @@ impl<'k> Call<'k> {
                 });
                 members
             }
-            Combination::Difference => self.difference(),
+            Combination::Difference => self.difference(keyspace),
         };
         transient::check(keyspace, members.len() << u8::from(self.with_scores), 0)?;
         work::add(members.len(), work::INSERT);
@@ -351,20 +348,24 @@ impl<'k> Call<'k> {
         Ok(members)
     }
 
-    fn union(&self) -> Scores<'k> {
-        let mut all: BTreeMap<Cow<'k, [u8]>, (Element<'k>, f64)> = BTreeMap::new();
+    fn union(&self, keyspace: &Keyspace) -> Scores<'k> {
+        let sources = self.sources.iter().filter_map(|(source, _)| *source);
+        let largest = sources.map(|source| source.len()).max().unwrap_or(0);
+        let mut all = Distinct::with_capacity(keyspace, largest);
+        let mut scores = Vec::with_capacity(largest);
         for (source, weight) in &self.sources {
             let Some(source) = source else { continue };
             work::add(source.len(), work::INSERT);
             source.visit(&mut |member, score| {
                 let score = not_nan(self.aggregate.weighted(score, *weight));
-                all.entry(member.to_bytes())
-                    .and_modify(|(_, sum)| *sum = self.aggregate.of(*sum, score))
-                    .or_insert((member, score));
+                match all.insert(member) {
+                    Some(at) => scores[at] = self.aggregate.of(scores[at], score),
+                    None => scores.push(score),
+                }
                 true
             });
         }
-        all.into_values().collect()
+        all.into_elements().into_iter().zip(scores).collect()
     }
 
     /// Visits the members that all sets have, until it is told to stop by `false`.
@@ -393,7 +394,7 @@ impl<'k> Call<'k> {
         });
     }
 
-    fn difference(&self) -> Scores<'k> {
+    fn difference(&self, keyspace: &Keyspace) -> Scores<'k> {
         let Some(((Some(first), _), others)) = self.sources.split_first() else {
             return Vec::new();
         };
@@ -403,15 +404,15 @@ impl<'k> Call<'k> {
         let gathered: usize = others.iter().map(Source::len).sum();
         if gathered < first.len().saturating_mul(others.len()) / 2 {
             work::add(gathered, work::INSERT);
-            let mut taken = BTreeSet::new();
+            let mut taken = Distinct::with_capacity(keyspace, 0);
             for source in &others {
                 source.visit(&mut |member, _| {
-                    taken.insert(member.to_bytes());
+                    taken.insert(member);
                     true
                 });
             }
             first.visit(&mut |member, score| {
-                if !member.with_bytes(|member| taken.contains(member)) {
+                if !taken.contains(member) {
                     rest.push((member, score));
                 }
                 true
