@@ -33,6 +33,9 @@ pub(crate) fn prefetch_two_lines(address: u64) {
     prefetch(start.wrapping_add(64));
 }
 
+/// A walk over a large collection prefetches this many elements ahead, as each is an allocation of its own.
+pub(crate) const LOOKAHEAD: usize = 16;
+
 /// What a command will most likely look for.
 #[derive(Clone, Copy, Debug)]
 pub struct Sought<'a, 'k> {

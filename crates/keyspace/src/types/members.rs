@@ -71,13 +71,26 @@ impl Members {
                 member.set_value(value, expiry(member.expires_at()));
             })),
             Err(spot) => {
-                let member = Member::new(key, value, expiry(None));
-                self.bytes += member.allocated_bytes();
-                self.deadlines.update(hash, None, member.expires_at());
-                self.table.insert(hasher, hash, spot, member);
+                self.put(hasher, hash, spot, Member::new(key, value, expiry(None)));
                 None
             }
         }
+    }
+
+    /// Adds a key without a value; true if it is new. Otherwise nothing changes, so a shared part is not copied.
+    pub(crate) fn add(&mut self, hasher: Hasher, key: &[u8]) -> bool {
+        let hash = hasher.hash(key);
+        let Err(spot) = self.table.find(hasher, hash, key) else {
+            return false;
+        };
+        self.put(hasher, hash, spot, Member::new(key, b"", None));
+        true
+    }
+
+    fn put(&mut self, hasher: Hasher, hash: u64, spot: Spot, member: Member) {
+        self.bytes += member.allocated_bytes();
+        self.deadlines.update(hash, None, member.expires_at());
+        self.table.insert(hasher, hash, spot, member);
     }
 
     /// Sets or clears the expiry of a key, if it is there.

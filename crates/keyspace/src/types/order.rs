@@ -127,6 +127,17 @@ impl<T: Keyed> Order<T> {
         &items[at]
     }
 
+    /// The element of the highest rank, without a search.
+    pub(crate) fn last(&self) -> Option<&T> {
+        let mut node = &self.root;
+        loop {
+            match node {
+                Node::Leaf(items) => return items.last(),
+                Node::Inner(children) => node = &children.last()?.node,
+            }
+        }
+    }
+
     /// The elements with these ranks.
     ///
     /// # Panics
@@ -373,6 +384,11 @@ impl<T: Keyed> Node<T> {
                 // At a boundary, the left one takes it: then its low stays.
                 let mut at = at;
                 let number = match at.checked_sub(1) {
+                    Some(_) if is_last => {
+                        let number = children.len() - 1;
+                        at = children[number].len;
+                        number
+                    }
                     Some(mut last) => {
                         let number = child_of(children, &mut last);
                         at = last + 1;

@@ -100,7 +100,11 @@ impl Ranking {
             Err(spot) => {
                 let scored = Scored::new(score, member);
                 self.bytes += scored.allocated_bytes();
-                let rank = self.rank_of(score, member);
+                // Stored results, snapshots and timestamps arrive in ascending order.
+                let rank = match self.is_after_all(score, member) {
+                    true => self.len(),
+                    false => self.rank_of(score, member),
+                };
                 self.order.insert(rank, Ranked::new(scored.clone()));
                 self.table.insert(hasher, hash, spot, scored);
                 None
@@ -153,11 +157,13 @@ impl Ranking {
 
     /// Appends an element with a member that is new, and that comes after all others; false if it is not so.
     pub(crate) fn push(&mut self, hasher: Hasher, score: f64, member: &[u8]) -> bool {
-        let is_after = self.len().checked_sub(1).is_none_or(|last| {
-            let last = self.order.get(last);
+        self.is_after_all(score, member) && self.set(hasher, member, score).is_none()
+    }
+
+    fn is_after_all(&self, score: f64, member: &[u8]) -> bool {
+        self.order.last().is_none_or(|last| {
             compare(last.score, last.scored.member(), score, member) == Ordering::Less
-        });
-        is_after && self.set(hasher, member, score).is_none()
+        })
     }
 
     /// Makes room for that many elements in all, as far as one part takes them.

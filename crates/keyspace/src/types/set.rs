@@ -6,6 +6,7 @@
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
+use crate::tables::prefetch::LOOKAHEAD;
 use crate::types::collection::ValueMut;
 use crate::types::intset::{self, Intset};
 use crate::types::limits::Limits;
@@ -66,8 +67,13 @@ impl<'k> Set<'k> {
             Form::Numbers(numbers) => numbers.iter().map(Element::Number).all(visit),
             Form::Packed(packed) => packed.iter().map(|(_, element)| element).all(visit),
             Form::Table(members) => {
-                let keys = members.iter().map(|member| Element::Bytes(member.key()));
-                { keys }.all(visit)
+                let mut ahead = members.iter().skip(LOOKAHEAD);
+                members.iter().all(|member| {
+                    if let Some(later) = ahead.next() {
+                        later.prefetch();
+                    }
+                    visit(Element::Bytes(member.key()))
+                })
             }
         };
     }
@@ -202,10 +208,7 @@ impl SetMut<'_> {
         let hasher = self.0.hasher;
         self.0.save_member(member);
         match self.0.object_mut() {
-            // One that is there already stays as it is: what is shared is not copied for nothing.
-            Some(Object::Members(members)) => {
-                members.get(hasher, member).is_none() && members.insert(hasher, member, b"")
-            }
+            Some(Object::Members(members)) => members.add(hasher, member),
             _ => unreachable!("a set that is no run is a table"),
         }
     }

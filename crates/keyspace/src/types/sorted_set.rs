@@ -9,6 +9,8 @@ use std::ops::Range;
 
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
+use crate::tables::places::Placed;
+use crate::tables::prefetch::LOOKAHEAD;
 use crate::types::collection::ValueMut;
 use crate::types::limits::Limits;
 use crate::types::members::scan_table;
@@ -233,8 +235,16 @@ impl<'k> SortedSet<'k> {
                     |item: &'k Ranked| visit(Element::Bytes(item.scored.member()), item.score);
                 if reversed {
                     ranking.order().range_reversed(ranks).all(&mut visit);
-                } else {
+                } else if ranks.len() <= LOOKAHEAD {
                     ranking.order().range(ranks).all(&mut visit);
+                } else {
+                    let mut ahead = ranking.order().range(ranks.start + LOOKAHEAD..ranks.end);
+                    ranking.order().range(ranks).all(|item| {
+                        if let Some(later) = ahead.next() {
+                            later.scored.prefetch();
+                        }
+                        visit(item)
+                    });
                 }
             }
         }
