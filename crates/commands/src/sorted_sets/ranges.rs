@@ -5,7 +5,7 @@ use std::ops::Range;
 use base::{Db, Feature, Format};
 use keyspace::{Absent, Class, Element, Keyspace, SortedSet, View};
 
-use super::{SORTED_SET, into_owned, members_reply, store};
+use super::{SORTED_SET, into_owned, store};
 use crate::argument::{Outcome, SYNTAX, integer, is};
 use crate::score::{LexRange, ScoreRange};
 use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Spec, Traits};
@@ -336,11 +336,13 @@ impl<'a> Query<'a> {
         }
     }
 
-    fn members<'k>(
+    /// The members that are asked for, each converted with its score.
+    fn members<'k, T>(
         &self,
         set: Option<SortedSet<'k>>,
         keyspace: &Keyspace,
-    ) -> Result<super::Scores<'k>, Reply<'static>> {
+        convert: impl Fn(Element<'k>, f64) -> T,
+    ) -> Result<Vec<T>, Reply<'static>> {
         let Some(set) = set else {
             return Ok(Vec::new());
         };
@@ -348,7 +350,7 @@ impl<'a> Query<'a> {
         transient::check(keyspace, ranks.len() << u8::from(self.with_scores), 0)?;
         let mut members = Vec::with_capacity(ranks.len());
         set.for_each(ranks, self.is_reversed, &mut |member, score| {
-            members.push((member, score));
+            members.push(convert(member, score));
         });
         Ok(members)
     }
@@ -362,8 +364,13 @@ fn range<'k>(
     is_reversed: Option<bool>,
 ) -> Outcome<'k> {
     let query = Query::parse(&args[2..], by, is_reversed, false)?;
-    let members = query.members(super::set(keyspace, args, context)?, keyspace)?;
-    Ok(members_reply(members, query.with_scores))
+    let set = super::set(keyspace, args, context)?;
+    Ok(if query.with_scores {
+        let pair = |member, score| (Reply::from(member), Reply::Double(score));
+        Reply::Pairs(query.members(set, keyspace, pair)?)
+    } else {
+        Reply::Array(query.members(set, keyspace, |member, _| member.into())?)
+    })
 }
 
 /// How many members a call for a range would return or remove; none if it would be refused.
@@ -384,7 +391,7 @@ fn asked_for(
 fn zrangestore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let query = Query::parse(&args[3..], None, None, true)?;
     let source = keyspace.sorted_set(context.db, args[2], context.stamp)?;
-    let members = query.members(source, keyspace)?;
+    let members = query.members(source, keyspace, |member, score| (member, score))?;
     transient::check_copy(keyspace, members.iter().map(|(member, _)| *member))?;
     let members = into_owned(members);
     Ok(store(
