@@ -22,7 +22,7 @@ pub(crate) struct Database {
     hashes: Deadlines,
     keys: usize,
     expiring: usize,
-    /// The memory of entries, tables and marks.
+    /// The memory of blocks, entries, tables and marks.
     memory: usize,
     /// The sum of [`Entry::data_bytes`]; not maintained once the database is flushed.
     data_bytes: usize,
@@ -76,12 +76,10 @@ impl Database {
     }
 
     pub(crate) fn memory_used(&self) -> usize {
-        let blocks = self.blocks.iter().filter(|block| block.is_some()).count();
         self.memory
             + self.due.bytes()
             + self.hashes.memory_bytes()
             + size_class(self.blocks.capacity() * size_of::<Option<Box<Block>>>())
-            + blocks * size_class(size_of::<Block>())
     }
 
     /// The earliest expiry, exactly.
@@ -142,6 +140,7 @@ impl Database {
             self.blocks.resize_with(BLOCKS, || None);
         }
         self.blocks[slot.index() / BLOCK_SLOTS].get_or_insert_with(|| {
+            self.memory += size_class(size_of::<Block>());
             Box::new(Block {
                 keys: 0,
                 slots: std::array::from_fn(|_| SlotTable::default()),
@@ -465,6 +464,7 @@ impl Database {
                 "marks are exact"
             );
         }
+        memory += self.blocks.iter().flatten().count() * size_class(size_of::<Block>());
         assert_eq!(
             (keys, expiring, memory),
             (self.keys, self.expiring, self.memory)
