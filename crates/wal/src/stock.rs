@@ -21,6 +21,8 @@ use crate::{Disk, WalError};
 
 /// So many files of retired segments may wait for reuse on any disk.
 const PARKED_MIN: usize = 2;
+/// With ample free space, a slowly growing log keeps no more than this in such files.
+const SLOW_PARKED_BYTES: u64 = 2 << 20;
 /// More may wait while the free space is this many times their size.
 const FREE_PER_PARKED: u64 = 8;
 /// With more than this in an average sync, writing zeros in advance costs more than it saves.
@@ -293,11 +295,15 @@ impl<D: Disk> Stock<D> {
         self.unpark(&mut shelf, 0)
     }
 
-    /// As [`Stock::give_room`], but keeps the few files that a slowly growing log needs.
+    /// As [`Stock::give_room`], for a slowly growing log. Keeps a few files if they are small or their space may not be available again.
     pub(crate) fn trim(&self) -> Result<(), WalError> {
         let mut shelf = lock(&self.shelf);
         self.check()?;
-        self.unpark(&mut shelf, PARKED_MIN)
+        let are_large = PARKED_MIN as u64 * self.segment_size > SLOW_PARKED_BYTES;
+        match are_large && self.has_ample_space(&shelf) {
+            true => self.unpark(&mut shelf, 0),
+            false => self.unpark(&mut shelf, PARKED_MIN),
+        }
     }
 
     /// How many files of retired segments may be kept. A snapshot retires many at once, and reusing them saves filling new ones

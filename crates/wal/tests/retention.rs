@@ -285,6 +285,21 @@ fn a_new_log_begins_with_small_segments_if_free_space_is_ample() {
 }
 
 #[test]
+fn a_slow_log_keeps_large_retired_files_only_on_a_tight_disk() {
+    let (disk, segment_size_bytes) = (Arc::new(MemDisk::new()), 2 << 20);
+    let (mut wal, _, _) = open_with(&disk, Options { segment_size_bytes }).unwrap();
+    let index = fill_mib(&mut wal, 8);
+    append(&mut wal, &encode(0, Body::Purge { index }));
+    wal.sync().unwrap();
+    upkeep(&mut wal);
+    for (free_segments, parked) in [(10, 2), (100, 0)] {
+        disk.set_free_bytes(Some(free_segments * segment_size_bytes));
+        wal.room_on_disk().trim().unwrap();
+        assert_eq!(files(&disk).len() - segments(&disk), parked);
+    }
+}
+
+#[test]
 fn a_block_larger_than_a_segment_gets_its_own() {
     for spare in [false, true] {
         let disk = Arc::new(MemDisk::new());
