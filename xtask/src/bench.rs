@@ -17,6 +17,7 @@ mod capacity;
 mod chart;
 mod cluster;
 mod comparison;
+mod disk;
 mod failover;
 mod growth;
 mod latency;
@@ -32,6 +33,7 @@ mod speed;
 mod table;
 mod tls;
 mod types;
+mod unions;
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -57,7 +59,7 @@ enum Kind {
 }
 
 /// The names for `--only`, in the order in which they run.
-const SUBJECTS: [(&str, Kind); 20] = [
+const SUBJECTS: [(&str, Kind); 23] = [
     ("speed", Kind::Compared("One node", speed::run)),
     (
         "replicated",
@@ -75,10 +77,16 @@ const SUBJECTS: [(&str, Kind); 20] = [
         Kind::Compared("Latency during snapshots", latency::run),
     ),
     ("values", Kind::Compared("Large values", speed::values)),
+    (
+        "aof",
+        Kind::Compared("Large writes against an AOF", speed::aof),
+    ),
     ("mix", Kind::Compared("Skewed keys", speed::mix)),
     ("bullmq", Kind::Compared("BullMQ", bullmq::run)),
     ("keys", Kind::Compared("Number of keys", speed::keys)),
     ("types", Kind::Compared("Other data types", types::run)),
+    ("unions", Kind::Compared("Large unions", unions::run)),
+    ("disk", Kind::Compared("Disk use", disk::run)),
     ("tls", Kind::Compared("TLS", tls::run)),
     ("restart", Kind::Compared("Restart", restart::run)),
     ("cluster", Kind::Printed(cluster::run)),
@@ -433,7 +441,7 @@ mod tests {
     #[test]
     fn wrong_options_are_told() {
         for (arguments, told) in [
-            (&["--only", "disk"][..], "`disk`"),
+            (&["--only", "tape"][..], "`tape`"),
             (&["--rounds", "0"], "`0`"),
             (&["--seconds", "NaN"], "`NaN`"),
             (&["--keys"], "lacks"),

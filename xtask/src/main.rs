@@ -69,13 +69,13 @@ cargo xtask COMMAND
            crates/sim/src/history_file.rs
   bench    Piccolo against Redis, Valkey and etcd, as tables for docs/benchmarks.md; needs an idle machine
              --only NAMES     subjects, separated by commas: speed, replicated, publish, lua, memory, peak,
-                              latency, values, mix, bullmq, keys (these together: overview), types, tls,
-                              restart, cluster, capacity, failover, snapshots, backup, growth
+                              latency, values, aof, mix, bullmq, keys (these together: overview), types,
+                              unions, disk, tls, restart, cluster, capacity, failover, snapshots, backup, growth
              --rounds N       rounds per comparison; the median is reported [default: 5]
              --seconds S      duration of a throughput round [default: 3]
              --keys N         number of keys [default: 1000000; memory, restart, snapshots: 5000000;
-                              replicated, types, tls: 100000; cluster: 20000; capacity: 200000;
-                              backup: 100000 written, 10000000 restored]
+                              replicated, types, tls: 100000; cluster: 20000; capacity, disk: 200000;
+                              unions: 3000000 members; backup: 100000 written, 10000000 restored]
              --binary PATH    uses this binary instead of building a release
              --baseline PATH  measures this other build in the same rounds
              --results DIR    where samples are saved [default: target/bench/results]

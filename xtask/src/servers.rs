@@ -9,7 +9,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::ask::{Answer, Connection};
 use crate::run::program;
@@ -229,8 +230,60 @@ impl Server {
         self.child.id()
     }
 
-    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
+    fn signal(&self, signal: Signal) -> Result<()> {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
+    }
+
+    /// The processes that it has forked, such as for the rewrite of an AOF. Empty on a system without `/proc`.
+    pub(crate) fn children(&self) -> Vec<Pid> {
+        let child = |entry: fs::DirEntry| {
+            let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+            let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+            // proc(5): the parent follows the name and the state.
+            let parent = stat.rsplit_once(") ")?.1.split(' ').nth(1)?;
+            (parent.parse() == Ok(self.pid())).then_some(pid)
+        };
+        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+        processes.filter_map(child).collect()
+    }
+
+    /// A process group would be simpler, but would keep Ctrl-C from reaching the server.
+    fn signal_children(&self, signal: Signal) -> Result<()> {
+        for child in self.children() {
+            match kill_process(child, signal) {
+                Ok(()) | Err(Errno::SRCH) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Suspends it and its children.
+    pub(crate) fn suspend(&self) -> Result<()> {
+        self.signal(Signal::STOP)?;
+        // Until it has stopped, it can still fork.
+        let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(Pid::from_child(&self.child)), stopped)?;
+        self.signal_children(Signal::STOP)
+    }
+
+    /// Resumes it and its children.
+    pub(crate) fn resume(&self) -> Result<()> {
+        self.signal_children(Signal::CONT)?;
+        self.signal(Signal::CONT)
+    }
+
+    /// Kills it and its children, unless it has ended already.
+    fn kill(&mut self) -> Result<()> {
+        if self.child.try_wait()?.is_some() {
+            return Ok(());
+        }
+        let children = self
+            .suspend()
+            .and_then(|()| self.signal_children(Signal::KILL));
+        self.child.kill()?;
+        self.child.wait()?;
+        children
     }
 
     /// All that it has logged so far.
@@ -307,8 +360,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Both are fine on a child that has ended already.
-        if let Err(error) = self.child.kill().and_then(|()| self.child.wait()) {
+        if let Err(error) = self.kill() {
             let (name, pid) = (self.name, self.child.id());
             eprintln!("{name} (process {pid}) cannot be ended: {error}");
         }
@@ -347,11 +399,48 @@ pub(crate) fn end_of(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    #[cfg(target_os = "linux")]
+    use crate::bench::sides::wait_until;
 
     #[test]
     fn ports_differ() {
         let (one, two) = (free_port().unwrap(), free_port().unwrap());
         assert_ne!(one, two);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn children_are_suspended_resumed_and_killed_with_their_server() {
+        let wait_for = |what: &str, holds: &dyn Fn() -> bool| {
+            wait_until(what, || Ok(holds())).unwrap();
+        };
+        // `cat` runs until the writer is dropped.
+        let (reader, _writer) = std::io::pipe().unwrap();
+        let server = Server {
+            name: "forking",
+            port: 0,
+            started_in: Duration::ZERO,
+            child: program("sh")
+                .args(["-c", "cat; exit"])
+                .stdin(reader)
+                .spawn()
+                .unwrap(),
+            log: PathBuf::new(),
+        };
+        wait_for("it has forked", &|| server.children().len() == 1);
+        let path = format!("/proc/{}/stat", server.children()[0].as_raw_nonzero());
+        let is_in = |state| {
+            fs::read_to_string(&path).is_ok_and(|stat| stat.contains(&format!("(cat) {state}")))
+        };
+        wait_for("the child runs", &|| is_in('S'));
+        server.suspend().unwrap();
+        wait_for("the child is suspended", &|| is_in('T'));
+        server.resume().unwrap();
+        wait_for("the child is resumed", &|| is_in('S'));
+        drop(server);
+        wait_for("the child has ended", &|| {
+            is_in('Z') || !Path::new(&path).exists()
+        });
     }
 
     #[test]

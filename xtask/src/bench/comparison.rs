@@ -23,7 +23,7 @@ impl Comparison<'_> {
     /// The programs that take part with this layout. The only replicated peer is Valkey.
     pub(super) fn programs_for(&self, layout: Layout) -> Vec<Program> {
         let takes_part = |program: &&Program| {
-            matches!(layout, Layout::Single(_))
+            !matches!(layout, Layout::Replicated { .. })
                 || program.role != Role::Peer
                 || program.name.starts_with("Valkey")
         };

@@ -18,7 +18,7 @@ use crate::servers::Server;
 pub(super) const VALUE_BYTES: u64 = 64;
 /// The usual number of keys.
 pub(super) const KEYS: u64 = 1_000_000;
-const CLIENTS: u32 = 50;
+pub(super) const CLIENTS: u32 = 50;
 
 /// What `piccolo bench` sends. It displays as the start of a row's name.
 #[derive(Clone, Copy, Debug)]
@@ -122,6 +122,17 @@ pub(super) fn drive(generator: &Path, node: &Server, keys: u64, arguments: &str)
     );
     ensure!(round["missing"] == 0, "keys are missing");
     Ok(round)
+}
+
+/// Sends inline commands in pipelines, on one connection. A refusal is an error.
+pub(super) fn send(node: &Server, commands: impl Iterator<Item = String>) -> Result<()> {
+    const PIPELINE: usize = 1000;
+    let mut connection = Connection::open(node.port, TIMEOUT)?;
+    let mut commands = commands.peekable();
+    while commands.peek().is_some() {
+        connection.ask_all(&commands.by_ref().take(PIPELINE).collect::<Vec<_>>())?;
+    }
+    Ok(())
 }
 
 /// Loads a script and returns its digest.

@@ -75,6 +75,13 @@ pub(super) fn peak_bytes(pid: u32) -> Result<f64> {
     Ok(bytes as f64)
 }
 
+/// The bytes that a process and its ended children have written to files on a disk, in whole pages.
+pub(super) fn written_bytes(pid: u32) -> Result<u64> {
+    let path = format!("/proc/{pid}/io");
+    let bytes = field(&path, "write_bytes").and_then(|bytes| bytes.parse().ok());
+    bytes.with_context(|| format!("{path} has no write_bytes"))
+}
+
 /// Touches each page of much memory, but at most half of what is free, and frees it; gives how much.
 ///
 /// On a virtual machine the first touch of a page may make the host provide it, which can take 15 us: whichever

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::Bench;
 use super::comparison::Comparison;
-use super::load::{Load, VALUE_BYTES};
+use super::load::{CLIENTS, Load, VALUE_BYTES};
 use super::results::{Metric, Role, Sample, Unit};
 use super::sides::{Layout, Side, TIMEOUT, in_parallel};
 use super::table::thousands;
@@ -19,17 +19,20 @@ use crate::servers::Fsync;
 
 const KEYS: u64 = 100_000;
 
-/// The node that the clients use: its name in the table, and whether it is the one that leads the fewest shards.
-type Entry = (&'static str, bool);
-const LEADER: Entry = ("1 shard, leader", false);
-const FOLLOWER: Entry = ("1 shard, follower", true);
-const ANY: Entry = ("16 shards", true);
+/// The node that the clients use: its name in the table, whether it is the one that leads the fewest shards, and their number.
+type Entry = (&'static str, bool, u32);
+const LEADER: Entry = ("1 shard, leader", false, CLIENTS);
+const LONE: Entry = ("1 shard, leader, one client", false, 1);
+const FOLLOWER: Entry = ("1 shard, follower", true, CLIENTS);
+const ANY: Entry = ("16 shards", true, CLIENTS);
 
 /// A command, its pipeline depth, its entry node and its target.
 type Case = (&'static str, u32, Entry, Option<f64>);
 const ONE_SHARD: &[Case] = &[
     ("get", 16, LEADER, None),
+    ("get", 1, FOLLOWER, Some(1.0)),
     ("get", 16, FOLLOWER, Some(1.3)),
+    ("set", 1, LONE, Some(1.0)),
     ("set", 1, LEADER, None),
     ("set", 16, LEADER, None),
 ];
@@ -50,8 +53,11 @@ pub(super) fn run(comparison: &mut Comparison<'_>) -> Result<()> {
     for (shards, cases) in [(1, ONE_SHARD), (16, MANY_SHARDS)] {
         let sides = comparison.start(Layout::Replicated { shards })?;
         comparison.fill(&sides, keys, VALUE_BYTES)?;
-        for &(op, pipeline, (entry, is_follower), target) in cases {
-            let load = Load::op(op, pipeline, keys);
+        for &(op, pipeline, (entry, is_follower, clients), target) in cases {
+            let load = Load {
+                clients,
+                ..Load::op(op, pipeline, keys)
+            };
             let metric = Metric::new(format!("{load}, {entry}"), Unit::Commands).aiming_at(target);
             comparison.measure(metric, &sides, |side| {
                 let node = if is_follower {

@@ -33,6 +33,9 @@ pub(super) enum Unit {
     Seconds,
     Bytes,
     Megabytes,
+    Mebibytes,
+    /// Bytes per byte.
+    Factor,
 }
 
 impl Unit {
@@ -51,12 +54,16 @@ impl Unit {
             Unit::Seconds => "s",
             Unit::Bytes => "bytes",
             Unit::Megabytes => "MB",
+            Unit::Mebibytes => "MiB",
+            Unit::Factor => "times",
         }
     }
 
     fn cell(self, value: f64) -> String {
         match self {
-            Unit::Milliseconds | Unit::Seconds => format!("{value:.2}"),
+            Unit::Milliseconds | Unit::Seconds | Unit::Mebibytes | Unit::Factor => {
+                format!("{value:.2}")
+            }
             Unit::Bytes => format!("{value:.1}"),
             _ => thousands(value.round() as u64),
         }

@@ -7,7 +7,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::results::Role;
@@ -80,6 +79,8 @@ impl AsRef<Program> for Program {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
     Single(Fsync),
+    /// A single node that writes a log and compacts it, as Piccolo always does: a peer has an AOF with automatic rewrites.
+    Logged(Fsync),
     /// Three nodes that sync each write: Piccolo with so many shards, or a primary with two replicas.
     Replicated {
         shards: u32,
@@ -91,8 +92,9 @@ pub(super) struct Side {
     pub(super) program: Program,
     /// A peer's primary is first.
     pub(super) nodes: Vec<Server>,
+    layout: Layout,
     /// Declared last, so that it is removed after the servers have ended.
-    _directory: TempDir,
+    pub(super) directory: TempDir,
 }
 
 impl AsRef<Program> for Side {
@@ -106,14 +108,21 @@ impl Side {
     pub(super) fn start(bench: &Bench<'_>, program: &Program, layout: Layout) -> Result<Side> {
         let directory = bench.folder()?;
         let nodes = match (layout, program.role) {
-            (Layout::Single(fsync), _) => vec![program.recipe(directory.path(), fsync)?.start(0)?],
+            (Layout::Logged(fsync), Role::Peer) => {
+                let recipe = program.recipe(directory.path(), fsync)?;
+                vec![recipe.with_arguments(&rewritten_aof(fsync)).start(0)?]
+            }
+            (Layout::Single(fsync) | Layout::Logged(fsync), _) => {
+                vec![program.recipe(directory.path(), fsync)?.start(0)?]
+            }
             (Layout::Replicated { .. }, Role::Peer) => primary(&program.path, directory.path())?,
             (Layout::Replicated { shards }, _) => cluster(&program.path, directory.path(), shards)?,
         };
         Ok(Side {
             program: program.clone(),
             nodes,
-            _directory: directory,
+            layout,
+            directory,
         })
     }
 
@@ -129,7 +138,8 @@ impl Side {
         Ok(Side {
             program: program.clone(),
             nodes: vec![recipe.with_arguments(arguments).start(0)?],
-            _directory: directory,
+            layout: Layout::Single(fsync),
+            directory,
         })
     }
 
@@ -163,13 +173,17 @@ impl Side {
         let [node] = &self.nodes[..] else {
             return measure().and_then(|result| self.settle().map(|()| result));
         };
-        node.signal(Signal::CONT)?;
+        node.resume()?;
         let result = measure()?;
-        node.signal(Signal::STOP)?;
+        node.suspend()?;
+        if matches!(self.layout, Layout::Logged(_)) {
+            // Otherwise the kernel writes this side's pages back during the next side's round.
+            rustix::fs::sync();
+        }
         Ok(result)
     }
 
-    /// Waits until its background work, such as a snapshot, has ended.
+    /// Waits until its background work, such as a snapshot or a forked rewrite, has ended.
     pub(super) fn settle(&self) -> Result<()> {
         const WINDOW: Duration = Duration::from_millis(60);
         /// A third of a core: CPU time advances in steps of 10 ms, and an idle cluster takes a step now and then.
@@ -184,7 +198,8 @@ impl Side {
         while start.elapsed() < LONGEST {
             thread::sleep(WINDOW);
             let now = cpu()?;
-            if now - before < BUSY_SECONDS - 1e-6 {
+            let has_forked = |node: &Server| !node.children().is_empty();
+            if now - before < BUSY_SECONDS - 1e-6 && !self.nodes.iter().any(has_forked) {
                 return Ok(());
             }
             before = now;
@@ -192,6 +207,18 @@ impl Side {
         eprintln!("{} is still busy after {LONGEST:?}", self.program.name);
         Ok(())
     }
+}
+
+/// A peer's arguments for an AOF that is rewritten at the default thresholds. Compression is off, because the load generator
+/// repeats one value, which would make a rewrite almost free.
+fn rewritten_aof(fsync: Fsync) -> String {
+    let fsync = match fsync {
+        Fsync::Never => "no",
+        _ => fsync.name(),
+    };
+    format!(
+        "--appendonly yes --appendfsync {fsync} --auto-aof-rewrite-percentage 100 --rdbcompression no"
+    )
 }
 
 fn primary(binary: &Path, directory: &Path) -> Result<Vec<Server>> {
@@ -247,7 +274,7 @@ fn shards_led(nodes: &[Server]) -> Result<Vec<u32>> {
 }
 
 /// Polls a condition for at most [`TIMEOUT`].
-pub(super) fn wait_until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
+pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
     while !holds()? {
         ensure!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 
+use super::Bench;
 use super::cluster::generator;
 use super::comparison::Comparison;
 use super::load::{self, KEYS, Load, VALUE_BYTES, figure};
@@ -41,26 +42,60 @@ pub(super) fn run(comparison: &mut Comparison<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Values of 1 KB and 100 KB, with about the same amount of data.
+/// SETs of 1 KB and of 100 KB, on about the same amount of data, and a description of their keys.
+fn large_writes(bench: &Bench<'_>) -> ([Load<'static>; 2], String) {
+    let loads = [(1, 16), (100, 1)].map(|(kilobytes, pipeline)| Load {
+        value_bytes: 1000 * kilobytes,
+        ..Load::op("set", pipeline, bench.keys(KEYS).div_ceil(10 * kilobytes))
+    });
+    let [small, large] = loads.map(|load| thousands(load.keys));
+    (
+        loads,
+        format!("{small} keys of 1 KB, and {large} of 100 KB"),
+    )
+}
+
+/// Large values, against peers without a log.
 pub(super) fn values(comparison: &mut Comparison<'_>) -> Result<()> {
-    let keys_of = |kilobytes: u64| comparison.bench.keys(KEYS).div_ceil(10 * kilobytes);
-    let cases = [(1, keys_of(1), 16), (100, keys_of(100), 1)];
-    comparison.conditions = format!(
-        "No fsync; {} keys of 1 KB, and {} of 100 KB.",
-        thousands(cases[0].1),
-        thousands(cases[1].1)
-    );
-    for (kilobytes, keys, pipeline) in cases {
-        let value_bytes = 1000 * kilobytes;
+    let (writes, keys) = large_writes(comparison.bench);
+    comparison.conditions = format!("No fsync; {keys}.");
+    for write in writes {
         let sides = comparison.start(UNSYNCED)?;
-        comparison.fill(&sides, keys, value_bytes)?;
-        for op in ["get", "set"] {
-            let load = Load {
-                value_bytes,
-                ..Load::op(op, pipeline, keys)
-            };
-            let metric = Metric::new(format!("{load}, {kilobytes} KB"), Unit::Commands);
-            comparison.throughput(metric, &sides, load)?;
+        comparison.fill(&sides, write.keys, write.value_bytes)?;
+        let read = Load {
+            work: ["--op", "get"],
+            ..write
+        };
+        for load in [read, write] {
+            let name = format!("{load}, {} KB", load.value_bytes / 1000);
+            comparison.throughput(Metric::new(name, Unit::Commands), &sides, load)?;
+        }
+    }
+    Ok(())
+}
+
+/// Large writes, against peers that also write a log and compact it.
+pub(super) fn aof(comparison: &mut Comparison<'_>) -> Result<()> {
+    let bench = comparison.bench;
+    let (writes, keys) = large_writes(bench);
+    comparison.conditions =
+        format!("The peers have an AOF with the same fsync setting, and rewrite it; {keys}.");
+    for (load, target) in writes.into_iter().zip([1.3, 1.0]) {
+        for fsync in [Fsync::Never, Fsync::EverySecond, Fsync::Always] {
+            let sides = comparison.start(Layout::Logged(fsync))?;
+            comparison.fill(&sides, load.keys, load.value_bytes)?;
+            let name = format!(
+                "{load}, {} KB, fsync {}",
+                load.value_bytes / 1000,
+                fsync.name()
+            );
+            let metric = Metric::new(name, Unit::Commands).aiming_at(target);
+            comparison.measure(metric, &sides, |side| {
+                let mut sample = load.run_on(bench, side, side.leader()?)?;
+                // The generator does not see the CPU time of a peer's children.
+                sample.cpu_microseconds = None;
+                Ok(sample)
+            })?;
         }
     }
     Ok(())
