@@ -22,8 +22,12 @@ const SNAPSHOT_BASE_COST: Duration = Duration::from_millis(10);
 const SNAPSHOT_NANOS_PER_BYTE: u64 = 5;
 /// The next snapshot may be larger than the last one by one part in so many.
 const GROWTH: u64 = 4;
+/// A log may grow to so many segments however small the data is.
+const LOG_SEGMENTS: u64 = 4;
 /// The log grows by so many segments more while the continuous backup lags.
 const ARCHIVE_SEGMENTS: u64 = 16;
+/// A log that has begun no segment for this long is slow: snapshots are rare even if it is kept short.
+const SLOW_AFTER: Duration = Duration::from_secs(60);
 
 /// See the module.
 #[derive(Debug)]
@@ -32,6 +36,10 @@ pub struct SnapshotPolicy {
     segment_size_bytes: u64,
     /// The size of each shard's newest snapshot.
     sizes: BTreeMap<ShardId, u64>,
+    /// The size of the log when it was last noted, and when it last grew.
+    log_bytes: u64,
+    grown_at: Duration,
+    is_slow: bool,
 }
 
 /// What a snapshot of one replica would save and cost.
@@ -54,18 +62,30 @@ impl ReplayCost {
 
 impl SnapshotPolicy {
     /// The log may grow to `every_bytes`. Without that it may grow to four segments or to the size of the newest snapshots
-    /// of all shards, whichever is more, so that at most half of the bytes written are snapshots.
+    /// of all shards, whichever is more, so that at most half of the bytes written are snapshots. A slow log gets one
+    /// segment instead of four.
     pub fn new(every_bytes: Option<u64>, segment_size_bytes: u64) -> SnapshotPolicy {
         SnapshotPolicy {
             every_bytes,
             segment_size_bytes,
             sizes: BTreeMap::new(),
+            log_bytes: 0,
+            grown_at: Duration::ZERO,
+            is_slow: false,
         }
     }
 
     /// Records the size of a shard's newest snapshot.
     pub fn note_snapshot(&mut self, shard: ShardId, bytes: u64) {
         self.sizes.insert(shard, bytes);
+    }
+
+    /// Records the size of the segments in use.
+    pub(crate) fn note_log(&mut self, bytes: u64, now: Duration) {
+        if bytes > std::mem::replace(&mut self.log_bytes, bytes) {
+            self.grown_at = now;
+        }
+        self.is_slow = now >= self.grown_at + SLOW_AFTER;
     }
 
     /// Forgets the sizes of the shards that have no snapshot any more, and returns whether there were any.
@@ -84,17 +104,18 @@ impl SnapshotPolicy {
     pub fn due_by_size(&self, pin: Option<Pin>, is_disk_full: bool) -> Option<ShardId> {
         // Entries that a snapshot already covers are kept for a replica that is catching up.
         let pin = pin.filter(|pin| !pin.has_snapshot)?;
-        (pin.log_bytes > self.log_bytes_max() || is_disk_full).then_some(pin.shard)
+        let segments = if self.is_slow { 1 } else { LOG_SEGMENTS };
+        (pin.log_bytes > self.log_bytes_max(segments) || is_disk_full).then_some(pin.shard)
     }
 
     /// Whether the log is too long to keep entries that only the continuous backup needs.
     pub fn is_too_long_for_archive(&self, pin: &Pin) -> bool {
-        let usual = self.log_bytes_max();
+        let usual = self.log_bytes_max(LOG_SEGMENTS);
         pin.log_bytes > usual.saturating_add(ARCHIVE_SEGMENTS * self.segment_size_bytes)
     }
 
-    fn log_bytes_max(&self) -> u64 {
-        let by_data = || (4 * self.segment_size_bytes).max(self.sizes.values().sum());
+    fn log_bytes_max(&self, segments: u64) -> u64 {
+        let by_data = || (segments * self.segment_size_bytes).max(self.sizes.values().sum());
         // The segment in use cannot be removed anyway.
         (self.every_bytes.unwrap_or_else(by_data)).saturating_add(self.segment_size_bytes)
     }
@@ -146,6 +167,24 @@ mod tests {
         policy.note_snapshot(ShardId(0), 1000);
         assert!(!is_due(&policy, 1064));
         assert!(is_due(&policy, 1065));
+    }
+
+    #[test]
+    fn a_slow_log_is_compacted_earlier_unless_the_data_is_larger() {
+        let mut policy = SnapshotPolicy::new(None, 64);
+        for (bytes, seconds, expected) in [
+            (128, 0, false),
+            (128, 60, false),
+            (256, 100, false),
+            (256, 159, false),
+            (256, 160, true),
+            (192, 161, true),
+        ] {
+            policy.note_log(bytes, Duration::from_secs(seconds));
+            assert_eq!(is_due(&policy, bytes), expected, "at {seconds} s");
+        }
+        policy.note_snapshot(ShardId(0), 128);
+        assert!(!is_due(&policy, 192));
     }
 
     #[test]

@@ -91,6 +91,8 @@ pub struct Snapshotter<D: Disk> {
     /// The first one is in progress, since `began`.
     round: BTreeMap<ShardId, Stage<D>>,
     began: Duration,
+    /// When the last round ended.
+    ended: Duration,
     failed: BTreeSet<ShardId>,
     /// The shard that the policy named for this round.
     due: Option<ShardId>,
@@ -104,6 +106,7 @@ impl<D: Disk> Snapshotter<D> {
             policy,
             round: BTreeMap::new(),
             began: Duration::ZERO,
+            ended: Duration::ZERO,
             failed: BTreeSet::new(),
             due: None,
         }
@@ -187,8 +190,11 @@ impl<D: Disk> Snapshotter<D> {
         }
     }
 
-    fn due_by_policy(&self, driver: &mut impl Storage) -> Option<ShardId> {
-        let (pin, room) = driver.with_wal(|wal| (wal.pinned(), wal.room_on_disk()));
+    fn due_by_policy(&mut self, driver: &mut impl Storage) -> Option<ShardId> {
+        let (pin, room) = driver.with_wal(|wal| {
+            self.policy.note_log(wal.log_bytes(), self.ended);
+            (wal.pinned(), wal.room_on_disk())
+        });
         if let Some(pin) = pin.filter(|pin| pin.has_snapshot)
             && (self.policy.is_too_long_for_archive(&pin) || !room.fits(2 * room.segment_bytes()))
         {
@@ -207,6 +213,7 @@ impl<D: Disk> Snapshotter<D> {
     /// Does the next part of the round. It holds a keyspace only briefly, and never while it writes.
     pub fn step(&mut self, now: Duration, driver: &mut impl Storage<Disk = D>) -> SnapshotStep {
         let Some((shard, stage)) = self.round.pop_first() else {
+            self.ended = now;
             return SnapshotStep::Idle(match self.due {
                 _ if !self.failed.is_empty() => PAUSE,
                 // Another shard may pin the log now.
