@@ -99,7 +99,7 @@ impl Keyspace {
             accessed: accessed.used(self.stamp),
             version: self.versions.draw(db),
         };
-        item.set_string(value, &head);
+        item.overwrite_string(value, &head);
         true
     }
 

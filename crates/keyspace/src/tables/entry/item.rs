@@ -203,14 +203,30 @@ impl Item {
             }
             self.header_mut().value_len = value.len() as u32;
         }
+        self.write_string_header(head);
+        if let Some(expires_at) = head.expires_at {
+            self.write_expiry(expires_at);
+        }
+    }
+
+    /// [`Item::set_string`] for an inline string that keeps its length and expiry.
+    #[inline]
+    pub(crate) fn overwrite_string(&mut self, value: &[u8], head: &Head<'_>) {
+        let entry = self.occupied();
+        assert!(!entry.is_boxed() && entry.inline().len() == value.len());
+        let value_at = entry.value_at();
+        // SAFETY: the inline value has this length; `value` is not part of it, for `self` is borrowed mutably.
+        unsafe { ptr::copy_nonoverlapping(value.as_ptr(), self.at().add(value_at), value.len()) };
+        self.write_string_header(head);
+    }
+
+    #[inline]
+    fn write_string_header(&mut self, head: &Head<'_>) {
         let header = self.header_mut();
         header.form = form(Kind::String, head.encoding);
         *header.epoch.get_mut() = head.epoch;
         *header.accessed.get_mut() = head.accessed.0;
         header.version = head.version;
-        if let Some(expires_at) = head.expires_at {
-            self.write_expiry(expires_at);
-        }
     }
 
     /// Makes the string at least `len` bytes long, filled up with zeros, and gives it for change; it
