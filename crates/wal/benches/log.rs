@@ -54,7 +54,7 @@ fn entry(index: u64, bytes: usize) -> Vec<u8> {
 fn append(folder: &Path, bytes: usize) {
     let mut wal = open(&folder.join(format!("append-{bytes}")));
     let record = entry(1, bytes);
-    let count = (48 << 20) / (record.len() + 36);
+    let count = (5 << 20) / (record.len() + 36);
     let start = Instant::now();
     for _ in 0..count {
         wal.append([&record[..]]).unwrap();

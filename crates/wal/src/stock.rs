@@ -51,7 +51,7 @@ pub(crate) struct Stock<D: Disk> {
     retired: Mutex<VecDeque<SegmentHeader>>,
     /// The capacity of the spare; 0 without one. Changed only under the lock of the shelf.
     spare_bytes: AtomicU64,
-    /// Whether the newest segment is smaller than `segment_size`.
+    /// Whether one of the two newest segments may be smaller than `segment_size`.
     is_small: AtomicBool,
     /// So much of the disk stays free when the log grows, and as much again as the log takes.
     left_free: AtomicU64,
@@ -89,6 +89,10 @@ impl<D: Disk> Stock<D> {
         let newest = spare.as_ref().map(|spare| spare.header).or(last);
         let spare_bytes = spare.as_ref().map_or(0, |spare| spare.header.capacity);
         let segment_size = segment_size.max(SIZE_MIN).next_multiple_of(SIZE_UNIT);
+        let mut known = [last, newest].into_iter().flatten();
+        // Without a spare, the one before the last may have been small.
+        let is_small = known.any(|it| it.capacity < segment_size)
+            || last.is_some() && spare.is_none() && segment_size > FIRST_BYTES;
         Stock {
             disk,
             dir,
@@ -106,7 +110,7 @@ impl<D: Disk> Stock<D> {
             }),
             retired: Mutex::new(VecDeque::new()),
             spare_bytes: AtomicU64::new(spare_bytes),
-            is_small: AtomicBool::new(newest.is_some_and(|it| it.capacity < segment_size)),
+            is_small: AtomicBool::new(is_small),
             left_free: AtomicU64::new(0),
             oldest_start: AtomicU64::new(0),
         }
@@ -129,13 +133,21 @@ impl<D: Disk> Stock<D> {
             Err(_) => 0,
         };
         let left_free = self.left_free.load(Ordering::Relaxed) + to_cut;
-        self.free_bytes() >= (bytes + self.segment_size).saturating_add(left_free)
+        self.free_bytes() >= (bytes + self.least_size()).saturating_add(left_free)
+    }
+
+    /// The smallest next segment. A log of small ones may never find the space for a full one, however much it frees.
+    fn least_size(&self) -> u64 {
+        match self.is_small() {
+            true => FIRST_BYTES.min(self.segment_size),
+            false => self.segment_size,
+        }
     }
 
     /// What the log has beyond the segment in use and the next one.
     fn to_cut(&self, shelf: &Shelf<D>) -> u64 {
         let log_bytes = shelf.next_start.0 - self.oldest_start.load(Ordering::Relaxed);
-        log_bytes.saturating_sub(shelf.current_bytes + self.segment_size)
+        log_bytes.saturating_sub(shelf.current_bytes + self.least_size())
     }
 
     /// Where the system does not tell, it will when a file is made.
@@ -221,6 +233,19 @@ impl<D: Disk> Stock<D> {
             small if small < self.segment_size && self.has_ample_space(shelf) => small,
             _ => self.segment_size,
         };
+        let least = self.least_size();
+        match self.make_of(size, shelf, capacity) {
+            Err(WalError::NoRoom { .. }) if least < size => self.make_of(least, shelf, capacity),
+            made => made,
+        }
+    }
+
+    fn make_of(
+        &self,
+        size: u64,
+        shelf: &mut Shelf<D>,
+        capacity: u64,
+    ) -> Result<Segment<D>, WalError> {
         let mut header = SegmentHeader {
             recycled: false,
             sequence: shelf.next_sequence,
@@ -237,14 +262,15 @@ impl<D: Disk> Stock<D> {
                 header.recycled = true;
                 Segment::recycle(&*self.disk, &self.dir, &parked, header)?
             }
-            // An oversized segment is filled by a single block.
-            None if shelf.is_bulk || capacity > size => {
+            // With a capacity, an append waits for it.
+            None if shelf.is_bulk || capacity > 0 => {
                 self.create(shelf, header, Space::Allocated)?
             }
             None => self.create(shelf, header, Space::Written)?,
         };
-        self.is_small
-            .store(header.capacity < self.segment_size, Ordering::Relaxed);
+        let small = 1..self.segment_size;
+        let is_small = small.contains(&header.capacity) || small.contains(&shelf.current_bytes);
+        self.is_small.store(is_small, Ordering::Relaxed);
         shelf.next_sequence += 1;
         shelf.next_start = header.end();
         Ok(segment)

@@ -557,7 +557,7 @@ impl<D: Disk> RoomOnDisk<D> {
         self.0.segment_size
     }
 
-    /// Whether the segments have not yet grown to their ordinary size.
+    /// Whether one of the newest segments may be smaller than the configured size.
     pub fn has_small_segments(&self) -> bool {
         self.0.is_small()
     }

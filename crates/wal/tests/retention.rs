@@ -274,13 +274,46 @@ fn a_new_log_begins_with_small_segments_if_free_space_is_ample() {
         disk.set_free_bytes(Some(free_mib << 20));
         let (mut wal, _, _) = open_with(&disk, options).unwrap();
         let last = fill_mib(&mut wal, 24);
-        assert!(!wal.room_on_disk().has_small_segments());
+        assert_eq!(wal.room_on_disk().has_small_segments(), expected[0] == 6);
         let mib = |number| disk.contents(&segment(number)).len() >> 20;
         let sizes: Vec<_> = (1..=segments(&disk) as u64).map(mib).collect();
         assert_eq!(sizes, expected);
         disk.crash(1);
         let (_, _, seen) = open_with(&disk, options).unwrap();
         assert_eq!(seen.indexes(0), Vec::from_iter(1..=last));
+    }
+}
+
+#[test]
+fn a_young_log_goes_on_with_small_segments_when_no_full_one_fits() {
+    // Space for no full segment, and for only one.
+    for free_mib in [20, 45] {
+        let (disk, segment_size_bytes) = (Arc::new(MemDisk::new()), 32 << 20);
+        let (mut wal, _, _) = open_with(&disk, Options { segment_size_bytes }).unwrap();
+        upkeep(&mut wal);
+        disk.set_free_bytes(Some(free_mib << 20));
+        let (term, payload) = (1, &vec![1; 1 << 20]);
+        for index in 1..=90 {
+            append(
+                &mut wal,
+                &encode(
+                    0,
+                    Body::Entry {
+                        term,
+                        index,
+                        payload,
+                    },
+                ),
+            );
+            append(&mut wal, &encode(0, Body::Purge { index }));
+            wal.sync().unwrap();
+            if !wal.has_spare() {
+                drop(wal);
+                (wal, _, _) = open_with(&disk, Options { segment_size_bytes }).unwrap();
+            }
+            upkeep(&mut wal);
+        }
+        assert!(wal.has_spare());
     }
 }
 
