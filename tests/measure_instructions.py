@@ -9,7 +9,7 @@ The counts do not depend on the machine's speed or load:
 - Requests arrive in waves. The node has one thread for clients, and is suspended while every connection sends one
   pipeline. So the same requests always share a wake-up and a log entry.
 - The node's monotonic clock stands still (support/frozen_clock.c, which needs `cc`). So no timer fires, and no command
-  takes long enough for the slow log or a snapshot.
+  takes long enough to cause a snapshot. The slow log has another clock, so its threshold is raised.
 - The cheapest of several equal rounds counts, because the first one allocates buffers.
 """
 
@@ -64,6 +64,7 @@ def profiled_node(directory):
             # The first write may wait for timers.
             with node.connect(TIMEOUT_SECONDS) as connection:
                 connection.call("DEL", "key")
+                connection.call("CONFIG", "SET", "slowlog-log-slower-than", TIMEOUT_SECONDS * 10**6)
             node.signal(signal.SIGUSR2)
             yield node
         finally:

@@ -41,7 +41,7 @@ impl Pool {
     /// The limit of each kind.
     const KEPT: usize = 64;
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take_batch(&self, slots: &Rc<SlotMap>) -> Box<Batch> {
         let mut batch = self.batches.borrow_mut().pop().unwrap_or_default();
         batch.kind = Kind::Plain;
@@ -204,8 +204,12 @@ impl Batch {
     }
 
     /// Why a shard refused its part, if one did. A full disk comes last, because its fence is the weakest.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn refusal(&self) -> Option<Refusal> {
+        let is_answered = |part: &Part| part.outcome.is_ok() && !part.is_incomplete;
+        if self.parts().iter().all(is_answered) {
+            return self.pipeline.refusal();
+        }
         let refusals = self.parts().iter().filter_map(|part| match part.outcome {
             Ok(_) => part.is_incomplete.then_some(Refusal::Uncertain),
             Err(refusal) => Some(refusal),
@@ -406,7 +410,7 @@ impl Batch {
     }
 
     /// Takes the response to its only request. If it returns false, [`Batch::submit`] must do the rest.
-    #[inline]
+    #[inline(always)]
     pub fn note_response(&mut self, response: Response) -> bool {
         let part = self.part.as_mut().expect("the request came from it");
         (part.commands, part.outcome) = (response.commands, response.outcome);

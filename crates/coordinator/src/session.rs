@@ -125,6 +125,7 @@ impl Session {
     }
 
     /// Takes note of the outcome of a submitted batch.
+    #[inline(always)]
     pub fn complete(&mut self, mut batch: Box<Batch>) -> Replies {
         if let Some(refusal) = batch.refusal() {
             self.fence.raise_for(refusal, batch.len());

@@ -28,3 +28,26 @@ fn read(clock: ClockId) -> Duration {
     let time = clock_gettime(clock);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
+
+/// Measures durations on the [`monotonic`] clock, with less arithmetic than `Instant`.
+#[derive(Clone, Copy, Debug)]
+pub struct Stopwatch(u64);
+
+impl Stopwatch {
+    /// Starts now.
+    #[inline(always)]
+    pub fn start() -> Stopwatch {
+        Stopwatch(monotonic().as_nanos() as u64)
+    }
+
+    /// The nanoseconds since the start.
+    #[inline(always)]
+    pub fn nanos(self) -> u64 {
+        Stopwatch::start().0.saturating_sub(self.0)
+    }
+
+    /// The time since the start.
+    pub fn elapsed(self) -> Duration {
+        Duration::from_nanos(self.nanos())
+    }
+}

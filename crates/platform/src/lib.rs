@@ -9,7 +9,7 @@ mod memory;
 mod process;
 mod socket;
 
-pub use clock::{coarse_unix_time, monotonic};
+pub use clock::{Stopwatch, coarse_unix_time, monotonic};
 pub use memory::{cgroup_limit_bytes, ram_bytes};
 pub use process::{CpuTime, MachineTicks, Process, Thread};
 pub use socket::unix_address;

@@ -386,6 +386,7 @@ impl Cell {
         self.applied.load(Ordering::Relaxed).saturating_sub(saved)
     }
 
+    #[inline(always)]
     pub(crate) fn queue(&self, request: Request) {
         self.inbox().inputs.requests.push(request);
         self.note_work();

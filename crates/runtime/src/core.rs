@@ -85,7 +85,7 @@ impl Core {
     }
 
     /// The same, but it hands them over before the future is polled.
-    #[inline]
+    #[inline(always)]
     pub fn submit_now(
         &self,
         shard: usize,
@@ -137,7 +137,7 @@ impl Core {
         response
     }
 
-    #[inline]
+    #[inline(always)]
     fn request_turn(&self, shard: usize) {
         let mut queued = self.queued.borrow_mut();
         if !queued.contains(&shard) {
@@ -229,7 +229,7 @@ impl Core {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn complete(&self, response: Response) {
         let slot = response.ticket.0 as u32 as usize;
         let waker = self.waiters.borrow_mut().complete(slot, response);
@@ -248,7 +248,7 @@ struct WaiterGuard<'c> {
 impl Future for WaiterGuard<'_> {
     type Output = Response;
 
-    #[inline]
+    #[inline(always)]
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Response> {
         let response = self
             .core
@@ -260,6 +260,7 @@ impl Future for WaiterGuard<'_> {
 }
 
 impl Drop for WaiterGuard<'_> {
+    #[inline(always)]
     fn drop(&mut self) {
         self.core.waiters.borrow_mut().leave(self.slot);
     }
@@ -309,7 +310,7 @@ enum Waiter {
 }
 
 impl Waiters {
-    #[inline]
+    #[inline(always)]
     fn insert(&mut self) -> usize {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(Waiter::Free);
@@ -319,7 +320,7 @@ impl Waiters {
         slot
     }
 
-    #[inline]
+    #[inline(always)]
     fn poll(&mut self, slot: usize, waker: &Waker) -> Option<Response> {
         match &mut self.slots[slot] {
             Waiter::Waiting(kept) => {
@@ -339,7 +340,7 @@ impl Waiters {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn complete(&mut self, slot: usize, response: Response) -> Option<Waker> {
         match std::mem::replace(&mut self.slots[slot], Waiter::Free) {
             Waiter::Waiting(waker) => {
@@ -356,7 +357,7 @@ impl Waiters {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn leave(&mut self, slot: usize) {
         match std::mem::replace(&mut self.slots[slot], Waiter::Free) {
             Waiter::Waiting(_) => self.slots[slot] = Waiter::Gone,

@@ -26,7 +26,7 @@ impl Replicas for Core {
         self.store().shards() as u32
     }
 
-    #[inline]
+    #[inline(always)]
     fn slot_map(&self) -> Rc<SlotMap> {
         let (known, mut copy) = (&self.store().known.slots, self.slots.borrow_mut());
         let version = known.version();

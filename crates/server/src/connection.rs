@@ -548,7 +548,7 @@ impl Serving<'_, '_, '_> {
     }
 
     /// So many more bytes of the input are done with.
-    #[inline]
+    #[inline(always)]
     fn consume(&mut self, bytes: usize) {
         self.taken += bytes;
         if self.taken == self.input.len() {

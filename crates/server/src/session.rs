@@ -22,7 +22,7 @@ mod transaction;
 mod window;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base::Clock;
 use commands::Reply;
@@ -30,6 +30,7 @@ use commands::transient::SHORT_OF_MEMORY;
 use coordinator::message::Message;
 use coordinator::{Batch, Hold, Round, Taken};
 use keyspace::Lookups;
+use platform::Stopwatch;
 use resp::Parser;
 use runtime::{ReadGuard, SystemClock};
 
@@ -257,7 +258,7 @@ impl Session {
         }
         self.replies.set_limit(self.shared.output_limit_bytes());
         let lookups = Lookups::of_thread();
-        self.calls.began = Instant::now();
+        self.calls.began = Stopwatch::start();
         let mut taking = Taking {
             server,
             output,

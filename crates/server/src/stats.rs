@@ -64,8 +64,8 @@ impl Stats {
     }
 
     /// Those calls were answered, and each took that long.
-    pub(crate) fn note_calls(&self, calls: &Calls, each: Duration) {
-        add(&self.commands, self.calls.note_calls(calls, each));
+    pub(crate) fn note_calls(&self, calls: &Calls, nanos: u64) {
+        add(&self.commands, self.calls.note_calls(calls, nanos));
     }
 
     /// One call was answered.

@@ -570,17 +570,21 @@ impl Decoder<'_> {
                 left_bytes: self.bytes.len(),
             });
         }
-        keyspace.prefetch(&mut self.located[..self.decoded.len()], |at| {
-            let Decoded {
-                command, db, args, ..
-            } = &self.decoded[at];
-            sought(command, *db, &self.args[args.clone()])
-        });
+        keyspace.prefetch(
+            &mut self.located[..self.decoded.len()],
+            #[inline(always)]
+            |at| {
+                let Decoded {
+                    command, db, args, ..
+                } = &self.decoded[at];
+                sought(command, *db, &self.args[args.clone()])
+            },
+        );
     }
 }
 
 /// The first key of a command, as far as that is told without effort. Otherwise its name stands in, which does no harm.
-#[inline]
+#[inline(always)]
 fn sought<'a, 'e>(command: &Command, db: Db, args: &'a [&'e [u8]]) -> Sought<'a, 'e> {
     let (db, key, next) = if command.id == EXEC.id
         && let Some((db, key)) = transaction::first_key(args)

@@ -3,6 +3,7 @@
 //! A Unix socket is held as a `TcpStream` too: reading, writing and polling are the same system calls, and only the listener
 //! asks for addresses or sets TCP options.
 
+use std::cell::Cell;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
@@ -14,6 +15,7 @@ use rustix::net::{RecvFlags, recv, send};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
+use tokio::task::coop::has_budget_remaining;
 use tokio::time::timeout;
 
 /// The most ciphertext per read.
@@ -28,6 +30,8 @@ const NEEDS_TLS: &[u8] = b"-ERR this port requires TLS: connect with --tls or re
 pub(crate) struct Stream<S = TcpStream> {
     socket: S,
     tls: Option<Box<Encrypted>>,
+    /// The runtime holds the waker of the connection's task, or has used it and left the socket marked as readable.
+    is_awaited: Cell<bool>,
 }
 
 /// A stream that belongs to no runtime, so that any core can take it.
@@ -45,6 +49,7 @@ impl Detached {
         Stream {
             socket,
             tls: session.map(|session| Box::new(Encrypted { session, early })),
+            is_awaited: Cell::new(false),
         }
     }
 
@@ -52,6 +57,7 @@ impl Detached {
         Ok(Stream {
             socket: TcpStream::from_std(self.socket)?,
             tls: self.tls,
+            is_awaited: Cell::new(false),
         })
     }
 }
@@ -61,6 +67,7 @@ impl Stream {
         Ok(Stream {
             socket: self.socket.into_std()?,
             tls: self.tls,
+            is_awaited: Cell::new(false),
         })
     }
 
@@ -110,21 +117,34 @@ impl Stream {
         }
     }
 
-    #[inline]
+    /// Only the connection's own task may call it.
+    #[inline(always)]
     pub(crate) fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &self.tls {
             Some(tls) if tls.session.is_closed() || !tls.early.is_empty() => Poll::Ready(Ok(())),
-            _ => self.socket.poll_read_ready(context),
+            // Registering the waker again would take a lock.
+            _ if self.is_awaited.get() => match self.socket.try_io(Interest::READABLE, || Ok(())) {
+                Ok(()) => Poll::Ready(Ok(())),
+                Err(_) => Poll::Pending,
+            },
+            _ => {
+                let readable = self.socket.poll_read_ready(context);
+                // A task that has used up its budget gets `Pending` without being registered.
+                self.is_awaited
+                    .set(readable.is_pending() && has_budget_remaining());
+                readable
+            }
         }
     }
 
     /// Appends to `input` and returns how much: 0 at the end of the stream, `None` if nothing has arrived.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn read_now(
         &mut self,
         context: &mut Context<'_>,
         input: &mut Vec<u8>,
     ) -> io::Result<Option<usize>> {
+        self.is_awaited.set(false);
         let read = match &mut self.tls {
             None if let Some(bytes) = try_receive(&self.socket, input)? => return Ok(Some(bytes)),
             None => pin!(self.socket.read_buf(input)).poll(context),
@@ -138,6 +158,7 @@ impl Stream {
 
     /// Reads on after a read that filled `input`. A TLS read is not limited by `input`, so it has nothing to add.
     pub(crate) fn try_read_buf(&self, input: &mut Vec<u8>) -> io::Result<usize> {
+        self.is_awaited.set(false);
         match self.tls {
             None => self.socket.try_read_buf(input),
             Some(_) => Err(ErrorKind::WouldBlock.into()),
@@ -171,7 +192,7 @@ impl Stream {
 }
 
 /// Reads from a socket that is known to be readable, with fewer instructions than `read_buf`. It registers no waker.
-#[inline]
+#[inline(always)]
 fn try_receive(socket: &TcpStream, input: &mut Vec<u8>) -> io::Result<Option<usize>> {
     if input.len() == input.capacity() {
         input.reserve(64);
@@ -187,7 +208,7 @@ fn try_receive(socket: &TcpStream, input: &mut Vec<u8>) -> io::Result<Option<usi
         }
     });
     match outcome {
-        Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
+        Err(error) if received.is_none() && error.kind() != ErrorKind::WouldBlock => Err(error),
         _ => Ok(received),
     }
 }

@@ -1,10 +1,11 @@
 //! How the calls of a session come into the statistics, the slow log and `LATENCY`.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base::Db;
 use commands::{Flags, Reply, Role, Spec};
+use platform::Stopwatch;
 use resp::Parser;
 
 use super::handlers::{self, called};
@@ -29,7 +30,7 @@ pub(crate) struct CallStats {
     /// The queued data commands.
     pub(super) queued: Calls,
     /// When the session last began to take commands.
-    pub(super) began: Instant,
+    pub(super) began: Stopwatch,
     /// What was taken and has no reply yet, and where in the input that began.
     unanswered: Calls,
     pub(super) unanswered_from: usize,
@@ -47,7 +48,7 @@ impl CallStats {
             accepted: None,
             failed: false,
             queued: Calls::default(),
-            began: Instant::now(),
+            began: Stopwatch::start(),
             unanswered: Calls::default(),
             unanswered_from: 0,
             seen: Seen::default(),
@@ -108,30 +109,35 @@ impl CallStats {
     fn count_some_replied(&mut self, taking: &mut Taking<'_>) {
         let calls = taking.replied.len();
         self.client.counters.commands.add(calls as usize);
-        let each = taking.since.elapsed() / calls;
+        let each = taking.since.nanos() / u64::from(calls);
         self.stats.note_calls(&taking.replied, each);
         if self.is_slow(each) {
             let end = taking.unanswered_from.unwrap_or(taking.consumed);
-            self.note_slow_calls(&taking.input[taking.replied_from..end], true, each);
+            self.note_slow_calls(
+                &taking.input[taking.replied_from..end],
+                true,
+                Duration::from_nanos(each),
+            );
         }
         taking.replied.clear();
     }
 
     /// The current command has waited for a key. That was no work, and does not make it a slow one.
     pub(crate) fn has_waited(&mut self) {
-        self.began = Instant::now();
+        self.began = Stopwatch::start();
     }
 
     /// What was to be answered by others has been.
+    #[inline(always)]
     pub(super) fn count_answered(&mut self, taken: &[u8]) {
-        let took = self.began.elapsed();
+        let took = self.began.nanos();
         self.stats.note_calls(&self.unanswered, took);
         self.client.counters.commands.add(self.unanswered.counted());
         self.unanswered.clear();
         self.seen = Seen::default();
         if self.is_slow(took) {
             let from = self.unanswered_from.min(taken.len());
-            self.note_slow_calls(&taken[from..], false, took);
+            self.note_slow_calls(&taken[from..], false, Duration::from_nanos(took));
         }
     }
 
@@ -146,7 +152,7 @@ impl CallStats {
     }
 
     /// A command of the session has run within a transaction since then.
-    pub(super) fn count_queued(&self, spec: &'static Spec, reply: &Reply<'_>, since: Instant) {
+    pub(super) fn count_queued(&self, spec: &'static Spec, reply: &Reply<'_>, since: Stopwatch) {
         if let Reply::Error(text) = reply {
             self.stats.note_error(text);
         }
@@ -158,19 +164,19 @@ impl CallStats {
     /// The current command, one of the session, is counted by itself, as it may take longer than its share; and it may
     /// be about to tell how often those before it ran.
     #[cold]
-    pub(super) fn begin_alone(&mut self, taking: &mut Taking<'_>) -> Instant {
+    pub(super) fn begin_alone(&mut self, taking: &mut Taking<'_>) -> Stopwatch {
         self.count_replied(taking);
-        Instant::now()
+        Stopwatch::start()
     }
 
     /// It has run since then.
     #[cold]
-    pub(super) fn count_alone(&self, args: &[&[u8]], since: Instant, taking: &mut Taking<'_>) {
+    pub(super) fn count_alone(&self, args: &[&[u8]], since: Stopwatch, taking: &mut Taking<'_>) {
         let took = since.elapsed();
-        if self.is_slow(took) {
+        if self.is_slow(took.as_nanos() as u64) {
             self.note_slow(args, took);
         }
-        taking.since = since + took;
+        taking.since = Stopwatch::start();
         // It may have been CLIENT PAUSE.
         taking.paused = self.shared.pause.state(|| self.shared.now());
         if let Some(command) = taking.current.take() {
@@ -181,12 +187,12 @@ impl CallStats {
 
     /// Whether a call that took so long is to be looked at.
     #[inline]
-    fn is_slow(&self, took: Duration) -> bool {
+    fn is_slow(&self, nanos: u64) -> bool {
         let settings = &self.shared.settings;
         let slowlog = settings.number(Number::SlowlogLogSlowerThan);
         let threshold = settings.number(Number::LatencyMonitorThreshold);
-        slowlog >= 0 && took.as_micros() >= slowlog as u128
-            || threshold > 0 && took.as_millis() >= threshold as u128
+        slowlog >= 0 && nanos / 1000 >= slowlog as u64
+            || threshold > 0 && nanos / 1_000_000 >= threshold as u64
     }
 
     /// These commands took so long each. Those that are timed alone were noted when they ran, if they were answered at once.

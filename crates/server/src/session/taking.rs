@@ -1,11 +1,10 @@
 //! One round of taking commands from a connection's input: each is checked, and then answered at once, batched for its shards, or
 //! left to others.
 
-use std::time::Instant;
-
 use base::ShardId;
 use commands::{Categories, Command, Flags, Handler, Reply, Role, ScriptObserver, Spec, Traits};
 use coordinator::{Round, Taken, refusals};
+use platform::Stopwatch;
 use resp::{Parser, ProtocolError};
 use runtime::Core;
 
@@ -50,7 +49,7 @@ pub(super) struct Taking<'s> {
     /// What was answered at once.
     pub(super) replied: Calls,
     /// Since when their time counts, and from where in the input they were taken.
-    pub(super) since: Instant,
+    pub(super) since: Stopwatch,
     pub(super) replied_from: usize,
     /// Where in the input the first command is that is not answered at once.
     pub(super) unanswered_from: Option<usize>,

@@ -1,11 +1,11 @@
 //! Commands of the connection inside MULTI: they are queued by the coordinator, and run here once EXEC has succeeded.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use commands::{DB_OUT_OF_RANGE, Flags, Reply, Role, Spec, Traits};
 use coordinator::pubsub::Receipts;
 use coordinator::{LocalCall, Taken};
+use platform::Stopwatch;
 
 use super::listening::{count_reply, subscribes};
 use super::taking::{Outcome, Taking};
@@ -120,7 +120,7 @@ impl Session {
             }
             unsent.extend((spec.role == Role::Publish).then_some(all.len()));
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-            let since = Instant::now();
+            let since = Stopwatch::start();
             let command = handlers::by_name(args[0]);
             let mut reply = command.map_or(Reply::Null, |command| (command.run)(self, &args));
             match self.pending.asked.take() {

@@ -232,8 +232,7 @@ impl Counters {
     }
 
     /// All those calls were answered; each took that long. Tells how many they were.
-    pub(super) fn note_calls(&self, calls: &Calls, each: Duration) -> u64 {
-        let nanos = u64::try_from(each.as_nanos()).unwrap_or(u64::MAX);
+    pub(super) fn note_calls(&self, calls: &Calls, nanos: u64) -> u64 {
         let mut counted = 0;
         for run in &calls.0 {
             let number = u64::from(run.calls);
@@ -249,7 +248,7 @@ impl Counters {
                 });
             }
             if let Some(inner) = &run.inner {
-                let share = each / inner.len().max(1);
+                let share = nanos / u64::from(inner.len().max(1));
                 counted += self.note_calls(inner, share);
             }
         }
