@@ -14,7 +14,7 @@ def test_1024_open_files_admit_hundreds_of_clients_and_leave_enough_for_the_log(
     node.enter = ["sh", "-c", 'ulimit -n 1024 && exec "$@"', "sh"]
     address = node.start("--threads", "2").redis_address
     with contextlib.ExitStack() as stack:
-        admitted = [stack.enter_context(Connection(address)) for _ in range(738)]
+        admitted = [stack.enter_context(Connection(address)) for _ in range(736)]
         assert all(connection.call("PING") == "PONG" for connection in admitted)
         for _ in range(300):
             stack.enter_context(Connection(node.peer_address))

@@ -23,6 +23,8 @@ pytestmark = [
 @pytest.mark.parametrize(("name", "pipeline"), RECORDED)
 def test_instructions_per_command_have_not_risen(tmp_path, name, pipeline):
     with profiled_node(tmp_path) as node:
+        if "io_uring is not available" in node.log_path.read_text():
+            pytest.skip("the counts are recorded with io_uring")
         counted = count(node, name, pipeline, tmp_path)
     recorded = RECORDED[name, pipeline]
     print(f"{name}, pipeline {pipeline}: {counted:,} instructions")

@@ -158,6 +158,8 @@ pub(crate) struct Redis {
     password_file: Option<PathBuf>,
     /// Whether this start gives the cluster's default user `password` and all rights.
     pub(crate) reset_password: bool,
+    /// Whether replies are sent in batches where the system allows it.
+    pub(crate) io_uring: bool,
     /// How many bytes a connection may have sent that are not yet executed.
     pub(crate) query_buffer_limit: ByteSize,
     /// How many bytes of replies may wait for a connection to read them.
@@ -347,6 +349,7 @@ impl Default for Redis {
             password: None,
             password_file: None,
             reset_password: false,
+            io_uring: true,
             query_buffer_limit: ByteSize::from_bytes(GIB),
             output_buffer_limit: ByteSize::from_bytes(GIB),
             pubsub_buffer_limit: ByteSize::from_bytes(32 * MIB),

@@ -429,6 +429,7 @@ fn new_server(
         max_clients: config.redis.max_clients as usize,
         password: password.map(str::to_owned),
         protected: Config::protected_mode(address),
+        io_uring: config.redis.io_uring,
         query_limit_bytes: at_most_of_memory(
             config.redis.query_buffer_limit.bytes(),
             8,

@@ -7,11 +7,13 @@ mod clock;
 mod macos;
 mod memory;
 mod process;
+mod ring;
 mod socket;
 
 pub use clock::{Stopwatch, coarse_unix_time, monotonic};
 pub use memory::{cgroup_limit_bytes, ram_bytes};
 pub use process::{CpuTime, MachineTicks, Process, Thread};
+pub use ring::{Outgoing, SendRing};
 pub use socket::unix_address;
 
 /// The event notification facility that tokio uses here.

@@ -1,7 +1,8 @@
-//! One client connection: the only place that reads and writes its socket.
+//! One client connection: with its [`outbox`], the only place that reads and writes its socket.
 
 pub(crate) mod acceptor;
 mod export;
+mod outbox;
 mod waiting;
 
 use std::future::{Future, poll_fn};
@@ -17,6 +18,7 @@ use runtime::SystemClock;
 use tokio::sync::futures::Notified;
 use tracing::debug;
 
+use self::outbox::{Outbox, Sender};
 use crate::clients::Client;
 use crate::clients::memory::Buffer;
 use crate::ports::buffers::KEPT_BYTES;
@@ -79,7 +81,7 @@ impl Connection {
     }
 
     /// Serves it until either side ends it, or until it is to move to another core.
-    async fn serve(self, server: &CoreServer) -> Option<Moving> {
+    async fn serve(self, server: &CoreServer, outbox: &Outbox) -> Option<Moving> {
         let Connection {
             stream,
             number,
@@ -90,6 +92,7 @@ impl Connection {
         let ended = {
             let killed = pin!(client.killed());
             let mut serving = Serving {
+                sender: outbox.sender().await,
                 stream,
                 client: &client,
                 killed,
@@ -99,6 +102,7 @@ impl Connection {
                 server,
             };
             let ended = serving.run(&mut session).await;
+            drop(serving.sender);
             if !matches!(ended, Ok(End::Moved)) {
                 serving.stream.close();
             }
@@ -129,11 +133,15 @@ enum Filled {
     Input,
     /// Messages wait for it.
     Pushes,
+    /// The socket has not taken its queued replies.
+    Unsent,
     /// It has ended, or is to end.
     End,
 }
 
 struct Serving<'k, 'c, 's> {
+    /// Declared before the stream, so that it is dropped first.
+    sender: Sender<'s>,
     stream: Stream,
     client: &'c Client,
     killed: Pin<&'k mut Notified<'c>>,
@@ -152,6 +160,7 @@ impl Serving<'_, '_, '_> {
         let mut output = Vec::new();
         let mut more = false;
         let mut taken_on = 0;
+        let mut has_queued_write = false;
         // From now on a kill wakes this task, so `fill` need only look at the flag.
         poll_fn(|context| Poll::Ready(self.killed.as_mut().poll(context).is_ready())).await;
         loop {
@@ -161,11 +170,20 @@ impl Serving<'_, '_, '_> {
                 tokio::task::yield_now().await;
             }
             if !more {
-                if server.is_moved(self.number) {
+                if server.is_moved(self.number) && self.sender.is_settled() {
                     self.compact();
                     return Ok(End::Moved);
                 }
-                match self.fill(session).await? {
+                let filled = self.fill(session).await?;
+                if !self.sender.is_settled() {
+                    self.client.account.set_awaits_write(has_queued_write);
+                    let Some(has_read) = Box::pin(self.settle(session)).await? else {
+                        return Ok(End::Closed("closed by the server"));
+                    };
+                    more = has_read;
+                }
+                match filled {
+                    Filled::Unsent => continue,
                     Filled::Input => session.note_activity(),
                     Filled::Pushes => {
                         session.client().take_pushes(&mut output);
@@ -357,12 +375,12 @@ impl Serving<'_, '_, '_> {
                 }
             }
             // Replies wait for those to come, so that all go out in one write, up to a bound.
-            if !more || output.len() >= session.flush_at() {
+            if !more && self.queue(&mut output) {
+                has_queued_write = self.client.account.awaits_write();
+                self.client.account.set_awaits_write(false);
+            } else if !more || output.len() >= session.flush_at() {
                 let unread = self.input.len() - self.taken;
-                let read_ahead = match session.state.access.is_authenticated() {
-                    true => server.shared.config.query_limit_bytes,
-                    false => 0,
-                };
+                let read_ahead = self.read_ahead(session);
                 if !output.is_empty() && !self.send_reading(&output, read_ahead).await? {
                     return Ok(End::Closed("closed by the server"));
                 }
@@ -370,6 +388,39 @@ impl Serving<'_, '_, '_> {
                 more |= self.input.len() - self.taken > unread;
                 buffers.give(std::mem::take(&mut output));
             }
+        }
+    }
+
+    /// Leaves the replies to the core's outbox, if that takes them.
+    #[inline(always)]
+    fn queue(&self, output: &mut Vec<u8>) -> bool {
+        let size = output.len();
+        let is_queued = size > 0
+            && !self.server.is_moved(self.number)
+            && self
+                .stream
+                .plain_socket()
+                .is_some_and(|socket| self.sender.queue(socket, output));
+        if is_queued {
+            self.count_output(size);
+        }
+        is_queued
+    }
+
+    /// Sends what is left of the queued replies. Returns whether input has arrived meanwhile; `None` if the connection is to end.
+    async fn settle(&mut self, session: &Session) -> io::Result<Option<bool>> {
+        let (unsent, unread) = (self.sender.settle(), self.input.len() - self.taken);
+        let is_open =
+            unsent.is_empty() || self.write_all(&unsent, self.read_ahead(session)).await?;
+        self.client.account.set_awaits_write(false);
+        Ok(is_open.then_some(self.input.len() - self.taken > unread))
+    }
+
+    /// See [`Serving::send_reading`].
+    fn read_ahead(&self, session: &Session) -> usize {
+        match session.state.access.is_authenticated() {
+            true => self.server.shared.config.query_limit_bytes,
+            false => 0,
         }
     }
 
@@ -402,7 +453,7 @@ impl Serving<'_, '_, '_> {
                 Some(Filled::Pushes) => self.client.take_pushes(output),
                 Some(Filled::End) => return Ok(None),
                 None if hold == Hold::For(time) => session.state.fence.lower(),
-                None => {}
+                Some(Filled::Unsent) | None => {}
             }
         }
     }
@@ -474,6 +525,7 @@ impl Serving<'_, '_, '_> {
         session.note_answered();
         let (client, gets_pushes) = (self.client, session.gets_pushes());
         let Serving {
+            sender,
             stream,
             input,
             server,
@@ -484,6 +536,9 @@ impl Serving<'_, '_, '_> {
             let filled = poll_fn(|context| {
                 if client.flags.killed.get() {
                     return Poll::Ready(Ok(Filled::End));
+                }
+                if sender.has_unsent() {
+                    return Poll::Ready(Ok(Filled::Unsent));
                 }
                 if let Some(pushed) = pushed.as_mut().as_pin_mut()
                     && pushed.poll(context).is_ready()
@@ -579,9 +634,23 @@ impl Serving<'_, '_, '_> {
 
     /// As [`Serving::send`], but buffers up to `read_ahead` bytes of input while the socket is full. Many clients send a whole
     /// pipeline before they read, and both sides would wait for ever.
-    async fn send_reading(&mut self, mut bytes: &[u8], mut read_ahead: usize) -> io::Result<bool> {
-        self.server.stats.note_output(bytes.len());
-        self.client.counters.output_bytes.add(bytes.len());
+    fn send_reading(
+        &mut self,
+        bytes: &[u8],
+        read_ahead: usize,
+    ) -> impl Future<Output = io::Result<bool>> {
+        self.count_output(bytes.len());
+        self.write_all(bytes, read_ahead)
+    }
+
+    #[inline]
+    fn count_output(&self, bytes: usize) {
+        self.server.stats.note_output(bytes);
+        self.client.counters.output_bytes.add(bytes);
+    }
+
+    /// As [`Serving::send_reading`], for bytes that are counted already.
+    async fn write_all(&mut self, mut bytes: &[u8], mut read_ahead: usize) -> io::Result<bool> {
         let size = bytes.len();
         loop {
             match self.stream.try_write(bytes) {

@@ -56,6 +56,8 @@ pub struct Config {
     pub password: Option<String>,
     /// Whether clients from other machines are refused while there is no password.
     pub protected: bool,
+    /// Whether replies are sent in batches where the system allows it.
+    pub io_uring: bool,
     /// The most bytes of one command.
     pub query_limit_bytes: usize,
     /// The most bytes of replies that wait for a connection at once; it is hung up on beyond.

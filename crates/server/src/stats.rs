@@ -31,6 +31,7 @@ pub(crate) struct Stats {
     commands: AtomicU64,
     reads: AtomicU64,
     writes: AtomicU64,
+    batched_writes: AtomicU64,
     hits: AtomicU64,
     misses: AtomicU64,
     calls: Counters,
@@ -63,7 +64,12 @@ impl Stats {
         add(&self.output_bytes, bytes as u64);
     }
 
-    /// Those calls were answered, and each took that long.
+    /// So many of those writes went through io_uring.
+    pub(crate) fn note_batched_sends(&self, count: usize) {
+        add(&self.batched_writes, count as u64);
+    }
+
+    /// Those calls were answered, and each took `nanos`.
     pub(crate) fn note_calls(&self, calls: &Calls, nanos: u64) {
         add(&self.commands, self.calls.note_calls(calls, nanos));
     }
@@ -127,6 +133,7 @@ pub(crate) struct Totals {
     pub(crate) reads: u64,
     /// To sockets.
     pub(crate) writes: u64,
+    pub(crate) batched_writes: u64,
     pub(crate) hits: u64,
     pub(crate) misses: u64,
     pub(crate) expired: u64,
@@ -149,6 +156,7 @@ impl Totals {
             totals.commands += read(&stats.commands);
             totals.reads += read(&stats.reads);
             totals.writes += read(&stats.writes);
+            totals.batched_writes += read(&stats.batched_writes);
             totals.hits += read(&stats.hits);
             totals.misses += read(&stats.misses);
             totals.connections += read(&stats.connections);
@@ -184,6 +192,7 @@ impl Totals {
         self.commands = self.commands.saturating_sub(earlier.commands);
         self.reads -= earlier.reads;
         self.writes -= earlier.writes;
+        self.batched_writes -= earlier.batched_writes;
         self.hits = self.hits.saturating_sub(earlier.hits);
         self.misses = self.misses.saturating_sub(earlier.misses);
         self.expired = self.expired.saturating_sub(earlier.expired);
@@ -226,13 +235,12 @@ mod tests {
             }
             calls
         };
-        let micros = Duration::from_micros;
-        cores[0].note_calls(&calls(3), micros(7));
+        cores[0].note_calls(&calls(3), 7000);
         cores[0].note_input(100);
         cores[0].note_error("WRONGTYPE Operation against a key");
         let reset = Totals::of(&cores);
-        cores[0].note_calls(&calls(1), micros(1));
-        cores[1].note_calls(&calls(2), micros(2));
+        cores[0].note_calls(&calls(1), 1000);
+        cores[1].note_calls(&calls(2), 2000);
         cores[0].note_input(10);
         cores[1].note_input(20);
         cores[1].note_error("ERR syntax error");

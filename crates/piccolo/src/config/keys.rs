@@ -32,6 +32,7 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("redis.password", Kind::Secret),
     ("redis.password_file", Kind::Path),
     ("redis.reset_password", Kind::Bool),
+    ("redis.io_uring", Kind::Bool),
     ("redis.query_buffer_limit", Kind::Text),
     ("redis.output_buffer_limit", Kind::Text),
     ("redis.pubsub_buffer_limit", Kind::Text),

@@ -229,6 +229,11 @@ impl Account {
 
     /// Whether a write of the client is in flight, or its reply is not sent yet.
     #[inline]
+    pub(crate) fn awaits_write(&self) -> bool {
+        self.awaits_write.load(Relaxed)
+    }
+
+    #[inline]
     pub(crate) fn set_awaits_write(&self, awaits: bool) {
         self.awaits_write.store(awaits, Relaxed);
     }

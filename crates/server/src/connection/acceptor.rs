@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::outbox::Outbox;
 use super::{Connection, Moving};
 use crate::ports::port::Accepted;
 use crate::ports::stream::Stream;
@@ -30,6 +31,7 @@ pub(crate) enum Arrival {
 pub(crate) struct Acceptor {
     server: Rc<CoreServer>,
     cores: Cores,
+    outbox: Rc<Outbox>,
     /// See [`Stream::handshake`].
     handshake_turn: Semaphore,
 }
@@ -37,6 +39,7 @@ pub(crate) struct Acceptor {
 impl Acceptor {
     pub(crate) fn new(server: Rc<CoreServer>, cores: Cores) -> Rc<Acceptor> {
         Rc::new(Acceptor {
+            outbox: Outbox::start(Rc::clone(&server)),
             server,
             cores,
             handshake_turn: Semaphore::new(1),
@@ -138,7 +141,7 @@ impl Acceptor {
         let acceptor = Rc::clone(self);
         tokio::task::spawn_local(async move {
             let id = connection.session.client().id;
-            let moved = match connection.serve(&acceptor.server).await {
+            let moved = match connection.serve(&acceptor.server, &acceptor.outbox).await {
                 None => false,
                 Some(moving) => {
                     let target =

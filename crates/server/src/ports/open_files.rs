@@ -7,8 +7,8 @@ use tracing::debug;
 const ACCEPTED_PEERS: u64 = 1_024;
 /// For the log, snapshots, dialled peers, listeners and clients that are being refused; at most half of the limit.
 const OTHER_FILES: u64 = 176;
-/// For the runtime of each core.
-const FILES_PER_CORE: u64 = 4;
+/// For the runtime and the io_uring of each core.
+const FILES_PER_CORE: u64 = 5;
 
 /// Raises this process's limit of open files to what `max_clients` connections need, as far as the
 /// system lets it. Returns how many connections the limit allows for: at most `max_clients` and at
@@ -54,7 +54,7 @@ mod tests {
         let allowed = allow_clients(1_000_000, 2);
         let after = getrlimit(Resource::Nofile);
         assert_eq!(after.maximum, before.maximum);
-        let reachable = after.maximum.unwrap_or(u64::MAX).min(1_001_208);
+        let reachable = after.maximum.unwrap_or(u64::MAX).min(1_001_210);
         assert!(after.current.is_none_or(|current| current >= reachable));
         assert_eq!(allowed, within(reachable, 1_000_000, 2));
     }
@@ -63,13 +63,13 @@ mod tests {
     fn a_low_limit_lets_fewer_clients_in_but_always_one() {
         for (limit, clients) in [
             (u64::MAX, 10_000),
-            (11_207, 9_999),
-            (1_024, 738),
-            (256, 95),
+            (11_209, 9_999),
+            (1_024, 736),
+            (256, 93),
             (16, 1),
         ] {
             assert_eq!(within(limit, 10_000, 2), clients);
         }
-        assert_eq!(within(1_024, 10_000, 64), 490);
+        assert_eq!(within(1_024, 10_000, 64), 426);
     }
 }

@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd, RawFd};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -73,6 +74,12 @@ impl Stream {
 
     pub(crate) fn is_encrypted(&self) -> bool {
         self.tls.is_some()
+    }
+
+    /// The socket, unless replies must be encrypted first.
+    #[inline]
+    pub(crate) fn plain_socket(&self) -> Option<RawFd> {
+        self.tls.is_none().then(|| self.socket.as_raw_fd())
     }
 
     /// Completes the TLS handshake, if there is one. The handshakes of a core share `turn`, a single permit.

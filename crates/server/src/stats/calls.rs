@@ -259,7 +259,7 @@ impl Counters {
     pub(super) fn note_call(&self, command: Counted, failed: bool, took: Duration) {
         let mut calls = Calls::default();
         calls.push(Some(command), failed);
-        self.note_calls(&calls, took);
+        self.note_calls(&calls, took.as_nanos() as u64);
     }
 
     /// A call was refused before it ran.

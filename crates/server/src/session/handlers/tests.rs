@@ -71,6 +71,7 @@ impl Node {
             password: password.map(Into::into),
             protected: true,
             initial_settings: crate::InitialSettings::default(),
+            io_uring: false,
             query_limit_bytes: 1 << 30,
             output_limit_bytes: 1 << 20,
             pubsub_limit_bytes: 1 << 16,

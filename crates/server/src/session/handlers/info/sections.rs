@@ -238,6 +238,7 @@ pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
     drop(denied);
     fields.put("total_reads_processed", totals.reads);
     fields.put("total_writes_processed", totals.writes);
+    fields.put("io_uring_writes_processed", totals.batched_writes);
     let across = shared.store().cross_shard_stats();
     fields.put("cross_shard_transactions", across.transactions);
     fields.put("cross_shard_commands", across.commands);
