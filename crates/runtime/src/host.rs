@@ -230,7 +230,7 @@ impl NodeHost for Core {
 
     async fn position(&self, shard: ShardId) -> Option<Position> {
         let probe = self.store().cell_of(shard)?.position();
-        self.store().post_turn(shard.0 as usize);
+        self.store().order(shard, Order::CopiesWanted);
         probe.await.ok()
     }
 

@@ -457,9 +457,8 @@ impl Shard {
     ) {
         let stamp = self.time.at(now);
         let overlap = requests.len() > 1 || !self.in_flight.is_empty();
-        if overlap && self.membership().members().len() > 1 {
+        if self.membership().members().len() > 1 && self.thrift.note_entry(now.monotonic, overlap) {
             self.now = now.monotonic;
-            self.thrift.note_overlap();
         }
         let (mut origins, mut before) = (Vec::new(), 0);
         for request in &requests {

@@ -198,6 +198,8 @@ pub enum Order {
     Relayed(Option<keyspace::EntryId>),
     /// Reads on this node wait until the replica has applied more, so its leader should hold nothing back.
     ReadsWait,
+    /// A client waits for copies of its writes, so a leader should send what it holds back.
+    CopiesWanted,
     /// The state of this replica differs from the majority's: it stops serving.
     Quarantine(ReplicaId),
     /// The shard is to regain its quorum with these replicas.

@@ -73,6 +73,7 @@ impl Turn {
                     shard.note_waiting_reads(now);
                 }
             }
+            Order::CopiesWanted => self.shard.iter_mut().for_each(|shard| shard.hurry(now)),
             Order::Quarantine(replica) => {
                 if self.is_here(replica)
                     && let Some(shard) = &mut self.shard

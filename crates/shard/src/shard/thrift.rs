@@ -1,8 +1,9 @@
 //! What a busy leader holds back for a moment, as no commit waits for it.
 //!
 //! An entry costs a follower a wake-up, a sync and an answer, whatever it holds, and only a majority need pay that at once. So
-//! while writes overlap, the voters that are furthest get each entry as it is made, as many as make a majority; the other
-//! replicas get those of some milliseconds in one message. That an entry is committed is told with the next one.
+//! while writes overlap or follow each other closely, the voters that are furthest get each entry as it is made, as many as make a
+//! majority; the other replicas get those of some milliseconds in one message.
+//! That an entry is committed is told with the next one.
 //!
 //! To Raft this is a network that delays, so nothing that is promised hangs on it. Nor is anybody chosen: a follower that falls
 //! silent is overtaken when the others get their entries, and is no longer among the furthest. The idea is that of "thrifty"
@@ -30,14 +31,19 @@ const HELD_BYTES: usize = 64 << 10;
 const TELLING: Duration = Duration::from_secs(1);
 /// The same after messages alone: a heartbeat that an application publishes each second must not end all thrift.
 const PUBLISHING: Duration = Duration::from_millis(20);
+/// So many entries in a row, each within [`CLOSE`] of the one before, count as overlapping writes.
+const STREAK: u8 = 8;
+const CLOSE: Duration = Duration::from_millis(2);
 
 /// See the module.
 #[derive(Default)]
 pub(super) struct Thrift {
     /// Messages are held until then; none are while this is `None`.
     until: Option<Duration>,
-    /// Whether writes have overlapped in this period.
+    /// Whether writes have overlapped or followed each other closely in this period.
     is_busy: bool,
+    /// When the last entry was proposed, and how many close ones came before it.
+    streak: (Duration, u8),
     /// Whether clients of this node are told what happens to keys. They learn it as this replica applies, so nothing is held back
     /// from such a one.
     pub(super) is_watched: bool,
@@ -75,10 +81,25 @@ impl Thrift {
         self.followers.clear();
     }
 
-    /// Writes of several clients are under way at once. The first entry after a pause still goes to all, and shows who is fastest.
-    pub(super) fn note_overlap(&mut self) {
-        self.is_busy = true;
-        self.until.get_or_insert(Duration::ZERO);
+    /// Notes an entry of clients' writes, and returns whether the shard is busy. The first entry after a pause still goes to all,
+    /// and shows who is fastest.
+    pub(super) fn note_entry(&mut self, now: Duration, overlaps: bool) -> bool {
+        let (last, before) = self.streak;
+        let is_close = last < now && now < last + CLOSE;
+        self.streak = (
+            now,
+            if is_close {
+                before.saturating_add(1)
+            } else {
+                0
+            },
+        );
+        let is_busy = overlaps || self.streak.1 >= STREAK;
+        if is_busy {
+            self.is_busy = true;
+            self.until.get_or_insert(Duration::ZERO);
+        }
+        is_busy
     }
 
     /// What was applied had notices.
@@ -106,6 +127,11 @@ impl Shard {
     /// What was held back leaves with the next [`Shard::advance`], if its time has come.
     pub fn release(&mut self, now: Duration) {
         self.now = now;
+    }
+
+    /// A client waits for the followers, as in `WAIT`: nothing is held back for a moment.
+    pub fn hurry(&mut self, now: Duration) {
+        self.thrift.telling_until = self.thrift.telling_until.max(now + PERIOD);
     }
 
     /// Takes out of `outgoing` what can wait, and adds what can wait no longer. Each replica's entries stay in order.

@@ -51,6 +51,23 @@ fn a_majority_gets_entries_at_once_and_the_others_a_moment_later() {
 }
 
 #[test]
+fn close_writes_of_one_client_spare_a_follower_until_copies_are_wanted() {
+    for (gap_micros, spared) in [(10, 1), (2500, 0)] {
+        let (mut world, leader) = World::led(3, 3);
+        for count in 1..=12 {
+            world.now += Duration::from_micros(gap_micros);
+            let ticket = world.ask(leader, &[&["incr", "n"]]);
+            world.settle();
+            assert_eq!(world.replies(ticket), [Reply::Integer(count)]);
+        }
+        assert_eq!(behind(&world, leader).len(), spared);
+        world.order(leader, Order::CopiesWanted);
+        world.settle();
+        assert_eq!([0, 1, 2].map(|at| world.number(at, "n")), [12; 3]);
+    }
+}
+
+#[test]
 fn nothing_is_held_back_of_one_client_after_the_other() {
     let (mut world, leader) = World::led(3, 3);
     for count in 1..=3 {
