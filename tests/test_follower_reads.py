@@ -2,6 +2,7 @@
 
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -103,6 +104,26 @@ def test_a_follower_serves_no_old_value_after_a_pause_and_reads_outlive_the_lead
         assert [connection.reply(), connection.reply()] == [b"2", b"2"]
     leader.pause()
     assert get_all(follower.client()) == ["2"] * len(KEYS)
+
+
+def test_concurrent_single_reads_are_served_by_the_follower_and_see_acknowledged_writes(make_cluster):
+    cluster = make_cluster(3, cluster__election_ms=2000).start()
+    leader = cluster.leader()
+    follower, writer = cluster.others(leader)[0], leader.client()
+    with ExitStack() as stack:
+        readers = [stack.enter_context(follower.connect()) for _ in range(20)]
+
+        def serves_most():
+            before = hits(follower)
+            follower.pause()
+            value = writer.incr("counter")
+            for reader in readers:
+                reader.send(b"GET counter\r\n")
+            follower.resume()
+            assert {int(reader.reply()) for reader in readers} == {value}
+            return hits(follower) - before > len(readers) / 2
+
+        wait_until(serves_most, "the follower serves single reads", 60)
 
 
 def test_idle_time_and_eviction_count_reads_through_followers(make_cluster):

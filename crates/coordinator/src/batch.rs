@@ -85,6 +85,8 @@ pub struct Batch {
     pipeline: Pipeline,
     scatter: Option<Box<Scatter>>,
     local_reads: LocalReads,
+    /// See [`ReadIndexes::enter`].
+    reader: Option<Rc<()>>,
     pub(crate) idle_time: Option<Box<IdleTime>>,
     pub(crate) shared: Shared,
     /// The map by which the commands were routed.
@@ -332,6 +334,7 @@ impl Batch {
         {
             return false;
         }
+        self.reader.get_or_insert_with(|| indexes.enter());
         let reads = Reads {
             bytes,
             slots: &self.slots,
@@ -493,7 +496,7 @@ impl Batch {
             Pool::give(&pool.commands, std::mem::take(&mut part.commands));
         }
         let len = std::mem::take(&mut self.len);
-        self.size_bytes = 0;
+        (self.size_bytes, self.reader) = (0, None);
         // Local reads may have served the rest.
         self.pipeline.is_paused &= self.pipeline.replies.len() < len;
         if self.pipeline.is_paused {

@@ -209,7 +209,7 @@ impl LocalReads {
         shards.dedup();
         // On the leader of a single shard, the round has tried already.
         if let [only] = shards[..]
-            && (self.routes.len() < indexes.reads_min || replicas.leads(only))
+            && (!indexes.pays_for(self.routes.len()) || replicas.leads(only))
         {
             return None;
         }

@@ -22,6 +22,8 @@ use crate::message::Message;
 
 /// How long reads wait for the replica here. Beyond that, the leader is faster.
 pub(crate) const APPLY_WAIT: Duration = Duration::from_millis(5);
+/// With so many batches of reads in flight on a thread, single reads share a question too.
+const READERS_MIN: usize = 4;
 
 /// What a follower read needs of its node.
 pub trait ReadHost: Timers {
@@ -99,15 +101,17 @@ pub(crate) fn take_shard(bytes: &mut &[u8]) -> Option<ShardId> {
 
 /// The state of follower reads that the connections of one thread share.
 pub struct ReadIndexes {
-    /// A batch with fewer reads of one shard goes to the leader.
-    pub(crate) reads_min: usize,
+    /// See [`ReadIndexes::pays_for`].
+    reads_min: usize,
+    /// Has one more reference than there are batches of reads in flight.
+    readers: Rc<()>,
     unsent: RefCell<BTreeMap<NodeId, Rc<Question>>>,
     /// Shards whose reads go to the leader for now: since when, and for how long.
     suspended: RefCell<BTreeMap<ShardId, (Timestamp, Duration)>>,
 }
 
 impl Default for ReadIndexes {
-    /// A single read costs its leader little, and is answered sooner there if the follower's disk is slow.
+    /// A lone read costs its leader little, and is answered sooner there if the follower's disk is slow.
     fn default() -> ReadIndexes {
         ReadIndexes::for_at_least(2)
     }
@@ -118,9 +122,20 @@ impl ReadIndexes {
     pub fn for_at_least(reads_min: usize) -> ReadIndexes {
         ReadIndexes {
             reads_min,
+            readers: Rc::default(),
             unsent: RefCell::default(),
             suspended: RefCell::default(),
         }
+    }
+
+    /// Counts a batch of reads as in flight, until the result is dropped.
+    pub(crate) fn enter(&self) -> Rc<()> {
+        Rc::clone(&self.readers)
+    }
+
+    /// Whether so many reads of one shard are worth a question. Otherwise they go to the leader.
+    pub(crate) fn pays_for(&self, reads: usize) -> bool {
+        reads >= self.reads_min || Rc::strong_count(&self.readers) > READERS_MIN
     }
 
     pub(crate) fn suspend(&self, shard: ShardId, now: Timestamp, time: Duration) {

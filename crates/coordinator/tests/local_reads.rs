@@ -367,6 +367,20 @@ fn single_reads_and_those_that_eviction_counts_go_to_the_leader() {
 }
 
 #[test]
+fn single_reads_are_served_locally_while_several_are_in_flight() {
+    let (cluster, pool) = (Cluster::new(), Pool::default());
+    let [first, _second, _third] = [(); 3].map(|()| {
+        let mut batch = cluster.batch(&["get a"], &pool);
+        assert!(!batch.read_locally(&cluster, &cluster.indexes));
+        batch
+    });
+    cluster.write("set a 2");
+    assert_eq!(cluster.read_all(&["get a"]), "2");
+    Session::new(&USERS).complete(first).for_each(&pool, |_| {});
+    assert_eq!(cluster.read_all(&["get a"]), "");
+}
+
+#[test]
 fn connections_share_a_question_only_until_it_is_sent() {
     let cluster = Cluster::new();
     let [mut first, mut second, mut late] =
