@@ -1,6 +1,8 @@
 //! What the owner of the crate holds.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use base::{ClusterId, Incarnation, NodeId};
 use tokio::net::TcpListener;
@@ -68,6 +70,11 @@ impl Peers {
     /// forgotten when another node takes its address.
     pub fn statuses(&self) -> Vec<PeerStatus> {
         self.shared.with_directory(|peers| peers.statuses())
+    }
+
+    /// The time that their thread has spent on the connections.
+    pub fn busy_time(&self) -> Duration {
+        Duration::from_nanos(self.shared.busy_nanos.load(Ordering::Relaxed))
     }
 
     /// The configured hosts, in their order.

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
@@ -40,6 +40,8 @@ pub(crate) struct Shared {
     /// How many run.
     pub(crate) tasks: watch::Sender<usize>,
     runtime: Handle,
+    /// The time for which the tasks have run.
+    pub(crate) busy_nanos: AtomicU64,
     started: Instant,
     on_event: Box<dyn Fn(Event) + Send + Sync>,
     state: Mutex<State>,
@@ -96,6 +98,7 @@ impl Shared {
             changed: watch::Sender::new(0),
             tasks: watch::Sender::new(0),
             runtime: Handle::current(),
+            busy_nanos: AtomicU64::new(0),
             started: Instant::now(),
             on_event: Box::new(on_event),
             state: Mutex::new(State {
@@ -183,8 +186,14 @@ impl Shared {
         self.tasks.send_modify(|tasks| *tasks += 1);
         let running = Running(Arc::clone(self));
         self.runtime.spawn(async move {
-            let _running = running;
-            task.await;
+            let (running, mut task) = (running, Box::pin(task));
+            let timed = std::future::poll_fn(|context| {
+                let (started, poll) = (Instant::now(), task.as_mut().poll(context));
+                let nanos = started.elapsed().as_nanos() as u64;
+                running.0.busy_nanos.fetch_add(nanos, Ordering::Relaxed);
+                poll
+            });
+            timed.await;
         });
     }
 

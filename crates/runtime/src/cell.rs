@@ -12,6 +12,7 @@ use node::{
     FromPeer, Inputs, Interest, Lease, Leave, LogNumber, Order, Outputs, Outside, Position,
     ReplayCost, Turn,
 };
+use platform::Stopwatch;
 use shard::{Job, JobDone, Priority, Request, Shard};
 use tokio::sync::{Notify, oneshot};
 use wal::WalError;
@@ -76,6 +77,9 @@ pub(crate) struct Cell {
     pub(crate) subscribed: AtomicU64,
     /// The time spent applying entries since the last snapshot began.
     replay_nanos: AtomicU64,
+    /// See [`SerialTimes`](crate::SerialTimes).
+    pub(crate) turn_nanos: AtomicU64,
+    pub(crate) apply_nanos: AtomicU64,
     /// What requests take that wait.
     waiting: Share,
 }
@@ -208,6 +212,8 @@ impl Cell {
             memory_guard: AtomicUsize::new(0),
             subscribed: AtomicU64::new(0),
             replay_nanos: AtomicU64::new(0),
+            turn_nanos: AtomicU64::new(0),
+            apply_nanos: AtomicU64::new(0),
             waiting,
         }
     }
@@ -331,7 +337,9 @@ impl Cell {
     pub(crate) fn count_replay_cost<R>(&self, work: impl FnOnce() -> R) -> R {
         let started = Instant::now();
         let result = work();
-        self.add_replay_cost(started.elapsed());
+        let nanos = started.elapsed().as_nanos() as u64;
+        self.replay_nanos.fetch_add(nanos, Ordering::Relaxed);
+        self.apply_nanos.fetch_add(nanos, Ordering::Relaxed);
         result
     }
 
@@ -444,13 +452,18 @@ impl Cell {
         match self.turn.try_lock() {
             Ok(mut holder) => {
                 if self.work.swap(false, Ordering::AcqRel) {
+                    let started = Stopwatch::start();
                     self.run(&mut holder, clock, log, notices, out);
+                    let Holder { turn, observer, .. } = &mut *holder;
+                    observer.after_turn(turn, started);
                     let version = holder.turn.subscribed_version();
                     if self.subscribed.load(Ordering::Relaxed) != version {
                         self.subscribed.store(version, Ordering::Release);
                         notices.confirmed.notify_waiters();
                     }
                     carry_out(out, &mut holder.told);
+                    self.turn_nanos
+                        .fetch_add(started.nanos(), Ordering::Relaxed);
                     ran = true;
                 }
             }
@@ -489,14 +502,12 @@ impl Cell {
             notices,
             random,
         };
-        let started = Instant::now();
         if turn.run(inputs, &mut surroundings, out) {
             self.note_work();
         }
         let awaited = turn.awaited_of_log().map_or(u64::MAX, |number| number.0);
         self.awaited_of_log.store(awaited, Ordering::Relaxed);
         self.waiting.note(turn.waiting_bytes(inputs));
-        holder.observer.after_turn(turn, started);
         self.publish(turn, tick);
         if let Some(shard) = turn.shard() {
             if tick {

@@ -58,7 +58,7 @@ pub use core::Core;
 pub use host::{recover_transactions, repair_libraries};
 pub use memory_limit::{MemoryLimit, small_address_space};
 pub use meta::{ClusterMap, Founder};
-pub use metrics::{CrossShardStats, Histogram, METRICS, Metrics};
+pub use metrics::{CrossShardStats, Histogram, METRICS, Metrics, SerialTimes};
 pub use node::startup::{Dirs, OpenError as DataError};
 pub use node::transfer::Settings as TransferSettings;
 pub use node::wire::{Heard, Topics};

@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 use base::NodeId;
 use coordinator::Event;
 use node::Turn;
+use platform::Stopwatch;
 
 use crate::Store;
+use crate::cell::Cell;
 
 /// Counts since the process started.
 pub static METRICS: Metrics = Metrics {
@@ -80,7 +82,34 @@ pub struct CrossShardStats {
     pub decision_records: usize,
 }
 
+/// The elapsed time of work that more cores cannot share, since the start.
+#[derive(Clone, Copy, Debug)]
+pub struct SerialTimes {
+    /// In turns and jobs, summed over the shards. A shard runs one of each at a time.
+    pub turns: Duration,
+    /// Applying entries, in turns or on workers, summed over the shards. The shard's reads wait meanwhile.
+    pub apply: Duration,
+    /// On the connections to other nodes, which the first core runs.
+    pub peers: Duration,
+}
+
 impl Store {
+    /// See [`SerialTimes`].
+    pub fn serial_times(&self) -> SerialTimes {
+        let sum = |of: fn(&Cell) -> &AtomicU64| {
+            let nanos = self
+                .all_cells()
+                .map(|cell| of(cell).load(Ordering::Relaxed));
+            Duration::from_nanos(nanos.sum())
+        };
+        let peers = self.traffic.peers.get();
+        SerialTimes {
+            turns: sum(|cell| &cell.turn_nanos),
+            apply: sum(|cell| &cell.apply_nanos),
+            peers: peers.map_or(Duration::ZERO, peer::Peers::busy_time),
+        }
+    }
+
     /// The counters are those since the start or [`Store::reset_cross_shard_stats`].
     pub fn cross_shard_stats(&self) -> CrossShardStats {
         let (mut lock_holders, mut decision_records) = (0, 0);
@@ -256,11 +285,11 @@ pub(crate) struct ShardObserver {
     leader: Option<NodeId>,
     last_index: u64,
     /// One entry at a time is timed: its index, and the start of the turn that proposed it.
-    timed: Option<(u64, Instant)>,
+    timed: Option<(u64, Stopwatch)>,
 }
 
 impl ShardObserver {
-    pub(crate) fn after_turn(&mut self, turn: &Turn, started: Instant) {
+    pub(crate) fn after_turn(&mut self, turn: &Turn, started: Stopwatch) {
         if let Some(leader) = turn.leader()
             && self
                 .leader

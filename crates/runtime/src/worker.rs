@@ -2,6 +2,7 @@
 //!
 //! A shard has at most one job at a time. Its thread starts with the first job and ends when it has been idle for a while.
 
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -70,6 +71,7 @@ pub(crate) fn start(running: &Arc<Running>, shard: usize, job: Job) {
     let running = Arc::clone(running);
     cell.worker.run(Box::new(move || {
         let cell = &running.cells[shard];
+        let started = platform::Stopwatch::start();
         let done = running.jobs.run(
             || running.usage(),
             || match job {
@@ -87,6 +89,8 @@ pub(crate) fn start(running: &Arc<Running>, shard: usize, job: Job) {
                 }
             },
         );
+        cell.turn_nanos
+            .fetch_add(started.nanos(), Ordering::Relaxed);
         cell.end_job(done, keyspace);
         running.log.wake_shards();
     }));

@@ -303,11 +303,15 @@ pub(super) fn replication(shared: &Shared, fields: &mut Fields) {
     fields.put("repl_backlog_histlen", 0);
 }
 
-pub(super) fn cpu(_: &Shared, fields: &mut Fields) {
+pub(super) fn cpu(shared: &Shared, fields: &mut Fields) {
+    let mut put = |name, seconds: f64| fields.put(name, format_args!("{seconds:.6}"));
+    let serial = shared.store().serial_times();
+    put("serial_shard_seconds", serial.turns.as_secs_f64());
+    put("serial_apply_seconds", serial.apply.as_secs_f64());
+    put("serial_peer_seconds", serial.peers.as_secs_f64());
     let Some(time) = Process::current().cpu_time() else {
         return;
     };
-    let mut put = |name, seconds: f64| fields.put(name, format_args!("{seconds:.6}"));
     put("used_cpu_sys", time.system);
     put("used_cpu_user", time.user);
     put("used_cpu_sys_children", time.children_system);
