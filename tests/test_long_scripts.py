@@ -301,6 +301,8 @@ def test_the_retries_of_a_client_that_gave_up_do_not_run(make_cluster):
             caller = stack.enter_context(follower.connect(0.3))
             with pytest.raises(TimeoutError):
                 caller.call("EVAL", ENDLESS, 0)
+            # The first call would not run either if its client left during its first slice.
+            cluster.wait_for(lambda status: status["shards"][0]["busy"], "the script runs", 60)
             caller.socket.close()
     assert call(follower, "SCRIPT", "KILL") == "OK"
     assert call(follower, "INCR", "n") == 1
