@@ -9,7 +9,7 @@ from measure_instructions import count, profiled_node
 from support.sizes import FULL
 
 ARCHITECTURE = "x86_64"
-RECORDED = {("GET", 1): 4_397, ("SET", 1): 10_989, ("GET", 16): 1_459, ("SET", 16): 3_197}
+RECORDED = {("GET", 1): 3_810, ("SET", 1): 8_525, ("GET", 16): 1_465, ("SET", 16): 2_987}
 """Instructions per command of a release build, by command and pipeline depth. Lower them after an optimization."""
 TOLERANCE = 0.03
 
