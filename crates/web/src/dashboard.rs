@@ -21,6 +21,7 @@ const FILES: &[(&str, &str)] = embed![
     "dom.js",
     "format.js",
     "icons.js",
+    "keys.css",
     "logo.svg",
     "main.js",
     "style.css",

@@ -1,0 +1,107 @@
+// Scenarios that view and edit data.
+const assert = require('node:assert/strict');
+const { click, confirm, exact, go, logIn, password, row, see } = require('./harness');
+
+// Without spaces, so that it is also a valid client name.
+const HTML = '<img/src=x/onerror=alert(1)><i>&amp;';
+
+async function seeHtmlAsText(page, within) {
+  await see(HTML, within);
+  assert.equal(await page.locator('main img, main i').count(), 0);
+}
+
+async function openKey(page, name) {
+  await page.locator('.key-list').getByText(name, exact).click();
+  await page.getByRole('heading', { name, ...exact }).waitFor();
+}
+
+async function editStrings(page, redis) {
+  await openKey(page, HTML);
+  await seeHtmlAsText(page, page.locator('.key'));
+  assert.equal(await page.getByLabel('Value').inputValue(), HTML);
+  await page.getByLabel('Value').fill('Tromsø\\n\n');
+  await click('Save');
+  await see('Saved');
+  assert.equal(await redis.get(HTML), 'Tromsø\\n\n');
+  assert.ok((await redis.ttl(HTML)) > 0);
+  await click('Set TTL');
+  await confirm('Save', { Seconds: '' });
+  assert.equal(await redis.ttl(HTML), -1);
+
+  await openKey(page, 'binary\\xff');
+  await page.getByLabel('Value').fill(`${await page.getByLabel('Value').inputValue()}\\xfe`);
+  await click('Save');
+  await see('Saved');
+
+  await click('New key');
+  await confirm('Create', { Name: 'new', Value: 'value' });
+  assert.equal(await redis.get('new'), 'value');
+  await click('Delete key');
+  await confirm('Delete');
+  assert.equal(await redis.exists('new'), 0);
+}
+
+async function editCollections(page, redis) {
+  for (const [key, added, edited, read, expected] of [
+    ['a:hash', { Field: 'f', Value: 'v' }, { Value: 'w' }, () => redis.hvals('a:hash'), ['w']],
+    ['a:list', { Value: 'v' }, { Value: 'w' }, () => redis.lrange('a:list', 0, -1), ['w']],
+    ['a:set', { Member: 'm' }, null, () => redis.smembers('a:set'), ['m']],
+    ['a:zset', { Member: 'm', Score: '2' }, { Score: '3' }, () => redis.zrangebyscore('a:zset', 3, 3), ['m']],
+    ['a:stream', { Field: 'f', Value: 'v' }, null, async () => (await redis.xrange('a:stream', '-', '+'))[0][1], ['f', 'v']],
+  ]) {
+    await openKey(page, key);
+    await seeHtmlAsText(page, page.getByRole('table'));
+    await click('Add');
+    await confirm('Save', added);
+    await click('Remove', row(HTML));
+    await confirm('Remove');
+    if (edited) await click('Edit').then(() => confirm('Save', edited));
+    assert.deepEqual(await read(), expected);
+  }
+}
+
+async function type(page, line, expected) {
+  await page.getByLabel('Command').fill(line);
+  await page.keyboard.press('Enter');
+  await see(expected, page.getByRole('log'));
+}
+
+async function data(page, redis) {
+  await redis.config('SET', 'slowlog-log-slower-than', 0);
+  await redis.client('SETNAME', HTML);
+  await redis.multi().set(HTML, HTML, 'EX', 10_000).set(Buffer.from('binary\xff', 'latin1'), '\0\\\r')
+    .hset('a:hash', HTML, HTML).rpush('a:list', HTML).sadd('a:set', HTML).zadd('a:zset', 1, HTML)
+    .xadd('a:stream', '*', HTML, HTML).exec();
+  await redis.config('SET', 'slowlog-log-slower-than', -1);
+  await redis.acl('SETUSER', 'reader', 'on', '>pw', '~*', '+@read');
+
+  await logIn('default', 'wrong');
+  await see('WRONGPASS');
+  await logIn('default', password);
+  await see('Healthy');
+  for (const name of ['Slow log', 'Clients']) {
+    await go(name);
+    await page.getByRole('heading', { name, ...exact }).waitFor();
+    await seeHtmlAsText(page, page);
+  }
+  await go('Console');
+  await type(page, 'LRANGE a:list 0 -1', `1) "${HTML}"`);
+  await type(page, 'SELECT 2', 'OK');
+  await type(page, 'INCRBY "a \\x41" 9223372036854775807', '(integer) 9223372036854775807');
+  await type(page, 'KEYS *', '1) "a A"');
+  await type(page, 'GET "open', 'unbalanced quotes');
+  await go('Keys');
+  await editStrings(page, redis);
+  await editCollections(page, redis);
+  await go('Metrics');
+  await page.getByRole('img', { name: 'Latency' }).locator('.line').first().waitFor({ state: 'attached' });
+
+  await click('Log out');
+  await logIn('reader', 'pw');
+  await go('Keys');
+  await openKey(page, HTML);
+  await click('Save');
+  await see('NOPERM', page.locator('.key'));
+}
+
+module.exports = { data };
