@@ -39,6 +39,17 @@ def test_hard_limits_change_for_open_connections_on_all_nodes(make_cluster):
             admin.config_set(NAME, value)
 
 
+@pytest.mark.parametrize("size", [10_000, 100_000])
+def test_forwarded_reads_meet_the_limit_one_by_one(make_cluster, size):
+    cluster = make_cluster(2, cluster__replicas=1, redis__output_buffer_limit="1MiB").start()
+    (other,) = cluster.others(cluster.leader())
+    other.client().set("large", LARGE)
+    with other.connect() as reader:
+        reader.send(command("GETRANGE", "large", 1, size) * 500 + command("GET", "large"))
+        assert [len(reader.reply()) for _ in range(500)] == [size] * 500
+        assert reader.closed() == b""
+
+
 def test_soft_limits_disconnect_clients_that_do_not_read(node):
     admin = node.client()
     admin.set("large", LARGE)

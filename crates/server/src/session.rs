@@ -348,10 +348,9 @@ impl Session {
         self.replies.are_kept |= batch.may_write();
         let bytes = batch.reply_bytes();
         let is_large = bytes >= HELD_BYTES;
-        // A buffer that doubles as it fills would need three times their size.
-        if is_large && (self.replies.are_kept || bytes <= self.shared.output_limit_bytes()) {
-            output.reserve_exact(bytes + FLUSH_BYTES);
-        }
+        // Local reads would have waited for the client. These have been read, so only one that exceeds the limit alone is dropped.
+        let limit = (!self.replies.are_kept).then(|| self.shared.output_limit_bytes());
+        let mut unreserved = if is_large { bytes + FLUSH_BYTES } else { 0 };
         let rest = self.state.complete(batch).for_each(&server.pool, |reply| {
             let Some(reply) = reply else {
                 return self.replies.close_over_limit();
@@ -370,10 +369,15 @@ impl Session {
                 }
                 *reply = exec.into_reply();
             }
+            if let Some(limit) = limit {
+                self.replies.are_kept = bytes <= limit || reply.size_bytes() <= limit;
+            }
             if left_out > 0 {
                 left_out -= 1;
             } else if is_large && !is_closing && !reply.is_error() {
                 if self.replies.admit(output.len() + reply.size_bytes()) {
+                    // A buffer that doubles as it fills would need three times their size.
+                    output.reserve_exact(std::mem::take(&mut unreserved));
                     render_freeing(
                         std::mem::replace(reply, Reply::Null),
                         self.replies.protocol,
