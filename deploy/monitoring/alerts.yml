@@ -1,4 +1,5 @@
 # Prometheus alert rules. They expect one job per cluster, with "piccolo" in its name.
+# docs/troubleshooting.md has an entry for each rule.
 groups:
   - name: piccolo
     rules:
