@@ -56,6 +56,33 @@ def test_promtool_accepts_metrics_and_rules(make_node, ca, tool, tmp_path):
     assert [name for name in families if name.startswith("piccolo_") and f"`{name}`" not in manual] == []
 
 
+@pytest.mark.parametrize(
+    ("maxmemory", "policy", "guard", "fires"),
+    [
+        (0, "allkeys-lru", 100, 1),
+        (100, "noeviction", 500, 1),
+        (500, "noeviction", 100, 0),
+        (100, "allkeys-lru", 100, 0),
+    ],
+)
+def test_the_memory_alert_follows_the_limit_that_refuses_writes(tool, tmp_path, maxmemory, policy, guard, fires):
+    series = {
+        "redis_memory_used_bytes": 95,
+        "redis_memory_max_bytes": maxmemory,
+        "piccolo_memory_guard_bytes": guard,
+        f'redis_instance_info{{maxmemory_policy="{policy}"}}': 1,
+    }
+    firing = 'count(ALERTS{alertname="PiccoloMemoryAlmostFull", alertstate="firing"}) or vector(0)'
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": f"{value}+0x10"} for name, value in series.items()],
+        "promql_expr_test": [{"expr": firing, "eval_time": "10m", "exp_samples": [{"labels": "{}", "value": fires}]}],
+    }
+    path = tmp_path / "test.json"
+    path.write_text(json.dumps({"rule_files": [str(MONITORING / "alerts.yml")], "tests": [case]}))
+    subprocess.run([tool("PICCOLO_PROMTOOL"), "test", "rules", path], check=True, timeout=60)
+
+
 @pytest.fixture
 def start_prometheus(tool, tmp_path):
     """Starts one with the shipped configuration. Returns a function from a query to its values."""

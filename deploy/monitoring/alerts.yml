@@ -114,12 +114,17 @@ groups:
           summary: "{{ $labels.instance }} cannot write snapshots, so its log grows."
 
       - alert: PiccoloMemoryAlmostFull
-        expr: redis_memory_used_bytes / (piccolo_memory_guard_bytes > 0) > 0.9
+        # A cache that evicts is meant to be full.
+        expr: >-
+          redis_memory_used_bytes / (
+            (piccolo_memory_guard_bytes > 0 and redis_memory_max_bytes == 0)
+            or (redis_memory_max_bytes > 0 and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"})
+          ) > 0.9
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} is close to the memory guard, which refuses writes."
+          summary: "{{ $labels.instance }} is close to the memory limit at which it refuses writes."
 
       - alert: PiccoloWritesRefusedForMemory
         expr: rate(redis_errors_total{err="OOM"}[5m]) > 0 and on (job, instance) piccolo_node_info
