@@ -42,17 +42,19 @@ impl Tools {
                 Vec::new()
             }
         };
-        match conda::bring(&folder, "redis-server", "8.8") {
-            Ok(server) => others.push(("PICCOLO_ORACLE_8", server)),
-            Err(error) => println!("redis-server 8.8: not available: {error:#}"),
-        }
-        match conda::bring(&folder, "valkey-server", "9.1") {
-            Ok(server) => others.push(("PICCOLO_VALKEY", server)),
-            Err(error) => println!("valkey-server 9.1: not available: {error:#}"),
-        }
-        match conda::bring(&folder, "rclone", "1.73") {
-            Ok(server) => others.push(("PICCOLO_RCLONE", server)),
-            Err(error) => println!("rclone, as an S3 server: not available: {error:#}"),
+        for (variable, name, version) in [
+            ("PICCOLO_ORACLE_8", "redis-server", "8.8"),
+            ("PICCOLO_VALKEY", "valkey-server", "9.1"),
+            ("PICCOLO_RCLONE", "rclone", "1.73"),
+            ("PICCOLO_HELM", "helm", "4.2"),
+            ("PICCOLO_KUBECTL", "kubectl", "1.34"),
+            ("PICCOLO_KUBE_APISERVER", "kube-apiserver", "1.34"),
+            ("PICCOLO_ETCD", "etcd", "3.4"),
+        ] {
+            match conda::bring(&folder, name, version) {
+                Ok(path) => others.push((variable, path)),
+                Err(error) => println!("{name} {version}: not available: {error:#}"),
+            }
         }
         match node::bring(workspace, &folder) {
             Ok(modules) => others.push(("PICCOLO_NODE_MODULES", modules)),

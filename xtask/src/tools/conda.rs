@@ -1,4 +1,4 @@
-//! The reference servers Redis 8.8 and Valkey 9.1, and rclone: from the path, else from conda-forge if `micromamba` is installed.
+//! Redis 8.8, Valkey 9.1, rclone, Helm and the Kubernetes control plane: from the path, else from conda-forge if `micromamba` is installed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,13 +8,19 @@ use anyhow::{Context, Result, ensure};
 use super::redis::in_path;
 use crate::run::{output, program};
 
-/// The path of the program `name`, which is also the name of its package.
+/// The path of the program `name`.
 pub(super) fn bring(folder: &Path, name: &str, version: &str) -> Result<PathBuf> {
+    let (package, version_arguments): (&str, &[&str]) = match name {
+        "helm" => ("kubernetes-helm", &["version"]),
+        "kubectl" => ("kubernetes-client", &["version", "--client"]),
+        "kube-apiserver" => ("kubernetes-server", &["--version"]),
+        _ => (name, &["--version"]),
+    };
     let home = folder.join(format!("{name}-{version}"));
     let prefix = home.join("prefix");
     let server = prefix.join("bin").join(name);
     let mut candidates = in_path(name).into_iter().chain([server.clone()]);
-    if let Some(found) = candidates.find(|path| is_usable(path, version)) {
+    if let Some(found) = candidates.find(|path| is_usable(path, version_arguments, version)) {
         return Ok(found);
     }
     let micromamba = in_path("micromamba").context("neither it nor micromamba is in the path")?;
@@ -36,18 +42,18 @@ pub(super) fn bring(folder: &Path, name: &str, version: &str) -> Result<PathBuf>
             .arg(home.join("cache"))
             .arg("--prefix")
             .arg(&prefix)
-            .arg(format!("{name}={version}")),
+            .arg(format!("{package}={version}")),
     )?;
     ensure!(
-        is_usable(&server, version),
+        is_usable(&server, version_arguments, version),
         "{} does not run",
         server.display()
     );
     Ok(server)
 }
 
-fn is_usable(server: &Path, version: &str) -> bool {
-    let forms = [format!("v={version}."), format!("rclone v{version}.")];
-    output(program(server).arg("--version"))
+fn is_usable(server: &Path, arguments: &[&str], version: &str) -> bool {
+    let forms = ["v=", "v", "etcd Version: "].map(|prefix| format!("{prefix}{version}."));
+    output(program(server).args(arguments))
         .is_ok_and(|text| forms.iter().any(|it| text.contains(it)))
 }
