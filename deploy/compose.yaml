@@ -16,6 +16,7 @@ x-node: &node
     PICCOLO_PASSWORD: ${PICCOLO_PASSWORD}
   restart: unless-stopped
   stop_grace_period: 60s
+  # Hence the volume at /tmp, where `piccolo import -` keeps its input.
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -28,19 +29,19 @@ services:
     hostname: piccolo-1
     command: [--set, node.name=piccolo-1]
     ports: ["127.0.0.1:6379:6379", "127.0.0.1:8379:8379"]
-    volumes: ["data-1:/data"]
+    volumes: ["data-1:/data", /tmp]
   piccolo-2:
     <<: *node
     hostname: piccolo-2
     command: [--set, node.name=piccolo-2]
     ports: ["127.0.0.1:6380:6379", "127.0.0.1:8380:8379"]
-    volumes: ["data-2:/data"]
+    volumes: ["data-2:/data", /tmp]
   piccolo-3:
     <<: *node
     hostname: piccolo-3
     command: [--set, node.name=piccolo-3]
     ports: ["127.0.0.1:6381:6379", "127.0.0.1:8381:8379"]
-    volumes: ["data-3:/data"]
+    volumes: ["data-3:/data", /tmp]
 
 volumes:
   data-1:

@@ -1,44 +1,83 @@
-# Three nodes. Create the secret `piccolo` and set the image first; see docs/deployment.md.
-apiVersion: v1
-kind: Service
-metadata:
-  name: piccolo
-spec:
-  selector: {app.kubernetes.io/name: piccolo}
-  ports:
-    - {name: redis, port: 6379, targetPort: redis}
-    - {name: http, port: 8379, targetPort: http}
 ---
-apiVersion: v1
-kind: Service
-metadata:
-  name: piccolo-peers
-spec:
-  clusterIP: None
-  # Nodes must resolve each other in order to become ready.
-  publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: piccolo}
-  ports:
-    - {name: peer, port: 19919, targetPort: peer}
----
+# Source: piccolo/templates/disruption-budget.yaml
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: piccolo
+  labels:
+    app.kubernetes.io/name: piccolo
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: piccolo}
+    matchLabels:
+      app.kubernetes.io/name: piccolo
+
 ---
+# Source: piccolo/templates/services.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: piccolo
+  labels:
+    app.kubernetes.io/name: piccolo
+spec:
+  selector:
+    app.kubernetes.io/name: piccolo
+  ipFamilies: ["IPv4"]
+  ipFamilyPolicy: SingleStack
+  ports:
+    - {name: http, port: 8379, targetPort: http}
+    - {name: redis, port: 6379, targetPort: redis}
+---
+# Source: piccolo/templates/services.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: piccolo-peers
+  labels:
+    app.kubernetes.io/name: piccolo
+    app.kubernetes.io/component: peers
+spec:
+  selector:
+    app.kubernetes.io/name: piccolo
+  ipFamilies: ["IPv4"]
+  ipFamilyPolicy: SingleStack
+  clusterIP: None
+  # Nodes must resolve each other in order to become ready.
+  publishNotReadyAddresses: true
+  ports:
+    - {name: peer, port: 19919, targetPort: peer}
+    - {name: http, port: 8379, targetPort: http}
+---
+# Source: piccolo/templates/services.yaml
+# Resolves only while some pod is ready and not terminating. The preStop hook looks it up.
+apiVersion: v1
+kind: Service
+metadata:
+  name: piccolo-ready
+  labels:
+    app.kubernetes.io/name: piccolo
+spec:
+  selector:
+    app.kubernetes.io/name: piccolo
+  ipFamilies: ["IPv4"]
+  ipFamilyPolicy: SingleStack
+  clusterIP: None
+  ports:
+    - {name: peer, port: 19919, targetPort: peer}
+
+---
+# Source: piccolo/templates/statefulset.yaml
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: piccolo
+  labels: {app.kubernetes.io/name: piccolo}
 spec:
   replicas: 3
   serviceName: piccolo-peers
-  # No node is ready before all have met, so OrderedReady would wait forever.
-  # Updates still replace one pod at a time.
+  # No node is ready alone, so OrderedReady would wait forever. With Parallel, a rollout deletes a pod even
+  # while another is down: the preStop hook then keeps it running.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app.kubernetes.io/name: piccolo}
@@ -47,26 +86,34 @@ spec:
       labels: {app.kubernetes.io/name: piccolo}
     spec:
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 60
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      terminationGracePeriodSeconds: 86400
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: piccolo}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app.kubernetes.io/name: piccolo}
-        - topologyKey: kubernetes.io/hostname
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {app.kubernetes.io/name: piccolo}
-      containers:
-        - name: piccolo
-          image: piccolo:0.1.0
+      initContainers:
+        - name: reuse-volume
+          image: "piccolo:0.3.0"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
           env:
             - name: NAMESPACE
               valueFrom:
@@ -74,65 +121,165 @@ spec:
             - name: PICCOLO_NODE_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            # Empty, and ignored, unless Kubernetes copies the machine's label to the pod.
-            - name: PICCOLO_NODE_ZONE
-              valueFrom:
-                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
-            # Leave this list unchanged when scaling up.
-            - name: PICCOLO_DISCOVERY_HOSTS
-              value: >-
-                piccolo-0.piccolo-peers.$(NAMESPACE).svc,
-                piccolo-1.piccolo-peers.$(NAMESPACE).svc,
-                piccolo-2.piccolo-peers.$(NAMESPACE).svc
-            - name: PICCOLO_DISCOVERY_ADVERTISE
-              value: $(PICCOLO_NODE_NAME).piccolo-peers.$(NAMESPACE).svc
-            - name: PICCOLO_DISCOVERY_BIND_HOST
-              value: 0.0.0.0
-            - name: PICCOLO_DISCOVERY_SECRET
-              valueFrom:
-                secretKeyRef: {name: piccolo, key: cluster-secret}
+            - name: SERVICE
+              value: piccolo
+            - name: PEERS
+              value: $(SERVICE)-peers.$(NAMESPACE).svc
             - name: PICCOLO_REDIS_PASSWORD
               valueFrom:
-                secretKeyRef: {name: piccolo, key: password}
-            # For `kubectl exec piccolo-0 -- piccolo status`.
+                secretKeyRef: {name: "piccolo", key: password}
             - name: PICCOLO_PASSWORD
               value: $(PICCOLO_REDIS_PASSWORD)
-            - name: PICCOLO_HTTP_ALLOWED_HOSTS
-              value: piccolo,piccolo.$(NAMESPACE),piccolo.$(NAMESPACE).svc,piccolo.$(NAMESPACE).svc.cluster.local
-            - name: PICCOLO_LOG_FORMAT
-              value: json
-          ports:
-            - {name: redis, containerPort: 6379}
-            - {name: http, containerPort: 8379}
-            - {name: peer, containerPort: 19919}
-          # /livez also answers while the node loads its data, so no startup probe is needed.
-          livenessProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          # With /readyz, one shard without a majority would take all pods out of the service.
-          readinessProbe:
-            httpGet: {path: /servez, port: http}
-            periodSeconds: 2
-            timeoutSeconds: 5
-            failureThreshold: 3
-          lifecycle:
-            # Gives the service time to stop sending new connections here.
-            preStop:
-              exec:
-                command: [sleep, "3"]
+            - name: CLIENT_PORT
+              value: "6379"
+          command:
+            - sh
+            - -c
+            - |
+              # Sets $members to a line "NAME ID" for each node, and $connection to the options that reach a ready one.
+              find_members() {
+                for seed in 0 1 2; do
+                  connection="-u $SERVICE-$seed.$PEERS:$CLIENT_PORT $CLIENT_OPTIONS"
+                  piccolo health $connection >/dev/null || continue
+                  members=$(piccolo status $connection | awk -v name="^$SERVICE-[0-9]+ " '$0 ~ name {print $1, $2}')
+                  if [ -n "$members" ]; then return 0; fi
+                done
+                return 1
+              }
+              # A removed node cannot rejoin, so a volume retained from a scale-down must start empty.
+              if [ "${PICCOLO_NODE_NAME##*-}" -ge 3 ] && [ -d /data/node-19919 ] && find_members &&
+                ! echo "$members" | grep -q "^$PICCOLO_NODE_NAME "; then
+                echo "$PICCOLO_NODE_NAME is no longer a member; moving its data to /data/removed"
+                rm -rf /data/removed && mv /data/node-19919 /data/removed
+              fi
           resources:
-            requests: {cpu: 500m, memory: 1Gi}
-            # The memory guard derives the data limit from this.
-            limits: {memory: 1Gi}
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 500m
+              memory: 1Gi
+          volumeMounts:
+            - {name: data, mountPath: /data}
+      containers:
+        - name: piccolo
+          image: "piccolo:0.3.0"
+          imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          env:
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            - name: PICCOLO_NODE_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: SERVICE
+              value: piccolo
+            - name: PEERS
+              value: $(SERVICE)-peers.$(NAMESPACE).svc
+            - name: PICCOLO_REDIS_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: "piccolo", key: password}
+            - name: PICCOLO_PASSWORD
+              value: $(PICCOLO_REDIS_PASSWORD)
+            # Empty, and ignored, unless Kubernetes copies the machine's label to the pod.
+            - name: PICCOLO_NODE_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+            - name: PICCOLO_DISCOVERY_SECRET
+              valueFrom:
+                secretKeyRef: {name: "piccolo", key: cluster-secret}
+            - name: TMPDIR
+              value: /tmp
+            - name: PICCOLO_CLUSTER_REPLICAS
+              value: "3"
+            - name: PICCOLO_CLUSTER_SHARDS
+              value: "1"
+            - name: PICCOLO_DISCOVERY_ADVERTISE
+              value: "$(PICCOLO_NODE_NAME).$(PEERS)"
+            - name: PICCOLO_DISCOVERY_BIND_HOST
+              value: "0.0.0.0"
+            - name: PICCOLO_DISCOVERY_HOSTS
+              value: "$(SERVICE)-0.$(PEERS),$(SERVICE)-1.$(PEERS),$(SERVICE)-2.$(PEERS)"
+            - name: PICCOLO_HTTP_ALLOWED_HOSTS
+              value: "$(SERVICE),$(SERVICE).$(NAMESPACE),$(SERVICE).$(NAMESPACE).svc,$(SERVICE).$(NAMESPACE).svc.cluster.local"
+            - name: PICCOLO_HTTP_BIND_HOST
+              value: "0.0.0.0"
+            - name: PICCOLO_LOG_FORMAT
+              value: "json"
+            - name: PICCOLO_REDIS_BIND_HOST
+              value: "0.0.0.0"
+            - name: PICCOLO_REDIS_UNIX_SOCKET
+              value: "/tmp/piccolo.sock"
+          ports:
+            - {name: http, containerPort: 8379}
+            - {name: redis, containerPort: 6379}
+            - {name: peer, containerPort: 19919}
+          # /livez also answers while the node loads its data, so no startup probe is needed.
+          livenessProbe:
+            httpGet: {path: /livez, port: http, scheme: HTTP}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+            terminationGracePeriodSeconds: 60
+          # With /readyz, one shard without a majority would take all pods out of the service.
+          readinessProbe:
+            httpGet: {path: /servez, port: http, scheme: HTTP}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 3
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    # Delays SIGTERM until the nodes that share a shard with this one are ready.
+                    is_ready() {
+                      # The other pod may have other TLS settings. This check sends no password.
+                      piccolo health -u "$1.$PEERS:6379" || piccolo health -u "$1.$PEERS:6380" --insecure
+                    }
+                    others_are_ready() {
+                      for node in $(echo "$shards" | tr -s ', ' '\n' | grep -x "$SERVICE-[0-9]*" | sort -u); do
+                        [ "$node" = "$PICCOLO_NODE_NAME" ] || is_ready "$node" || return 1
+                      done
+                    }
+                    has_quorum() {
+                      echo "$shards" | awk 'NF && $2 != "NONE"' | grep -q .
+                    }
+                    all_pods_are_stopping() {
+                      # The second lookup rules out a DNS failure.
+                      ! getent hosts "$SERVICE-ready.$NAMESPACE.svc" && getent hosts kubernetes.default.svc
+                    }
+                    # The kubelet would keep the output in memory.
+                    exec >/dev/null 2>&1
+                    # Gives the service time to stop sending new connections here.
+                    sleep 3
+                    # Five rounds without a reason to wait outlast an election.
+                    rounds=0
+                    while [ $rounds -lt 5 ] && [ ! -e /tmp/stop-now ]; do
+                      status=$(piccolo status -u "unix://$PICCOLO_REDIS_UNIX_SOCKET")
+                      shards=$(echo "$status" | sed '1,/^shard /d' | grep -w "$PICCOLO_NODE_NAME")
+                      if [ -n "$status" ] && others_are_ready; then break; fi
+                      if has_quorum && ! all_pods_are_stopping; then rounds=0; else rounds=$((rounds + 1)); fi
+                      sleep 2
+                    done
+          resources:
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 500m
+              memory: 1Gi
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - name: tmp
+          emptyDir: {sizeLimit: 10Gi}
   volumeClaimTemplates:
     - metadata:
         name: data

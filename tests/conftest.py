@@ -10,6 +10,8 @@ import pytest
 from support import disk, network
 from support.certificates import Authority
 from support.cluster import Cluster
+from support.machine import Machine, Unavailable
+from support.manifests import Engine
 from support.node import Node
 from support.redis_server import REFERENCE_SERVERS, RedisServer
 from support.releases import variable_of
@@ -82,6 +84,27 @@ def network_of():
     yield make
     for made in reversed(networks):
         made.close()
+
+
+@pytest.fixture
+def make_machine(tmp_path, network_of):
+    machines = []
+
+    def make(*arguments):
+        try:
+            machines.append(Machine(tmp_path / f"machine{len(machines)}", *arguments))
+        except Unavailable as reason:
+            pytest.skip(f"no overlay of the root file system: {reason}")
+        return machines[-1]
+
+    yield make
+    for machine in machines:
+        machine.close()
+
+
+@pytest.fixture
+def make_engine(tmp_path, network_of, make_machine):
+    return lambda containers: Engine(tmp_path, network_of(containers), make_machine)
 
 
 @pytest.fixture

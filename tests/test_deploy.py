@@ -1,6 +1,5 @@
-"""The packages and the container manifests, each run outside the checkout."""
+"""The packages, the image and the Compose file, each run outside the checkout."""
 
-import itertools
 import json
 import os
 import re
@@ -9,53 +8,21 @@ import shutil
 import signal
 import socket
 import subprocess
-import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 
 import pytest
 
-from support.machine import Machine, Unavailable
-from support.manifests import DEPLOY, PASSWORD, Compose, Engine, StatefulSet
+from support.manifests import DEPLOY, PASSWORD, Compose, assert_imports_from_a_pipe, call, eventually
 from support.node import ROOT, binary, free_port
-from support.resp import Closed, ReplyError
-from support.sizes import FULL
-from support.waiting import wait_until
-
-eventually = partial(wait_until, seconds=90, interval=0.1)
-
-
-def full_only(test):
-    test.__test__ = FULL
-    return test
+from support.resp import ReplyError
+from support.sizes import full_only
 
 
 def require(*programs):
     for program in programs:
         if not shutil.which(program):
             pytest.skip(f"{program} is not installed")
-
-
-@pytest.fixture
-def make_machine(tmp_path, network_of):
-    machines = []
-
-    def make(*arguments):
-        try:
-            machines.append(Machine(tmp_path / f"machine{len(machines)}", *arguments))
-        except Unavailable as reason:
-            pytest.skip(f"no overlay of the root file system: {reason}")
-        return machines[-1]
-
-    yield make
-    for machine in machines:
-        machine.close()
-
-
-@pytest.fixture
-def make_engine(tmp_path, network_of, make_machine):
-    return lambda containers: Engine(tmp_path, network_of(containers), make_machine)
 
 
 @pytest.fixture(scope="module")
@@ -196,35 +163,17 @@ def test_cargo_installs_it_from_git(tmp_path, make_node):
     assert node.start().client().incr("visits") == 1
 
 
-def call(container, *command):
-    """Repeats an idempotent command through elections."""
-
-    def attempt():
-        with container.connect() as client:
-            try:
-                return [client.call(*command)]
-            except ReplyError as error:
-                assert str(error).startswith(("TRYAGAIN", "CLUSTERDOWN", "UNCERTAIN")), error
-                return None
-
-    return eventually(attempt, f"{command[0]} succeeds")[0]
-
-
-def node_names(container):
-    return sorted(node["name"] for node in json.loads(container.exec("piccolo", "status", "--json").stdout)["nodes"])
-
-
 @full_only
 def test_the_image_serves_alone_and_needs_a_password_for_outside_clients(make_engine):
     engine = make_engine(2)
-    first = engine.create("5f1c", "piccolo", "data", "/data").start({})
+    first = engine.create("5f1c", "piccolo", "data:/data").start({})
     eventually(first.is_healthy, "the container is healthy")
     assert first.exec("id", "-un").stdout == "piccolo\n"
     assert increment(first.machine) == 1
     with socket.create_connection((first.address, 6379), 30) as outside:
         assert outside.recv(100).startswith(b"-DENIED")
     first.machine.stop()
-    second = engine.create("9b2e", "piccolo", "data", "/data").start({"PICCOLO_REDIS_PASSWORD": PASSWORD})
+    second = engine.create("9b2e", "piccolo", "data:/data").start({"PICCOLO_REDIS_PASSWORD": PASSWORD})
     eventually(second.is_healthy, "the new container is healthy")
     assert call(second, "GET", "visits") == b"1"
 
@@ -241,65 +190,9 @@ def test_compose_forms_a_cluster_that_survives_down_and_up(make_engine):
 
     containers = up()
     call(containers[0], "SET", "city", "Oslo")
-    assert node_names(containers[1]) == list(compose.services)
+    nodes = json.loads(containers[1].exec("piccolo", "status", "--json").stdout)["nodes"]
+    assert sorted(node["name"] for node in nodes) == list(compose.services)
+    assert_imports_from_a_pipe(containers[2])
     for container in containers:
         container.machine.stop()
     assert [call(container, "GET", "city") for container in up()] == [b"Oslo"] * 3
-
-
-@contextmanager
-def writes_to(pods):
-    """Adds numbers to a set through all pods in turn. Yields the acknowledged ones."""
-    acknowledged, done = set(), threading.Event()
-
-    def write():
-        for number in itertools.count():
-            if done.wait(0.01):
-                return
-            with suppress(OSError, Closed, ReplyError), pods[number % len(pods)].connect() as client:
-                client.call("SADD", "written", number)
-                acknowledged.add(b"%d" % number)
-
-    with ThreadPoolExecutor(1) as pool:
-        writer = pool.submit(write)
-        try:
-            yield acknowledged
-        finally:
-            done.set()
-        writer.result()
-
-
-@pytest.mark.parametrize("event", ["lost-volumes", "rolling-update"] if FULL else ["lost-volumes"])
-def test_kubernetes_replaces_every_pod_by_readiness_alone(make_engine, event):
-    engine = make_engine(6)
-    cluster = StatefulSet(engine)
-    is_live, is_ready = partial(cluster.passes, "livenessProbe"), partial(cluster.passes, "readinessProbe")
-    pods = [cluster.start(0), cluster.start(1)]
-    eventually(lambda: all(map(is_live, pods)), "two pods are live")
-    assert not any(map(is_ready, pods))
-    # So Kubernetes must start and resolve pods that are not ready.
-    assert cluster.spec["podManagementPolicy"] == "Parallel"
-    assert cluster.specs["Service", cluster.spec["serviceName"]]["publishNotReadyAddresses"]
-    pods.append(cluster.start(2))
-    eventually(lambda: all(map(is_ready, pods)), "all pods are ready")
-    values = {f"key{number}": os.urandom(1 << 20) for number in range(100 if FULL else 2)}
-    for key, value in values.items():
-        call(pods[0], "SET", key, value)
-
-    with writes_to(pods) as acknowledged:
-        eventually(lambda: acknowledged, "a write is acknowledged")
-        for ordinal in reversed(range(cluster.spec["replicas"])):
-            if event == "rolling-update":
-                cluster.delete(pods[ordinal])
-            else:
-                pods[ordinal].machine.process.kill()
-                pods[ordinal].machine.process.wait()
-                engine.delete_volume(f"data-piccolo-{ordinal}")
-            pods[ordinal] = cluster.start(ordinal)
-            eventually(partial(is_ready, pods[ordinal]), f"the new pod {ordinal} is ready", interval=0.01)
-
-    for pod in pods:
-        assert acknowledged <= set(call(pod, "SMEMBERS", "written"))
-        assert "not a configuration key" not in pod.machine.log_path.read_text()
-    assert all(call(pods[0], "GET", key) == value for key, value in values.items())
-    eventually(lambda: node_names(pods[0]) == ["piccolo-0", "piccolo-1", "piccolo-2"], "only the new pods are members")

@@ -3,3 +3,8 @@
 import os
 
 FULL = os.environ.get("PICCOLO_FULL") == "1"
+
+
+def full_only(test):
+    test.__test__ = FULL
+    return test

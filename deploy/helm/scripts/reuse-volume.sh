@@ -1,0 +1,6 @@
+# A removed node cannot rejoin, so a volume retained from a scale-down must start empty.
+if [ "${PICCOLO_NODE_NAME##*-}" -ge 3 ] && [ -d /data/node-19919 ] && find_members &&
+  ! echo "$members" | grep -q "^$PICCOLO_NODE_NAME "; then
+  echo "$PICCOLO_NODE_NAME is no longer a member; moving its data to /data/removed"
+  rm -rf /data/removed && mv /data/node-19919 /data/removed
+fi

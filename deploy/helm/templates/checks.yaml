@@ -1,0 +1,15 @@
+{{- /* The rules that values.schema.json cannot express with a clear message. */}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" (include "piccolo.name" .)) }}
+  {{- fail (printf "the name %s must start with a letter, and have no dot and at most 52 characters; choose another release name" (include "piccolo.name" .)) }}
+{{- end }}
+{{- if gt (int .Values.replicationFactor) (int .Values.replicas) }}
+  {{- fail (printf "replicationFactor is %v, but replicas is only %v" .Values.replicationFactor .Values.replicas) }}
+{{- end }}
+{{- if and (eq .Values.zones.spread "required") (has (len .Values.zones.names) (list 1 2)) }}
+  {{- fail "zones.spread=required needs at least three zones in zones.names" }}
+{{- end }}
+{{- range $key, $value := omit .Values.backup "url" "retentionHours" }}
+  {{- if and $value (not $.Values.backup.url) }}
+    {{- fail (printf "backup.%s has no effect without backup.url" $key) }}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,89 @@
+# The number of pods, 3 to 64. Lowering it removes the surplus nodes from the cluster first.
+replicas: 3
+# These two apply at bootstrap. Later, use `piccolo shard resize` and `piccolo replicas`.
+shards: 1
+replicationFactor: 3
+
+image:
+  repository: piccolo
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of secrets.
+  pullSecrets: []
+
+auth:
+  # An existing secret with the keys `password` and `cluster-secret`. Defaults to the StatefulSet's name.
+  secretName: ""
+
+tls:
+  # An existing secret with the keys `tls.crt`, `tls.key` and `ca.crt`. It enables TLS for clients (port 6380), peers and HTTP.
+  # The certificate must be valid for SERVICE.NAMESPACE.svc.
+  secretName: ""
+  # `optional` also accepts plaintext from peers and on port 6379. A running cluster must pass through it.
+  mode: required
+
+storage:
+  # Kubernetes does not allow changing these two in an existing StatefulSet.
+  size: 10Gi
+  className: ""
+  # The limit of /tmp, which `piccolo import` and `piccolo restore` use. A pod that exceeds it is evicted.
+  tmpSize: 10Gi
+
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+  # The memory guard derives the data limit from this.
+  limits: {memory: 1Gi}
+
+# `required` gives each pod its own machine. With `preferred`, the loss of one machine can take a quorum.
+antiAffinity: required
+zones:
+  # `required` leaves a pod pending unless the pods are spread evenly over at least three zones.
+  spread: preferred
+  # The zones that pods may run in. Empty means all.
+  names: []
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+# An existing service account, such as one with a role for the backup's bucket.
+serviceAccountName: ""
+
+# The longest time that a deleted pod keeps running because another node is down.
+terminationGracePeriodSeconds: 86400
+
+backup:
+  # s3://BUCKET/PREFIX enables the continuous backup.
+  url: ""
+  endpoint: ""
+  region: ""
+  retentionHours: 168
+  # An existing secret with the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
+  credentialsSecretName: ""
+  # An existing secret with the key `key`, which encrypts the archive.
+  keySecretName: ""
+
+serviceMonitor:
+  # Needs the Prometheus Operator.
+  enabled: false
+  interval: 15s
+  labels: {}
+  # An existing secret with the `username` and `password` of an ACL user with +info. Defaults to the password in `auth`.
+  secretName: ""
+
+networkPolicy:
+  # Closes the peer port to all but this release's pods. Egress is not restricted.
+  enabled: false
+  # The NetworkPolicy peers that may use the client and HTTP ports. The default is every pod in the namespace.
+  clients:
+    - podSelector: {}
+  # Further peers that may use the HTTP port, such as Prometheus.
+  monitoring: []
+
+# [IPv6] on an IPv6 cluster; [IPv4, IPv6] or [IPv6, IPv4] for dual stack. The first cannot be changed later.
+ipFamilies: [IPv4]
+clusterDomain: cluster.local
+
+# Further configuration keys by section, such as `settings: {maxmemory-policy: allkeys-lru}`.
+config:
+  log: {format: json}
