@@ -8,8 +8,6 @@ import { base64, decode, encode } from './text.js';
 /** Longer than the server's own limit. */
 const COMMAND_TIMEOUT_MS = 60_000;
 export const POLL_TIMEOUT_MS = 5000;
-/** Every cluster has at least this many. */
-export const DATABASES = 16;
 
 /** Emits `change` at login and logout. */
 export const session = new EventTarget();
@@ -43,15 +41,23 @@ export async function request(path, options, timeout) {
 }
 
 /**
- * Runs commands in order, and throws the first error among their replies.
+ * Runs commands in order, and returns errors among the replies.
  * @type {(commands: Command[], db?: number, timeout?: number) => Promise<Reply[]>}
  */
-export async function pipeline(commands, db = 0, timeout = COMMAND_TIMEOUT_MS) {
+export async function attempt(commands, db = 0, timeout = COMMAND_TIMEOUT_MS) {
   if (!commands.length) return [];
   const body = JSON.stringify(commands, (_, value) => (value instanceof Uint8Array ? { base64: base64(value) } : value));
   const headers = { 'upstash-response-format': 'resp2', ...(db ? { 'piccolo-database': String(db) } : {}) };
   const response = await request('pipeline', { method: 'POST', headers, body }, timeout);
-  const replies = parseReplies(new Uint8Array(await response.arrayBuffer()), commands.length);
+  return parseReplies(new Uint8Array(await response.arrayBuffer()), commands.length);
+}
+
+/**
+ * Like `attempt`, but throws the first error among the replies.
+ * @type {typeof attempt}
+ */
+export async function pipeline(commands, db, timeout) {
+  const replies = await attempt(commands, db, timeout);
   const error = replies.find((reply) => reply instanceof Error);
   if (error) throw error;
   return replies;
@@ -59,6 +65,18 @@ export async function pipeline(commands, db = 0, timeout = COMMAND_TIMEOUT_MS) {
 
 /** @type {(command: Command, db?: number, timeout?: number) => Promise<Reply>} */
 export const call = async (command, db, timeout) => (await pipeline([command], db, timeout))[0];
+
+/** @param {unknown} reply */
+export const isDenied = (reply) => reply instanceof Error && reply.message.startsWith('NOPERM');
+
+/** @type {(items: Reply[]) => Reply[][]} */
+export const pairs = (items) => items.flatMap((item, index) => (index % 2 ? [] : [[item, items[index + 1]]]));
+
+/**
+ * A map, which RESP2 sends as alternating names and values.
+ * @type {(items: Reply[]) => Record<string, Reply>}
+ */
+export const record = (items) => Object.fromEntries(pairs(items).map(([name, value]) => [decode(name), value]));
 
 /** @type {(bytes: Uint8Array, count: number) => Reply[]} */
 function parseReplies(bytes, count) {

@@ -3,6 +3,8 @@
 const strict = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
 const lenient = new TextDecoder();
 const encoder = new TextEncoder();
+/** Well within what browsers accept in one call. */
+const ARGUMENTS_MAX = 8192;
 /** @type {Record<string, string>} */
 const ESCAPES = { n: '\n', r: '\r', t: '\t', b: '\b', a: '\x07' };
 
@@ -10,20 +12,50 @@ const ESCAPES = { n: '\n', r: '\r', t: '\t', b: '\b', a: '\x07' };
 export const decode = (bytes) => lenient.decode(bytes);
 /** @param {string} text */
 export const encode = (text) => encoder.encode(text);
+
+/** @param {Uint8Array} bytes Each becomes one character, so the result can be compared and be the key of a Map. */
+export function toByteString(bytes) {
+  let text = '';
+  for (let at = 0; at < bytes.length; at += ARGUMENTS_MAX) {
+    text += Reflect.apply(String.fromCharCode, null, bytes.subarray(at, at + ARGUMENTS_MAX));
+  }
+  return text;
+}
+
+/** @param {string} text */
+export const fromByteString = (text) => new Uint8Array(text.length).map((_, index) => text.charCodeAt(index));
 /** @param {Uint8Array} bytes */
-export const base64 = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
+export const base64 = (bytes) => btoa(toByteString(bytes));
+
+/**
+ * Truncates without splitting a UTF-8 character, which would make text look binary.
+ * @type {(bytes: Uint8Array, most: number) => Uint8Array}
+ */
+export function truncate(bytes, most) {
+  let end = most;
+  while (end > most - 3 && bytes[end] >> 6 === 0b10) end--;
+  return bytes.subarray(0, end);
+}
+
+/**
+ * The text, if the bytes are valid UTF-8.
+ * @param {Uint8Array} bytes
+ */
+export function utf8(bytes) {
+  try {
+    return strict.decode(bytes);
+  } catch {
+    return null;
+  }
+}
 
 /**
  * The text, if a textarea would return exactly these bytes.
  * @param {Uint8Array} bytes
  */
 export function plain(bytes) {
-  try {
-    const text = strict.decode(bytes);
-    return /[^\P{Cc}\n\t]/u.test(text) ? null : text;
-  } catch {
-    return null;
-  }
+  const text = utf8(bytes);
+  return text === null || /[^\P{Cc}\n\t]/u.test(text) ? null : text;
 }
 
 /** @param {Uint8Array} bytes */
@@ -45,6 +77,15 @@ export function unescapeBytes(text) {
 export function show(bytes, most = 300) {
   const text = plain(bytes) ?? escapeBytes(bytes.subarray(0, most + 1));
   return text.length > most ? `${text.slice(0, most)}…` : text;
+}
+
+/**
+ * Shows a name that is empty, binary or has invisible characters in double quotes, as the console accepts it.
+ * @type {(bytes: Uint8Array, most?: number) => string}
+ */
+export function showName(bytes, most = 300) {
+  if (!/^$|^[" ]| $|[^\S ]|\p{Cf}/u.test(plain(bytes) ?? '')) return show(bytes, most);
+  return `"${escapeBytes(bytes.subarray(0, most))}${bytes.length > most ? '…' : ''}"`;
 }
 
 /**

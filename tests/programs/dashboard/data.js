@@ -1,18 +1,11 @@
 // Scenarios that view and edit data.
 const assert = require('node:assert/strict');
+const { HTML, enter, openKey, switchUser } = require('./key-steps');
 const { click, confirm, exact, go, logIn, password, row, see } = require('./harness');
-
-// Without spaces, so that it is also a valid client name.
-const HTML = '<img/src=x/onerror=alert(1)><i>&amp;';
 
 async function seeHtmlAsText(page, within) {
   await see(HTML, within);
   assert.equal(await page.locator('main img, main i').count(), 0);
-}
-
-async function openKey(page, name) {
-  await page.locator('.key-list').getByText(name, exact).click();
-  await page.getByRole('heading', { name, ...exact }).waitFor();
 }
 
 async function editStrings(page, redis) {
@@ -28,7 +21,7 @@ async function editStrings(page, redis) {
   await confirm('Save', { Seconds: '' });
   assert.equal(await redis.ttl(HTML), -1);
 
-  await openKey(page, 'binary\\xff');
+  await openKey(page, '"binary\\xff"');
   await page.getByLabel('Value').fill(`${await page.getByLabel('Value').inputValue()}\\xfe`);
   await click('Save');
   await see('Saved');
@@ -42,6 +35,7 @@ async function editStrings(page, redis) {
 }
 
 async function editCollections(page, redis) {
+  await page.getByTitle('a:*', exact).click();
   for (const [key, added, edited, read, expected] of [
     ['a:hash', { Field: 'f', Value: 'v' }, { Value: 'w' }, () => redis.hvals('a:hash'), ['w']],
     ['a:list', { Value: 'v' }, { Value: 'w' }, () => redis.lrange('a:list', 0, -1), ['w']],
@@ -104,4 +98,37 @@ async function data(page, redis) {
   await see('NOPERM', page.locator('.key'));
 }
 
-module.exports = { data };
+async function completion(page, redis) {
+  await enter('Console');
+  const input = page.getByLabel('Command');
+  const options = () => page.getByRole('option').locator('b').allTextContents();
+  const after = async (...keys) => {
+    for (const key of keys) await page.keyboard.press(key);
+    return input.inputValue();
+  };
+  await input.pressSequentially('xin');
+  await see('Inspects streams');
+  assert.equal(await after('Tab'), 'XINFO ');
+  assert.deepEqual(await options(), ['CONSUMERS', 'GROUPS', 'HELP', 'STREAM']);
+  assert.equal(await after('ArrowUp', 'Enter'), 'XINFO STREAM ');
+  await see('XINFO STREAM key [FULL [COUNT count]]');
+
+  for (const [line, expected] of [['set k', []], ['set "a b" k', []], ['set a "b c k', []], ['set a b k', ['KEEPTTL']]]) {
+    await input.fill(line);
+    assert.deepEqual(await options(), expected, line);
+  }
+  await input.fill('t a b');
+  assert.equal(await after('Home', 'm', 's', 'e', 'Tab'), 'MSET a b');
+  await see('MSET key value [key value ...]');
+
+  // "n" could become NX, but Enter runs what was typed.
+  await type(page, 'set a b n', 'syntax error');
+  assert.equal(await after('g', 'Escape', 'ArrowUp'), 'set a b n');
+  assert.equal(await after('ArrowDown'), '');
+
+  await switchUser(redis, 'Console', '+ping');
+  await see('Completion is off: NOPERM');
+  await type(page, 'PING', 'PONG');
+}
+
+module.exports = { completion, data };

@@ -4,16 +4,18 @@ import { call } from '../api.js';
 import { ask } from '../dialog.js';
 import { form, h, patch } from '../dom.js';
 import { decode, show, splitWords } from '../text.js';
+import { Completion } from './completion.js';
 
 const ENTRIES_MAX = 200;
 const ELEMENTS_MAX = 1000;
 const CHARACTERS_MAX = 100_000;
+const REPLY_CHARACTERS_MAX = 1_000_000;
 /** Commands whose reply is a report to print as it is. */
 const REPORTS = /^(info|lolwut|piccolo|client\s+(list|info)|(latency|memory)\s+doctor)\b/i;
 
 // These outlast a visit to another view.
 const output = h('div', { class: 'output', role: 'log' },
-  h('pre', 'hint', 'Type a Redis command, such as INFO keyspace. ↑ and ↓ recall earlier lines.'));
+  h('pre', 'hint', 'Type a Redis command, such as INFO keyspace. Tab completes; ↑ and ↓ recall earlier lines.'));
 /** @type {string[]} Newest first. */
 const history = [];
 let db = 0;
@@ -41,7 +43,8 @@ async function run(line) {
     const words = splitWords(line);
     const reply = await call(words, db);
     if (decode(words[0]).toLowerCase() === 'select') db = Number(decode(words[1]));
-    patch(result, REPORTS.test(line) && reply instanceof Uint8Array ? decode(reply) : render(reply));
+    const text = REPORTS.test(line) && reply instanceof Uint8Array ? decode(reply) : render(reply);
+    patch(result, text.slice(0, REPLY_CHARACTERS_MAX), text.length > REPLY_CHARACTERS_MAX && '\n(truncated)');
   } catch (error) {
     result.className = 'error';
     patch(result, render(error));
@@ -58,12 +61,15 @@ export function commandConsole() {
   let previous = Promise.resolve();
   /** @param {string} line */
   const enqueue = (line) => (previous = previous.then(() => run(line)).then(() => patch(prompt, `db${db}>`)));
+  const completion = new Completion(input);
   input.onkeydown = (event) => {
+    if (event.isComposing || completion.handle(event)) return;
     const step = { ArrowUp: 1, ArrowDown: -1 }[event.key];
     if (!step) return;
     event.preventDefault();
     recalled = Math.max(-1, Math.min(history.length - 1, recalled + step));
     input.value = history[recalled] ?? '';
+    completion.close();
   };
   function submit() {
     const line = input.value.trim();
@@ -71,7 +77,8 @@ export function commandConsole() {
     history.unshift(line);
     history.splice(ENTRIES_MAX);
     [input.value, recalled] = ['', -1];
-    if (/^flush(all|db)\b/i.test(line)) {
+    completion.close();
+    if (/^["']?flush(all|db)\b/i.test(line)) {
       const body = [h('p', '', 'This deletes the keys on every node and cannot be undone.')];
       ask({ title: `Run ${line}?`, body, verb: 'Run', danger: true }, () => enqueue(line));
     } else {
@@ -79,5 +86,5 @@ export function commandConsole() {
     }
   }
   queueMicrotask(() => input.focus());
-  return { element: h('section', 'console mono', output, form('row', submit, prompt, input)) };
+  return { element: h('section', 'console mono', output, completion.element, form('row', submit, prompt, input)) };
 }

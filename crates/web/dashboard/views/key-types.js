@@ -1,6 +1,9 @@
 // The commands that read and edit each type of value.
 
-import { decode, encode, show } from '../text.js';
+import { pairs } from '../api.js';
+import { decode, encode } from '../text.js';
+import { PAGE, byId, byOffset } from './pager.js';
+import { fieldsCell } from './value.js';
 
 /** @import { Command, Reply } from '../api.js' */
 /** @typedef {Uint8Array} Bytes */
@@ -18,11 +21,10 @@ import { decode, encode, show } from '../text.js';
  * @property {string[]} columns
  * @property {(key: Bytes, cursor: string) => Command} read The cursor starts and ends as "0".
  * @property {(reply: Reply, cursor: string) => [rows: Row[], next: string]} page
+ * @property {(row: Row) => Node} [cell] Draws the second column, if that is not a single value.
  * @property {(key: Bytes, row: Row) => Command} remove
  * @property {(key: Bytes, row: Row, value: Bytes) => Command} [edit] Changes the last column.
  */
-
-const PAGE = 100;
 
 // Indexes shift when other clients push or pop, so a list is changed only if the element is still in its place.
 const LIST_SET = `if redis.call('LINDEX', KEYS[1], ARGV[1]) ~= ARGV[2] then
@@ -31,13 +33,6 @@ end
 redis.call('LSET', KEYS[1], ARGV[1], ARGV[3])`;
 const LIST_REMOVE = `${LIST_SET} redis.call('LREM', KEYS[1], 1, ARGV[3])`;
 const tombstone = () => crypto.getRandomValues(new Uint8Array(16));
-
-/** @type {(items: Bytes[]) => Row[]} */
-const pairs = (items) => items.flatMap((item, index) => (index % 2 ? [] : [[item, items[index + 1]]]));
-/** @type {(rows: Row[], cursor: string) => [Row[], string]} */
-const byOffset = (rows, cursor) => [rows, rows.length < PAGE ? '0' : String(Number(cursor) + PAGE)];
-/** @type {(fields: Bytes[]) => Bytes} */
-const entryText = (fields) => encode(pairs(fields).map(([name, value]) => `${show(name)}: ${show(value)}`).join('\n'));
 
 /** @type {Record<string, KeyType>} */
 export const KEY_TYPES = {
@@ -62,7 +57,7 @@ export const KEY_TYPES = {
     add: (key, inputs) => ['RPUSH', key, ...inputs],
     elements: {
       columns: ['Index', 'Value'],
-      read: (key, cursor) => ['LRANGE', key, cursor, Number(cursor) + PAGE - 1],
+      read: (key, cursor) => ['LRANGE', key, cursor, Number(cursor) + PAGE],
       page: (/** @type {Bytes[]} */ items, cursor) =>
         byOffset(items.map((item, index) => [encode(String(Number(cursor) + index)), item]), cursor),
       edit: (key, row, value) => ['EVAL', LIST_SET, 1, key, ...row, value],
@@ -88,7 +83,7 @@ export const KEY_TYPES = {
     add: (key, [member, score]) => ['ZADD', key, score, member],
     elements: {
       columns: ['Member', 'Score'],
-      read: (key, cursor) => ['ZRANGE', key, cursor, Number(cursor) + PAGE - 1, 'WITHSCORES'],
+      read: (key, cursor) => ['ZRANGE', key, cursor, Number(cursor) + PAGE, 'WITHSCORES'],
       page: (items, cursor) => byOffset(pairs(items), cursor),
       edit: (key, [member], score) => ['ZADD', key, score, member],
       remove: (key, [member]) => ['ZREM', key, member],
@@ -101,11 +96,9 @@ export const KEY_TYPES = {
     add: (key, inputs) => ['XADD', key, '*', ...inputs],
     elements: {
       columns: ['ID', 'Fields'],
-      read: (key, cursor) => ['XREVRANGE', key, cursor === '0' ? '+' : `(${cursor}`, '-', 'COUNT', PAGE],
-      page: (/** @type {[Bytes, Bytes[]][]} */ entries) => [
-        entries.map(([id, fields]) => [id, entryText(fields)]),
-        entries.length < PAGE ? '0' : decode(entries[PAGE - 1][0]),
-      ],
+      read: (key, cursor) => ['XREVRANGE', key, cursor === '0' ? '+' : cursor, '-', 'COUNT', PAGE + 1],
+      page: (/** @type {[Bytes, Bytes[]][]} */ entries) => byId(entries.map((entry) => entry.flat())),
+      cell: ([, ...fields]) => fieldsCell(fields),
       remove: (key, [id]) => ['XDEL', key, id],
     },
   },

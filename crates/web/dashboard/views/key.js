@@ -1,60 +1,112 @@
 // One key: its value, its TTL, and their editing.
 
-import { call, pipeline } from '../api.js';
+import { call } from '../api.js';
 import { ask, bytesField } from '../dialog.js';
 import { badge, button, form, h, notice, patch, table } from '../dom.js';
 import { bytes, duration, plural } from '../format.js';
-import { show } from '../text.js';
+import { secondsLeft } from '../key-scan.js';
+import { fromByteString, showName, truncate } from '../text.js';
+import { consumerGroups } from './consumer-groups.js';
 import { KEY_TYPES } from './key-types.js';
+import { pager } from './pager.js';
+import { VALUE_BYTES_MAX, jsonView, valueCell } from './value.js';
 
 /** @import { Command } from '../api.js' */
+/** @import { Entry, KeyScan } from '../key-scan.js' */
 /** @import { Elements, KeyType, Row } from './key-types.js' */
-
-const STRING_BYTES_MAX = 256 * 1024;
 
 /** @type {(label: string, value?: Uint8Array) => ReturnType<typeof bytesField>} */
 export const elementField = (label, value) => bytesField(label, value, label === 'Value' ? 5 : 1);
 
 export class KeyPanel {
   element = h('section', 'card key');
+  #expiry = h('span');
+  // The tab and the page outlast a reload or an edit.
+  #tab = 0;
+  #cursors = ['0'];
+  /** @type {import('./consumer-groups.js').Selection} */
+  #selection = {};
 
   /**
-   * @param {Uint8Array} key
-   * @param {number} db
-   * @param {() => void} onGone Called when the key turns out not to exist.
+   * @param {Entry} entry
+   * @param {KeyScan} scan
+   * @param {() => void} onUpdate Called when the entry has been updated or removed.
    */
-  constructor(key, db, onGone) {
-    this.key = key;
-    this.db = db;
-    this.onGone = onGone;
+  constructor(entry, scan, onUpdate) {
+    this.entry = entry;
+    this.key = fromByteString(entry.id);
+    this.scan = scan;
+    this.db = scan.db;
+    this.onUpdate = onUpdate;
+    this.element.append(h('p', 'empty', 'Loading…'));
     this.#load();
+  }
+
+  /** Counts the TTL down. */
+  tick() {
+    const left = secondsLeft(this.entry);
+    if (left === undefined) patch(this.#expiry);
+    else if (left === Infinity) patch(this.#expiry, 'No expiry');
+    else patch(this.#expiry, left ? `Expires in ${duration(left)}` : 'TTL elapsed');
   }
 
   /** @param {string} [message] Shown once it is loaded. */
   async #load(message) {
-    const { key, db } = this;
+    const { key, db, entry } = this;
+    const title = h('h2', 'mono', showName(key));
+    const reload = button('Reload', () => this.#load(), 'small');
     try {
-      const [name, ttl] = await pipeline([['TYPE', key], ['TTL', key]], db);
+      const name = await call(['TYPE', key], db);
+      if (name !== entry.type) this.#cursors = ['0'];
+      await this.scan.update([entry]);
+      this.onUpdate();
       if (name === 'none') {
         this.element.replaceChildren(h('p', 'empty', 'The key no longer exists.'));
-        this.onGone();
         return;
       }
       const type = KEY_TYPES[name];
-      const length = Number(await call([type.length, key], db));
+      const length = await call([type.length, key], db).catch(() => null);
+      this.tick();
       this.element.replaceChildren(
-        h('header', '', h('h2', 'mono wrap', show(key)), h('div', 'row',
+        h('header', '', title, h('div', 'row',
           type.elements && button('Add', () => this.#add(type), 'small'),
-          button('Set TTL', () => this.#expire(ttl), 'small'),
-          button('Reload', () => this.#load(), 'small'),
+          button('Set TTL', () => this.#expire(), 'small'),
+          reload,
           button('Delete key', () => this.#remove('Delete', key, ['DEL', key]), 'small danger'))),
-        h('div', 'row facts', badge(name, `type ${name}`), h('span', '', plural(length, type.unit)),
-          h('span', '', ttl < 0 ? 'No expiry' : `Expires in ${duration(Number(ttl))}`),
-          message && badge(message, 'good')),
-        await (type.elements ? this.#elements(type.elements) : this.#string()));
+        h('div', 'row facts', badge(name, `type ${name}`),
+          length !== null && h('span', '', plural(Number(length), type.unit)),
+          entry.size !== undefined && h('span', '', `${bytes(entry.size)} in memory`),
+          this.#expiry, message && badge(message, 'good')),
+        await this.#value(type).catch(notice));
     } catch (error) {
-      this.element.replaceChildren(notice(error));
+      this.element.replaceChildren(h('header', '', title, reload), notice(error));
     }
+  }
+
+  /** @param {KeyType} type */
+  #value(type) {
+    const { elements } = type;
+    if (!elements) return this.#string();
+    if (type !== KEY_TYPES.stream) return this.#elements(elements);
+    return this.#tabs({
+      Messages: () => this.#elements(elements),
+      'Consumer groups': () => consumerGroups(this.key, this.db, this.#selection),
+    });
+  }
+
+  /** @param {Record<string, () => Promise<HTMLElement>>} tabs By title. */
+  async #tabs(tabs) {
+    const body = h('div');
+    const buttons = Object.keys(tabs).map((title, index) => button(title, () => open(index)));
+    /** @param {number} index */
+    const open = async (index) => {
+      this.#tab = index;
+      buttons.forEach((each, at) => (each.ariaPressed = String(at === index)));
+      const content = await Object.values(tabs)[index]().catch(notice);
+      if (this.#tab === index) body.replaceChildren(content);
+    };
+    await open(this.#tab);
+    return h('div', '', h('div', 'key-tabs', ...buttons), body);
   }
 
   /** @param {Command} command */
@@ -64,37 +116,34 @@ export class KeyPanel {
   }
 
   async #string() {
-    const value = await call(['GETRANGE', this.key, 0, STRING_BYTES_MAX], this.db);
-    const field = bytesField('Value', value, 16);
-    if (value.length > STRING_BYTES_MAX) {
+    const value = await call(['GETRANGE', this.key, 0, VALUE_BYTES_MAX], this.db);
+    const field = bytesField('Value', truncate(value, VALUE_BYTES_MAX), 16);
+    if (value.length > VALUE_BYTES_MAX) {
       field.input.readOnly = true;
-      const warning = notice(`Only the first ${bytes(STRING_BYTES_MAX)} are shown, so editing is off.`, 'warn');
+      const warning = notice(`Only the first ${bytes(VALUE_BYTES_MAX)} are shown, so editing is off.`, 'warn');
       return h('div', 'stack padded', field.element, warning);
     }
     const outcome = h('div');
     const save = () =>
       this.#change(['SET', this.key, field.read(), 'XX', 'KEEPTTL']).catch((error) => patch(outcome, notice(error)));
-    return form('stack padded', save, field.element, outcome, h('footer', '', h('button', 'primary', 'Save')));
+    const editor = form('stack padded', save, field.element, outcome, h('footer', '', h('button', 'primary', 'Save')));
+    // The editor holds the stored bytes. Formatted text is never written back.
+    const json = jsonView(value);
+    return json ? this.#tabs({ JSON: async () => json, 'Edit raw': async () => editor }) : editor;
   }
 
   /** @param {Elements} elements */
-  async #elements({ columns, read, page, edit, remove }) {
-    const list = h('div');
-    /** @type {[string, (row: Row) => string, string][]} */
-    const cells = columns.map((title, index) => [title, (row) => show(row[index]), 'mono wrap']);
+  #elements({ columns, read, page, cell, edit, remove }) {
+    /** @type {[string, (row: Row) => Node | string, string][]} */
+    const cells = columns.map((title, index) => [title, index && cell ? cell : (row) => valueCell(row[index]), 'mono wrap']);
     /** @param {Row} row */
     const actions = (row) => h('div', 'row end',
-      edit && button('Edit', () => this.#edit(columns[1], row, edit), 'link'),
+      edit && row[1].length <= VALUE_BYTES_MAX && button('Edit', () => this.#edit(columns[1], row, edit), 'link'),
       button('Remove', () => this.#remove('Remove', row[0], remove(this.key, row)), 'link danger'));
-    /** @type {(known: Row[], cursor: string) => Promise<void>} */
-    const extend = async (known, cursor) => {
-      const [found, next] = page(await call(read(this.key, cursor), this.db), cursor);
-      const rows = known.concat(found);
-      const more = () => extend(rows, next).catch((error) => patch(list, notice(error)));
-      patch(list, table(rows, 'No elements.', [...cells, ['', actions]]), next !== '0' && button('Load more', more, 'more'));
-    };
-    await extend([], '0');
-    return list;
+    return pager(
+      async (cursor) => page(await call(read(this.key, cursor), this.db), cursor),
+      (rows) => h('div', 'elements', table(rows, 'No elements.', [...cells, ['', actions]])),
+      this.#cursors);
   }
 
   /** @param {KeyType} type */
@@ -107,19 +156,19 @@ export class KeyPanel {
   /** @type {(label: string, row: Row, edit: Required<Elements>['edit']) => void} */
   #edit(label, row, edit) {
     const field = elementField(label, row[1]);
-    ask({ title: `Edit ${show(row[0], 60)}`, body: [field.element], verb: 'Save' },
+    ask({ title: `Edit ${showName(row[0], 60)}`, body: [field.element], verb: 'Save' },
       () => this.#change(edit(this.key, row, field.read())));
   }
 
   /** @type {(verb: string, name: Uint8Array, command: Command) => void} */
   #remove(verb, name, command) {
     const body = [h('p', '', 'This cannot be undone.')];
-    ask({ title: `${verb} ${show(name, 60)}?`, body, verb, danger: true }, () => this.#change(command));
+    ask({ title: `${verb} ${showName(name, 60)}?`, body, verb, danger: true }, () => this.#change(command));
   }
 
-  /** @param {bigint} ttl */
-  #expire(ttl) {
-    const seconds = h('input', { type: 'number', min: 1, value: ttl > 0 ? String(ttl) : '', placeholder: 'No expiry' });
+  #expire() {
+    const ttl = secondsLeft(this.entry);
+    const seconds = h('input', { type: 'number', min: 1, value: ttl && ttl < Infinity ? ttl : '', placeholder: 'No expiry' });
     ask({ title: 'Set TTL', body: [h('label', '', 'Seconds', seconds)], verb: 'Save' },
       () => this.#change(seconds.value ? ['EXPIRE', this.key, seconds.value] : ['PERSIST', this.key]));
   }

@@ -1,38 +1,43 @@
-// The key browser: an incremental SCAN beside the selected key.
+// The key browser: a search, its keys, and the selected key.
 
-import { DATABASES, call, pipeline } from '../api.js';
+import { attempt, call } from '../api.js';
 import { ask, bytesField } from '../dialog.js';
-import { badge, button, card, form, h, notice, patch, select } from '../dom.js';
-import { plural } from '../format.js';
-import { base64, decode, show } from '../text.js';
+import { button, form, h, select } from '../dom.js';
+import { KeyScan } from '../key-scan.js';
+import { decode, encode, fromByteString, toByteString, unescapeBytes } from '../text.js';
 import { KeyPanel, elementField } from './key.js';
+import { KeyList } from './key-list.js';
 import { KEY_TYPES } from './key-types.js';
 
-/** @typedef {{ key: Uint8Array, name: string, type: string }} Entry */
-/** @typedef {{ db: number, filter: string[], cursor: string, found: Map<string, Entry> }} Scan */
-
-const PAGE = 100;
-/** A rare pattern in a large keyspace pauses after this many calls. */
-const CALLS_MAX = 100;
+/** The range of the setting `databases`. */
+const [DATABASES_MIN, DATABASES_MAX] = [16, 256];
 /** @type {[string, string][]} */
 const TYPES = Object.keys(KEY_TYPES).map((name) => [name, name]);
+/** @type {[string, string][]} */
+const DELIMITERS = [...':/.|_-', ''].map((each) => [each, each ? `Group by ${each}` : 'Flat list']);
 
-/** @param {Scan} scan Advanced by about a page. */
-async function advance(scan) {
-  /** @type {Uint8Array[]} */
-  const found = [];
-  for (let calls = 1; calls <= CALLS_MAX && found.length < PAGE; calls++) {
-    const [cursor, page] = await call(['SCAN', scan.cursor, ...scan.filter, 'COUNT', PAGE * calls], scan.db);
-    scan.cursor = decode(cursor);
-    found.push(...page);
-    if (scan.cursor === '0') break;
+async function countDatabases() {
+  const [setting] = await attempt([['CONFIG', 'GET', 'databases']]);
+  if (Array.isArray(setting)) return Number(decode(setting[1]));
+  // Without that permission, a binary search with SELECT. One probe suffices for the default.
+  let [least, most] = [DATABASES_MIN, DATABASES_MAX];
+  for (let probe = least; least < most; probe = (least + most) >> 1) {
+    const [reply] = await attempt([['SELECT', probe]]);
+    if (reply === 'OK') least = probe + 1;
+    else most = probe;
   }
-  // SCAN also lists keys that the user may not read; opening one shows the error.
-  const types = await pipeline(found.map((key) => ['TYPE', key]), scan.db).catch(() => []);
-  found.forEach((key, index) => scan.found.set(base64(key), { key, name: show(key), type: types[index] ?? 'key' }));
+  return least;
 }
 
-/** @type {(db: number, onCreated: (entry: Entry) => void) => void} */
+/** @param {string} search A glob pattern, or else a part of a name. In double quotes it is never a pattern, and takes escapes. */
+function patternOf(search) {
+  const quoted = /^"(.+)"$/s.exec(search);
+  if (!quoted && /[*?[]/.test(search)) return search;
+  const part = toByteString(quoted ? unescapeBytes(quoted[1]) : encode(search));
+  return fromByteString(`*${part.replace(/[*?[\\]/g, '\\$&')}*`);
+}
+
+/** @type {(db: number, onCreated: (key: Uint8Array) => void) => void} */
 function create(db, onCreated) {
   const [name, type, inputs] = [bytesField('Name'), select('Type', TYPES), h('div', 'stack')];
   /** @type {ReturnType<typeof bytesField>[]} */
@@ -47,61 +52,60 @@ function create(db, onCreated) {
     const key = name.read();
     if (await call(['EXISTS', key], db)) throw new Error('A key of this name exists.');
     await call(KEY_TYPES[type.value].add(key, fields.map((field) => field.read())), db);
-    onCreated({ key, name: show(key), type: type.value });
+    onCreated(key);
   });
 }
 
 /** @returns {import('../dom.js').View} */
 export function keys() {
-  const db = select('Database', Array.from({ length: DATABASES }, (_, number) => [String(number), `db${number}`]));
-  // A user who may not read settings gets only those.
-  call(['CONFIG', 'GET', 'databases']).then(([, count]) => {
-    while (db.length < Number(show(count))) db.append(h('option', { value: String(db.length) }, `db${db.length}`));
+  const db = select('Database', Array.from({ length: DATABASES_MIN }, (_, number) => [String(number), `db${number}`]));
+  // If the node does not respond, the scan reports that.
+  countDatabases().then((count) => {
+    while (db.length < count) db.append(h('option', { value: String(db.length) }, `db${db.length}`));
   }, () => undefined);
   const type = select('Type filter', [['', 'All types'], ...TYPES]);
   const pattern = h('input', { type: 'search', class: 'grow', placeholder: 'Text, or a pattern such as user:*' });
   pattern.ariaLabel = 'Pattern';
-  const [list, detail] = [h('div'), h('div')];
-  /** @type {Scan} */
-  let scan;
-  /** @type {Entry | undefined} */
-  let selected;
+  const delimiter = select('Grouping', DELIMITERS);
+  const [browser, detail] = [h('div', 'browser'), h('div', 'key-detail')];
+  /** @type {KeyList} */
+  let list;
+  /** @type {KeyPanel | undefined} */
+  let panel;
 
-  function draw() {
-    const entries = [...scan.found.values()].sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
-    const rows = entries.map((entry) => {
-      const label = h('span', 'row', badge(entry.type, `type ${entry.type}`), h('span', 'mono', entry.name));
-      return button(label, () => open(entry), entry === selected ? 'selected' : '');
-    });
-    const hasMore = scan.cursor !== '0';
-    patch(list, card(plural(rows.length, 'key'), hasMore && 'so far',
-      h('div', 'key-list', ...rows, !rows.length && h('p', 'empty', 'No keys found.')),
-      hasMore && button('Scan more', more, 'more')));
-  }
-
-  /** @param {Entry} entry */
+  /** @param {import('../key-scan.js').Entry} entry */
   function open(entry) {
-    const [{ found }, id] = [scan, base64(entry.key)];
-    selected = entry;
-    found.set(id, entry);
-    detail.replaceChildren(new KeyPanel(entry.key, scan.db, () => found.delete(id) && draw()).element);
-    draw();
+    list.tree.selected = entry;
+    list.tree.draw();
+    panel = new KeyPanel(entry, list.scan, () => list.draw());
+    const back = button('← All keys', () => {
+      browser.classList.remove('opened');
+      list.tree.focus();
+    }, 'link back');
+    detail.replaceChildren(back, panel.element);
+    browser.classList.add('opened');
+    // On a wide screen the button is hidden, and the tree keeps the focus.
+    back.focus();
   }
-
-  const more = () => advance(scan).then(draw, (error) => patch(list, notice(error)));
 
   function search() {
-    const match = /[*?[]/.test(pattern.value) ? pattern.value : `*${pattern.value.replaceAll('\\', '\\\\')}*`;
-    const filter = ['MATCH', match, ...(type.value ? ['TYPE', type.value] : [])];
-    scan = { db: Number(db.value), filter, cursor: '0', found: new Map() };
-    patch(list, h('section', 'card', h('p', 'empty', 'Scanning…')));
+    const filter = [...(pattern.value ? ['MATCH', patternOf(pattern.value)] : []), ...(type.value ? ['TYPE', type.value] : [])];
+    list = new KeyList(new KeyScan(Number(db.value), filter), delimiter, open);
+    panel = undefined;
     detail.replaceChildren(h('section', 'card', h('p', 'empty', 'Select a key to view or edit it.')));
-    more();
+    browser.classList.remove('opened');
+    browser.replaceChildren(list.element, detail);
+  }
+
+  async function refresh() {
+    await list.tick();
+    panel?.tick();
   }
 
   db.onchange = type.onchange = search;
+  delimiter.onchange = () => list.draw();
   search();
-  const add = button('New key', () => create(scan.db, open), 'primary');
+  const add = button('New key', () => create(list.scan.db, (key) => open(list.scan.entryOf(key))), 'primary');
   const toolbar = form('row toolbar', search, db, type, pattern, h('button', '', 'Search'), add);
-  return { element: h('div', 'stack', toolbar, h('div', 'browser', list, detail)) };
+  return { element: h('div', 'stack', toolbar, browser), refresh };
 }
