@@ -350,7 +350,10 @@ impl Session {
         let is_large = bytes >= HELD_BYTES;
         // Local reads would have waited for the client. These have been read, so only one that exceeds the limit alone is dropped.
         let limit = (!self.replies.are_kept).then(|| self.shared.output_limit_bytes());
-        let mut unreserved = if is_large { bytes + FLUSH_BYTES } else { 0 };
+        // A buffer that doubles as it fills would need three times their size.
+        if is_large && limit.is_none_or(|limit| bytes <= limit) {
+            output.reserve_exact(bytes + FLUSH_BYTES);
+        }
         let rest = self.state.complete(batch).for_each(&server.pool, |reply| {
             let Some(reply) = reply else {
                 return self.replies.close_over_limit();
@@ -376,8 +379,6 @@ impl Session {
                 left_out -= 1;
             } else if is_large && !is_closing && !reply.is_error() {
                 if self.replies.admit(output.len() + reply.size_bytes()) {
-                    // A buffer that doubles as it fills would need three times their size.
-                    output.reserve_exact(std::mem::take(&mut unreserved));
                     render_freeing(
                         std::mem::replace(reply, Reply::Null),
                         self.replies.protocol,
