@@ -93,6 +93,11 @@ pub enum HostAddrError {
     /// Nothing stands before the colon.
     #[error("{0:?} has no host: expected \"host:port\", such as \"127.0.0.1:19919\"")]
     NoHost(String),
+    /// A list in one string.
+    #[error(
+        "{0:?} holds several addresses: expected one \"host:port\"; a list is written [\"a:19919\", \"b:19919\"]"
+    )]
+    Several(String),
     /// Several colons and no brackets.
     #[error("{0:?} is ambiguous: put an IPv6 address in brackets, as in \"[::1]:19919\"")]
     BareIpv6(String),
@@ -114,6 +119,9 @@ impl FromStr for HostAddr {
     type Err = HostAddrError;
 
     fn from_str(text: &str) -> Result<Self, HostAddrError> {
+        if text.matches(':').count() > 1 && text.contains([' ', ',', ';', '\t', '\n']) {
+            return Err(HostAddrError::Several(text.into()));
+        }
         if let Some(rest) = text.strip_prefix('[') {
             let (ip, port) = rest
                 .split_once(']')

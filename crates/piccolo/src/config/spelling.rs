@@ -78,19 +78,27 @@ fn word(text: &str) -> Value {
 }
 
 fn list(value: &Value) -> Option<Vec<Value>> {
-    match value {
-        Value::Array(items) => Some(items.clone()),
-        Value::String(text) => Some(match text.trim().parse() {
+    let items = match value {
+        Value::Array(items) => items.clone(),
+        Value::String(text) => match text.trim().parse() {
             Ok(Value::Array(items)) => items,
-            _ => text
-                .split(',')
-                .map(str::trim)
-                .filter(|item| !item.is_empty())
-                .map(Value::from)
-                .collect(),
-        }),
-        _ => None,
-    }
+            _ => return Some(split(text)),
+        },
+        _ => return None,
+    };
+    let parts = |item: Value| match item.as_str() {
+        Some(text) if text.contains(',') => split(text),
+        _ => vec![item],
+    };
+    Some(items.into_iter().flat_map(parts).collect())
+}
+
+fn split(text: &str) -> Vec<Value> {
+    let items = text.split(',').map(str::trim);
+    items
+        .filter(|item| !item.is_empty())
+        .map(Value::from)
+        .collect()
 }
 
 fn with_port(address: Value, port: u16) -> Value {

@@ -227,6 +227,10 @@ fn a_wrong_option_is_told_as_it_was_given() {
             "--set discovery.hosts=[1: discovery.hosts: ",
         ),
         (
+            "discovery.hosts=a:1 b:2",
+            "--set discovery.hosts=a:1 b:2: discovery.hosts: \"a:1 b:2\" holds several addresses",
+        ),
+        (
             "discovery.hosts=1",
             "--set discovery.hosts=1: discovery.hosts: invalid type: integer",
         ),
@@ -304,6 +308,10 @@ fn alternative_spellings_equal_the_canonical_ones() {
         (
             "discovery.hosts = 'a, b:7,::1,'",
             "discovery.hosts = ['a:19919', 'b:7', '[::1]:19919']",
+        ),
+        (
+            "discovery.hosts = ['a:1, b:2', 'c']",
+            "discovery.hosts = ['a:1', 'b:2', 'c:19919']",
         ),
         (
             "discovery = {hosts = ['a'], bind_port = 9}",
