@@ -2,13 +2,14 @@
 
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
 
 import pytest
 
-from support.node import binary, environment, free_port, options, run
+from support.node import ROOT, binary, environment, free_port, options, run
 from support.waiting import wait_until
 
 
@@ -24,6 +25,16 @@ def write(folder, text, name="config.toml"):
     path = folder / name
     path.write_text(text)
     return path
+
+
+def test_the_version_is_the_same_everywhere(node):
+    version = run("--version", cwd=node.folder).stdout.split()[1]
+    status = json.loads(node.connect().call("PICCOLO", "STATUS"))
+    assert node.info()["piccolo_version"] == status["nodes"][0]["version"] == version
+    assert re.search(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[1] == version
+    assert f"| {version} | {status['cluster']['format']} |" in (ROOT / "docs/upgrading.md").read_text()
+    deployed = " ".join(it.read_text() for it in (ROOT / "deploy").rglob("*") if it.is_file())
+    assert set(re.findall(r'(?:piccolo:|appVersion: "?)(\d+\.\d+\.\d+)', deployed)) == {version}
 
 
 def test_version_and_help(tmp_path):
