@@ -71,7 +71,7 @@ const SIGNALS: Form = Form::Words(&["default", "save", "nosave", "now", "force"]
 const LOG: &str = "Piccolo uses its own write-ahead log, to which this does not apply";
 const TABLES: &str = "hash tables resize incrementally and need no tuning";
 const LARGE: &str = "large values are always freed on a background thread";
-const ALLOCATOR: &str = "the allocator, mimalloc, does this automatically";
+const ALLOCATOR: &str = "there is no active defragmentation, and the allocator is mimalloc";
 const REPLICAS: &str = "replication uses Raft; see the `cluster` section of the configuration";
 const SLOTS: &str = "clients see the cluster as one standalone Redis";
 const PROCESS: &str = "left to the service manager or operator";
@@ -119,7 +119,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("auto-aof-rewrite-min-size", "67108864", SIZE).idle(LOG),
     setting("auto-aof-rewrite-percentage", "100", SMALL).idle(LOG),
     setting("busy-reply-threshold", "5000", COUNT).formerly("lua-time-limit")
-        .says("Milliseconds after which a [long script](scripts.md#long-scripts) can be killed, and other clients of its shard get `BUSY`. With 0, and in an upgraded cluster until it is set, they wait."),
+        .says("Milliseconds after which a [long script](scripts.md#long-scripts) can be killed, and other clients of its shard get `BUSY`. With 0, they wait."),
     setting("client-output-buffer-limit", "", Form::OutputLimits)
         .says("[Limits on the unread output](limits.md#output-buffers) of each client. Overrides `redis.output_buffer_limit` and `redis.pubsub_buffer_limit`."),
     setting("cluster-allow-pubsubshard-when-down", "yes", Form::YesNo).idle(SLOTS),
@@ -141,7 +141,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("crash-log-enabled", "yes", Form::YesNo).idle(PROCESS),
     setting("crash-memcheck-enabled", "yes", Form::YesNo).idle(PROCESS),
     setting("databases", "16", Form::Number(16, 256))
-        .says("The number of databases, from 16 to 256. It can only be raised, and only once the cluster uses format 3."),
+        .says("The number of databases, from 16 to 256. It can only be raised."),
     setting("dynamic-hz", "yes", Form::YesNo).idle(EXPIRY),
     setting("hash-max-listpack-entries", "512", COUNT).formerly("hash-max-ziplist-entries")
         .says("Maximum number of fields in a packed hash."),
