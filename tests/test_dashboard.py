@@ -1,11 +1,14 @@
-"""The dashboard in headless Chromium. tests/programs/dashboard.js has the scenarios."""
+"""The dashboard in headless Chromium. tests/programs/dashboard/ has the scenarios."""
 
 import json
 import subprocess
+import time
 
 import pytest
 
-from support.node import ROOT, environment
+from support import importing
+from support.node import ROOT, binary, environment
+from support.sizes import full_only
 from support.web import url
 
 PASSWORD = "sécret"
@@ -15,13 +18,15 @@ PASSWORD = "sécret"
 def browse(tool):
     env = environment(NODE_PATH=tool("PICCOLO_NODE_MODULES"), PICCOLO_CHROMIUM=tool("PICCOLO_CHROMIUM"))
 
-    def run(scenario, nodes):
+    def run(scenario, nodes, **facts):
         described = [
             {"name": node.info()["node_name"], "url": url(node), "port": node.redis_address[1], "pid": node.process.pid}
             for node in nodes
         ]
         program = ["node", ROOT / "tests/programs/dashboard.js", scenario, PASSWORD, json.dumps(described)]
-        subprocess.run(program, env=env, stdin=subprocess.DEVNULL, check=True, timeout=220)
+        subprocess.run(
+            program, env=env | {"FACTS": json.dumps(facts)}, stdin=subprocess.DEVNULL, check=True, timeout=220
+        )
 
     return run
 
@@ -42,3 +47,37 @@ def test_an_operator_sees_a_resize_suggested_waiting_and_done(browse, make_clust
     cluster = make_cluster(2, redis__password=PASSWORD, cluster__replicas=1).start()
     leader = cluster.leader()
     browse("resize", [leader, *cluster.others(leader)])
+
+
+def test_the_first_screen_names_a_node_that_died_earlier_and_its_shards(browse, make_cluster):
+    cluster = make_cluster(4, redis__password=PASSWORD, cluster__shards=4).start().wait_until_balanced()
+    with cluster.nodes[0].connect() as connection:
+        connection.call("MSET", *(word for number in range(1234) for word in (number, "value")))
+    shards = [it["shard"] for it in cluster.status()["shards"] if any(voter["name"] == "n4" for voter in it["voters"])]
+    killed = time.time()
+    cluster.named("n4").kill()
+    cluster.wait_until_led()
+    browse("outage", cluster.running(), shards=shards, killed=1000 * killed, noticed=1000 * time.time())
+
+
+def test_charts_combine_the_nodes_and_a_denied_part_leaves_the_rest(browse, make_node):
+    browse("charts", [make_node(redis__password=PASSWORD).start()])
+
+
+@full_only
+def test_an_operator_kills_scripts_and_groups_a_spanning_prefix(browse, make_node):
+    browse("remedies", [make_node(redis__password=PASSWORD, cluster__shards=2).start()])
+
+
+def test_an_operator_sees_an_import_and_restores_with_the_displayed_command(browse, make_node, make_redis, tmp_path):
+    node = make_node(redis__password=PASSWORD, backup__url=f"file://{tmp_path}/archive").start()
+    source = make_redis("--bind", "127.0.0.1", "--repl-diskless-sync-delay", "0")
+    source.client().set("imported", "value")
+    follower = importing.Follower(tmp_path / "follower.log", importing.url(source), [node], "--password", PASSWORD)
+    try:
+        follower.wait_for("caught up")
+        browse(
+            "backups", [node], importer=follower.process.pid, binary=str(binary()), archive=str(tmp_path / "archive")
+        )
+    finally:
+        follower.kill()

@@ -2,8 +2,13 @@
 
 /** @typedef {Node | string | false | null | undefined} Child */
 /** @typedef {Record<string, string | number | boolean>} Attributes */
-/** @typedef {'good' | 'warn' | 'bad'} Tone */
-/** @typedef {{ element: HTMLElement, refresh?: () => void | Promise<void> }} View */
+/** @typedef {'good' | 'warn' | 'bad' | 'info'} Tone */
+/**
+ * The frame polls the sources, and calls `draw` after each result. It greys the page out while the first source fails.
+ * A page that loads its own data has `refresh` instead, which is called every second.
+ * @typedef {{ element: HTMLElement, sources?: import('./source.js').Source<unknown>[], draw?: () => void,
+ *   refresh?: () => Promise<void> }} View
+ */
 
 /**
  * @template {Element} E
@@ -90,7 +95,7 @@ export function notice(problem, tone = 'bad') {
   return h('p', { class: `notice ${tone}`, role: 'alert' }, String(problem instanceof Error ? problem.message : problem));
 }
 
-/** @type {(title: string, aside: Child, ...children: Child[]) => HTMLElement} */
+/** @type {(title: Child, aside: Child, ...children: Child[]) => HTMLElement} */
 export function card(title, aside, ...children) {
   return h('section', 'card', h('header', '', h('h2', '', title), h('div', 'aside', aside)), ...children);
 }
@@ -104,6 +109,13 @@ export function card(title, aside, ...children) {
 export function table(rows, empty, columns) {
   if (!rows.length) return h('p', 'empty', empty);
   const head = h('tr', '', ...columns.map(([title, , kind]) => h('th', kind, title)));
-  const body = rows.map((row) => h('tr', '', ...columns.map(([, cell, kind]) => h('td', kind, cell(row)))));
+  const body = rows.map((row) => h('tr', '', ...columns.map(([title, cell, kind]) =>
+    h('td', { class: kind ?? false, 'data-title': title }, cell(row)))));
   return h('div', 'scroll', h('table', '', h('thead', '', head), h('tbody', '', ...body)));
 }
+
+/**
+ * A table whose rows become blocks on a narrow screen. A column of the kind `action` is always in view.
+ * @type {typeof table}
+ */
+export const wideTable = (rows, empty, columns) => h('div', 'wide', table(rows, empty, columns));

@@ -1,4 +1,4 @@
-// Numbers for people. An unknown value is a dash.
+// Values as text for people. An unknown value is a dash.
 
 /** @typedef {(value: number | null | undefined) => string} Format */
 
@@ -18,6 +18,12 @@ export const latency = orDash((seconds) => scaled(seconds * 1e6, 1000, [' µs', 
 export const percent = orDash((value) => `${Number(value.toPrecision(3))} %`);
 export const clock = orDash((millis) => new Date(millis).toLocaleTimeString('en-GB'));
 
+/** The date is left out if it is today. */
+export const dateTime = orDash((millis) => {
+  const [day, today] = [new Date(millis), new Date()].map((date) => date.toLocaleDateString('en-GB', { dateStyle: 'medium' }));
+  return day === today ? clock(millis) : `${day}, ${clock(millis)}`;
+});
+
 export const duration = orDash((seconds) => {
   const parts = [seconds / 86400, (seconds / 3600) % 24, (seconds / 60) % 60, seconds % 60].map(Math.floor);
   const first = parts.findIndex((part, index) => part > 0 || index === 3);
@@ -26,3 +32,21 @@ export const duration = orDash((seconds) => {
 
 /** @type {(count: number, noun: string) => string} */
 export const plural = (count, noun) => `${integer(count)} ${noun}${count === 1 ? '' : 's'}`;
+
+/** @param {string} text A message of the server. */
+export const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1).replace(/\.$/, '')}.`;
+
+/** @param {{ shard: number }[]} shards In ascending order. The result is like "shards 0–3, 7". */
+export function shardList(shards) {
+  /** @type {number[][]} */
+  const runs = [];
+  for (const { shard } of shards) {
+    if (runs.at(-1)?.at(-1) === shard - 1) runs[runs.length - 1].push(shard);
+    else runs.push([shard]);
+  }
+  const ranges = runs.map((run) => (run.length > 2 ? `${run[0]}–${run.at(-1)}` : run.join(', ')));
+  return `shard${shards.length === 1 ? '' : 's'} ${ranges.join(', ')}`;
+}
+
+/** @param {string[]} words Quoted for a POSIX shell. */
+export const shellWords = (words) => words.map((word) => (/^[\w:/.-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`)).join(' ');

@@ -1,11 +1,16 @@
 // The frame around the views: login, navigation, and the refresh loop.
 
-import { currentUser, logOut, session } from './api.js';
-import { STATES, pollStatus } from './cluster.js';
+import { currentUser, isDenied, logOut, session } from './api.js';
+import { STATES, ownNode, status } from './cluster.js';
 import { badge, button, h, notice, patch } from './dom.js';
+import { dateTime } from './format.js';
 import { icon } from './icons.js';
+import { Source } from './source.js';
+import { backups } from './views/backups.js';
 import { clients } from './views/clients.js';
 import { commandConsole } from './views/console.js';
+import { events } from './views/events.js';
+import { families } from './views/families.js';
 import { keys } from './views/keys.js';
 import { brand, login } from './views/login.js';
 import { metrics } from './views/metrics.js';
@@ -15,61 +20,61 @@ import { slowlog } from './views/slowlog.js';
 
 /** @import { View } from './dom.js' */
 
-const REFRESH_MS = 1000;
+/** How often sources are checked for being due. */
+const TICK_MS = 200;
 
 /** @type {{ id: import('./icons.js').IconName, title: string, group?: string, open: () => View }[]} */
 const PAGES = [
   { id: 'overview', title: 'Overview', open: overview, group: 'Cluster' },
   { id: 'shards', title: 'Shards', open: shards },
+  { id: 'metrics', title: 'Metrics', open: metrics },
+  { id: 'events', title: 'Events', open: events },
+  { id: 'clients', title: 'Clients', open: clients },
   { id: 'keys', title: 'Keys', open: keys, group: 'Data' },
   { id: 'console', title: 'Console', open: commandConsole },
-  { id: 'metrics', title: 'Metrics', open: metrics, group: 'This node' },
-  { id: 'slowlog', title: 'Slow log', open: slowlog },
-  { id: 'clients', title: 'Clients', open: clients },
+  { id: 'families', title: 'Families', open: families },
+  { id: 'backups', title: 'Backups', open: backups },
+  { id: 'slowlog', title: 'Slow log', open: slowlog, group: 'This node' },
 ];
 
 const navigation = h('nav');
 const title = h('h1');
 const summary = h('div', 'summary');
-const problem = h('div');
+const failures = h('div', 'stack');
 const content = h('div');
 /** @type {View} */
 let view;
-/** Polling on would fill the ACL log. */
-let isStatusDenied = false;
 
-async function refreshSummary() {
-  const status = await pollStatus();
-  if (status instanceof Error) {
-    isStatusDenied = status.message.startsWith('NOPERM');
-    patch(summary, !isStatusDenied && badge('Unavailable', 'dot bad'));
-    return;
-  }
-  const [label, tone] = STATES[status.cluster.state];
-  const own = status.nodes.find((node) => node.id === status.node);
+function drawSummary() {
+  if (status.error || !status.value) return patch(summary, !isDenied(status.error) && badge('Unavailable', 'dot bad'));
+  const { id, state } = status.value.cluster;
+  const [label, tone] = STATES[state];
   patch(summary,
-    h('span', '', 'Cluster ', h('b', '', status.cluster.id?.slice(0, 8) ?? 'none')),
-    h('span', '', 'Connected to ', h('b', '', own?.name)),
+    h('span', '', 'Cluster ', h('b', '', id?.slice(0, 8) ?? 'none')),
+    h('span', '', 'Connected to ', h('b', '', ownNode()?.name)),
     badge(label, `dot ${tone}`));
 }
 
-/** @param {View} shown Refreshed until another view opens. */
-async function keepFresh(shown) {
-  if (shown !== view) return;
-  let failure;
-  if (!document.hidden) {
-    try {
-      if (!isStatusDenied) await refreshSummary();
-      await shown.refresh?.();
-    } catch (error) {
-      failure = error;
-    }
-    if (shown !== view) return;
-    patch(problem, failure ? notice(failure) : null);
-    shown.element.classList.toggle('stale', Boolean(failure));
-  }
-  const isDenied = failure instanceof Error && failure.message.startsWith('NOPERM');
-  if (!isDenied) setTimeout(keepFresh, REFRESH_MS, shown);
+function drawView() {
+  const sources = view.sources ?? [];
+  const messages = new Set(sources.flatMap(({ error }) => error?.message ?? []));
+  patch(failures, ...[...messages].map((message) => {
+    const failed = sources.filter(({ error }) => error?.message === message);
+    const names = new Intl.ListFormat('en-GB').format(failed.map(({ name }) => name));
+    const age = failed[0].value ? ` (last updated at ${dateTime(failed[0].updatedAt)})` : '';
+    return notice(`Cannot load ${names}${age}: ${message}`, isDenied(failed[0].error) ? 'info' : 'bad');
+  }));
+  view.element.classList.toggle('stale', Boolean(sources[0]?.error && sources[0].value));
+  view.draw?.();
+}
+
+function poll() {
+  if (document.hidden) return;
+  new Set([status, ...(view.sources ?? [])]).forEach(async (source) => {
+    if (!(await source.poll())) return;
+    if (source === status) drawSummary();
+    if (view.sources?.includes(source)) drawView();
+  });
 }
 
 function navigate() {
@@ -79,11 +84,12 @@ function navigate() {
     h('a', { href: `#${each.id}`, 'aria-current': each === page && 'page' }, icon(each.id), each.title),
   ]));
   patch(title, page.title);
-  patch(problem);
   document.title = `${page.title} · Piccolo`;
   view = page.open();
+  if (view.refresh) view.sources = [new Source('this page', view.refresh)];
   content.replaceChildren(view.element);
-  keepFresh(view);
+  poll();
+  drawView();
 }
 
 // A reload leaves nothing of the previous user in memory.
@@ -92,9 +98,11 @@ if (currentUser()) {
   const account = h('footer', '', h('span', '', currentUser()), button('Log out', logOut, 'link'));
   document.body.replaceChildren(h('div', 'frame',
     h('aside', '', brand(), navigation, account),
-    h('div', '', h('header', 'top', title, summary), h('main', 'stack', problem, content))));
+    h('div', '', h('header', 'top', title, summary), h('main', 'stack', failures, content))));
   addEventListener('hashchange', navigate);
+  addEventListener('resize', drawView);
   navigate();
+  setInterval(poll, TICK_MS);
 } else {
   document.body.replaceChildren(login());
 }

@@ -1,8 +1,8 @@
-import { POLL_TIMEOUT_MS, call } from '../api.js';
+import { call } from '../api.js';
 import { ask } from '../dialog.js';
-import { badge, button, card, h, patch, table } from '../dom.js';
+import { badge, button, card, h, patch, wideTable } from '../dom.js';
 import { duration, integer } from '../format.js';
-import { decode } from '../text.js';
+import { Source, pollText } from '../source.js';
 
 /** @typedef {Record<string, string>} Client The fields of a line of CLIENT LIST. */
 
@@ -26,14 +26,15 @@ const flags = (client) => [...client.flags].map((flag) => FLAGS[flag] && badge(F
 export function clients() {
   const filter = h('input', { type: 'search', placeholder: 'Filter', 'aria-label': 'Filter' });
   const [count, list] = [h('span'), h('div')];
-  /** @type {string[]} */
-  let lines = [];
+  const source = new Source('the clients', async () => (await pollText(['CLIENT', 'LIST'])).split('\n').filter(Boolean), 2000);
   function draw() {
+    const lines = source.value;
+    if (!lines) return patch(list);
     const rows = lines.filter((line) => line.includes(filter.value)).slice(0, ROWS_MAX).map(parse);
     patch(count, `${integer(rows.length)} of ${integer(lines.length)}`);
-    patch(list, table(rows, 'No client matches.', [
+    patch(list, wideTable(rows, 'No client matches.', [
       ['Address', (client) => client.addr, 'mono'],
-      ['Node', (client) => client.node, 'wrap'],
+      ['Node', (client) => client.node],
       ['Name', (client) => client.name, 'wrap'],
       ['User', (client) => client.user],
       ['Library', (client) => `${client['lib-name']} ${client['lib-ver']}`],
@@ -41,15 +42,9 @@ export function clients() {
       ['DB', (client) => client.db, 'right'],
       ['Age', (client) => duration(Number(client.age)), 'right'],
       ['Idle', (client) => duration(Number(client.idle)), 'right'],
-      ['', (client) => button('Disconnect', () => disconnect(client), 'small'), 'right'],
+      ['', (client) => button('Disconnect', () => disconnect(client), 'small'), 'action'],
     ]));
   }
   filter.oninput = draw;
-  return {
-    element: card('Connections', h('div', 'row', count, filter), list),
-    async refresh() {
-      lines = decode(await call(['CLIENT', 'LIST'], 0, POLL_TIMEOUT_MS)).split('\n').filter(Boolean);
-      draw();
-    },
-  };
+  return { element: card('Connections to all reachable nodes', h('div', 'row', count, filter), list), sources: [source], draw };
 }

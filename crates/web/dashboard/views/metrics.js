@@ -1,66 +1,54 @@
-// Charts of this node's load.
+// Charts of the cluster's load: combined, with one line per node, or of a single node.
 
-import { POLL_TIMEOUT_MS, request } from '../api.js';
-import { Chart } from '../chart.js';
-import { h, select } from '../dom.js';
-import { bytes, compact, latency, percent } from '../format.js';
+import { ChartGrid } from '../chart.js';
+import { byName, status } from '../cluster.js';
+import { h, patch, select } from '../dom.js';
+import { CROSS_SHARD_METRICS, METRICS, historySource, line, plot } from '../history.js';
 
-/** @type {Record<string, import('../chart.js').Spec>} */
-export const CHARTS = {
-  throughput: { title: 'Throughput', unit: 'commands/s', format: compact, series: { reads: 'Reads', writes: 'Writes' } },
-  tail: { title: 'Latency', unit: '99th percentile', format: latency, series: { read_p99: 'Reads', write_p99: 'Writes' } },
-  memory: { title: 'Memory', unit: 'bytes', format: bytes, series: { memory: 'Data', resident: 'Process' } },
-  median: { title: 'Latency', unit: 'median', format: latency, series: { read_p50: 'Reads', write_p50: 'Writes' } },
-  traffic: { title: 'Client traffic', unit: 'bytes/s', format: bytes, series: { input: 'Received', output: 'Sent' } },
-  clients: { title: 'Clients', unit: 'connections', format: compact, series: { clients: 'Connected' } },
-};
+/** @import { Frame, Metric } from '../history.js' */
 
-/**
- * For clusters with several shards.
- * @type {import('../chart.js').Spec[]}
- */
-const CROSS_SHARD_CHARTS = [
-  { title: 'Across shards', unit: 'share of commands', format: percent, series: { cross_shard: 'Commands' } },
-  { title: 'Contention', unit: 'per second', format: compact, series: { lock_waits: 'Lock waits', conflicts: 'Conflicts' } },
-  { title: 'Lock waits', unit: 'mean duration', format: latency, series: { lock_wait: 'Wait' } },
-  {
-    title: 'Transaction state',
-    unit: 'on the shards led here',
-    format: compact,
-    series: { lock_holders: 'Lock holders', decision_records: 'Decision records' },
-  },
-];
+/** @param {Frame[]} frames Their nodes go by id if the status is denied, or if they have left. */
+function nodesOf(frames) {
+  const names = new Map(status.value?.nodes.map(({ id, name }) => [id, name]));
+  const ids = new Set([...names.keys(), ...frames.flatMap(({ nodes }) => Object.keys(nodes))]);
+  return [...ids].map((id) => ({ id, name: names.get(id) ?? id.slice(0, 8) })).sort(byName);
+}
 
-const HOUR_MS = 3_600_000;
-/** @type {import('../chart.js').Sample[]} */
-let samples = [];
-
-/** The samples of the last hour, oldest first. */
-export async function pollHistory() {
-  const known = samples;
-  const response = await request(`dashboard/history?after=${known.at(-1)?.time ?? 0}`, {}, POLL_TIMEOUT_MS);
-  const all = known.concat(await response.json());
-  samples = all.filter(({ time }) => time >= all[all.length - 1].time - HOUR_MS);
-  return samples;
+/** @type {(frames: Frame[], metric: Metric, nodes: ReturnType<typeof nodesOf>) => import('../chart.js').Plot[]} */
+function comparisons(frames, metric, nodes) {
+  return Object.entries(metric.series).map(([label, of], _, all) => ({
+    ...metric,
+    title: all.length > 1 ? `${metric.title}: ${label.toLowerCase()}` : metric.title,
+    caption: metric.unit,
+    lines: nodes.map(({ id, name }) => line(frames, name, of, id)),
+  }));
 }
 
 /** @returns {import('../dom.js').View} */
 export function metrics() {
-  const charts = Object.values(CHARTS).map((spec) => new Chart(spec));
-  const crossShard = CROSS_SHARD_CHARTS.map((spec) => new Chart(spec));
-  const optional = h('div', 'charts large', ...crossShard.map((chart) => chart.element));
-  optional.hidden = true;
-  const minutes = select('Time range', [['2', 'Last 2 minutes'], ['10', 'Last 10 minutes'], ['60', 'Last hour']]);
-  const draw = () => {
-    optional.hidden = samples.at(-1)?.lock_holders === undefined;
-    const shown = optional.hidden ? charts : [...charts, ...crossShard];
-    shown.forEach((chart) => chart.show(samples, Number(minutes.value) * 60_000));
-  };
-  minutes.onchange = draw;
-  return {
-    element: h('div', 'stack',
-      h('div', 'row', h('p', 'muted grow', 'Commands count on the node that their client is connected to.'), minutes),
-      h('div', 'charts large', ...charts.map((chart) => chart.element)), optional),
-    refresh: () => pollHistory().then(draw),
-  };
+  const range = select('Time range', [['120', 'Last 2 minutes'], ['600', 'Last 10 minutes'], ['3600', 'Last hour']]);
+  const scope = select('Nodes', [['cluster', 'Whole cluster'], ['compare', 'Compare nodes']]);
+  const singleNodes = scope.appendChild(h('optgroup', { label: 'One node' }));
+  const history = historySource(() => Number(range.value));
+  const [grid, absent] = [new ChartGrid(), h('span')];
+
+  function draw() {
+    const frames = history.value;
+    if (!frames) return grid.show([], [], 0);
+    const [nodes, chosen, latest] = [nodesOf(frames), scope.value, frames.at(-1)?.nodes];
+    patch(singleNodes, ...nodes.map(({ id, name }) => h('option', { value: id }, name)));
+    if (scope.value !== chosen) scope.value = nodes.some(({ id }) => id === chosen) ? chosen : 'cluster';
+    const missing = nodes.filter(({ id }) => latest && !latest[id]).map(({ name }) => name);
+    patch(absent, missing.length > 0 && h('b', 'toned warn', ` No current samples from ${missing.join(', ')}.`));
+
+    const hasShards = Object.values(latest ?? {}).some((sample) => 'lock_holders' in sample);
+    const shown = [...Object.values(METRICS), ...(hasShards ? CROSS_SHARD_METRICS : [])];
+    const node = nodes.find(({ id }) => id === scope.value);
+    const plots = shown.flatMap((metric) => (chosen === 'compare' ? comparisons(frames, metric, nodes) : plot(frames, metric, node)));
+    grid.show(plots, frames, Number(range.value));
+  }
+  scope.onchange = draw;
+  range.onchange = () => history.expire();
+  const note = h('p', 'muted grow', 'Commands count on the node that their client is connected to.', absent);
+  return { element: h('div', 'stack', h('div', 'row controls', note, scope, range), grid.element), sources: [history], draw };
 }

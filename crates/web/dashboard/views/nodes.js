@@ -2,10 +2,11 @@
 
 import { administer, nodeState } from '../cluster.js';
 import { ask } from '../dialog.js';
-import { badge, button, card, h, table } from '../dom.js';
-import { bytes, integer, latency, plural } from '../format.js';
+import { badge, button, card, h, wideTable } from '../dom.js';
+import { bytes, dateTime, integer, latency, plural } from '../format.js';
 
 /** @import { Member, Status } from '../cluster.js' */
+/** @import { Child } from '../dom.js' */
 
 /** @param {Member} node */
 function drainButton(node) {
@@ -18,33 +19,44 @@ function drainButton(node) {
   return button(verb, open, 'small');
 }
 
+/** @type {(main: Child, detail: Child) => HTMLElement} */
+const twoLines = (main, detail) => h('div', '', h('div', 'row', main), h('div', 'detail', detail));
+
+/** @type {(text: string, used: number, limit: number) => HTMLElement} */
+function gauge(text, used, limit) {
+  return h('div', 'gauge', text, h('progress', { max: limit, value: used, class: used > 0.9 * limit && 'bad', 'aria-hidden': 'true' }));
+}
+
 /** @param {Member} node */
 function disk({ disk_free_bytes: free = 0, disk_total_bytes: total }) {
-  if (!total) return bytes(null);
-  const bar = h('progress', { max: total, value: total - free, class: free < total / 10 && 'bad', title: bytes(total) });
-  return h('div', 'row', bar, `${bytes(free)} free`);
+  return total ? gauge(`${bytes(free)} free`, total - free, total) : bytes(null);
+}
+
+/** @type {(node: Member, sample?: import('../history.js').Sample) => Child} */
+function memory(node, { memory: used, memory_limit: limit } = {}) {
+  if (node.alive && used != null && limit) return gauge(`${bytes(used)} of ${bytes(limit)}`, used, limit);
+  return node.memory_bytes ? `${bytes(node.memory_bytes)} resident` : bytes(null);
 }
 
 /** @param {Member} node */
-function stateBadge(node) {
+function state(node) {
   const [label, tone] = nodeState(node);
-  return badge(label, `dot ${tone}`);
+  return twoLines(badge(label, `dot ${tone}`), node.down_since_unix_ms ? `since ${dateTime(node.down_since_unix_ms)}` : null);
 }
 
-/** @param {Status} status */
-export function nodesCard({ nodes, node: own }) {
-  return card('Nodes', plural(nodes.length, 'node'), table(nodes, 'No nodes.', [
-    ['Name', (node) => h('div', 'row', h('b', { title: node.id }, node.name), node.id === own && badge('this node'))],
-    ['Status', stateBadge],
-    ['Zone', (node) => node.zone ?? h('span', 'muted', 'none')],
-    ['Client address', (node) => node.redis, 'mono'],
-    ['Leaders', (node) => integer(node.shards_led), 'right'],
-    ['Replicas', (node) => integer(node.replicas), 'right'],
+/** @type {(status: Status, samples: import('../history.js').Frame['nodes']) => HTMLElement} */
+export function nodesCard({ nodes, node: own }, samples) {
+  return card('Nodes', plural(nodes.length, 'node'), wideTable(nodes, 'No nodes.', [
+    ['Node', (node) => twoLines(
+      h('span', '', h('b', { title: node.id }, node.name), ' ', node.id === own && badge('this node')),
+      [node.redis, node.zone].filter(Boolean).join(' · ')), 'wrap'],
+    ['Status', state],
+    ['Leads', (node) => `${integer(node.shards_led)} of ${integer(node.replicas)}`, 'right'],
     ['Data', (node) => bytes(node.data_bytes), 'right'],
-    ['Round trip', (node) => latency(node.round_trip_us && node.round_trip_us / 1e6), 'right'],
-    ['Memory', (node) => bytes(node.memory_bytes), 'right'],
+    ['Round trip', (node) => latency(node.alive && node.round_trip_us ? node.round_trip_us / 1e6 : null), 'right'],
+    ['Memory', (node) => memory(node, samples[node.id])],
     ['Disk', disk],
     ['Version', (node) => node.version],
-    ['', drainButton, 'right'],
+    ['', drainButton, 'action'],
   ]));
 }

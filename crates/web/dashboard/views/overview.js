@@ -1,68 +1,77 @@
-// Health at a glance.
+// Health at a glance. Alerts come first, so that they are on the first screen of a phone.
 
-import { Chart } from '../chart.js';
-import { STATES, events, hasLeader, status } from '../cluster.js';
-import { card, h, notice, patch } from '../dom.js';
-import { bytes, clock, duration, integer, plural } from '../format.js';
+import { ChartGrid } from '../chart.js';
+import { STATES, hasLeader, hasQuorum, status } from '../cluster.js';
+import { card, h, patch } from '../dom.js';
+import { bytes, duration, integer } from '../format.js';
+import { METRICS, historySource, plot, total } from '../history.js';
 import { icon } from '../icons.js';
-import { CHARTS, pollHistory } from './metrics.js';
+import { infoSource } from '../source.js';
+import { alertList } from './alerts.js';
+import { backupAlerts, isBehind } from './backups.js';
+import { eventList, eventSource } from './events.js';
+import { spanningAlerts } from './families.js';
+import { faultAlerts, memoryAlerts } from './faults.js';
+import { importAlerts } from './imports.js';
 import { nodesCard } from './nodes.js';
 import { resizeCard } from './resize.js';
-import { replicaBadges } from './shards.js';
+import { scriptAlerts } from './scripts.js';
+import { placementCard } from './shards.js';
 
-const SPAN_MS = 120_000;
-const SHARDS_SHOWN = 4;
+/** @import { Status } from '../cluster.js' */
+
+const RANGE_SECONDS = 120;
+const EVENTS_SHOWN = 20;
+const CHARTS = [{ ...METRICS.throughput, series: { ...METRICS.throughput.series, ...METRICS.errors.series } }, METRICS.tail, METRICS.memory];
 
 /** @type {(label: string, value: string, detail: string, isBad?: boolean) => HTMLElement} */
 function stat(label, value, detail, isBad) {
   return h('div', 'stat', h('small', '', label), h('strong', isBad ? 'bad' : '', value), h('span', 'muted', detail));
 }
 
-/** @type {(status: import('../cluster.js').Status, latest?: import('../chart.js').Sample) => HTMLElement} */
-function healthCard({ cluster, nodes, shards, backup }, latest) {
+/** @param {Status} now */
+function clusterStats({ cluster, nodes, shards, backup }) {
   const [label, tone, meaning] = STATES[cluster.state];
   const down = nodes.filter((node) => !node.alive).length;
-  const led = shards.filter(hasLeader).length;
-  const short = shards.filter((shard) => shard.voters.some((voter) => !voter.alive)).length;
-  const lags = shards.flatMap((shard) => shard.voters.flatMap((voter) => voter.lag ?? []));
-  return h('section', 'card health',
+  const serving = shards.filter((shard) => hasLeader(shard) && hasQuorum(shard) && !shard.busy).length;
+  const lags = shards.flatMap((shard) => shard.voters.flatMap((voter) => (voter.alive ? voter.lag ?? [] : [])));
+  return [
     h('div', 'row', h('span', `seal ${tone}`, icon(tone)), stat('Cluster', label, meaning)),
     stat('Live nodes', `${nodes.length - down} / ${nodes.length}`, `${down} down`, down > 0),
-    stat('Shards led', `${led} / ${shards.length}`, `${short} under-replicated`, led < shards.length),
-    stat('Highest lag', integer(lags.length ? Math.max(...lags) : null), 'log entries'),
-    backup && stat('Backup', backup.newest_point_unix_ms ? duration(backup.age_seconds) : 'none', 'age of the newest point', Boolean(backup.error)),
-    stat('Keys on this node', integer(latest?.keys), `${bytes(latest?.memory)} in memory`));
+    stat('Shards serving', `${serving} / ${shards.length}`, `highest lag ${integer(lags.length ? Math.max(...lags) : null)}`, serving < shards.length),
+    backup
+      ? stat('Backup', backup.newest_point_unix_ms ? `${duration(backup.age_seconds)} ago` : 'None', 'newest point', isBehind(backup))
+      : stat('Backup', 'Off', 'no restore points'),
+  ];
 }
 
-/** @param {import('../cluster.js').Shard[]} shards */
-function shardsCard(shards) {
-  const rows = shards.slice(0, SHARDS_SHOWN).map((shard) =>
-    h('li', '', h('b', '', `Shard ${shard.shard}`), replicaBadges(shard)));
-  const link = h('a', { href: '#shards' }, `View ${plural(shards.length, 'shard')}`);
-  return card('Replicas', link, h('ul', 'lines', ...rows));
-}
-
-function eventsCard() {
-  const rows = events.map(({ time, tone, text }) =>
-    h('li', `dot ${tone}`, h('span', 'grow', text), h('time', 'muted', clock(time))));
-  const list = rows.length ? h('ul', 'lines', ...rows) : h('p', 'empty', 'No node or leader has changed.');
-  return card('Events', 'since this page was loaded', list);
+/** @type {(info?: Record<string, string>, now?: Status) => HTMLElement} */
+function keysStat(info, now) {
+  const counts = Object.values(info ?? {}).map((value) => Number(/^keys=(\d+)/.exec(value)?.[1] ?? 0));
+  const size = now ? `${bytes(total(now.shards.map((shard) => shard.data_bytes ?? 0)))} of data` : 'in all shards';
+  const isExact = !now || (!now.resize && now.shards.every(hasLeader));
+  return stat('Keys', integer(info && total(counts)), isExact ? size : 'approximate');
 }
 
 /** @returns {import('../dom.js').View} */
 export function overview() {
-  const specs = [CHARTS.throughput, CHARTS.tail, CHARTS.memory];
-  const charts = specs.map((spec) => new Chart({ ...spec, unit: `${spec.unit}, this node` }));
-  const [above, below] = [h('div', 'stack'), h('div', 'stack')];
-  return {
-    element: h('div', 'stack', above, h('div', 'charts', ...charts.map((chart) => chart.element)), below),
-    async refresh() {
-      const [now, samples] = [status(), await pollHistory()];
-      const conflicts = now.conflicts.map(({ message, advice }) => `${message}; ${advice}`);
-      const warnings = [now.cluster.state === 'forming' && now.cluster.forming, ...conflicts, ...(now.warnings ?? [])];
-      patch(above, healthCard(now, samples.at(-1)), ...warnings.map((text) => text && notice(text, 'warn')));
-      patch(below, resizeCard(now), nodesCard(now), h('div', 'halves', shardsCard(now.shards), eventsCard()));
-      charts.forEach((chart) => chart.show(samples, SPAN_MS));
-    },
-  };
+  const [history, events] = [historySource(() => RANGE_SECONDS), eventSource(EVENTS_SHOWN)];
+  const info = infoSource('the key count', ['keyspace', 'memory']);
+  const [alerts, above, charts, below] = [h('div'), h('div', 'stack'), new ChartGrid(), h('div', 'stack')];
+  function draw() {
+    const [now, frames] = [status.value, history.value];
+    const samples = frames?.at(-1)?.nodes ?? {};
+    const ofStatus = now
+      ? [faultAlerts(now), scriptAlerts(now), memoryAlerts(now.nodes, samples, info.value), backupAlerts(now), spanningAlerts(now)]
+      : [];
+    patch(alerts, alertList([...ofStatus.flat(), ...importAlerts(Object.values(samples))]));
+    patch(above,
+      (now || info.value) && h('section', 'card health', ...(now ? clusterStats(now) : []), keysStat(info.value, now)),
+      now && resizeCard(now));
+    charts.show(frames ? CHARTS.map((metric) => plot(frames, metric)) : [], frames ?? [], RANGE_SECONDS);
+    patch(below, now && nodesCard(now, samples), h('div', 'halves',
+      now && placementCard(now),
+      events.value && card('Latest events', h('a', { href: '#events' }, 'View all'), eventList(events.value, 'No events yet.'))));
+  }
+  return { element: h('div', 'stack', alerts, above, charts.element, below), sources: [status, history, info, events], draw };
 }

@@ -22,5 +22,6 @@ export function resizeCard({ resize, suggested_shards: suggested }) {
   const slots = `${integer(resize.slots_moved)} of ${plural(resize.slots, 'slot')}`;
   return card(`Resizing to ${plural(resize.shards, 'shard')}`, resize.step, h('ul', 'lines',
     h('li', '', bar, `${slots}, ${bytes(resize.bytes_moved)} of ${bytes(resize.bytes)}`),
+    resize.family_moves_left > 0 && h('li', '', `${plural(resize.family_moves_left, 'move')} of key families left`),
     resize.waiting && h('li', 'dot warn', `Waiting: ${resize.waiting}`)));
 }

@@ -1,8 +1,8 @@
-// The table of shards, with leader transfer.
+// The table of shards, with leader transfer, and the map of replicas.
 
-import { administer, byName, hasLeader, status } from '../cluster.js';
+import { administer, byName, hasLeader, replicasOf, status } from '../cluster.js';
 import { ask } from '../dialog.js';
-import { badge, button, card, h, patch, select, table } from '../dom.js';
+import { badge, button, card, h, patch, select, wideTable } from '../dom.js';
 import { bytes, duration, integer, plural } from '../format.js';
 import { resizeCard, slotRanges } from './resize.js';
 
@@ -13,17 +13,30 @@ function replicaState(shard, replica) {
   if (!replica.alive) return ['down', 'bad'];
   if (replica.quarantined) return ['quarantined', 'bad'];
   if (replica.forked) return ['forked', 'bad'];
-  if (hasLeader(shard) && replica.node === shard.leader) return ['leader', 'accent'];
+  if (replica.stuck) return ['stuck', 'warn'];
+  if (hasLeader(shard) && replica.node === shard.leader) return shard.busy ? ['busy', 'warn'] : ['leader', 'accent'];
   const lag = `lag ${integer(replica.lag)}`;
   return shard.learners.includes(replica) ? [`learner, ${lag}`, 'warn'] : [lag, ''];
 }
 
+/** @param {import('../cluster.js').Status} now */
+export function placementCard(now) {
+  const rows = now.nodes.map((node) => h('li', '', h('b', '', node.name), h('div', 'replicas', ...now.shards.flatMap((shard) =>
+    replicasOf(shard).filter((replica) => replica.node === node.id).map((replica) => {
+      const [detail, kind] = replicaState(shard, replica);
+      return h('span', { class: `badge ${kind}`, title: `Shard ${shard.shard}: ${detail}` }, String(shard.shard));
+    })))));
+  const legend = h('li', 'replicas', badge('leader', 'accent'), badge('follower'), badge('behind or busy', 'warn'), badge('failed', 'bad'));
+  const link = h('a', { href: '#shards' }, `View ${plural(now.shards.length, 'shard')}`);
+  return card('Shards by node', link, h('ul', 'lines placement', ...rows, legend));
+}
+
 /** @param {Shard} shard */
-export function replicaBadges(shard) {
-  return h('div', 'replicas', ...[...shard.voters, ...shard.learners].sort(byName).map((replica) => {
+function replicaBadges(shard) {
+  return h('div', 'replicas', ...replicasOf(shard).sort(byName).map((replica) => {
     const [detail, kind] = replicaState(shard, replica);
     return h('span', `badge ${kind}`, h('b', '', replica.name ?? replica.node), detail);
-  }), shard.critical_zone && badge(`depends on zone ${shard.critical_zone}`, 'warn'));
+  }), !hasLeader(shard) && badge('no leader', 'dot bad'), shard.critical_zone && badge(`depends on zone ${shard.critical_zone}`, 'warn'));
 }
 
 /** @param {Shard} shard */
@@ -35,32 +48,31 @@ function transferButton(shard) {
     ask({ title: `Transfer leadership of shard ${shard.shard}?`, body, verb: 'Transfer' },
       (closed, report) => administer(['SHARD', 'LEAD', shard.shard, target.value], closed, report));
   }
-  return candidates.length > 0 && button('Transfer leader', open, 'small');
+  return hasLeader(shard) && candidates.length > 0 && button('Transfer leader', open, 'small');
 }
 
 /** @param {Shard} shard */
 function lastCheck({ last_check: check }) {
   if (!check) return h('span', 'muted', 'not yet run');
   const tone = { consistent: 'good', incomplete: 'warn' }[check.result] ?? 'bad';
-  return h('div', 'row', badge(check.result.replace('_', ' '), tone), `${duration(check.age_seconds)} ago`);
+  return h('div', '', badge(check.result.replace('_', ' '), tone), h('div', 'detail', `${duration(check.age_seconds)} ago`));
 }
 
 /** @returns {import('../dom.js').View} */
 export function shards() {
   const element = h('div', 'stack');
-  function refresh() {
-    const all = status().shards;
-    patch(element, resizeCard(status()), card(plural(all.length, 'shard'), 'lag counts log entries', table(all, 'No cluster has formed.', [
-      ['Shard', (shard) => h('b', '', String(shard.shard))],
-      ['Slots', slotRanges],
-      ['Leader', (shard) => (hasLeader(shard) ? shard.leader_name : badge('none', 'dot bad'))],
-      ['Replicas', replicaBadges],
+  function draw() {
+    if (!status.value) return patch(element);
+    const all = status.value.shards;
+    patch(element, resizeCard(status.value), card(plural(all.length, 'shard'), 'lag counts log entries', wideTable(all, 'No cluster has formed.', [
+      ['Shard and slots', (shard) => h('div', '', h('b', '', `Shard ${shard.shard}`), h('div', 'detail', slotRanges(shard))), 'wrap'],
+      ['Replicas', replicaBadges, 'full'],
       ['Data', (shard) => bytes(shard.data_bytes), 'right'],
       ['Term', (shard) => integer(shard.term), 'right'],
-      ['Commit index', (shard) => integer(shard.commit), 'right'],
-      ['Consistency check', lastCheck],
-      ['', transferButton, 'right'],
+      ['Commit', (shard) => integer(shard.commit), 'right'],
+      ['Last check', lastCheck],
+      ['', transferButton, 'action'],
     ])));
   }
-  return { element, refresh };
+  return { element, sources: [status], draw };
 }

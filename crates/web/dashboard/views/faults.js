@@ -1,0 +1,124 @@
+// Alerts about nodes and shards.
+
+import { hasLeader, hasQuorum, replicasOf, shellCommand } from '../cluster.js';
+import { bytes, dateTime, duration, percent, sentence, shardList } from '../format.js';
+import { percentOf } from '../history.js';
+
+/** @import { Member, Shard, Status } from '../cluster.js' */
+/** @import { Alert } from './alerts.js' */
+
+const MEMORY_ALERT_PERCENT = 90;
+const KEYS_SHOWN = 5;
+
+/** @type {(shards: Shard[], describe: (list: string) => Alert) => Alert[]} One alert for all of them, if there are any. */
+export const aboutShards = (shards, describe) => (shards.length ? [describe(shardList(shards))] : []);
+
+/** @type {(node: Member, status: Status) => Alert} */
+function outage({ id, name, down_since_unix_ms: since }, { shards, time_unix_ms: now }) {
+  const title = since ? `${name} has been down since ${dateTime(since)} (${duration(Math.max(0, now - since) / 1000)} ago)` : `${name} is down`;
+  const affected = shards.filter((shard) => replicasOf(shard).some((replica) => replica.node === id));
+  if (affected.length) return { tone: 'bad', title, detail: `Affects ${shardList(affected)}.` };
+  return { tone: 'warn', title, detail: 'It holds no replicas. If it is gone for good, remove it:', command: shellCommand('node', 'remove', id) };
+}
+
+/** @type {(status: Status) => Alert[]} */
+function availability({ shards }) {
+  const quorate = shards.filter(hasQuorum);
+  // Empty nodes cannot replace a lost majority.
+  const restart = quorate.length < shards.length ? '' : 'Restart each node that is down, with an empty data directory if its disk is lost. ';
+  return [
+    ...aboutShards(shards.filter((shard) => !hasQuorum(shard)), (list) => ({
+      tone: 'bad',
+      title: `No quorum for ${list}`,
+      detail: 'Requests for these keys fail. Start the nodes that are down, or repair the network. '
+        + 'Only if their disks are lost, and never during a partition, plan a recovery:',
+      command: shellCommand('recover', '--dry-run'),
+    })),
+    ...aboutShards(quorate.filter((shard) => !hasLeader(shard)), (list) => ({
+      tone: 'warn',
+      title: `No leader for ${list}`,
+      detail: 'A majority is reachable, so an election should follow. If it does not, start the other voters.',
+    })),
+    ...aboutShards(quorate.filter((shard) => shard.voters.some((voter) => !voter.alive)), (list) => ({
+      tone: 'warn',
+      title: `Reduced redundancy in ${list}`,
+      detail: `A quorum remains. ${restart}Stop no other node.`,
+    })),
+  ];
+}
+
+/** @type {(node: Member, status: Status) => Alert[]} */
+function nodeFaults(node, status) {
+  if (!node.alive) return [outage(node, status)];
+  /** @param {'stuck' | 'quarantined' | 'forked'} flag */
+  const flagged = (flag) => status.shards.filter((shard) => replicasOf(shard).some((replica) => replica.node === node.id && replica[flag]));
+  /** @type {Alert} */
+  const fullDisk = { tone: 'bad', title: `The disk of ${node.name} is full`, detail: 'Enlarge the volume, or free space outside the data directory.' };
+  return [
+    ...(node.refuses_writes ? [fullDisk] : []),
+    ...aboutShards(flagged('stuck'), (list) =>
+      ({ tone: 'warn', title: `${node.name} is not catching up on ${list}`, detail: 'Check its disk, CPU and network.' })),
+    ...aboutShards(flagged('quarantined'), (list) =>
+      ({ tone: 'bad', title: `${node.name} is quarantined in ${list}`, detail: 'Its data differs from the majority, and is rebuilt automatically.' })),
+    ...aboutShards(flagged('forked'), (list) => ({
+      tone: 'bad',
+      title: `${node.name} has stopped following ${list}`,
+      detail: 'It has writes that the leader has lost. Copy them with piccolo import --rescue before you replace it.',
+    })),
+  ];
+}
+
+/** @type {(status: Status) => Alert[]} */
+function consistency({ shards }) {
+  const locked = shards.flatMap((shard) => shard.keys_in_doubt ?? []);
+  const examples = `${locked.slice(0, KEYS_SHOWN).join(', ')}${locked.length > KEYS_SHOWN ? ' and more' : ''}`;
+  // The same two hours as in the Prometheus rule.
+  const differed = shards.filter((shard) => shard.last_mismatch && shard.last_mismatch.age_seconds < 7200);
+  const undecided = shards.filter((shard) => shard.last_check?.result === 'no_majority');
+  return [
+    ...aboutShards(undecided, (list) => ({
+      tone: 'bad',
+      title: `The replicas of ${list} differ, and no majority agrees`,
+      detail: 'Do not add or replace nodes until you have chosen the right copy. Start any replica that is down, and compare again:',
+      command: shellCommand('verify'),
+    })),
+    ...aboutShards(differed.filter((shard) => !undecided.includes(shard)), (list) => ({
+      tone: 'warn',
+      title: `The replicas of ${list} differed in the last two hours`,
+      detail: 'The cause is faulty memory or a bug. Keep the logs, and confirm the repair:',
+      command: shellCommand('verify'),
+    })),
+    ...aboutShards(shards.filter((shard) => shard.keys_in_doubt?.length), (list) => ({
+      tone: 'warn',
+      title: `Keys are locked in ${list}`,
+      detail: `Their transaction is in doubt until an unavailable shard returns: ${locked.includes('*') ? 'all keys' : examples}`,
+    })),
+  ];
+}
+
+/** @type {(status: Status) => Alert[]} */
+export function faultAlerts(status) {
+  const { cluster, conflicts, nodes, warnings } = status;
+  // Busy scripts and the backup have their own alerts, with actions.
+  const texts = warnings.filter((text) => !/^(shard \d+ is busy|the backup has)/.test(text));
+  if (cluster.state === 'forming' && cluster.forming) texts.unshift(cluster.forming);
+  return [
+    ...nodes.flatMap((node) => nodeFaults(node, status)),
+    ...availability(status),
+    ...consistency(status),
+    ...conflicts.map(/** @returns {Alert} */ ({ message, advice }) => ({ tone: 'bad', title: sentence(message), detail: sentence(advice) })),
+    ...texts.map(/** @returns {Alert} */ (title) => ({ tone: 'warn', title })),
+  ];
+}
+
+/** @type {(nodes: Member[], samples: import('../history.js').Frame['nodes'], info?: Record<string, string>) => Alert[]} */
+export function memoryAlerts(nodes, samples, info) {
+  // A cache is meant to be full.
+  if (!info || (info.maxmemory !== '0' && info.maxmemory_policy !== 'noeviction')) return [];
+  const full = nodes.flatMap(({ id, name }) => {
+    const used = percentOf('memory', 'memory_limit')(samples[id] ?? {}) ?? 0;
+    return used < MEMORY_ALERT_PERCENT ? [] : `${name} uses ${percent(used)} of ${bytes(samples[id].memory_limit)}`;
+  });
+  const detail = `${full.join(', ')}. At the limit, writes fail with OOM. Delete keys, add memory, or set maxmemory with an eviction policy.`;
+  return full.length ? [{ tone: 'warn', title: 'Memory is running out', detail }] : [];
+}
