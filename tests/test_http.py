@@ -25,6 +25,7 @@ DATA_ROUTES = [
     ("/monitor", None),
     ("/piccolo/status", None),
     ("/dashboard/history", None),
+    ("/dashboard/cluster", None),
 ]
 ROUTES = [*DATA_ROUTES, ("/metrics", None)]
 

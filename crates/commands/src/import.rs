@@ -65,7 +65,7 @@ const END: u8 = b'e';
 
 const FIRST_COMMAND: usize = 9;
 /// Expired keys are kept this long after a batch, for an importer that restarts.
-const HOLD_MILLIS: u64 = 10 * 60 * 1000;
+pub const HOLD_MILLIS: u64 = 10 * 60 * 1000;
 const NAME_BYTES_MAX: usize = 64;
 const POSITION_BYTES_MAX: usize = 1 << 20;
 

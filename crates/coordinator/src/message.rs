@@ -121,6 +121,8 @@ pub enum Message<'m> {
     Usage,
     /// These requests keep spanning shards on the sender: show them in your status; format 3.
     Spanning(Usage),
+    /// Show this sample of that node's load in your dashboard. It is a JSON object.
+    Load(NodeId, &'m [u8]),
 }
 
 tagged!(Message<'a>, "call", {
@@ -151,6 +153,7 @@ tagged!(Message<'a>, "call", {
     SETTINGS_CHANGE => SettingsChange(version, changes: Repeated<Setting>),
     USAGE => Usage,
     91 => Spanning(usage),
+    92 => Load(node, sample: Rest),
 }, records: POSITIONS | SAVE);
 
 impl<'m> Message<'m> {
@@ -633,6 +636,7 @@ mod tests {
             Message::Listing([10, 2, 3, 4].into()),
             Message::KeyCounts([ShardId(7)].into()),
             Message::Listening(true),
+            Message::Load(NodeId(7), b"{}"),
         ];
         check("calls", calls.map(|it| it.encode()), |bytes| {
             Some(Message::decode(bytes)?.encode())

@@ -134,6 +134,12 @@ impl Imports {
         holds.max().unwrap_or(Timestamp::ZERO)
     }
 
+    /// The number of commands that the most recently active import has left out.
+    pub fn refused(&self) -> u64 {
+        let last = self.0.values().max_by_key(|import| import.held_until);
+        last.map_or(0, |import| import.refusals.values().map(|it| it.0).sum())
+    }
+
     /// No importer can go on where it was. The position names the source, so one that `keeps_source` only becomes stale.
     pub(crate) fn invalidate(&mut self, keeps_source: bool) {
         for import in self.0.values_mut() {

@@ -161,9 +161,11 @@ pub(crate) fn run(
     let server = new_server(&config, facts, &store, redis_address, links);
     let (end_cores, end) = watch::channel(false);
     let (admission, opened) = Admission::new(server.clone(), Arc::clone(&store));
+    let history = web::History::start(server.clone()).context("cannot start sampling the load")?;
     if let Some(listener) = http_listener {
         let settings = http::settings(&config, &advertised, certificates, &opened, threads.get());
-        web::start(listener, settings, server.clone()).context("cannot start the HTTP server")?;
+        web::start(listener, settings, server.clone(), history)
+            .context("cannot start the HTTP server")?;
     }
     let (first_core, cores) = start_cores(&store, &server, ports, &opened, &end)?;
 

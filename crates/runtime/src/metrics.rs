@@ -26,7 +26,8 @@ pub static METRICS: Metrics = Metrics {
 /// See [`METRICS`].
 #[derive(Debug)]
 pub struct Metrics {
-    pub(crate) fsync: Histogram,
+    /// The syncs of the log.
+    pub fsync: Histogram,
     commit: Histogram,
     snapshot: Histogram,
     snapshot_failures: AtomicU64,

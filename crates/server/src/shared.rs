@@ -1,11 +1,12 @@
 //! What the sessions of a node share, and what those of one core share. It connects the parts that the layers below define.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use base::{Clock, Timestamp};
+use base::{Clock, NodeId, Timestamp};
 use coordinator::Pool;
 use coordinator::acl::{Catalog, Users};
 use coordinator::cluster::Scans;
@@ -100,6 +101,8 @@ pub(crate) struct Shared {
     pub(crate) sentinel: Sentinel,
     pub(crate) scans: Mutex<Scans>,
     pub(crate) remote_counts: RemoteCounts,
+    /// The last sample from each node, until [`Server::exchange_load`](crate::Server::exchange_load) takes them.
+    pub(crate) peer_loads: Mutex<BTreeMap<NodeId, Vec<u8>>>,
     pub(crate) placement: Placement,
     pub(crate) tls_refusals: Arc<Semaphore>,
 }
@@ -148,6 +151,7 @@ impl Shared {
             users: Users::new(catalog),
             acl_log: Mutex::default(),
             audit: Audit::default(),
+            peer_loads: Mutex::default(),
             attack_logged: AtomicU64::new(0),
             sentinel: Sentinel::new(&facts, &store, &links, &loading, &pubsub),
             scans: Mutex::default(),

@@ -1,155 +1,200 @@
-//! This node's recent load, kept in memory so that the dashboard's charts are filled when it opens.
+//! The recent load of all nodes, kept in memory so that the dashboard's charts are filled when it opens.
+//!
+//! Each node sends its samples to all others, so those of a node that has died remain. Only the receiver's clock dates them.
 
-use std::collections::VecDeque;
+mod sample;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
+use std::{io, thread};
 
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
-use base::lock;
-use runtime::CrossShardStats;
-use serde::Serialize;
-use server::{Load, Server};
+use base::{NodeId, lock};
+use serde::{Serialize, Serializer};
+use server::Server;
 
 use crate::failure::{Failure, json_response};
 use crate::{App, login};
+use sample::Sample;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// One hour.
-const SAMPLES_MAX: usize = 1800;
+const FRAMES_MAX: usize = 1800;
+/// An hour of 16 other nodes. Beyond it, the oldest frames keep only this node's sample.
+const PEER_SAMPLES_MAX: usize = 16 * FRAMES_MAX;
 
-#[derive(Default)]
-pub(crate) struct History(Mutex<VecDeque<Sample>>);
+/// See the module.
+#[derive(Clone, Default)]
+pub struct History(Arc<Mutex<VecDeque<Frame>>>);
 
-/// One interval. Rates are per second; latencies are in seconds, and null without commands.
 #[derive(Serialize)]
-struct Sample {
+struct Frame {
     /// Unix milliseconds.
     time: u64,
-    reads: f32,
-    writes: f32,
-    read_p50: Option<f32>,
-    read_p99: Option<f32>,
-    write_p50: Option<f32>,
-    write_p99: Option<f32>,
-    input: f32,
-    output: f32,
-    memory: u64,
-    resident: Option<u64>,
-    clients: usize,
-    keys: usize,
-    /// Absent with a single shard.
-    #[serde(flatten)]
-    cross_shard: Option<CrossShard>,
+    /// This node comes first.
+    #[serde(serialize_with = "by_id")]
+    nodes: Vec<(NodeId, Sample)>,
+    #[serde(skip)]
+    has_lost_peers: bool,
 }
 
-#[derive(Serialize)]
-struct CrossShard {
-    /// The percentage of the reads and writes; null without any.
-    cross_shard: Option<f32>,
-    conflicts: f32,
-    lock_waits: f32,
-    /// The mean; null without waits.
-    lock_wait: Option<f32>,
-    lock_holders: usize,
-    decision_records: usize,
+fn by_id<S: Serializer>(nodes: &[(NodeId, Sample)], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_map(
+        nodes
+            .iter()
+            .map(|(node, sample)| (node.to_string(), sample)),
+    )
 }
 
-impl CrossShard {
-    fn between(
-        before: CrossShardStats,
-        now: CrossShardStats,
-        commands: u64,
-        elapsed: Duration,
-    ) -> CrossShard {
-        let since =
-            |count: fn(CrossShardStats) -> u64| count(now).saturating_sub(count(before)) as f32;
-        let waits = since(|stats| stats.lock_waits);
-        // A blocking command counts once for each time that it tries.
-        let share = (since(|stats| stats.commands) / commands as f32).min(1.0);
-        CrossShard {
-            cross_shard: (commands > 0).then_some(100.0 * share),
-            conflicts: since(|stats| stats.conflicts) / elapsed.as_secs_f32(),
-            lock_waits: waits / elapsed.as_secs_f32(),
-            lock_wait: (waits > 0.0).then(|| since(|stats| stats.lock_wait_micros) / waits / 1e6),
-            lock_holders: now.lock_holders,
-            decision_records: now.decision_records,
+impl History {
+    /// Samples until the process ends. A node without HTTP does so too, for the dashboards of the others.
+    ///
+    /// # Errors
+    /// The thread could not be created.
+    pub fn start(server: Server) -> io::Result<History> {
+        let history = History::default();
+        let recorded = history.clone();
+        thread::Builder::new()
+            .name("history".into())
+            .spawn(move || recorded.record(&server))?;
+        Ok(history)
+    }
+
+    fn record(&self, server: &Server) {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let (mut before, mut started, mut earlier) =
+            (server.load(), Instant::now(), BTreeMap::new());
+        loop {
+            thread::sleep(INTERVAL);
+            let now = server.load();
+            let own = Sample::between(&before, &now, started.elapsed(), cores);
+            (before, started) = (now, Instant::now());
+            let (node, arrived) = server.exchange_load(json(&own).as_bytes());
+            // The nodes' intervals drift, so a sample also stands in for the next one if that is late.
+            let mut peers = std::mem::replace(&mut earlier, arrived.clone());
+            peers.extend(arrived);
+            let mut nodes = Vec::with_capacity(1 + peers.len());
+            nodes.push((node, own));
+            nodes.extend(
+                peers
+                    .iter()
+                    .filter_map(|(node, it)| Some((*node, serde_json::from_slice(it).ok()?))),
+            );
+            self.push(
+                SystemTime::UNIX_EPOCH
+                    .elapsed()
+                    .unwrap_or_default()
+                    .as_millis() as u64,
+                nodes,
+            );
         }
     }
-}
 
-impl Sample {
-    fn between(before: &Load, now: &Load, elapsed: Duration) -> Sample {
-        let (reads, writes) = (
-            now.reads.since(&before.reads),
-            now.writes.since(&before.writes),
-        );
-        let rate = |count: u64| count as f32 / elapsed.as_secs_f32();
-        let [[read_p50, read_p99], [write_p50, write_p99]] = [&reads, &writes].map(|latencies| {
-            [50.0, 99.0].map(|percent| {
-                (latencies.calls() > 0).then(|| latencies.percentile(percent) as f32 / 1e9)
-            })
+    fn push(&self, time: u64, nodes: Vec<(NodeId, Sample)>) {
+        let mut frames = lock(&self.0);
+        if frames.len() == FRAMES_MAX {
+            frames.pop_front();
+        }
+        frames.push_back(Frame {
+            time,
+            nodes,
+            has_lost_peers: false,
         });
-        Sample {
-            time: SystemTime::UNIX_EPOCH
-                .elapsed()
-                .unwrap_or_default()
-                .as_millis() as u64,
-            reads: rate(reads.calls()),
-            writes: rate(writes.calls()),
-            read_p50,
-            read_p99,
-            write_p50,
-            write_p99,
-            // CONFIG RESETSTAT lowers the counters.
-            input: rate(now.input_bytes.saturating_sub(before.input_bytes)),
-            output: rate(now.output_bytes.saturating_sub(before.output_bytes)),
-            memory: now.memory_bytes,
-            resident: now.resident_bytes,
-            clients: now.clients,
-            keys: now.keys,
-            cross_shard: before
-                .cross_shard
-                .zip(now.cross_shard)
-                .map(|(before, now)| {
-                    CrossShard::between(before, now, reads.calls() + writes.calls(), elapsed)
-                }),
+        let mut samples = 0;
+        for frame in frames.iter_mut().rev().take_while(|it| !it.has_lost_peers) {
+            samples += frame.nodes.len() - 1;
+            if samples > PEER_SAMPLES_MAX {
+                frame.nodes.truncate(1);
+                frame.nodes.shrink_to_fit();
+                frame.has_lost_peers = true;
+            }
         }
     }
 }
 
-pub(crate) async fn record(app: Arc<App>) {
-    let mut before = app.inspect(Server::load).await;
-    loop {
-        let started = Instant::now();
-        tokio::time::sleep(INTERVAL).await;
-        let now = app.inspect(Server::load).await;
-        let mut samples = lock(&app.history.0);
-        if samples.len() == SAMPLES_MAX {
-            samples.pop_front();
-        }
-        samples.push_back(Sample::between(&before, &now, started.elapsed()));
-        before = now;
-    }
+fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("all keys are strings")
 }
 
-/// `/dashboard/history?after=TIME`: the samples that follow the one of that time, or else all.
-pub(crate) async fn serve(
+/// Renders the frames of the last `?seconds=` that follow the one whose time is `?after=`, or else all of them.
+async fn serve(
+    app: &App,
+    request: &Parts,
+    render: fn(&[Frame]) -> String,
+) -> Result<Response, Failure> {
+    login::check_monitoring(login::required(app, request).await?).await?;
+    let [after, seconds] = ["after=", "seconds="].map(|name| {
+        let mut pairs = request.uri.query()?.split('&');
+        pairs.find_map(|pair| pair.strip_prefix(name)?.parse::<u64>().ok())
+    });
+    let history = app.history.clone();
+    let body = app.inspect(move |_| {
+        let mut frames = lock(&history.0);
+        let newest = frames.back().map_or(0, |it| it.time);
+        let oldest = seconds.map_or(0, |it| newest.saturating_sub(it.saturating_mul(1000)));
+        let mut newer = frames
+            .make_contiguous()
+            .rsplit(|it| Some(it.time) == after || it.time < oldest);
+        render(newer.next().unwrap_or_default())
+    });
+    Ok(json_response(body.await))
+}
+
+/// `/dashboard/cluster`.
+pub(crate) async fn of_cluster(
     State(app): State<Arc<App>>,
     request: Parts,
 ) -> Result<Response, Failure> {
-    login::check_monitoring(login::required(&app, &request).await?).await?;
-    let after = request
-        .uri
-        .query()
-        .and_then(|query| query.strip_prefix("after=")?.parse().ok());
-    let mut samples = lock(&app.history.0);
-    let newer = samples
-        .make_contiguous()
-        .rsplit(|sample| Some(sample.time) == after)
-        .next();
-    Ok(json_response(
-        serde_json::to_string(&newer).expect("all keys are strings"),
-    ))
+    let render = |frames: &[Frame]| json(&frames.rsplit(|it| it.has_lost_peers).next());
+    serve(&app, &request, render).await
+}
+
+/// `/dashboard/history`: this node's samples.
+pub(crate) async fn of_node(
+    State(app): State<Arc<App>>,
+    request: Parts,
+) -> Result<Response, Failure> {
+    #[derive(Serialize)]
+    struct Dated<'a> {
+        time: u64,
+        #[serde(flatten)]
+        sample: &'a Sample,
+    }
+    let render = |frames: &[Frame]| {
+        let samples = frames.iter().map(|it| Dated {
+            time: it.time,
+            sample: &it.nodes[0].1,
+        });
+        json(&samples.collect::<Vec<_>>())
+    };
+    serve(&app, &request, render).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_cluster_has_a_shorter_history_but_this_node_keeps_its_hour() {
+        let history = History::default();
+        for time in 0..2000 {
+            history.push(
+                time,
+                (1..=65).map(|id| (NodeId(id), Sample::default())).collect(),
+            );
+        }
+        let frames = lock(&history.0);
+        let sizes: Vec<_> = frames
+            .iter()
+            .map(|it| (it.nodes.len(), it.has_lost_peers))
+            .collect();
+        assert_eq!(
+            sizes,
+            [vec![(1, true); 1350], vec![(65, false); 450]].concat()
+        );
+        assert_eq!((frames[0].time, frames[0].nodes[0].0), (200, NodeId(1)));
+    }
 }

@@ -32,6 +32,8 @@ use axum::routing::{any, get};
 use server::Server;
 use tokio::sync::{Semaphore, watch};
 
+pub use history::History;
+
 /// The settings of the HTTP listener.
 pub struct Config {
     /// Further connections wait in the listen backlog.
@@ -61,7 +63,7 @@ struct App {
     /// The bytes of large replies, until they are sent.
     reply_bytes: Arc<AtomicUsize>,
     responses: metrics::Responses,
-    history: history::History,
+    history: History,
 }
 
 /// Serves a bound, non-blocking listener until the process ends.
@@ -71,7 +73,12 @@ struct App {
 ///
 /// # Panics
 /// If [`Config::tls`] is set without certificates.
-pub fn start(listener: TcpListener, config: Config, server: Server) -> io::Result<()> {
+pub fn start(
+    listener: TcpListener,
+    config: Config,
+    server: Server,
+    history: History,
+) -> io::Result<()> {
     assert!(
         !config.tls || config.certificates.is_some(),
         "HTTPS needs a certificate"
@@ -90,11 +97,10 @@ pub fn start(listener: TcpListener, config: Config, server: Server) -> io::Resul
         body_bytes: Semaphore::new(api::ALL_BODIES_BYTES),
         reply_bytes: Arc::default(),
         responses: metrics::Responses::default(),
-        history: history::History::default(),
+        history,
         config,
         server,
     });
-    runtime.spawn(history::record(Arc::clone(&app)));
     let serve = move || runtime.block_on(listener::run(listener, routes(&app), app));
     std::thread::Builder::new()
         .name("http".into())
@@ -106,7 +112,8 @@ fn routes(app: &Arc<App>) -> Router {
     let check_origin = from_fn_with_state(Arc::clone(app), origin::check);
     Router::new()
         .route("/metrics", get(metrics::scrape))
-        .route("/dashboard/history", get(history::serve))
+        .route("/dashboard/history", get(history::of_node))
+        .route("/dashboard/cluster", get(history::of_cluster))
         .route("/", any(api::serve))
         .fallback(api::serve)
         .layer(check_origin)

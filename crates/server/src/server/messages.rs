@@ -55,6 +55,7 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
             return message::encode_usage(&shared.metrics.usage.all());
         }
         Message::Spanning(usage) => shared.store().note_spanning(usage),
+        Message::Load(node, sample) => drop(lock(&shared.peer_loads).insert(node, sample.to_vec())),
         Message::Announce(announcement) => shared.sentinel.discovery().receive(announcement),
         Message::Settings(encoded) => {
             if let Ok(settings) = keyspace::Settings::decode(encoded) {

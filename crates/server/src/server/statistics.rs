@@ -1,9 +1,12 @@
 //! The node's statistics for other front ends, which check permissions themselves. Any thread may read them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base::{NodeId, lock};
 use commands::Flags;
-use runtime::CrossShardStats;
+use coordinator::message::Message;
+use runtime::{CrossShardStats, METRICS, MemoryLimit};
 
 use crate::server::Server;
 use crate::session::handlers::full_info;
@@ -41,6 +44,20 @@ pub struct Load {
     pub keys: usize,
     /// Transactions and locks; `None` with a single shard.
     pub cross_shard: Option<CrossShardStats>,
+    /// The error replies.
+    pub errors: u64,
+    /// The calls of `RESTORE`.
+    pub restores: u64,
+    /// Of the process, where the platform reports it.
+    pub cpu: Option<Duration>,
+    /// The number of log syncs, and their seconds.
+    pub syncs: (u64, f64),
+    /// `maxmemory`, or else the memory guard.
+    pub memory_limit_bytes: Option<u64>,
+    /// Of the process.
+    pub resident_limit_bytes: Option<u64>,
+    /// The time since the last batch of an unfinished import, and how many commands it has left out in this node's replicas.
+    pub import: Option<(Duration, u64)>,
 }
 
 impl Server {
@@ -57,6 +74,18 @@ impl Server {
         }
     }
 
+    /// Sends a sample of this node's load to the others. Returns this node's id, and the samples that have arrived since the last call.
+    pub fn exchange_load(&self, sample: &[u8]) -> (NodeId, BTreeMap<NodeId, Vec<u8>>) {
+        let shared = self.shared();
+        let node = shared.facts.node_id;
+        drop(
+            shared
+                .store()
+                .broadcast(&Message::Load(node, sample).encode()),
+        );
+        (node, std::mem::take(&mut *lock(&shared.peer_loads)))
+    }
+
     /// See [`Load`].
     pub fn load(&self) -> Load {
         let shared = self.shared();
@@ -71,7 +100,31 @@ impl Server {
                 None => {}
             }
         }
+        let (store, now) = (shared.store(), shared.now());
+        let (_, syncs, sync_seconds) = METRICS.fsync.read();
+        let limits = [
+            shared.settings.text_of("maxmemory").parse().ok(),
+            store.memory_guard_bytes().map(|it| it as u64),
+        ];
+        let imports = store
+            .keyspace_metrics()
+            .filter_map(|it| it.import)
+            .filter(|it| it.0 > now);
+        let import = imports.reduce(|all, it| (all.0.max(it.0), all.1 + it.1));
+        let hold = Duration::from_millis(commands::import::HOLD_MILLIS);
         Load {
+            errors: totals.errors.values().sum(),
+            restores: totals
+                .calls
+                .get("restore")
+                .map_or(0, |it| it.latencies.calls()),
+            cpu: platform::Process::current()
+                .cpu_time()
+                .map(|it| Duration::from_secs_f64(it.user + it.system)),
+            syncs: (syncs, sync_seconds),
+            memory_limit_bytes: limits.into_iter().flatten().find(|it| *it > 0),
+            resident_limit_bytes: MemoryLimit::detect(store.cores()).map(|it| it.bytes),
+            import: import.map(|(until, refused)| (hold.saturating_sub(until.since(now)), refused)),
             reads,
             writes,
             input_bytes: totals.input_bytes,
