@@ -75,6 +75,7 @@ def test_a_diverged_replica_is_reported_and_rebuilt_under_load(make_cluster, tmp
     wait_for_rebuild(cluster, before)
     bad.wait_for_text("consistency check failed")
     assert "the data on n3 differed" in ask(asked, "status").stdout
+    assert "the data on n3 differed" in ask(asked, "events").stdout
     assert verify(bad) == (0, ["consistent"])
     load.judge(tmp_path)
 

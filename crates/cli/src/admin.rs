@@ -6,6 +6,7 @@
 //!
 //! - `wish`: repeating a wish. `status`: what a status says. `table`: how it is shown. `interrupt`: Ctrl-C.
 
+mod events;
 mod family;
 mod health;
 pub(crate) mod interrupt;
@@ -24,6 +25,7 @@ use resp::Value;
 
 use crate::connection_args::ConnectionArgs;
 use crate::control::{self, Control, Target};
+pub use events::{EventsArgs, events};
 pub use family::{FamilyArgs, family};
 pub use health::health;
 pub use recover::{RecoverArgs, recover};

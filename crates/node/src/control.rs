@@ -72,7 +72,9 @@ mod balance;
 mod comparison;
 mod conflict;
 mod consistency;
+mod events;
 mod founding;
+pub(crate) mod history;
 pub(crate) mod holds;
 mod input;
 mod join;
@@ -183,6 +185,7 @@ pub struct Control {
     stalls: stalls::Stalls,
     readiness: Readiness,
     conflicts: Conflicts,
+    recorder: events::Recorder,
     /// As told.
     forming: Option<String>,
     /// As told.
@@ -258,6 +261,7 @@ impl Control {
             stalls: BTreeMap::new(),
             readiness: Readiness::default(),
             conflicts: Conflicts::default(),
+            recorder: events::Recorder::default(),
             forming: None,
             state: None,
             state_is_stale: true,
@@ -307,6 +311,8 @@ impl Control {
             ControlInput::Outdated(nodes) => self.note_outdated(&nodes),
             ControlInput::Tick if self.refresh_is_due => self.evaluation.request(),
             ControlInput::Tick => {}
+            ControlInput::ShareEvents => self.share_events(actions),
+            ControlInput::Audited(text) => self.record_admin(&text),
             ControlInput::Map(map) => {
                 self.map_is_current |= map.epoch >= self.epoch();
                 self.applied_epoch = map.epoch;
@@ -448,6 +454,13 @@ impl Control {
                 let answer = self.execute(command, now, actions);
                 self.send(from, &Message::Answer { id, answer }, actions);
             }
+            Message::EventDigest(digest) => {
+                let events = self.recorder.history.beyond(&digest);
+                if !events.is_empty() {
+                    self.send(from, &Message::Events(events), actions);
+                }
+            }
+            Message::Events(events) => self.merge_events(events),
             Message::Recover(lost) => self.pursue_recovery(&lost, actions),
             Message::Answer { id, answer } => {
                 let ticket = self.asked.end(from, id);

@@ -3,17 +3,18 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use base::layout::Versioned;
-use base::{ClusterId, Incarnation, Moment, NodeId, ShardId};
+use base::{ClusterId, Incarnation, Moment, NodeId, ShardId, lock};
 use meta::{ClusterMap, Task};
 use shard::{Effects, Ticket};
 use thiserror::Error;
 use tracing::{info, warn};
 use wal::{DataDirError, Disk, Identity, KeptFile};
 
+use crate::control::history::Digest;
 use crate::control::holds::Holds;
 use crate::startup::{self, Dirs, OpenError, Recovered};
 use crate::{
@@ -71,6 +72,8 @@ pub struct ClusterView {
 pub enum Io {
     /// A write to the disk, which should not block a thread that serves.
     Write(Box<dyn FnOnce() + Send>),
+    /// The same, but the driver need not wait for it.
+    WriteBehind(Box<dyn FnOnce() + Send>),
     /// Recover the replicas, and start the shards if [`Supervisor::prepare_start`] returns a map.
     StartShards,
     /// [`KnownSettings::order_shards`].
@@ -111,6 +114,9 @@ pub struct Supervisor<D> {
     has_shards: bool,
     /// As stored.
     holds: Holds,
+    /// The digest of the stored events, and whether the last write has failed. A write holds a clone.
+    stored_events: Arc<Mutex<(Digest, bool)>>,
+    next_events: Duration,
     /// As last passed to control.
     hosts: Vec<HostView>,
     summaries: Vec<ShardSummary>,
@@ -164,6 +170,13 @@ impl<D: Disk> Supervisor<D> {
             Holds::default()
         });
         control.restore_checks(&holds);
+        let mut load_events = || -> Result<(), Box<dyn std::error::Error>> {
+            let bytes = KeptFile::EVENTS.load(&*disk, &dir)?;
+            Ok(bytes.map_or(Ok(()), |bytes| control.restore_events(&bytes))?)
+        };
+        if let Err(error) = load_events() {
+            warn!(%error, "cannot read the file `events`; the history will be fetched from other nodes");
+        }
         // Clients authenticate while the data loads, and the replica of shard 0 may be behind the stored map.
         if let Some(map) = control.map() {
             settings.adopt_map(map);
@@ -193,6 +206,8 @@ impl<D: Disk> Supervisor<D> {
             io: VecDeque::new(),
             has_shards: false,
             holds,
+            stored_events: Arc::default(),
+            next_events: Duration::ZERO,
             hosts: Vec::new(),
             summaries: Vec::new(),
             next_status: Duration::ZERO,
@@ -257,6 +272,15 @@ impl<D: Disk> Supervisor<D> {
         {
             return &self.actions;
         }
+        // A slow disk must not delay a failover, which is when most events occur.
+        if matches!(input, ControlInput::ShareEvents)
+            && now.monotonic >= self.next_events
+            && Arc::strong_count(&self.stored_events) == 1
+            && let Some(write) = self.events_write()
+        {
+            self.next_events = now.monotonic + STATUS_EVERY;
+            self.io.push_back(Io::WriteBehind(write));
+        }
         let mut actions = Vec::new();
         // Holds are stored before a status or an answer reports them.
         let reports = matches!(input, ControlInput::Status(_) | ControlInput::Admin { .. });
@@ -278,6 +302,24 @@ impl<D: Disk> Supervisor<D> {
         }
         self.actions.extend(actions);
         &self.actions
+    }
+
+    /// The write that stores the history of events, if that has changed. Waits for one in progress.
+    pub fn events_write(&self) -> Option<Box<dyn FnOnce() + Send>> {
+        let (digest, bytes) = self.control.encode_events(&lock(&self.stored_events).0)?;
+        let (disk, dir, stored) = (
+            Arc::clone(&self.disk),
+            self.dir.clone(),
+            Arc::clone(&self.stored_events),
+        );
+        Some(Box::new(move || {
+            let mut stored = lock(&stored);
+            match KeptFile::EVENTS.store(&*disk, &dir, &bytes) {
+                Ok(()) => *stored = (digest, false),
+                Err(_) if std::mem::replace(&mut stored.1, true) => {}
+                Err(error) => warn!(%error, "cannot store the history of events; retrying"),
+            }
+        }))
     }
 
     fn store_holds(&mut self) {

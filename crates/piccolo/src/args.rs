@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use cli::admin::{
-    FamilyArgs, NodeArgs, NodeToAsk, RecoverArgs, ReplicasArgs, ShardArgs, StatusArgs,
+    EventsArgs, FamilyArgs, NodeArgs, NodeToAsk, RecoverArgs, ReplicasArgs, ShardArgs, StatusArgs,
 };
 use cli::backup::BackupArgs;
 use cli::bench::BenchArgs;
@@ -38,6 +38,8 @@ pub(crate) enum Command {
     Start(StartArguments),
     /// Show the cluster, its nodes and its shards
     Status(StatusArgs),
+    /// Show recent elections, outages, replica moves, resizes and admin commands
+    Events(EventsArgs),
     /// Check whether a node has caught up and can serve; exits with 3 if not
     Health(NodeToAsk),
     /// Check that all replicas of each shard hold the same data

@@ -49,6 +49,7 @@ fn main() -> ExitCode {
         None => start(&arguments.start),
         Some(Command::Start(start_arguments)) => start(&start_arguments),
         Some(Command::Status(arguments)) => ask(admin::status(&arguments, out)),
+        Some(Command::Events(arguments)) => ask(admin::events(&arguments, out)),
         Some(Command::Health(node)) => ask(admin::health(&node)),
         Some(Command::Verify(node)) => ask(admin::verify(&node)),
         Some(Command::Node(arguments)) => ask(admin::node(&arguments, out)),

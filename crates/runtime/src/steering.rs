@@ -87,6 +87,15 @@ impl Helm {
     }
 }
 
+impl Store {
+    /// See [`ControlInput::Audited`].
+    pub fn note_audited(&self, text: String) {
+        if let Some(helm) = self.traffic.helm.get() {
+            helm.tell(ControlInput::Audited(text));
+        }
+    }
+}
+
 /// What the task works with.
 pub struct Steering {
     store: Arc<Store>,
@@ -230,6 +239,7 @@ impl Steering {
         }
         self.purger.tick(&self.store, now, memory);
         self.hear(ControlInput::Tick);
+        self.hear(ControlInput::ShareEvents);
     }
 
     /// Refreshes the summary in this node's handshakes, and passes on those of other clusters.
@@ -318,6 +328,7 @@ impl Steering {
                         warn!(%error, "cannot write to the data directory");
                     }
                 }
+                Io::WriteBehind(write) => drop(tokio::task::spawn_blocking(write)),
                 Io::StartShards => (self, ()) = self.set_up(|it| Ok(it.start_shards()?)).await?,
                 Io::OrderSettings => self.store.known.order_shards(&mut self.store.driver()),
                 Io::Order(shard, order) => self.store.order(shard, order.into()),
@@ -358,6 +369,21 @@ impl Steering {
         let on_failure = Arc::clone(&self.on_failure);
         self.store
             .start(opened, &map, move |failure| on_failure(failure))
+    }
+}
+
+/// Stores the last events, such as the `SHUTDOWN` that stops the node.
+impl Drop for Steering {
+    fn drop(&mut self) {
+        self.inputs.close();
+        while let Ok(input) = self.inputs.try_recv() {
+            if matches!(&input, Input::Control(it) if matches!(**it, ControlInput::Audited(_))) {
+                self.take(input);
+            }
+        }
+        if let Some(write) = self.supervisor.events_write() {
+            write();
+        }
     }
 }
 

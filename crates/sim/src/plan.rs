@@ -61,6 +61,9 @@ pub struct Plan {
     /// Whether each node has publishers and subscribers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pubsub: bool,
+    /// Whether nodes exchange and store their histories of events. Plans that must keep their timing do without.
+    #[serde(default)]
+    pub events: bool,
     /// Where nodes run the [next version](crate::newer).
     pub newer: Machines,
     /// If there are any, the newest format that the other nodes support.
@@ -238,6 +241,7 @@ impl Plan {
             slice_steps: slice_steps(seed).filter(|_| apply_allowance(seed).is_none()),
             archive: false,
             pubsub: false,
+            events: true,
             newer,
             older_format,
             patient: patient(seed),

@@ -80,6 +80,8 @@ pub struct Settings {
     pub has_archive: bool,
     /// See [`Plan::pubsub`](crate::plan::Plan::pubsub).
     pub has_pubsub: bool,
+    /// See [`Plan::events`](crate::plan::Plan::events).
+    pub has_events: bool,
     /// See [`Plan::oldest_format`](crate::plan::Plan::oldest_format).
     pub oldest_format: base::Format,
     /// How many shards a founder makes.

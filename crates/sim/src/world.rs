@@ -192,6 +192,7 @@ impl World {
             has_calls: plan.has_calls() || plan.archive,
             has_archive: plan.archive,
             has_pubsub: plan.pubsub,
+            has_events: plan.events,
             oldest_format: (planted.and_then(Planted::format)).unwrap_or(plan.oldest_format()),
             shards: plan.shards,
             replicas: plan.replicas,

@@ -81,6 +81,7 @@ fn plan_for(bug: Planted, seed: u64) -> Plan {
         _ => {
             return Plan {
                 pubsub: false,
+                events: false,
                 ..Plan::of(seed)
             };
         }

@@ -114,7 +114,11 @@ fn a_function_whose_load_was_refused_may_be_missing() {
 #[test]
 fn hot_pipelines_end_in_format_2_and_a_busy_cluster_gets_its_cut() {
     for seed in [1034, 4219, 6279] {
-        let result = run(&Plan::of(seed), None, false).result;
+        let plan = Plan {
+            events: false,
+            ..Plan::of(seed)
+        };
+        let result = run(&plan, None, false).result;
         assert!(result.is_ok(), "seed {seed}: {:?}", result.err());
     }
 }

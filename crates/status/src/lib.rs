@@ -1,4 +1,4 @@
-//! The JSON of `PICCOLO STATUS`, `VERIFY` and `RECOVER`: the cluster as one node sees it.
+//! The JSON of `PICCOLO STATUS`, `EVENTS`, `VERIFY` and `RECOVER`: the cluster as one node sees it.
 //!
 //! Field names are released and never change. An unknown value is null: most of a shard without a leader, and the metrics of a
 //! node that is down. The writer may be of another version, so a missing field gets its default, an unknown one is ignored,
@@ -14,6 +14,8 @@ pub struct Status {
     pub cluster: Cluster,
     /// The id of the node that answers.
     pub node: String,
+    /// Its clock.
+    pub time_unix_ms: u64,
     pub ready: bool,
     pub warnings: Vec<String>,
     pub conflicts: Vec<Conflict>,
@@ -40,6 +42,24 @@ impl Status {
         }
         json.to_string()
     }
+}
+
+/// The reply to `PICCOLO EVENTS`.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Events {
+    /// Oldest first.
+    pub events: Vec<Event>,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Event {
+    pub time_unix_ms: u64,
+    pub kind: String,
+    pub warning: bool,
+    pub node: Option<String>,
+    pub shard: Option<u32>,
+    pub message: String,
 }
 
 /// The reply to `PICCOLO RECOVER`.
@@ -122,6 +142,7 @@ pub struct Node {
     /// `member`, `draining` or `leaving`; none without a cluster map.
     pub state: Option<String>,
     pub alive: Option<bool>,
+    pub down_since_unix_ms: Option<u64>,
     pub round_trip_us: Option<u64>,
     pub replicas: Option<usize>,
     pub data_bytes: Option<u64>,

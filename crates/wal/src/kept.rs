@@ -27,6 +27,8 @@ const CRC_BYTES: usize = 4;
 const SIZE_MAX: u64 = 64 << 20;
 
 impl KeptFile {
+    /// The recent events of the cluster. Other nodes have them too.
+    pub const EVENTS: KeptFile = KeptFile { name: "events" };
     /// What a node proposed or agreed to when its cluster was to be founded, until it is.
     pub const FOUNDING: KeptFile = KeptFile { name: "founding" };
     /// Findings that keep a copy of the data from being replaced until the operator decides.

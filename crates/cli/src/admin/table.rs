@@ -18,6 +18,13 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     if let Some(reason) = cluster.forming.as_ref().filter(|it| !it.is_empty()) {
         writeln!(out, "  {reason}")?;
     }
+    for node in &status.nodes {
+        if let Some(since) = node.down_since_unix_ms {
+            let age = Duration::from_secs(status.time_unix_ms.saturating_sub(since) / 1000);
+            let (since, age) = (super::events::utc(since), humantime::format_duration(age));
+            writeln!(out, "  {} has been down since {since} ({age})", node.name)?;
+        }
+    }
     for conflict in &status.conflicts {
         let (message, advice) = (&conflict.message, &conflict.advice);
         writeln!(out, "  CONFLICT: {message}\n  {advice}")?;

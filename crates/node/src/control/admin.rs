@@ -47,6 +47,8 @@ const ASKED_MAX: usize = 1024;
 pub enum AdminCommand {
     /// How the cluster and its nodes and shards are doing.
     Status,
+    /// The newest events, up to this many. Answered by the node that is asked.
+    Events(usize),
     /// Compares the replicas of all shards, by checks that begin after these log indexes, one per shard. Without
     /// any, it starts new checks. Answered by the node that is asked.
     Verify(Vec<u64>),
@@ -110,6 +112,8 @@ impl Control {
     ) {
         let answer = if command == AdminCommand::Status {
             Ok(self.report().to_json())
+        } else if let AdminCommand::Events(count) = command {
+            Ok(json!(self.recorder.history.report(count)).to_string())
         } else if let Some(refusal) = self.refuse_replicas(&command) {
             Err(refusal)
         } else if let Some(refusal) = self.refuse_resize(&command) {
@@ -191,6 +195,7 @@ impl Control {
         };
         let answer = match command {
             AdminCommand::Status => return Ok(self.report().to_json()),
+            AdminCommand::Events(count) => json!(self.recorder.history.report(count)),
             AdminCommand::Verify(after) => return self.verify(after, actions),
             AdminCommand::Recover(lost) => return self.recover(lost, actions),
             AdminCommand::Resize {

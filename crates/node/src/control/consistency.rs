@@ -16,6 +16,7 @@ use status::{Check, Verification};
 use super::Control;
 use super::action::{Action, ShardOrder};
 use super::comparison::{Comparison, Verdict};
+use super::history::{Event, Kind};
 use super::holds::Holds;
 
 /// What all shards together hash per tick in periodic checks, and in those that an operator waits for.
@@ -81,6 +82,13 @@ impl Control {
             }
             if verdict.is_mismatch() {
                 let text = format!("consistency check failed: {}", current.message(map));
+                let event = Event::new(
+                    Kind::Mismatch,
+                    ("check", &[shard.0.into(), current.end]),
+                    &text,
+                );
+                self.recorder
+                    .observe(self.wall, event.of_shard(shard).warning(true));
                 self.log(true, text, actions);
                 checks.last_mismatch = Some(current.clone());
             }

@@ -77,6 +77,10 @@ pub enum ControlInput {
     },
     /// Some time has passed: about a heartbeat, at most a second.
     Tick,
+    /// The history of events may be sent and stored. Follows a tick.
+    ShareEvents,
+    /// A client has sent an administrative command: who, and which.
+    Audited(String),
     /// The state of the continuous backup. Told each second, if this node has one.
     Archive(crate::ArchiveStatus),
     /// These requests keep spanning shards on some node.

@@ -12,6 +12,7 @@ use meta::{ClusterMap, DecodeError, Founder, NodeStatus};
 
 use super::action::ShardOrder;
 use super::admin::AdminCommand;
+use super::history::{Digest, Event};
 use super::proposal::Proposal;
 
 /// The most hosts of a list.
@@ -65,6 +66,10 @@ pub(super) enum Message {
     },
     /// An operator has declared these nodes lost.
     Recover(BTreeSet<NodeId>),
+    /// That of the sender's history. Answered by `Events` if the receiver's differs.
+    EventDigest(Digest),
+    /// Events that the receiver may lack.
+    Events(Vec<Event>),
 }
 
 /// What a node without a cluster tells of itself.
@@ -119,6 +124,8 @@ tagged!(Message, WHAT, {
     11 => Command { id, command },
     12 => Answer { id, answer: Answered },
     13 => Recover(lost: List),
+    14 => EventDigest(digest: [Plain; 32]),
+    15 => Events(events: List),
 }, records: _);
 
 tagged!(ShardOrder, "order", {
@@ -138,7 +145,7 @@ tagged!(AdminCommand, "command", {
     6 => Replicas(replicas),
     14 => Resize { shards, dry_run, slot_bytes: Record<Readable>, workload: base::layout::Omitted },
     90 => Families { dry_run, slot_bytes: Record<Readable>, workload, change: Optional },
-}, local: Status | Verify | Recover);
+}, local: Status | Events | Verify | Recover);
 
 layout!(Introduction { local: Record<Introduced>, is_founder, hosts: List<Name>, agreed: OrZero, shape: Optional },
     where "number of hosts": |it| it.hosts.len() <= HOSTS_MAX

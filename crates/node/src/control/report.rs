@@ -44,6 +44,7 @@ impl Control {
                 format: map.map(|map| map.formats),
             },
             node: self.node().to_string(),
+            time_unix_ms: self.wall.millis(),
             ready: self.readiness.is_ready,
             warnings,
             conflicts: self.conflicts.report(),
@@ -83,6 +84,7 @@ impl Control {
                     incarnation: entry.incarnation.0,
                     state: Some(state.into()),
                     alive: Some(self.is_up(node)),
+                    down_since_unix_ms: self.down_since(node).map(base::Timestamp::millis),
                     round_trip_us: self.round_trip_us(node),
                     replicas: Some(placed.count()),
                     data_bytes: status.filter(|_| entry.formats > 1).map(|status| {

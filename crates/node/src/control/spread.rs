@@ -89,6 +89,7 @@ impl Control {
         } else {
             actions.push(Action::KeepMap(map.clone()));
         }
+        self.record_map(&map);
         self.announce_format(&map, actions);
         self.follow_shard_set(&map, actions);
         self.map = Some(map);
@@ -311,6 +312,7 @@ impl Control {
                 self.log(true, super::report::busy_warning(replica.shard), actions);
             }
         }
+        self.record_own_status(&status);
         self.own = Some(status);
         self.reconcile(actions);
         self.refresh_leaders(actions);
@@ -560,7 +562,11 @@ impl Control {
     }
 }
 
-fn send_to_all(nodes: impl Iterator<Item = NodeId>, message: &Message, actions: &mut Vec<Action>) {
+pub(super) fn send_to_all(
+    nodes: impl Iterator<Item = NodeId>,
+    message: &Message,
+    actions: &mut Vec<Action>,
+) {
     let bytes = message.encode();
     actions.extend(nodes.map(|to| Action::Send {
         to,

@@ -1,6 +1,7 @@
 mod admin;
 mod consistency;
 mod disk;
+mod events;
 mod founding;
 mod joining;
 mod machine;

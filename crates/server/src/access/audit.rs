@@ -77,6 +77,7 @@ impl Audit {
     }
 
     /// A command has passed the ACL check; `queued` if it waits for an EXEC. `is_parameter` knows the names of `CONFIG SET`.
+    /// If it is logged, returns the text for the history of events.
     pub(crate) fn command(
         &self,
         spec: &Spec,
@@ -85,19 +86,21 @@ impl Audit {
         address: SocketAddr,
         queued: bool,
         is_parameter: fn(&[u8]) -> bool,
-    ) {
+    ) -> Option<String> {
         if !is_action(spec, args) {
-            return;
+            return None;
         }
         let (user, command) = (word(user.as_bytes()), line(spec, args, is_parameter));
         if spec.has(Traits::OF_CLUSTER)
             && self.is_repeated(&(user.clone(), address.ip(), command.clone()))
         {
-            return;
+            return None;
         }
-        if self.commands.take() {
+        self.commands.take().then(|| {
             info!(target: TARGET, user, %address, command, queued = queued.then_some(true), "admin command");
-        }
+            let verb = if queued { "queued" } else { "sent" };
+            format!("user {user} at {} {verb} {command}", address.ip())
+        })
     }
 
     fn is_repeated(&self, request: &Request) -> bool {

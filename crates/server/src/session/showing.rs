@@ -38,7 +38,7 @@ impl Session {
     #[cold]
     pub(super) fn audit(&self, spec: &Spec, args: &[&[u8]]) {
         let (user, address) = (self.state.access.user().name(), self.client.address);
-        self.shared.audit.command(
+        let logged = self.shared.audit.command(
             spec,
             args,
             user,
@@ -46,6 +46,9 @@ impl Session {
             self.in_transaction(),
             handlers::is_parameter,
         );
+        if let Some(text) = logged {
+            self.shared.store().note_audited(text);
+        }
     }
 
     /// Adds an entry to `ACL LOG`.

@@ -60,7 +60,7 @@ impl Process {
             && let Some(io) = self.supervisor.next_io()?
         {
             match io {
-                Io::Write(write) => write(),
+                Io::Write(write) | Io::WriteBehind(write) => write(),
                 Io::StartShards => self.start_shards(clock, scene)?,
                 Io::OrderSettings => self.known.clone().order_shards(&mut self.driver(scene)),
                 Io::Order(shard, order) => self.driver(scene).order(shard, order.into()),
@@ -104,6 +104,11 @@ impl Process {
             ]);
         }
         self.control_inputs.push_back(ControlInput::Tick);
+        self.control_inputs.extend(
+            self.settings
+                .has_events
+                .then_some(ControlInput::ShareEvents),
+        );
     }
 }
 

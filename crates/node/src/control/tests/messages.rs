@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use shard::CheckRequest;
 
 use crate::control::comparison::Comparison;
+use crate::control::history::{Event, Kind};
 use crate::control::holds::Holds;
 use crate::control::message::{HOSTS_MAX, Introduction, Message, Shape};
 use crate::control::proposal::Proposal;
@@ -161,7 +162,22 @@ fn messages_keep_their_bytes() {
         shape: None,
     });
     let recover = Message::Recover([NodeId(7), NodeId(8)].into());
-    let samples = all().into_iter().chain([bare, recover]);
+    let event = Event::new(Kind::Script, ("fact", &[7]), "text");
+    let event = Event {
+        order: 8,
+        time: base::Timestamp::from_millis(9),
+        transition: 10,
+        ..event
+    };
+    let events = Message::Events(vec![
+        event
+            .of_node(NodeId(11))
+            .of_shard(ShardId(12))
+            .warning(true),
+    ]);
+    let samples = all()
+        .into_iter()
+        .chain([bare, recover, Message::EventDigest([7; 32]), events]);
     let samples = samples.map(|it| it.encode());
     pins::check("control", samples, |bytes| {
         Some(

@@ -143,7 +143,7 @@ impl Network {
 
     pub(super) fn moment(&self) -> Moment {
         Moment {
-            wall: Timestamp::from_millis(1),
+            wall: Timestamp::from_millis(1 + self.now.as_millis() as u64),
             monotonic: self.now,
         }
     }
@@ -493,6 +493,7 @@ impl Network {
         }
         for at in 0..self.machines.len() {
             self.handle(at, ControlInput::Tick);
+            self.handle(at, ControlInput::ShareEvents);
         }
         let mut delivered = 0;
         while !self.under_way.is_empty() {

@@ -41,6 +41,18 @@ fn on_data(args: &[&[u8]]) -> Option<&'static commands::Command> {
 const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
+            name: "piccolo|events",
+            arity: -2,
+            summary: "Returns the cluster's recent events as JSON, oldest first.",
+            complexity: "O(N), N being the number of events",
+            syntax: "[count]",
+            traits: Traits::REPORTS,
+            ..SUBCOMMAND
+        },
+        run: events,
+    },
+    SessionCommand {
+        spec: Spec {
             name: "piccolo|family",
             arity: -3,
             summary: "Lists or changes the rules that keep key families on one shard, as JSON.",
@@ -173,6 +185,18 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         run: verify,
     },
 ];
+
+fn events(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
+    let count = match args[2..] {
+        [] => Some(usize::MAX),
+        [count] => parse(count),
+        _ => return SYNTAX,
+    };
+    match count {
+        Some(count) => session.ask(Asked::Admin(AdminCommand::Events(count))),
+        None => refusal("ERR invalid count: expected a non-negative integer"),
+    }
+}
 
 fn node(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let request = match args[2] {
