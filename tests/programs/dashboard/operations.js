@@ -207,7 +207,7 @@ async function backups(page, redis) {
   assert.match(await redis.info('commandstats'), /cmdstat_bgsave:calls=1,/);
 
   await page.waitForResponse(async (response) => (await response.text()).match(/"newest_point_unix_ms":(\d+)/)?.[1] > imported);
-  const command = (await page.getByText('piccolo restore file:').textContent()).replace('10m ago', new Date().toISOString());
+  const command = (await page.getByText('piccolo restore file:').textContent()).replace('TIME', new Date().toISOString()).replace('PATTERN', 'imported');
   assert.equal(await redis.del('imported'), 1);
   execFileSync('sh', ['-c', command.replace('piccolo', '"$0"'), facts.binary], { env: { ...process.env, PICCOLO_PASSWORD: password } });
   assert.equal(await redis.get('imported'), 'value');

@@ -46,7 +46,7 @@ function continuousCard(backup) {
     'Newest restore point': newest ? `${dateTime(newest)} (${duration(age)} ago)` : 'none yet',
     'List the points': commandLine(shellWords(['piccolo', 'backup', 'list', url])),
     'Verify the archive': commandLine(shellWords(['piccolo', 'backup', 'verify', url])),
-    'Restore deleted keys': commandLine(shellCommand('restore', url, '--at', '10m ago', '--match', '*', '--keep')),
+    'Restore the matching keys deleted since a point': commandLine(shellCommand('restore', url, '--at', 'TIME', '--match', 'PATTERN', '--keep')),
   }));
 }
 

@@ -60,10 +60,11 @@ function nodeFaults(node, status) {
       ({ tone: 'warn', title: `${node.name} is not catching up on ${list}`, detail: 'Check its disk, CPU and network.' })),
     ...aboutShards(flagged('quarantined'), (list) =>
       ({ tone: 'bad', title: `${node.name} is quarantined in ${list}`, detail: 'Its data differs from the majority, and is rebuilt automatically.' })),
-    ...aboutShards(flagged('forked'), (list) => ({
+    ...aboutShards(flagged('forked').filter((shard) => !flagged('quarantined').includes(shard)), (list) => ({
       tone: 'bad',
       title: `${node.name} has stopped following ${list}`,
-      detail: 'It has writes that the leader has lost. Copy them with piccolo import --rescue before you replace it.',
+      detail: 'It has writes that the leader has lost. Copy them into a new cluster with piccolo import --rescue, '
+        + 'move away every shard in which it votes, then restart it with an empty data directory.',
     })),
   ];
 }

@@ -14,7 +14,7 @@ const HOLD_SECONDS = 600;
 function replay(idle) {
   if (idle < STALLED_SECONDS) {
     const detail = 'Expired keys are not removed, and resizes wait, until it ends. To cut over from import --follow: wait until it '
-      + 'prints "caught up", stop the writers of the source, press Ctrl-C in the importer, and point the applications here.';
+      + 'prints "caught up", stop the writers of the source, press Ctrl-C in the importer, and point the applications here once it has exited with 0.';
     return { tone: 'info', title: 'An import is running', detail };
   }
   const detail = 'Check the importer and its source. If it has exited, run the same command again. '
