@@ -37,9 +37,16 @@ pub(super) struct Listeners {
     connections: BTreeMap<usize, Arc<()>>,
     /// The last reply to each [`Caller::Publisher`].
     pub(super) replies: BTreeMap<usize, Reply<'static>>,
+    /// See [`Process::published_at`].
+    published_at: Duration,
 }
 
 impl Process {
+    /// When its publisher got the last reply; [`Duration::MAX`] while it waits for one.
+    pub fn published_at(&self) -> Duration {
+        self.front.listeners.published_at
+    }
+
     pub(super) fn start_pubsub(&mut self) {
         for role in 0..4 {
             let (port, rng) = (self.front.port.clone(), Rng::of(self.chance.draw(), 150));
@@ -204,7 +211,8 @@ impl Port {
     async fn keep_publishing(&self, mut rng: Rng) {
         // Half of the calls follow the one before at once.
         while self.pause(rng.millis(0, 700) * rng.below(2) as u32).await {
-            let begin = |_: &mut Process, scene: &mut Scene| {
+            let begin = |process: &mut Process, scene: &mut Scene| {
+                process.front.listeners.published_at = Duration::MAX;
                 let (began, all) = (scene.now(), &mut scene.witness.pubsub.publications);
                 all.push(Publication {
                     began,
@@ -223,7 +231,8 @@ impl Port {
             } else {
                 counter = self.transact(number, transaction(number, &mut rng)).await;
             }
-            self.once(move |_, scene| {
+            self.once(move |process, scene| {
+                process.front.listeners.published_at = scene.now();
                 let ended = receivers.or(counter).map(|_| scene.now());
                 let it = &mut scene.witness.pubsub.publications[number];
                 *it = Publication {

@@ -157,6 +157,10 @@ impl World {
         if let Some(resize) = map.and_then(ClusterMap::resize) {
             return Some(format!("a resize has not ended: {resize:?}"));
         }
+        // Equal replicas do not show that a node without one has received the last message.
+        if processes().any(|it| self.scene.now().saturating_sub(it.published_at()) < EVERY) {
+            return Some("a publication is in flight".into());
+        }
         let mut all = processes().flat_map(|process| process.replicas());
         if let Some(map) = map.filter(|map| map.resizing.version > 0)
             && let Some((replica, _)) = all.find(|(it, _)| !map.is_current(it.id(), it.replica()))
