@@ -136,12 +136,20 @@ spec:
             - sh
             - -c
             - |
-              # Sets $members to a line "NAME ID" for each node, and $connection to the options that reach a ready one.
+              # Prints the options that reach the pod with that ordinal.
+              connection_to() {
+                echo "-u $SERVICE-$1.$PEERS:$CLIENT_PORT $CLIENT_OPTIONS"
+              }
+              # Prints a line "NAME ID" for each node that the pod with that ordinal knows.
+              list_members() {
+                piccolo status $(connection_to "$1") | awk -v name="^$SERVICE-[0-9]+ " '$0 ~ name {print $1, $2}'
+              }
+              # Sets $members to the list of a ready node, and $connection to the options that reach it.
               find_members() {
                 for seed in 0 1 2; do
-                  connection="-u $SERVICE-$seed.$PEERS:$CLIENT_PORT $CLIENT_OPTIONS"
+                  connection=$(connection_to $seed)
                   piccolo health $connection >/dev/null || continue
-                  members=$(piccolo status $connection | awk -v name="^$SERVICE-[0-9]+ " '$0 ~ name {print $1, $2}')
+                  members=$(list_members $seed)
                   if [ -n "$members" ]; then return 0; fi
                 done
                 return 1
@@ -150,7 +158,9 @@ spec:
               if [ "${PICCOLO_NODE_NAME##*-}" -ge 3 ] && [ -d /data/node-19919 ] && find_members &&
                 ! echo "$members" | grep -q "^$PICCOLO_NODE_NAME "; then
                 echo "$PICCOLO_NODE_NAME is no longer a member; moving its data to /data/removed"
-                rm -rf /data/removed && mv /data/node-19919 /data/removed
+                # After `piccolo recover`, this or an earlier directory may hold the only copy of some writes.
+                mkdir -p /data/removed && target=$(mktemp -d "/data/removed/$(date -u +%Y%m%dT%H%M%SZ)-XXXX") &&
+                  mv /data/node-19919 "$target"
               fi
           resources:
             limits:
@@ -243,13 +253,38 @@ spec:
                       # The other pod may have other TLS settings. This check sends no password.
                       piccolo health -u "$1.$PEERS:6379" || piccolo health -u "$1.$PEERS:6380" --insecure
                     }
+                    reports() {
+                      echo "$status" | grep -q "^  $1 $2"
+                    }
+                    can_write() {
+                      # A node that has the same fault is no help, and its restart may be the repair.
+                      if reports "$1" "rejects writes" && ! reports "$PICCOLO_NODE_NAME" "rejects writes"; then return 1; fi
+                      # The status names only the first stuck node, so any other name counts.
+                      ! reports "[^ ]*" "is behind and not advancing" || reports "$PICCOLO_NODE_NAME" "is behind and not advancing"
+                    }
+                    list_nodes() {
+                      if [ -n "$status" ]; then
+                        echo "$shards" | tr -s ', ' '\n' | grep -x "$SERVICE-[0-9]*" | sort -u
+                        return
+                      fi
+                      # Without a login, any pod may share a shard. Pending pods have no address: look past up to three in a row.
+                      last=2
+                      for ordinal in $(seq 3 63); do
+                        if [ "$ordinal" -le $((last + 4)) ] && getent hosts "$SERVICE-$ordinal.$PEERS" >/dev/null; then last=$ordinal; fi
+                      done
+                      seq -f "$SERVICE-%g" 0 "$last"
+                    }
                     others_are_ready() {
-                      for node in $(echo "$shards" | tr -s ', ' '\n' | grep -x "$SERVICE-[0-9]*" | sort -u); do
-                        [ "$node" = "$PICCOLO_NODE_NAME" ] || is_ready "$node" || return 1
+                      for node in $(list_nodes); do
+                        [ "$node" = "$PICCOLO_NODE_NAME" ] || { is_ready "$node" && can_write "$node"; } || return 1
                       done
                     }
                     has_quorum() {
-                      echo "$shards" | awk 'NF && $2 != "NONE"' | grep -q .
+                      if [ -n "$status" ]; then
+                        echo "$shards" | awk 'NF && $2 != "NONE"' | grep -q .
+                      else
+                        piccolo health -u "unix://$PICCOLO_REDIS_UNIX_SOCKET"
+                      fi
                     }
                     all_pods_are_stopping() {
                       # The second lookup rules out a DNS failure.
@@ -264,7 +299,7 @@ spec:
                     while [ $rounds -lt 5 ] && [ ! -e /tmp/stop-now ]; do
                       status=$(piccolo status -u "unix://$PICCOLO_REDIS_UNIX_SOCKET")
                       shards=$(echo "$status" | sed '1,/^shard /d' | grep -w "$PICCOLO_NODE_NAME")
-                      if [ -n "$status" ] && others_are_ready; then break; fi
+                      if others_are_ready; then break; fi
                       if has_quorum && ! all_pods_are_stopping; then rounds=0; else rounds=$((rounds + 1)); fi
                       sleep 2
                     done

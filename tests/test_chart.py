@@ -54,6 +54,7 @@ def test_the_chart_has_the_version_of_the_workspace():
         ("piccolo --set antiAffinity=soft", "antiAffinity.*required.*preferred"),
         ("piccolo --set resources.limits.memory=null", "resources.limits.*memory"),
         ("piccolo --set replicationFactor=5", "replicationFactor is 5, but replicas is only 3"),
+        ("piccolo --set replicas=5,scaleDownTo=3", "scaleDownTo is 3, but replicas is 5"),
         ("piccolo --set zones.spread=required,zones.names={a,b}", "at least three zones"),
         ("piccolo --set backup.url=bucket", "backup.url.*s3://"),
         ("piccolo --set backup.region=eu", "backup.region has no effect without backup.url"),

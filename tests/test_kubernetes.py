@@ -25,6 +25,7 @@ APPLY_RELEASED = "kubectl apply -f tests/kubernetes/manifest-0.2.0.yaml"
 INSTALL = "helm install piccolo deploy/helm"
 UPGRADE = "helm upgrade piccolo deploy/helm --reset-then-reuse-values --timeout 90s"
 ADOPT = f"{INSTALL} --take-ownership --server-side=false; {UPGRADE} --set image.tag=next"
+SCALE_DOWN = f"{UPGRADE} --set replicas=3,scaleDownTo=3"
 RESTART = "kubectl rollout restart statefulset/piccolo"
 FULL_VALUES = "--values tests/kubernetes/full-values.yaml"
 PREREQUISITES = (
@@ -123,11 +124,28 @@ def assert_hook_holds(pod, rounds):
     eventually(lambda: asked() >= before + rounds, "the hook keeps checking")
 
 
+def assert_refused(kubelet, command, reason):
+    """The job fails for that reason, and the StatefulSet stays as it is."""
+    get = "kubectl get statefulset piccolo -o jsonpath={.spec}"
+    spec, pods = kubelet.plane.run(get), set(kubelet.pods)
+    kubelet.plane.run(command, code=1)
+    [job] = set(kubelet.pods) - pods
+    assert reason in kubelet.pods[job].log()
+    assert kubelet.plane.run(get) == spec
+
+
+def unblock_helm(plane):
+    """Helm leaves a refused rollback pending."""
+    history = json.loads(plane.run("helm history piccolo -o json"))
+    [revision] = [it["revision"] for it in history if it["status"] == "deployed"]
+    plane.run(f"helm rollback piccolo {revision}")
+
+
 def test_the_api_server_accepts_default_and_full_values_and_the_upgrade(plane):
     plane.run(PREREQUISITES)
     apply = "kubectl apply --validate=strict --warnings-as-errors -f -"
     dual_stack = "--set 'ipFamilies={IPv4,IPv6}',serviceMonitor.enabled=true,tls.secretName=tls,tls.mode=optional"
-    for release, values, objects in [("default", "", 6), ("full", FULL_VALUES, 8), ("dual", dual_stack, 7)]:
+    for release, values, objects in [("default", "", 7), ("full", FULL_VALUES, 9), ("dual", dual_stack, 8)]:
         assert plane.run(f"helm template {release} deploy/helm {values} | {apply}").count(" created") == objects
     plane.run(APPLY_RELEASED)
     assert "statefulset.apps/piccolo configured" in plane.run(APPLY)
@@ -157,29 +175,41 @@ def test_scaling_down_removes_the_nodes_first_and_their_volumes_can_return(plane
 
     eventually(lambda: voters() == names, "every node votes")
     with no_write_is_lost(kubelet):
+        assert_refused(kubelet, "helm upgrade piccolo deploy/helm --set image.tag=next", "scaleDownTo=3")
+        assert members(pods[0]) == names
         pods[4].crash()
-        plane.run(f"{UPGRADE} --set replicas=3")
+        plane.run(SCALE_DOWN)
         assert members(pods[0]) == voters() == names[:3]
         assert rolled_out(kubelet) == pods[:3]
-        plane.run(f"{UPGRADE} --set replicas=5")
+        plane.run(f"{UPGRADE} --set replicas=5,scaleDownTo=0")
         for pod in rolled_out(kubelet, 5)[3:]:
-            assert pod.machine.path("/data/removed/identity").exists()
+            assert list(pod.machine.path("/data/removed").glob("*/node-19919/identity"))
         eventually(lambda: voters() == names, "every node votes again")
-        plane.run("helm rollback piccolo")
+        # The previous revision has a confirmation, which must not count again.
+        assert_refused(kubelet, "helm rollback piccolo", "scaleDownTo=3")
+        assert members(pods[0]) == names
+        unblock_helm(plane)
+        plane.run(f"{SCALE_DOWN}; helm rollback piccolo 3")
         assert members(pods[0]) == names[:3]
 
 
 @full_only
 def test_a_broken_cluster_can_be_upgraded_but_not_scaled_down(plane, kubelet):
-    pods = deploy(kubelet, f"{INSTALL} --set replicas=4", 4)
-    for count, reason in [(1, "too few for 3 replicas"), (3, "cannot remove piccolo-3")]:
-        for pod in pods[:count]:
-            pod.crash()
-        assert "pre-upgrade hooks failed" in plane.run(f"{UPGRADE} --set replicas=3", code=1)
-        assert reason in list(kubelet.pods.values())[-1].log()
-        assert plane.run("kubectl get statefulset piccolo -o jsonpath={.spec.replicas}") == "4"
+    pods = deploy(kubelet, f"{INSTALL}; {UPGRADE} --set replicas=4", 4)
+    pods[0].crash()
+    assert_refused(kubelet, SCALE_DOWN, "too few for 3 replicas")
+    pods[1].crash()
+    pods[3].crash()
+    machine = pods[3].spec["nodeName"]
+    plane.run(f"kubectl cordon {machine}; kubectl delete pod piccolo-3")
+    eventually(lambda: "piccolo-3" not in kubelet.engine.hosts.read_text(), "the pending pod has no address")
+    eventually(lambda: not pods[2].container.is_healthy(), "no node is ready")
+    assert_refused(kubelet, "helm rollback piccolo 1", "cannot remove piccolo-3")
+    unblock_helm(plane)
+    pods[2].crash()
+    assert_refused(kubelet, SCALE_DOWN, "cannot remove piccolo-3")
     plane.run(f"{UPGRADE} --set replicas=4,resources.limits.memory=2Gi")
-    plane.run("kubectl delete pod piccolo-0 piccolo-1 piccolo-2")
+    plane.run(f"kubectl uncordon {machine}; kubectl delete pod piccolo-0 piccolo-1 piccolo-2")
     assert len(members(rolled_out(kubelet, 4)[0])) == 4
     plane.run("kubectl delete pod piccolo-3")
     assert not rolled_out(kubelet, 4)[3].machine.path("/data/removed").exists()
@@ -206,6 +236,22 @@ def test_pods_need_a_machine_each_and_replace_lost_volumes_by_readiness_alone(pl
     assert not any("not a configuration key" in pod.log() for pod in pods)
     eventually(lambda: members(pods[0]) == [pod.name for pod in pods], "only the new pods are members")
     assert not ids & {node["id"] for node in status(pods[0])["nodes"]}
+
+
+@full_only
+def test_the_hook_keeps_the_quorum_without_a_login(plane, kubelet):
+    pods = deploy(kubelet, APPLY)
+    with pods[2].connect() as client:
+        client.call("CONFIG", "SET", "requirepass", "changed")
+        pods[0].crash()
+        plane.run("kubectl delete pod piccolo-2 --wait=false")
+
+        def failed_logins():
+            return int(re.search(rb"acl_access_denied_auth:(\d+)", client.call("INFO", "stats"))[1])
+
+        eventually(lambda: failed_logins() >= 7, "the hook outlasts five rounds")
+    pods[0].is_down = False
+    assert rolled_out(kubelet)[2] is not pods[2]
 
 
 @full_only
@@ -249,10 +295,13 @@ def test_tls_is_switched_on_and_off_in_two_steps_each(plane, kubelet):
         "tls.secretName=",
     ]
     with no_write_is_lost(kubelet):
+        assert_refused(kubelet, f"{UPGRADE} --set tls.secretName=piccolo-tls", "tls.mode=optional")
         for values in steps:
             plane.run(f"{UPGRADE} --set {values}")
             accepts_plaintext = rolled_out(kubelet)[0].container.is_healthy()
             assert accepts_plaintext == (values != "tls.mode=required")
+            if not accepts_plaintext:
+                assert_refused(kubelet, f"{UPGRADE} --set tls.secretName=", "tls.mode=optional")
 
 
 @full_only
@@ -278,5 +327,5 @@ def test_full_values_serve_back_up_and_scale_down_over_tls_and_ipv6(plane, kubel
         for host in ("b.example", "piccolo.shop.svc.cluster.example"):
             assert pod.get(endpoint, {"Authorization": login, "Host": host}) == 200
 
-    plane.run(f"{UPGRADE} --set replicas=3,replicationFactor=3")
+    plane.run(f"{SCALE_DOWN},replicationFactor=3")
     assert len(members(rolled_out(kubelet)[0])) == 3

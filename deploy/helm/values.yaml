@@ -1,5 +1,7 @@
-# The number of pods, 3 to 64. Lowering it removes the surplus nodes from the cluster first.
+# The number of pods, 3 to 64.
 replicas: 3
+# Lowering `replicas` removes nodes permanently. Confirm it with the same number here; otherwise this must be 0.
+scaleDownTo: 0
 # These two apply at bootstrap. Later, use `piccolo shard resize` and `piccolo replicas`.
 shards: 1
 replicationFactor: 3

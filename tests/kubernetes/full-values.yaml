@@ -1,5 +1,6 @@
 # Sets every value of the chart.
 replicas: 5
+scaleDownTo: 0
 shards: 2
 replicationFactor: 5
 image: {repository: registry.example/piccolo, tag: test, pullPolicy: Always, pullSecrets: [registry]}

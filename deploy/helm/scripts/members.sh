@@ -1,9 +1,17 @@
-# Sets $members to a line "NAME ID" for each node, and $connection to the options that reach a ready one.
+# Prints the options that reach the pod with that ordinal.
+connection_to() {
+  echo "-u $SERVICE-$1.$PEERS:$CLIENT_PORT $CLIENT_OPTIONS"
+}
+# Prints a line "NAME ID" for each node that the pod with that ordinal knows.
+list_members() {
+  piccolo status $(connection_to "$1") | awk -v name="^$SERVICE-[0-9]+ " '$0 ~ name {print $1, $2}'
+}
+# Sets $members to the list of a ready node, and $connection to the options that reach it.
 find_members() {
   for seed in 0 1 2; do
-    connection="-u $SERVICE-$seed.$PEERS:$CLIENT_PORT $CLIENT_OPTIONS"
+    connection=$(connection_to $seed)
     piccolo health $connection >/dev/null || continue
-    members=$(piccolo status $connection | awk -v name="^$SERVICE-[0-9]+ " '$0 ~ name {print $1, $2}')
+    members=$(list_members $seed)
     if [ -n "$members" ]; then return 0; fi
   done
   return 1

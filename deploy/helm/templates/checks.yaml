@@ -5,6 +5,9 @@
 {{- if gt (int .Values.replicationFactor) (int .Values.replicas) }}
   {{- fail (printf "replicationFactor is %v, but replicas is only %v" .Values.replicationFactor .Values.replicas) }}
 {{- end }}
+{{- if not (has (int .Values.scaleDownTo) (list 0 (int .Values.replicas))) }}
+  {{- fail (printf "scaleDownTo is %v, but replicas is %v; set it to the same number to remove nodes, or else to 0" .Values.scaleDownTo .Values.replicas) }}
+{{- end }}
 {{- if and (eq .Values.zones.spread "required") (has (len .Values.zones.names) (list 1 2)) }}
   {{- fail "zones.spread=required needs at least three zones in zones.names" }}
 {{- end }}

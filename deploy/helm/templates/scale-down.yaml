@@ -1,9 +1,16 @@
+{{- /* A rollback runs the job as rendered for the old revision, so it gets one without a confirmation or a lookup. */}}
+{{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "piccolo.name" .) | dig "spec" "replicas" 0 }}
+{{- $upgrade := dict "name" "scale-down" "hook" "pre-upgrade" "confirmed" .Values.scaleDownTo "current" $current }}
+{{- $rollback := dict "name" "rollback" "hook" "pre-rollback" "confirmed" 0 "current" 0 }}
+{{- range $job := list $upgrade $rollback }}
+{{- with $ }}
+---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "piccolo.name" . }}-scale-down
+  name: {{ include "piccolo.name" . }}-{{ $job.name }}
   annotations:
-    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook: {{ $job.hook }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 0
@@ -21,10 +28,20 @@ spec:
             {{- include "piccolo.clientEnv" . | nindent 12 }}
             - name: REPLICAS
               value: "{{ .Values.replicas }}"
+            - name: CURRENT_REPLICAS
+              value: "{{ $job.current }}"
+            - name: SCALE_DOWN_TO
+              value: "{{ $job.confirmed }}"
+            - name: TLS_MODE
+              value: {{ empty .Values.tls.secretName | ternary "off" .Values.tls.mode | quote }}
           command:
             - sh
             - -c
             - |
+              {{- if eq $job.name "rollback" }}
+              trap '[ $? = 0 ] || echo "Helm blocks upgrades until you roll back to the revision that helm history lists as deployed" >&2' EXIT
+              {{- end }}
+              {{- .Files.Get "scripts/check-tls.sh" | trim | nindent 14 }}
               {{- .Files.Get "scripts/members.sh" | trim | nindent 14 }}
               {{- .Files.Get "scripts/scale-down.sh" | trim | nindent 14 }}
           resources:
@@ -37,3 +54,5 @@ spec:
         - name: tls
           secret: {secretName: {{ quote . }}}
       {{- end }}
+{{- end }}
+{{- end }}
