@@ -49,10 +49,7 @@ impl HostAddr {
         let mut texts: Vec<String> = hosts.iter().map(HostAddr::to_string).collect();
         texts.sort_unstable();
         texts.dedup();
-        let bytes = texts.iter().flat_map(|text| text.bytes().chain([b'\n']));
-        bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-        })
+        base::fnv1a(texts.iter().flat_map(|text| text.bytes().chain([b'\n'])))
     }
 }
 

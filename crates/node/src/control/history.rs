@@ -62,10 +62,7 @@ impl Event {
             .0
             .bytes()
             .chain(fact.1.iter().flat_map(|it| it.to_le_bytes()));
-        // FNV-1a, which later versions must keep.
-        let id = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        });
+        let id = base::fnv1a(bytes);
         let mut message = message.replace(char::is_control, "\u{fffd}");
         if message.len() > MESSAGE_BYTES_MAX {
             message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX - 3));

@@ -106,8 +106,9 @@ impl Server {
             shared.settings.text_of("maxmemory").parse().ok(),
             store.memory_guard_bytes().map(|it| it as u64),
         ];
-        let imports = store
-            .keyspace_metrics()
+        let keyspaces: Vec<_> = store.keyspace_metrics().collect();
+        let imports = keyspaces
+            .iter()
             .filter_map(|it| it.import)
             .filter(|it| it.0 > now);
         let import = imports.reduce(|all, it| (all.0.max(it.0), all.1 + it.1));
@@ -132,11 +133,7 @@ impl Server {
             memory_bytes: shared.metrics.memory_used().0,
             resident_bytes: platform::Process::current().resident_bytes(),
             clients: shared.clients.len(),
-            keys: shared
-                .store()
-                .keyspace_metrics()
-                .map(|keyspace| keyspace.keys.values().sum::<usize>())
-                .sum(),
+            keys: keyspaces.iter().flat_map(|it| it.keys.values()).sum(),
             cross_shard: (shared.store().shards() > 1).then(|| shared.store().cross_shard_stats()),
         }
     }

@@ -54,9 +54,7 @@ impl LogMatching {
 
 /// FNV-1a, 64 bits.
 pub(super) fn fingerprint(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
+    base::fnv1a(bytes.iter().copied())
 }
 
 #[cfg(test)]
