@@ -76,6 +76,48 @@ def test_losing_one_zone_of_three_keeps_every_shard_writable(make_cluster):
     assert_all(survivor, "during")
 
 
+def fill_two_shards(cluster):
+    """Gives each of two shards 8 MiB, under a `maxmemory` that fits only one. Returns the status."""
+    client = cluster.nodes[0].client()
+    client.execute_command("CONFIG SET", "maxmemory", "12mb", "maxmemory-policy", "allkeys-lru")
+    for tag in "bd":
+        for number in range(32):
+            client.set(f"{{{tag}}}{number}", "x" * (1 << 18))
+
+    def has_sizes(status):
+        return all((shard["data_bytes"] or 0) >= 8 << 20 for shard in status["shards"])
+
+    return [cluster.wait_for(has_sizes, "the sizes are reported", 30, node) for node in cluster.nodes][0]
+
+
+def test_a_lost_zone_is_rebuilt_only_within_maxmemory(make_cluster):
+    cluster = zoned(make_cluster, "aabbcc", cluster__shards=2, cluster__down_after_ms=3000).start()
+    fill_two_shards(cluster.wait_until_balanced())
+    survivor = cluster.nodes[0]
+    for node in cluster.nodes[4:]:
+        node.kill()
+    warning = "no node has the memory for another replica"
+    cluster.wait_for(lambda status: warning in str(status["warnings"]), "the rebuild is held back", 30, survivor)
+    assert survivor.client().dbsize() == 64
+    survivor.client().config_set("maxmemory", "32mb")
+    cluster.wait_for(lambda status: "c" not in "".join(zones_of(status)), "the voters are rebuilt", 60, survivor)
+    assert survivor.client().dbsize() == 64
+
+
+def test_a_replica_is_not_moved_to_a_node_that_lacks_the_memory(make_cluster):
+    cluster = make_cluster(3, cluster__shards=2, cluster__replicas=1).start().wait_until_led()
+    status = fill_two_shards(cluster)
+    [source], [full] = (voters(shard, status) for shard in status["shards"])
+    [empty] = {node["name"] for node in status["nodes"]} - {source, full}
+    refused = ask(cluster.nodes[0], "shard", "move", 0, source, full)
+    assert refused.returncode == 1 and "its memory limit allows 12 MiB" in refused.stderr, refused.stderr
+    # A shard that exceeds the limit alone can still leave its node.
+    cluster.nodes[0].client().execute_command("CONFIG SET", "maxmemory-policy", "noeviction", "maxmemory", "4mb")
+    moved = ask(cluster.nodes[0], "shard", "move", 0, source, empty)
+    assert moved.returncode == 0, moved.stderr
+    assert cluster.nodes[0].client().dbsize() == 64
+
+
 def test_voters_follow_a_node_that_changes_its_zone(make_cluster):
     cluster = zoned(make_cluster, "aabb", founders=3, cluster__shards=2).start()
     first, last = cluster.nodes[0], cluster.nodes[3]

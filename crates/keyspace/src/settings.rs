@@ -269,6 +269,16 @@ impl Settings {
         Settings::default().decode_similar(bytes)
     }
 
+    /// As [`Settings::get`] on what [`Settings::encode`] wrote. It does not read the later names, such as those of users.
+    pub fn get_encoded<'b>(mut bytes: &'b [u8], name: &str) -> Option<&'b [u8]> {
+        for _header_field in 0..2 {
+            decode_number(&mut bytes).ok()?;
+        }
+        let mut settings = std::iter::from_fn(|| take_setting(&mut bytes).ok());
+        let (found, text) = settings.find(|(it, _)| *it >= name)?;
+        (found == name).then_some(text)
+    }
+
     /// As [`Settings::decode`], but does not parse again what is the same as here.
     ///
     /// # Errors

@@ -68,7 +68,7 @@ pub struct Observed {
     pub shard_bytes: BTreeMap<ShardId, u64>,
     /// The bytes of memory that each node's process may hold, where known.
     pub memory_limits: BTreeMap<NodeId, u64>,
-    /// The bytes of data at which each node's memory guard refuses writes, where known.
+    /// The bytes of data at which each node reaches `maxmemory` or its memory guard, where known.
     pub memory_guards: BTreeMap<NodeId, u64>,
 }
 

@@ -157,17 +157,6 @@ impl NodeMemory {
     }
 }
 
-/// The memory guard of a node with that process limit, for replicated shards.
-pub(crate) fn guard_bytes(process_bytes: u64, shards: u32) -> Option<u64> {
-    let capacity = Capacity {
-        process_bytes: usize::try_from(process_bytes).ok()?,
-        spare_bytes: 0,
-        shards: shards as usize,
-        replicas: 3,
-    };
-    Some(Limits::new(0, Some(capacity))?.soft_bytes as u64)
-}
-
 /// How much data a process with that limit takes before it evicts keys or refuses writes. 0 stands for no limit.
 pub(crate) fn data_limit_bytes(
     maxmemory: usize,

@@ -384,6 +384,9 @@ impl Control {
                 shard.0
             ));
         } else {
+            if !is_under_way && map.placed_on(shard, to).is_none() {
+                self.check_memory_for_move(map, shard, wanted)?;
+            }
             match role(to) {
                 None => "the new replica is being made",
                 Some(Role::Learner) => "the new replica is catching up",

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{Feature, NodeId, ShardId};
-use meta::{Change, ClusterMap, NodeState, PlanConfig, Role, shards_without_memory};
+use keyspace::Settings;
+use meta::{Change, ClusterMap, Move, NodeState, PlanConfig, Role, shards_without_memory};
 use serde_json::{Value, json};
 
 use super::Control;
 use super::action::Action;
 use super::admin::AdminCommand;
 use super::balance::Purpose;
+use crate::memory::data_limit_bytes;
 
 /// A warning names at most this many shards or nodes.
 const LISTED_MAX: usize = 8;
@@ -40,11 +42,55 @@ impl Control {
             .filter(|(_, limit)| *limit > 0)
     }
 
+    /// The data size at which each live node evicts keys or refuses writes, if its shards are replicated.
     pub(super) fn memory_guards(&self) -> BTreeMap<NodeId, u64> {
-        let shards = self.map.as_ref().map_or(1, |map| map.shards);
-        self.memory_limits()
-            .filter_map(|(node, limit)| Some((node, crate::memory::guard_bytes(limit, shards)?)))
-            .collect()
+        let map = self.map.as_ref();
+        map.map_or_else(BTreeMap::new, |map| self.data_limits(map, 3))
+    }
+
+    fn data_limits(&self, map: &ClusterMap, replicas: usize) -> BTreeMap<NodeId, u64> {
+        let maxmemory = maxmemory(map);
+        let limits = self.statuses().filter_map(|(node, status)| {
+            let process = status.memory_limit_bytes as usize;
+            let limit = data_limit_bytes(maxmemory, process, map.shards as usize, replicas)?;
+            Some((node, limit as u64))
+        });
+        limits.collect()
+    }
+
+    /// Refuses a move that would take the destination over its memory limit, unless the source is as far over its own.
+    pub(super) fn check_memory_for_move(
+        &self,
+        map: &ClusterMap,
+        shard: ShardId,
+        Move { from, to }: Move,
+    ) -> Result<(), String> {
+        let (sizes, limits) = (
+            self.shard_bytes(),
+            self.data_limits(map, map.wanted_voters()),
+        );
+        let bytes_with_shard = |node| {
+            let held = sizes
+                .iter()
+                .filter(|(it, _)| **it == shard || map.placed_on(**it, node).is_some());
+            held.map(|(_, bytes)| *bytes).fold(0, u64::saturating_add)
+        };
+        let excess = |node| {
+            limits
+                .get(&node)
+                .map_or(0, |limit| bytes_with_shard(node).saturating_sub(*limit))
+        };
+        if excess(to) <= excess(from) {
+            return Ok(());
+        }
+        Err(format!(
+            "ERR node {} would hold {} MiB of data with shard {}, and its memory limit allows {} MiB; choose another \
+             node or raise the limit; nothing was changed",
+            map.nodes[&to].name,
+            bytes_with_shard(to).div_ceil(1 << 20),
+            shard.0,
+            limits[&to] >> 20
+        ))
     }
 
     /// A zone whose loss would leave the shard without a majority.
@@ -231,4 +277,11 @@ fn listed(items: &[impl ToString]) -> String {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),
     }
+}
+
+/// The cluster's `maxmemory`; 0 if it has none.
+pub(super) fn maxmemory(map: &ClusterMap) -> usize {
+    let text = Settings::get_encoded(&map.settings.bytes, "maxmemory");
+    text.and_then(|text| str::from_utf8(text).ok()?.parse().ok())
+        .unwrap_or(0)
 }

@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{FAMILIES_MAX, Feature, NodeId, Prefix, ShardId};
-use keyspace::Settings;
 use meta::{
     Choice, ClusterMap, Layout, PlanConfig, Rules, SHARDS_MAX, SlotMove, Workload, place_new_shards,
 };
 use serde_json::{Value, json};
 
 use super::{Goal, Request, target_of};
+use crate::control::placement::maxmemory;
 use crate::control::{AdminCommand, Control};
 use crate::memory::data_limit_bytes;
 
@@ -174,14 +174,12 @@ impl Control {
                 it.disk_needed = it.disk_needed.saturating_add(DISK_COPIES * received);
             }
         }
-        let settings = Settings::decode(&map.settings.bytes).unwrap_or_default();
-        let maxmemory = settings.get("maxmemory");
-        let maxmemory = maxmemory.and_then(|text| str::from_utf8(text).ok()?.parse().ok());
+        let maxmemory = maxmemory(map);
         for (node, it) in &mut all {
             let status = self.status_of(*node);
             let process = status.map_or(0, |status| status.memory_limit_bytes) as usize;
             it.limits = [map.shards, shards].map(|shards| {
-                let (maxmemory, copies) = (maxmemory.unwrap_or(0), holders[0].len());
+                let copies = holders[0].len();
                 data_limit_bytes(maxmemory, process, shards as usize, copies).map(|it| it as u64)
             });
             let has_disk = status.filter(|status| status.disk_total_bytes > 0);
