@@ -3,7 +3,7 @@
 //! - `snapshot`: each shard at one log index. `scan`: key by key, where the cluster cannot give a snapshot.
 
 mod scan;
-mod snapshot;
+pub(crate) mod snapshot;
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -100,10 +100,13 @@ pub fn export(args: &ExportArgs) -> Result<Ended> {
         "-" => write(&mut io::stdout().lock())?,
         path => write_file(Path::new(path), args.replace, write)?,
     };
+    // As released, these do not change the exit code: a backup user may be denied the password hashes on purpose.
+    let mut omitted = Vec::new();
     for (count, what, command) in [
         (exported.users, "users", "ACL LIST"),
         (exported.settings, "settings", "CONFIG GET"),
     ] {
+        omitted.extend(count.is_none().then_some(what));
         if exported.is_snapshot && count.is_none() {
             eprintln!("warning: the file has no {what}, because this user may not run {command}");
         }
@@ -126,14 +129,19 @@ pub fn export(args: &ExportArgs) -> Result<Ended> {
             json["log_indexes"] = exported.indexes.into();
             json["users"] = exported.users.into();
             json["settings"] = exported.settings.into();
+            json["omitted"] = omitted.into();
             json.to_string()
         }
         false => format!(
-            "exported {} from {source} to {} in {:.1} s: {}/s",
+            "exported {} from {source} to {} in {:.1} s: {}/s{}",
             tally.told(),
             args.file,
             elapsed.as_secs_f64(),
-            size(per_second(tally.bytes, elapsed))
+            size(per_second(tally.bytes, elapsed)),
+            match omitted.is_empty() {
+                true => String::new(),
+                false => format!("; the file has no {}", omitted.join(" or ")),
+            }
         ),
     };
     match args.file.as_str() {

@@ -8,6 +8,7 @@
 //!
 //! - `files`, `manifest`, `directories`, `redis_cluster`: the parts of a source. `config`: users and settings.
 //! - `replica`, `psync`, `spool`: a replication connection. `writes`: the commands in it or in an AOF.
+//! - `split`, `staging`, `dumps`: values that are too large for one `RESTORE` or `DUMP`.
 //! - `verify`, `content`: `--verify`. `rescue`: `--rescue`. `restore`: `piccolo restore`.
 
 mod aof;
@@ -16,6 +17,7 @@ mod config;
 mod content;
 mod databases;
 mod directories;
+mod dumps;
 mod files;
 mod follow;
 mod manifest;
@@ -31,7 +33,9 @@ mod replica;
 mod rescue;
 mod restore;
 pub(crate) mod source;
+mod split;
 mod spool;
+mod staging;
 mod verify;
 mod worker;
 mod writes;

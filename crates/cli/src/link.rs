@@ -128,16 +128,10 @@ impl<'s> Link<'s> {
         let mut patience = Patience::new(self.stop);
         let mut repeated = false;
         loop {
-            let asked = self.connected().and_then(|connection| {
-                connection.select(db)?;
-                connection.exchange(requests, count)
-            });
-            match asked {
+            match self.attempt(db, requests, count) {
                 Ok(replies) => return Ok(Answers { replies, repeated }),
                 Err(Failure::Refused(error)) => return Err(error),
                 Err(Failure::Broken(error)) => {
-                    self.connection = None;
-                    self.broken += 1;
                     repeated = true;
                     patience.wait(error)?;
                 }
@@ -147,13 +141,30 @@ impl<'s> Link<'s> {
 
     /// Sends requests that must not be repeated. False unless all succeeded.
     pub(crate) fn send_once(&mut self, requests: &[u8], count: usize) -> bool {
-        let replies = self
-            .connected()
-            .and_then(|connection| connection.exchange(requests, count));
-        if replies.is_err() {
+        let replies = self.ask_once(0, requests, count);
+        replies.is_some_and(|replies| !replies.iter().any(|reply| matches!(reply, Value::Error(_))))
+    }
+
+    /// As [`Link::ask`], but `None` instead of a second attempt.
+    pub(crate) fn ask_once(
+        &mut self,
+        db: u64,
+        requests: &[u8],
+        count: usize,
+    ) -> Option<Vec<Value>> {
+        self.attempt(db, requests, count).ok()
+    }
+
+    fn attempt(&mut self, db: u64, requests: &[u8], count: usize) -> Result<Vec<Value>, Failure> {
+        let asked = self.connected().and_then(|connection| {
+            connection.select(db)?;
+            connection.exchange(requests, count)
+        });
+        if let Err(Failure::Broken(_)) = asked {
             self.connection = None;
+            self.broken += 1;
         }
-        replies.is_ok_and(|replies| !replies.iter().any(|reply| matches!(reply, Value::Error(_))))
+        asked
     }
 
     /// Asks for one thing.

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use crate::STRING_BYTES_MAX;
 use crate::dialect::{CANDIDATE_HASH_HEADER, Dialect};
 use crate::file::{KEY_METADATA, skip_key_metadata};
 use crate::form::Form;
@@ -91,10 +90,6 @@ fn normalize(mut value: &[u8], dialect: Dialect) -> Result<Cow<'_, [u8]>, Foreig
 /// It is no payload, or why its value cannot be read.
 pub fn adopt(mut payload: Vec<u8>) -> Result<Result<Vec<u8>, Foreign>, NotAPayload> {
     let (value, version) = parts(&payload)?;
-    // It is an argument of RESTORE with all that stands around the value.
-    if payload.len() > STRING_BYTES_MAX {
-        return Ok(Err(Foreign::TooLong));
-    }
     match normalize(value, Dialect::of_version(version)) {
         Err(foreign) => return Ok(Err(foreign)),
         Ok(normal) if normal.is_empty() => return Err(NotAPayload),

@@ -39,7 +39,7 @@ pub use flavor::{Flavor, Loss};
 pub use foreign::{Foreign, adopt, open_value};
 pub use libraries::{read_libraries, write_libraries};
 pub use payload::{
-    NotAPayload, VERSION_READ, VERSION_WRITTEN, open, open_strict, seal, seal_oldest,
+    FOOTER_BYTES, NotAPayload, VERSION_READ, VERSION_WRITTEN, open, open_strict, seal, seal_oldest,
 };
 pub use reader::{STRING_BYTES_MAX, TOO_LARGE};
 pub use stream::{EntriesRead, Id, Idempotence, Producer, Stream, StreamPart};

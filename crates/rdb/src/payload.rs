@@ -16,6 +16,9 @@ pub const VERSION_READ: u16 = 11;
 /// The oldest version that is written: Redis 7.0 and later read it.
 pub const VERSION_WRITTEN: u16 = 10;
 
+/// The size of the footer.
+pub const FOOTER_BYTES: usize = 10;
+
 /// The version of Redis 8.8.
 const VERSION_REDIS: u16 = 14;
 

@@ -169,6 +169,7 @@ impl Default for Idempotence {
 type Visit<'v> = dyn FnMut(StreamPart<'_>) -> Result<(), Corrupt> + 'v;
 
 /// The parts of a stream.
+#[derive(Clone)]
 pub struct Stream<'b> {
     pub(crate) form: Form,
     pub(crate) rest: Reader<'b>,

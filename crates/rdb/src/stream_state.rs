@@ -133,7 +133,11 @@ impl StreamState {
         }
     }
 
-    pub(crate) fn read(stream: Stream<'_>) -> Result<StreamState, Corrupt> {
+    /// The state of a stream.
+    ///
+    /// # Errors
+    /// It is malformed.
+    pub fn read(stream: Stream<'_>) -> Result<StreamState, Corrupt> {
         let mut state = StreamState::default();
         stream.for_each(&mut |part| {
             state

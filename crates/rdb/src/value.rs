@@ -105,6 +105,7 @@ impl<'b> Value<'b> {
 }
 
 /// A collection after its type byte.
+#[derive(Clone)]
 struct Body<'b> {
     form: Form,
     rest: Reader<'b>,
@@ -194,6 +195,7 @@ impl Set<'_> {
 }
 
 /// The fields of a hash.
+#[derive(Clone)]
 pub struct Hash<'b>(Body<'b>);
 
 /// The latest expiry time of a hash field in Redis. Later ones, which Valkey allows, are read as this one.

@@ -2,6 +2,7 @@
 //!
 //! A node always sends the lossless flavor. For another one, the file is converted here, one value in memory at a time.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -21,7 +22,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(600);
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// A connection on which the file is about to arrive.
-pub(super) struct Download {
+pub(crate) struct Download {
     input: BufReader<Stream>,
     marker: String,
 }
@@ -32,7 +33,7 @@ impl Download {
     ///
     /// # Errors
     /// The cluster cannot be reached, or stays unavailable.
-    pub(super) fn start(target: &Target) -> Result<Result<Download, String>> {
+    pub(crate) fn start(target: &Target) -> Result<Result<Download, String>> {
         let stop = AtomicBool::new(false);
         let mut patience = Patience::new(&stop);
         loop {
@@ -63,6 +64,30 @@ impl Download {
                 _ => return Err(error),
             }
         }
+    }
+
+    /// What `DUMP` would return for those of the keys that exist.
+    ///
+    /// # Errors
+    /// The file is incomplete or damaged.
+    pub(crate) fn payloads(
+        self,
+        db: u64,
+        keys: &BTreeSet<&[u8]>,
+    ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        let (mut file, mut payloads) = (File::open(self.input)?, BTreeMap::new());
+        file.keep_long_values();
+        while let Some(part) = file.next_part().context("cannot read an export")? {
+            if let Part::Entry(entry) = part
+                && entry.db == db
+                && keys.contains(&entry.key[..])
+                && let Ok(mut value) = entry.value
+            {
+                rdb::seal(&mut value, rdb::VERSION_READ);
+                payloads.insert(entry.key, value);
+            }
+        }
+        Ok(payloads)
     }
 
     /// Copies the file to `out`.
@@ -131,8 +156,6 @@ fn read_file(
     mut converted: Option<FileWriter<&mut dyn Write>>,
     progress: &mut Progress,
 ) -> Result<Exported> {
-    /// Counted with each value, as import does.
-    const FOOTER_BYTES: usize = 10;
     let mut file = File::open(input)?;
     match converted {
         Some(_) => file.keep_long_values(),
@@ -155,7 +178,7 @@ fn read_file(
         match part {
             None => break,
             Some(Part::Entry(entry)) => {
-                tally.add_key(entry.value_bytes as usize + FOOTER_BYTES);
+                tally.add_key(entry.value_bytes as usize + rdb::FOOTER_BYTES);
                 if let Some(out) = &mut converted {
                     let value = entry
                         .value

@@ -9,6 +9,7 @@ use rdb::{File, Part};
 use super::batches::Batches;
 use super::position::Position;
 use super::source::library_name;
+use super::split::{is_large, split};
 use super::writes::Write;
 use super::{ImportArgs, Side};
 use crate::progress::Progress;
@@ -142,6 +143,7 @@ impl<'s> Replay<'s> {
         before: u64,
     ) -> Result<()> {
         let mut file = Side::Source.of(File::open(input).context("cannot read the snapshot"))?;
+        file.keep_long_values();
         while let Some(part) =
             Side::Source.of(file.next_part().context("cannot read the snapshot"))?
         {
@@ -156,6 +158,9 @@ impl<'s> Replay<'s> {
                 }
                 Part::Entry(entry) => match entry.value {
                     Err(foreign) => self.batches.refuse(&foreign.to_string(), &entry.key),
+                    Ok(value) if is_large(&value) => {
+                        self.load_large(entry.db as u8, &entry.key, &value, entry.expires_at)?;
+                    }
                     Ok(mut payload) => {
                         rdb::seal(&mut payload, rdb::VERSION_READ);
                         // Keys that have expired come along: a later write may extend them. 0 would mean no expiry.
@@ -180,6 +185,34 @@ impl<'s> Replay<'s> {
             }
         }
         self.commit(false)
+    }
+
+    /// Needs no temporary key: batches apply once, and an interrupted snapshot starts over.
+    fn load_large(
+        &mut self,
+        db: u8,
+        key: &[u8],
+        value: &[u8],
+        expires_at: Option<u64>,
+    ) -> Result<()> {
+        self.batches.push(db, &[b"UNLINK", key]);
+        let split = split(key, value, &mut |words| {
+            self.batches.push(db, words);
+            match self.batches.is_full() {
+                true => self.commit(false),
+                false => Ok(()),
+            }
+        })?;
+        if let Err(corrupt) = split {
+            self.batches.push(db, &[b"UNLINK", key]);
+            self.batches
+                .refuse(&format!("damaged values ({corrupt})"), key);
+        } else if let Some(at) = expires_at {
+            self.batches
+                .push(db, &[b"PEXPIREAT", key, at.max(1).to_string().as_bytes()]);
+        }
+        self.tally.add_key(value.len() + rdb::FOOTER_BYTES);
+        Ok(())
     }
 
     /// Adds a write of the primary that has these `slots`, or all.

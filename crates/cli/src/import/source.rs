@@ -309,6 +309,7 @@ pub(super) fn read_entries(
         return Ok(());
     };
     let mut file = File::open(part.read()?)?;
+    file.keep_long_values();
     // An export is in the order of the slots, and changes the database at nearly every key.
     let (mut pending, mut keys, mut bytes) = (BTreeMap::<u64, Vec<Entry>>::new(), 0, 0);
     while let Some(part) = file.next_part()? {

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail};
 use resp::Value;
-use resp::client::request;
 use serde_json::json;
 
 use super::Side;
@@ -21,7 +20,7 @@ use super::content::Content;
 use super::files::Files;
 use super::follow::import_name;
 use super::redis_cluster::Primary;
-use super::{databases, source};
+use super::{databases, dumps, source};
 use crate::bench::thousands;
 use crate::control::{Target, fields, refused};
 use crate::link::{Link, Patience, may_pass};
@@ -161,13 +160,11 @@ impl<'s> Reader<'s> {
 
     /// Sends reads until none is refused.
     fn ask(&mut self, db: u64, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>> {
-        let (mut bytes, mut patience) = (Vec::new(), Patience::new(self.stop));
-        commands.iter().for_each(|words| request(&mut bytes, words));
+        let mut patience = Patience::new(self.stop);
         loop {
             let replies = self
                 .side
-                .of(self.link.ask(db, &bytes, commands.len()))?
-                .replies;
+                .of(dumps::ask(&mut self.link, self.server, db, commands))?;
             let error = replies
                 .iter()
                 .zip(commands)

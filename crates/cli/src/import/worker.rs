@@ -9,16 +9,22 @@ use anyhow::{Result, anyhow, bail};
 use resp::Value;
 use resp::client::request;
 
+use super::content::Content;
 use super::source::{Server, Work};
+use super::split::is_large;
+use super::staging::{Setback, Staging};
 use super::verify::{Found, Reader, now_millis};
-use super::{News, Side, databases};
+use super::{News, Side, databases, dumps};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
-use crate::tally::Tally;
+use crate::progress;
+use crate::tally::{Tally, shown};
 
 /// Values are asked for so many at once that they take about this much.
 const FETCHED_BYTES: usize = 4 << 20;
 const FETCHED_KEYS_MAX: usize = 500;
+/// How often loading a large value may start.
+const STAGING_ATTEMPTS: usize = 5;
 
 /// When a key expires.
 #[derive(Clone, Copy)]
@@ -253,18 +259,21 @@ impl<'s> Worker<'s> {
             Some(source) => source,
             none => none.insert((server, Link::new(&self.sources[server].target, self.stop)?)),
         };
-        let mut bytes = Vec::new();
-        for key in &keys {
-            request(&mut bytes, &[b"PTTL", key]);
-            request(&mut bytes, &[b"DUMP", key]);
-        }
-        let replies = source.ask(db, &bytes, keys.len() * 2)?.replies;
+        let reads = keys
+            .iter()
+            .flat_map(|key| [vec![b"PTTL", &key[..]], vec![b"DUMP", &key[..]]]);
+        let mut replies = dumps::ask(
+            source,
+            &self.sources[server].target,
+            db,
+            &Vec::from_iter(reads),
+        )?;
         let now = Instant::now();
         let (mut items, mut fetched) = (Vec::new(), 0);
-        let (replies, _) = replies.as_chunks::<2>();
+        let (replies, _) = replies.as_chunks_mut::<2>();
         for (key, [ttl, value]) in keys.into_iter().zip(replies) {
             let payload = match value {
-                Value::Bulk(payload) => payload.clone(),
+                Value::Bulk(payload) => std::mem::take(payload),
                 Value::Error(text) => bail!(refused("the source", "DUMP", text)),
                 _ => continue,
             };
@@ -289,11 +298,54 @@ impl<'s> Worker<'s> {
         Ok(items)
     }
 
+    /// Loads a large value in pieces; false if the key exists and stays.
+    fn stage(&mut self, db: u64, item: &Item) -> Result<Result<bool, Setback>> {
+        let expiry = || match item.ttl()? {
+            (at, true) => Some(("PEXPIREAT", at)),
+            (ttl, false) => Some(("PEXPIRE", ttl)),
+        };
+        for _ in (0..STAGING_ATTEMPTS).take_while(|_| !item.has_expired()) {
+            let staging = Staging::new(&mut self.target, self.stop, db, &item.key, self.replace);
+            match staging.load(item.value(), expiry)? {
+                Err(Setback::Disturbed) => {}
+                outcome => return Ok(outcome),
+            }
+            // The reply to the rename may have been lost.
+            if !self.replace
+                && matches!(
+                    self.target.call(db, &[b"EXISTS", &item.key]),
+                    Ok(Value::Integer(1))
+                )
+            {
+                return Ok(Ok(false));
+            }
+        }
+        Ok(Err(Setback::Disturbed))
+    }
+
     /// Restores keys, those that are not taken again and again.
     fn restore(&mut self, db: u64, mut items: Vec<Item>, tally: &mut Tally) -> Result<()> {
         let (mut patience, mut present) = (Patience::new(self.stop), Vec::new());
         if !self.replace {
             present = self.take_present(db, &mut items)?;
+        }
+        for item in Vec::from_iter(items.extract_if(.., |item| is_large(item.value()))) {
+            match self.stage(db, &item)? {
+                Ok(true) => tally.add_key(item.payload.len()),
+                Ok(false) => present.push(item),
+                Err(_) if item.has_expired() => {}
+                // All its fields have expired.
+                Err(_) if Content::of(item.value(), now_millis()) == Ok(None) => {}
+                // RESTORE needs other permissions, and may cross `maxmemory`.
+                Err(setback) if item.payload.len() <= rdb::STRING_BYTES_MAX => {
+                    let key = shown(&item.key);
+                    progress::note(&format!(
+                        "warning: sending {key} at once, because its pieces were {setback}"
+                    ));
+                    items.push(item);
+                }
+                Err(setback) => tally.refuse(&setback.to_string(), &item.key),
+            }
         }
         while !items.is_empty() {
             let mut bytes = Vec::new();
@@ -363,23 +415,31 @@ impl Item {
         (self.key, Found { expires_at, value })
     }
 
-    /// Appends the request that restores the key; false if it has expired.
-    fn request(&self, replace: bool, out: &mut Vec<u8>) -> bool {
-        let now = now_millis();
-        let (ttl, is_absolute) = match self.expiry {
-            Expiry::Never => (0, false),
-            Expiry::At(at) => (at, true),
+    fn value(&self) -> &[u8] {
+        &self.payload[..self.payload.len() - rdb::FOOTER_BYTES]
+    }
+
+    /// In milliseconds, and whether that is a Unix time.
+    fn ttl(&self) -> Option<(u64, bool)> {
+        match self.expiry {
+            Expiry::Never => None,
+            Expiry::At(at) => Some((at, true)),
             Expiry::After(since, ttl) => {
                 let passed = since.elapsed().as_millis() as u64;
-                (ttl.saturating_sub(passed), false)
+                Some((ttl.saturating_sub(passed), false))
             }
-        };
-        let has_expired = match self.expiry {
-            Expiry::Never => false,
-            Expiry::At(at) => at <= now,
-            Expiry::After(..) => ttl == 0,
-        };
-        if has_expired {
+        }
+    }
+
+    fn has_expired(&self) -> bool {
+        self.ttl()
+            .is_some_and(|(ttl, is_absolute)| ttl == 0 || is_absolute && ttl <= now_millis())
+    }
+
+    /// Appends the request that restores the key; false if it has expired.
+    fn request(&self, replace: bool, out: &mut Vec<u8>) -> bool {
+        let (ttl, is_absolute) = self.ttl().unwrap_or((0, false));
+        if self.has_expired() {
             return false;
         }
         let ttl = ttl.to_string();
