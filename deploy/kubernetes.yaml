@@ -13,6 +13,18 @@ spec:
       app.kubernetes.io/name: piccolo
 
 ---
+# Source: piccolo/templates/replicas.yaml
+# Tells the chart's jobs how many pods there are while no node answers.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: piccolo-replicas
+  labels:
+    app.kubernetes.io/name: piccolo
+data:
+  replicas: "3"
+
+---
 # Source: piccolo/templates/services.yaml
 apiVersion: v1
 kind: Service
@@ -258,9 +270,9 @@ spec:
                     }
                     can_write() {
                       # A node that has the same fault is no help, and its restart may be the repair.
-                      if reports "$1" "rejects writes" && ! reports "$PICCOLO_NODE_NAME" "rejects writes"; then return 1; fi
-                      # The status names only the first stuck node, so any other name counts.
-                      ! reports "[^ ]*" "is behind and not advancing" || reports "$PICCOLO_NODE_NAME" "is behind and not advancing"
+                      for fault in "rejects writes" "is behind and not advancing"; do
+                        if reports "$1" "$fault" && ! reports "$PICCOLO_NODE_NAME" "$fault"; then return 1; fi
+                      done
                     }
                     list_nodes() {
                       if [ -n "$status" ]; then

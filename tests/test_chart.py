@@ -69,7 +69,7 @@ def test_a_bad_value_is_named(helm, options, message):
 
 def test_the_network_policy_without_clients_admits_only_the_release(helm):
     values = '--set-json networkPolicy={"enabled":true,"clients":[]}'
-    specs = {it["kind"]: it["spec"] for it in documents(helm(f"template cache deploy/helm {values}"))}
+    specs = {it["kind"]: it.get("spec") for it in documents(helm(f"template cache deploy/helm {values}"))}
     nodes, job = ({"matchLabels": specs[kind]["template"]["metadata"]["labels"]} for kind in ("StatefulSet", "Job"))
     assert specs["NetworkPolicy"]["podSelector"] == nodes != job
     assert specs["NetworkPolicy"]["ingress"] == [

@@ -1,11 +1,15 @@
-"""The decisions of the chart's shell scripts, with `piccolo`, DNS and `sleep` mocked."""
+"""The decisions of the chart's shell scripts, on real status output, with the pods, DNS and `sleep` mocked."""
 
+import json
 import os
+import socket
 import subprocess
 
 import pytest
 
 from support.manifests import DEPLOY
+from support.node import binary
+from support.resp import command
 
 STILL_WAITING = 99
 MOCKS = rf"""
@@ -25,14 +29,28 @@ piccolo() {{
   esac
 }}
 """
-FULL_DISK = "  piccolo-{} rejects writes: its disk is full\n".format
-STUCK = "  piccolo-{} is behind and not advancing: unless it is receiving a snapshot, check its disk\n".format
 
 
-def status(count, notes=""):
-    nodes = "".join(f"piccolo-{ordinal}  id{ordinal}\n" for ordinal in range(count))
-    shards = "shard  leader  voters\n0  piccolo-0  piccolo-0, piccolo-1, piccolo-2"
-    return f"cluster 1: ok\n{notes}\nnode  id\n{nodes}\n{shards}"
+def status(count, full=(), stuck=(), shards=((0, 1, 2),), leader="piccolo-0"):
+    """A reply to PICCOLO STATUS. Nodes are given by their ordinals, and `shards` has the voters of each."""
+    nodes = [{"name": f"piccolo-{it}", "id": f"id{it}", "refuses_writes": it in full} for it in range(count)]
+    voters = [[{"name": f"piccolo-{it}", "stuck": it in stuck, "lag": it} for it in shard] for shard in shards]
+    shards = [{"shard": number, "leader_name": leader, "voters": it} for number, it in enumerate(voters)]
+    return {"cluster": {"state": "ok"}, "nodes": nodes, "shards": shards}
+
+
+def printed(reply):
+    """The output of the real `piccolo status` for that reply."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(30)
+        words = [binary(), "status", "-u", "{}:{}".format(*server.getsockname())]
+        with subprocess.Popen(words, env={}, stdout=subprocess.PIPE, text=True) as process, server.accept()[0] as peer:
+            request, body = command("PICCOLO", "STATUS"), json.dumps(reply).encode()
+            assert peer.recv(len(request), socket.MSG_WAITALL) == request
+            peer.sendall(b"$%d\r\n%s\r\n" % (len(body), body))
+            text = process.stdout.read()
+    assert process.returncode == 0
+    return text
 
 
 @pytest.fixture
@@ -45,6 +63,7 @@ def run(tmp_path):
         env = {"PATH": os.environ["PATH"], "SERVICE": "piccolo", "PEERS": "peers", "PICCOLO_NODE_NAME": "piccolo-2"}
         env |= {"CLIENT_PORT": "6379", "TLS_MODE": "off", "REPLICAS": "3", "CURRENT_REPLICAS": "0"}
         env |= {"PODS": "0 1 2", "READY": "0 1 2", "PORTS": "6379", "STATUS": status(3), **variables}
+        env["STATUS"] = env["STATUS"] and printed(env["STATUS"])
         how = {"cwd": tmp_path, "env": env, "capture_output": True, "text": True}
         return subprocess.run(["sh", "-c", MOCKS + text], check=False, **how)
 
@@ -61,12 +80,15 @@ def run(tmp_path):
         pytest.param({"STATUS": "", "PODS": "0 1 2 3"}, True, id="no login, fourth down"),
         pytest.param({"STATUS": "", "PODS": "0 1 2 4", "READY": "0 1 2 4"}, True, id="no login, fourth pending"),
         pytest.param({"STATUS": "", "READY": ""}, False, id="no login, no quorum"),
-        pytest.param({"STATUS": status(3, FULL_DISK(1))}, True, id="peer full"),
-        pytest.param({"STATUS": status(3, FULL_DISK(1) + FULL_DISK(2))}, False, id="both full"),
-        pytest.param({"STATUS": status(11, FULL_DISK(10))}, False, id="unrelated node full"),
-        pytest.param({"STATUS": status(3, STUCK(1))}, True, id="peer stuck"),
-        pytest.param({"STATUS": status(4, STUCK(3))}, True, id="a stuck node may hide another"),
-        pytest.param({"STATUS": status(3, STUCK(2))}, False, id="itself stuck"),
+        pytest.param({"STATUS": status(3, full=[1])}, True, id="peer full"),
+        pytest.param({"STATUS": status(3, full=[1, 2])}, False, id="both full"),
+        pytest.param({"STATUS": status(11, full=[10])}, False, id="unrelated node full"),
+        pytest.param({"STATUS": status(3, stuck=[1])}, True, id="peer stuck"),
+        pytest.param({"STATUS": status(4, stuck=[3, 1], shards=[[3], [0, 1, 2]])}, True, id="peer stuck, named second"),
+        pytest.param({"STATUS": status(4, stuck=[3], shards=[[3], [0, 1, 2]])}, False, id="unrelated node stuck"),
+        pytest.param({"STATUS": status(3, stuck=[1, 2])}, False, id="both stuck"),
+        pytest.param({"STATUS": status(3, leader=None), "READY": ""}, False, id="no quorum"),
+        pytest.param({"STATUS": status(3, stuck=[2])}, False, id="itself stuck"),
     ],
 )
 def test_a_pod_waits_while_the_quorum_needs_it(run, variables, waits):
@@ -91,6 +113,12 @@ def test_an_outage_allows_an_upgrade_but_no_scale_down(run, tmp_path, variables)
     assert result.returncode == 1 and "cannot remove piccolo-3" in result.stderr
     assert run("scale-down", READY="", REPLICAS="4", **variables).returncode == 0
     assert not (tmp_path / "removals").exists()
+
+
+def test_only_an_outage_needs_the_number_of_replicas(run):
+    result = run("scale-down", PODS="", CURRENT_REPLICAS="")
+    assert result.returncode == 1 and "create configmap piccolo-replicas" in result.stderr
+    assert run("scale-down", CURRENT_REPLICAS="").returncode == 0
 
 
 def test_a_deleted_job_starts_no_further_removal(run, tmp_path):

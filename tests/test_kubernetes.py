@@ -125,13 +125,14 @@ def assert_hook_holds(pod, rounds):
 
 
 def assert_refused(kubelet, command, reason):
-    """The job fails for that reason, and the StatefulSet stays as it is."""
+    """The job fails for that reason, and the StatefulSet stays as it is. Returns its log."""
     get = "kubectl get statefulset piccolo -o jsonpath={.spec}"
     spec, pods = kubelet.plane.run(get), set(kubelet.pods)
     kubelet.plane.run(command, code=1)
     [job] = set(kubelet.pods) - pods
     assert reason in kubelet.pods[job].log()
     assert kubelet.plane.run(get) == spec
+    return kubelet.pods[job].log()
 
 
 def unblock_helm(plane):
@@ -145,7 +146,7 @@ def test_the_api_server_accepts_default_and_full_values_and_the_upgrade(plane):
     plane.run(PREREQUISITES)
     apply = "kubectl apply --validate=strict --warnings-as-errors -f -"
     dual_stack = "--set 'ipFamilies={IPv4,IPv6}',serviceMonitor.enabled=true,tls.secretName=tls,tls.mode=optional"
-    for release, values, objects in [("default", "", 7), ("full", FULL_VALUES, 9), ("dual", dual_stack, 8)]:
+    for release, values, objects in [("default", "", 8), ("full", FULL_VALUES, 10), ("dual", dual_stack, 9)]:
         assert plane.run(f"helm template {release} deploy/helm {values} | {apply}").count(" created") == objects
     plane.run(APPLY_RELEASED)
     assert "statefulset.apps/piccolo configured" in plane.run(APPLY)
@@ -213,6 +214,21 @@ def test_a_broken_cluster_can_be_upgraded_but_not_scaled_down(plane, kubelet):
     assert len(members(rolled_out(kubelet, 4)[0])) == 4
     plane.run("kubectl delete pod piccolo-3")
     assert not rolled_out(kubelet, 4)[3].machine.path("/data/removed").exists()
+
+
+def test_a_rollback_without_any_pod_must_keep_the_replicas(plane, kubelet):
+    # Only the jobs can be scheduled.
+    plane.add_machines([0])
+    plane.run(f"{INSTALL} --set 'zones.names={{nowhere}}'; {UPGRADE} --no-hooks --set replicas=4")
+    plane.run(f"{UPGRADE} --no-hooks --set image.tag=broken")
+    assert_refused(kubelet, "helm rollback piccolo 1", "cannot remove piccolo-3")
+    if FULL:
+        plane.run("kubectl delete configmap piccolo-replicas")
+        log = assert_refused(kubelet, "helm rollback piccolo 2", "number of replicas is unknown")
+        plane.run(re.search("kubectl .*", log)[0].replace("NUMBER", "4"))
+    plane.run("helm rollback piccolo 2")
+    assert "broken" not in plane.run("kubectl get statefulset piccolo -o jsonpath={.spec}")
+    plane.run(f"{UPGRADE} --no-hooks --set replicas=5")
 
 
 def test_pods_need_a_machine_each_and_replace_lost_volumes_by_readiness_alone(plane, kubelet):

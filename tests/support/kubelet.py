@@ -58,6 +58,11 @@ class Pod:
                     value = self.metadata[field.removeprefix("metadata.")]
                 case {"valueFrom": {"secretKeyRef": {"name": name, "key": key}}}:
                     value = self.plane.secret(name)[key]
+                case {"valueFrom": {"configMapKeyRef": {"name": name, "key": key, "optional": True}}}:
+                    found = self.plane.request("GET", f"{CORE}/configmaps?fieldSelector=metadata.name={name}")["items"]
+                    if not found:
+                        continue
+                    value = found[0]["data"][key]
                 case _:
                     value = expand(variable.get("value", ""), env)
             env[variable["name"]] = value

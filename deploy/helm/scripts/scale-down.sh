@@ -3,6 +3,12 @@
 trap 'exit 143' TERM
 check_tls
 if ! find_members; then
+  if [ -z "$CURRENT_REPLICAS" ]; then
+    echo "no node is ready and accepts the login, and the current number of replicas is unknown; record it first:" >&2
+    echo "kubectl -n $NAMESPACE create configmap $SERVICE-replicas --from-literal=replicas=NUMBER" \
+      "--dry-run=client -o yaml | kubectl apply --server-side --field-manager=helm -f -" >&2
+    exit 1
+  fi
   # A pending pod has no address, and a node that is not ready may know only some members.
   members=$(for seed in 0 1 2; do list_members $seed; done)
   for ordinal in $(seq "$REPLICAS" 63); do
@@ -10,6 +16,7 @@ if ! find_members; then
     if [ "$ordinal" -lt "$CURRENT_REPLICAS" ] || echo "$members" | grep -q "^$node " ||
       getent hosts "$node.$PEERS" >/dev/null; then
       echo "cannot remove $node: no node is ready and accepts the login; repair that before lowering replicas" >&2
+      echo "to change only the image, run helm upgrade with --reset-then-reuse-values --set image.tag=TAG" >&2
       exit 1
     fi
   done

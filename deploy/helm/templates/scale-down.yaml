@@ -29,7 +29,12 @@ spec:
             - name: REPLICAS
               value: "{{ .Values.replicas }}"
             - name: CURRENT_REPLICAS
+              {{- if $job.current }}
               value: "{{ $job.current }}"
+              {{- else }}
+              valueFrom:
+                configMapKeyRef: {name: {{ include "piccolo.name" . }}-replicas, key: replicas, optional: true}
+              {{- end }}
             - name: SCALE_DOWN_TO
               value: "{{ $job.confirmed }}"
             - name: TLS_MODE
@@ -40,6 +45,9 @@ spec:
             - |
               {{- if eq $job.name "rollback" }}
               trap '[ $? = 0 ] || echo "Helm blocks upgrades until you roll back to the revision that helm history lists as deployed" >&2' EXIT
+              {{- else }}
+              # With `helm template`, this job may run before anything is installed.
+              CURRENT_REPLICAS=${CURRENT_REPLICAS:-0}
               {{- end }}
               {{- .Files.Get "scripts/check-tls.sh" | trim | nindent 14 }}
               {{- .Files.Get "scripts/members.sh" | trim | nindent 14 }}

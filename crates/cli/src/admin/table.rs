@@ -1,5 +1,8 @@
 //! A status, for people: a line for the cluster, a table of nodes, a table of shards.
+//!
+//! The scripts in `deploy/helm/scripts` parse this text; `tests/test_chart_scripts.py` runs them on it.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -54,17 +57,15 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     for node in status.nodes.iter().filter(is_full) {
         writeln!(out, "  {} rejects writes: its disk is full", node.name)?;
     }
-    let mut voters = status.shards.iter().flat_map(|shard| &shard.voters);
-    if let Some(node) = voters.find(|voter| voter.stuck).map(name) {
+    let voters = status.shards.iter().flat_map(|shard| &shard.voters);
+    for node in names(voters.filter(|voter| voter.stuck)) {
         writeln!(
             out,
             "  {node} is behind and not advancing: unless it is receiving a snapshot, check its disk and its log"
         )?;
     }
-    let mut learners = status.shards.iter().flat_map(|shard| &shard.learners);
-    if let Some(node) = learners
-        .find(|it| it.forked == Some(true) && it.quarantined != Some(true))
-        .map(name)
+    let learners = status.shards.iter().flat_map(|shard| &shard.learners);
+    for node in names(learners.filter(|it| it.forked == Some(true) && it.quarantined != Some(true)))
     {
         writeln!(
             out,
@@ -229,6 +230,10 @@ fn replicas(replicas: &[Replica]) -> String {
 
 fn name(replica: &Replica) -> &str {
     replica.name.as_ref().unwrap_or(&replica.node)
+}
+
+fn names<'a>(replicas: impl Iterator<Item = &'a Replica>) -> BTreeSet<&'a str> {
+    replicas.map(name).collect()
 }
 
 fn known(value: Option<impl ToString>) -> String {
