@@ -124,3 +124,16 @@ def test_an_export_that_fails_leaves_no_file(node, make_redis, tmp_path):
         done = subprocess.run(command, env=environment(), capture_output=True, check=False, timeout=30)
         assert done.returncode == 1 and done.stderr, line
     assert sorted(path.name for path in tmp_path.glob("*.rdb*")) == ["there.rdb"]
+
+
+def test_the_result_names_what_the_user_may_not_read(node, tmp_path):
+    client = node.client()
+    client.execute_command("ACL", "SETUSER", "backup", "on", "nopass", "~*", "+@all")
+    export = "export", "a.rdb", "--replace", "--user", "backup", "-u", "{}:{}".format(*node.redis_address)
+    for rule, omitted in ("+@all", []), ("-acl|list", ["users"]), ("-config|get", ["users", "settings"]):
+        client.execute_command("ACL", "SETUSER", "backup", rule)
+        text, report = run(*export, cwd=tmp_path), run(*export, "--json", cwd=tmp_path)
+        assert text.returncode == report.returncode == 0
+        assert text.stdout.partition("the file has no ")[2].strip() == " or ".join(omitted)
+        assert json.loads(report.stdout)["omitted"] == omitted
+        assert report.stderr.count("this user may not run") == len(omitted)

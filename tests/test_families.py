@@ -234,6 +234,7 @@ def test_the_cluster_port_stays_hashed_until_a_rule_is_added_and_then_forwards(m
 
 def test_a_rule_that_was_added_with_one_shard_is_measured(node):
     fill(node, 2000)
+    assert succeed(node, "family", "add", "key:1", "--dry-run").startswith("no keys move\n")
     succeed(node, "family", "add", "key:1")
     (family,) = json.loads(succeed(node, "shard", "resize", "2", "--dry-run", "--json"))["families"]
     # Its 1,111 keys have values of 32 bytes.

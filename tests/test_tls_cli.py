@@ -137,3 +137,13 @@ def test_import_uses_the_host_names_of_a_redis_cluster(node, make_redis, ca, pic
     target = "{}:{}".format(*node.redis_address)
     piccolo("import", f"rediss://localhost:{ports[0][0]}", "-u", target, "--source-cacert", ca.cert)
     assert node.client().mget("a", "b") == ["a", "b"]
+
+
+def test_bench_sends_the_password_of_the_environment_only_where_it_is_needed(make_node, piccolo):
+    nodes = make_node(redis__password="secret").start(), make_node().start()
+    locked, unlocked = ("{}:{}".format(*node.redis_address) for node in nodes)
+    bench = "bench", "--op", "fill", "--keys", "3", "-u"
+    piccolo(*bench, locked, "--vs", unlocked, PICCOLO_PASSWORD="secret")
+    piccolo(*bench, unlocked, PICCOLO_PASSWORD="secret")
+    assert "cmdstat_auth" not in nodes[1].client().info("commandstats")
+    assert "WRONGPASS" in piccolo(*bench, locked, code=1, PICCOLO_PASSWORD="other")

@@ -23,7 +23,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use resp::Value;
 
-use crate::connection_args::ConnectionArgs;
+use crate::connection_args::{ConnectionArgs, environment_password};
 use crate::control::{self, Control, Target};
 pub use events::{EventsArgs, events};
 pub use family::{FamilyArgs, family};
@@ -54,9 +54,7 @@ pub struct NodeToAsk {
 impl NodeToAsk {
     /// Where it is, with the password that it wants.
     pub(crate) fn target(&self) -> Result<Target> {
-        let password = std::env::var("PICCOLO_PASSWORD").ok();
-        self.connection
-            .target(password.as_deref().filter(|word| !word.is_empty()))
+        self.connection.target(environment_password().as_deref())
     }
 }
 

@@ -37,6 +37,7 @@ use self::load::Load;
 use self::progress::Progress;
 use self::server::Server;
 use self::summary::{Comparison, Round};
+use crate::connection_args::environment_password;
 use crate::control::{Control, Target};
 
 /// How long a round runs before it is measured, unless it is a short one.
@@ -51,7 +52,10 @@ const DRAIN: Duration = Duration::from_secs(2);
 /// about a server being slow is an error.
 pub fn run(args: &BenchArgs, out: &mut dyn Write) -> Result<()> {
     args.check()?;
-    let mut servers = vec![Server::reach(args.connection.target(None)?)?];
+    // The variable may be meant for another server, and one without a password refuses AUTH.
+    let reach = |password: Option<&str>| Server::reach(args.connection.target(password)?);
+    let first = reach(None).or_else(|error| reach(Some(&environment_password().ok_or(error)?)));
+    let mut servers = vec![first?];
     if let Some(address) = &args.vs {
         servers.push(Server::reach(Target::new(vec![
             args.connection.endpoint(address)?,

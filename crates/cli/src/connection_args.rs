@@ -23,7 +23,7 @@ pub(crate) struct ConnectionArgs {
     /// ACL user to log in as
     #[arg(long, help_heading = CONNECTION)]
     user: Option<String>,
-    /// The password (AUTH) [default, except for bench: the environment variable PICCOLO_PASSWORD]
+    /// The password (AUTH) [default: the environment variable PICCOLO_PASSWORD]
     #[arg(long, short = 'a', alias = "pass", help_heading = CONNECTION)]
     password: Option<String>,
     /// Connect with TLS; implied by rediss:// and by the options below
@@ -154,6 +154,11 @@ impl SourceTlsArgs {
             is_login_optional,
         })
     }
+}
+
+pub(crate) fn environment_password() -> Option<String> {
+    let password = std::env::var("PICCOLO_PASSWORD").ok();
+    password.filter(|word| !word.is_empty())
 }
 
 /// The flags override the URL's parameters.

@@ -124,11 +124,17 @@ fn progress(resize: &Resize) -> String {
         0 => String::new(),
         count => format!("; moves of families left: {}", thousands(count)),
     };
+    let slots = match resize.slots {
+        0 => String::new(),
+        all => format!(
+            "{} of {} slots, ",
+            thousands(resize.slots_moved.into()),
+            thousands(all.into())
+        ),
+    };
     format!(
-        "{}: {} of {} slots, {} of {}{families}{}",
+        "{}: {slots}{} of {}{families}{}",
         resize.step,
-        thousands(resize.slots_moved.into()),
-        thousands(resize.slots.into()),
         size(resize.bytes_moved),
         size(resize.bytes),
         waiting.map_or_else(String::new, |why| format!("; waiting: {why}")),
@@ -164,18 +170,29 @@ pub(super) fn slot_ranges(ranges: &[[u16; 2]]) -> String {
 
 fn summary(plan: &Value) -> String {
     let moved = list(&plan["moves"]).filter_map(|it| it["family"].as_str());
-    let families = match moved.collect::<BTreeSet<_>>().len() {
-        0 => String::new(),
-        1 => " and 1 family".to_owned(),
-        count => format!(" and {count} families"),
+    let parts = [
+        (number(&plan["slots"]), "slot", "slots"),
+        (
+            moved.collect::<BTreeSet<_>>().len() as u64,
+            "family",
+            "families",
+        ),
+    ];
+    let parts = parts.into_iter().filter_map(|(count, one, many)| {
+        let noun = if count == 1 { one } else { many };
+        (count > 0).then(|| format!("{} {noun}", thousands(count)))
+    });
+    let moves = match parts.collect::<Vec<_>>().join(" and ").as_str() {
+        "" => "no keys move".to_owned(),
+        parts => format!(
+            "{parts} with about {} to move",
+            size(number(&plan["bytes"]))
+        ),
     };
-    format!(
-        "from {} to {}: {} slots{families} with about {} move",
-        number(&plan["shards_before"]),
-        counted(number(&plan["shards"])),
-        thousands(number(&plan["slots"])),
-        size(number(&plan["bytes"]))
-    )
+    match (number(&plan["shards_before"]), number(&plan["shards"])) {
+        (before, after) if before == after => moves,
+        (before, after) => format!("from {before} to {}: {moves}", counted(after)),
+    }
 }
 
 /// The prefixes that a resize does not place as their requests suggest, with the reasons.
@@ -215,8 +232,10 @@ pub(super) fn write_plan(plan: &Value, out: &mut dyn Write) -> Result<()> {
         }
         moves.add(vec![slots, from, to, bytes(&it["bytes"])]);
     }
-    moves.write(out)?;
-    writeln!(out)?;
+    if list(&plan["moves"]).next().is_some() {
+        moves.write(out)?;
+        writeln!(out)?;
+    }
     let mut nodes = Table::new(&[
         "node",
         "data now",
@@ -291,7 +310,7 @@ mod tests {
         let status: Status = serde_json::from_value(status).unwrap();
         assert_eq!(
             status_line(&status).unwrap(),
-            "resizing to 4 shards, 99 %: moving slots: 0 of 0 slots, 0 B of 0 B; moves of families left: 150"
+            "resizing to 4 shards, 99 %: moving slots: 0 B of 0 B; moves of families left: 150"
         );
         assert_eq!(percent(&status.resize.unwrap(), 200), 25);
     }
