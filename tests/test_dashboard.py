@@ -64,6 +64,11 @@ def test_charts_combine_the_nodes_and_a_denied_part_leaves_the_rest(browse, make
     browse("charts", [make_node(redis__password=PASSWORD).start()])
 
 
+def test_each_fault_has_its_alert(browse, make_node, tmp_path):
+    settings = {"node__name": "n1", "backup__url": f"file://{tmp_path}/archive"}
+    browse("alerts", [make_node(redis__password=PASSWORD, **settings).start()])
+
+
 @full_only
 def test_an_operator_kills_scripts_and_groups_a_spanning_prefix(browse, make_node):
     browse("remedies", [make_node(redis__password=PASSWORD, cluster__shards=2).start()])

@@ -24,7 +24,7 @@ import { decode } from './text.js';
  * @typedef {{ url: string, newest_point_unix_ms: number | null, age_seconds: number, error: string | null }} Backup
  * @typedef {{ resize?: Resize | null, suggested_shards?: number | null,
  *   backup: Backup | null, spanning: { prefixes: string[] }[], time_unix_ms: number,
- *   cluster: { id: string | null, state: keyof typeof STATES, forming: string | null, epoch: number }, node: string,
+ *   cluster: { id: string | null, state: keyof typeof STATES, forming: string | null, epoch: number, replicas: number | null }, node: string,
  *   nodes: Member[], shards: Shard[], conflicts: { message: string, advice: string }[], warnings: string[] }} Status
  */
 

@@ -57,13 +57,17 @@ async function resize(page, redis) {
   await see('piccolo shard resize 2');
   await go('Shards');
   await see('0–16383');
+  await go('Overview');
   // The new shard belongs on the empty node, which cannot create it while it is stopped.
   const status = JSON.parse(await redis.call('PICCOLO', 'STATUS'));
   assert.equal(status.shards[0].leader_name, nodes[0].name);
   process.kill(nodes[1].pid, 'SIGSTOP');
   await redis.call('PICCOLO', 'SHARD', 'RESIZE', 2);
   await see('Waiting: shard 1 has no leader');
+  await see(`${nodes[1].name} has been down since`);
+  assert.equal(await page.getByText('piccolo recover').count(), 0);
   process.kill(nodes[1].pid, 'SIGCONT');
+  await go('Shards');
   await see('8192–16383');
 }
 

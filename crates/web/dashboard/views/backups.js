@@ -22,8 +22,9 @@ export const isBehind = (backup) => Boolean(backup.error) || backup.age_seconds 
 export function backupAlerts({ backup, shards }) {
   if (!backup || !isBehind(backup)) return [];
   const cause = sentence(backup.error ?? 'the store is slow, or a snapshot is being uploaded');
-  const title = `The backup is ${backup.error ? 'failing' : 'behind'}: no restore point for ${duration(backup.age_seconds)}`;
-  if (!shards.every(hasLeader)) return [{ tone: 'warn', title, detail: cause }];
+  const overdue = backup.age_seconds < OVERDUE_SECONDS ? '' : `: no restore point for ${duration(backup.age_seconds)}`;
+  const title = `The backup is ${backup.error ? 'failing' : 'behind'}${overdue}`;
+  if (!shards.length || !shards.every(hasLeader)) return [{ tone: 'warn', title, detail: cause }];
   return [{ tone: 'warn', title, detail: `${cause} Take an export meanwhile:`, command: shellCommand('export', 'backup.rdb') }];
 }
 

@@ -3,6 +3,7 @@
 import { hasLeader, hasQuorum, replicasOf, shellCommand } from '../cluster.js';
 import { bytes, dateTime, duration, percent, sentence, shardList } from '../format.js';
 import { percentOf } from '../history.js';
+import { isBehind } from './backups.js';
 
 /** @import { Member, Shard, Status } from '../cluster.js' */
 /** @import { Alert } from './alerts.js' */
@@ -22,7 +23,15 @@ function outage({ id, name, down_since_unix_ms: since }, { shards, time_unix_ms:
 }
 
 /** @type {(status: Status) => Alert[]} */
-function availability({ shards }) {
+function availability({ cluster, nodes, shards: all }) {
+  if (cluster.state === 'no_quorum' && !all.length) {
+    return [{ tone: 'bad', title: 'This node has no cluster map', detail: 'Start the other nodes, or repair the network.' }];
+  }
+  // No request needs a shard that a resize has yet to fill, or has emptied.
+  const shards = all.filter((shard) => cluster.state === 'no_quorum' || shard.slots?.length || (hasLeader(shard) && hasQuorum(shard)));
+  // As `wanted_voters` in the meta crate.
+  const most = Math.min(cluster.replicas ?? 0, nodes.filter((node) => node.state !== 'leaving').length);
+  const wanted = most % 2 ? most : most - 1;
   const quorate = shards.filter(hasQuorum);
   // Empty nodes cannot replace a lost majority.
   const restart = quorate.length < shards.length ? '' : 'Restart each node that is down, with an empty data directory if its disk is lost. ';
@@ -43,6 +52,11 @@ function availability({ shards }) {
       tone: 'warn',
       title: `Reduced redundancy in ${list}`,
       detail: `A quorum remains. ${restart}Stop no other node.`,
+    })),
+    ...aboutShards(quorate.filter((shard) => cluster.state !== 'ok' && shard.voters.length < wanted), (list) => ({
+      tone: 'warn',
+      title: `Fewer than ${wanted} voters in ${list}`,
+      detail: 'New replicas vote once they have caught up. They need live nodes that are not drained and have room.',
     })),
   ];
 }
@@ -99,9 +113,11 @@ function consistency({ shards }) {
 
 /** @type {(status: Status) => Alert[]} */
 export function faultAlerts(status) {
-  const { cluster, conflicts, nodes, warnings } = status;
-  // Busy scripts and the backup have their own alerts, with actions.
-  const texts = warnings.filter((text) => !/^(shard \d+ is busy|the backup has)/.test(text));
+  const { cluster, conflicts, nodes, shards, warnings } = status;
+  // Busy scripts and the backup have their own alerts, with actions. If the server's wording changes, both are shown.
+  const replaced = shards.filter((shard) => shard.busy).map(({ shard }) => `shard ${shard} is busy`);
+  if (status.backup && isBehind(status.backup)) replaced.push('the backup has');
+  const texts = warnings.filter((text) => !replaced.some((start) => text.startsWith(start)));
   if (cluster.state === 'forming' && cluster.forming) texts.unshift(cluster.forming);
   return [
     ...nodes.flatMap((node) => nodeFaults(node, status)),

@@ -18,10 +18,12 @@ export function resizeCard({ resize, suggested_shards: suggested }) {
     const advice = `Some nodes hold no data. To spread it over all nodes, run: piccolo shard resize ${suggested}`;
     return Boolean(suggested) && notice(advice, 'warn');
   }
-  const bar = h('progress', { max: resize.slots || 1, value: resize.slots_moved, class: 'grow', 'aria-label': 'Slots moved' });
-  const slots = `${integer(resize.slots_moved)} of ${plural(resize.slots, 'slot')}`;
+  // A change of key families moves no whole slots.
+  const [value, max] = resize.slots ? [resize.slots_moved, resize.slots] : [resize.bytes_moved, resize.bytes || 1];
+  const bar = h('progress', { max, value, class: 'grow', 'aria-label': 'Moved' });
+  const slots = resize.slots ? `${integer(resize.slots_moved)} of ${plural(resize.slots, 'slot')}, ` : '';
   return card(`Resizing to ${plural(resize.shards, 'shard')}`, resize.step, h('ul', 'lines',
-    h('li', '', bar, `${slots}, ${bytes(resize.bytes_moved)} of ${bytes(resize.bytes)}`),
+    h('li', '', bar, `${slots}${bytes(resize.bytes_moved)} of ${bytes(resize.bytes)}`),
     resize.family_moves_left > 0 && h('li', '', `${plural(resize.family_moves_left, 'move')} of key families left`),
     resize.waiting && h('li', 'dot warn', `Waiting: ${resize.waiting}`)));
 }
