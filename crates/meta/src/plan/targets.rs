@@ -306,9 +306,14 @@ impl Targets {
         let movable = shards.iter().filter_map(|&shard| {
             let target = self.of(shard);
             let gain = source.gain(receiver, target.size)?;
+            let bytes = receiver.bytes + target.size.bytes;
+            // A node that is over its limit may use up the margin of the receiver.
+            let relieves = view.is_over_guard(from, source.bytes)
+                && !view.is_over_guard(to, bytes)
+                && view.fits_memory(to, bytes);
             let may = !target.nodes.contains(&to)
                 && target.keeps_zones(view, from, to)
-                && view.fits_guard(to, receiver.bytes + target.size.bytes);
+                && (relieves || view.fits_guard(to, bytes));
             let leads = || {
                 view.shard(shard)
                     .is_some_and(|seen| seen.leader_node == from)

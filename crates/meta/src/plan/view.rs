@@ -93,6 +93,11 @@ impl<'a> View<'a> {
         guard.is_none_or(|guard| bytes <= guard / 8 * 7) && self.fits_memory(node, bytes)
     }
 
+    pub(super) fn is_over_guard(&self, node: NodeId, bytes: u64) -> bool {
+        let guard = self.observed.memory_guards.get(&node);
+        guard.is_some_and(|guard| bytes > *guard)
+    }
+
     /// The nodes that [serve](Self::serves).
     pub(super) fn serving(&self) -> impl Iterator<Item = NodeId> {
         let nodes = self.map.nodes.keys().copied();

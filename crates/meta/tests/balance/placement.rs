@@ -191,6 +191,16 @@ fn a_lost_zone_is_not_rebuilt_beyond_the_memory_guard() {
 }
 
 #[test]
+fn new_nodes_relieve_those_that_are_over_their_guard() {
+    let mut model = Model::founded(3, 2, 3, 1);
+    model.shard_bytes = model.map.shard_ids().map(|it| (it, 95 * MIB)).collect();
+    model.memory_guards = (1..=6).map(|node| (NodeId(node), 100 * MIB)).collect();
+    (4..=6).for_each(|node| model.join(node));
+    model.settle();
+    assert!(model.spread().values().all(|counts| counts.0 == 1));
+}
+
+#[test]
 fn a_node_does_not_leave_while_its_replicas_fit_nowhere() {
     let mut model = Model::founded(4, 4, 3, 1);
     model.shard_bytes = model.map.shard_ids().map(|it| (it, 100 * MIB)).collect();
