@@ -134,8 +134,18 @@ def test_reruns_need_memory_for_only_one_copy(node, tmp_path):
     assert temporary != "list" and client.ttl(temporary) > 0
     client.config_set("maxmemory", 28 * MIB)
     imports(file, node)
-    assert "deleted list to free memory" in imports(file, node, "--replace")
+    assert "at once" in imports(file, node, "--replace")
     assert_only_the_list(node, 17)
+
+
+def test_a_replacement_that_does_not_fit_keeps_the_old_value(node, tmp_path):
+    client = node.client()
+    client.rpush("list", "old")
+    client.config_set("maxmemory", 12 * MIB)
+    client.execute_command("ACL", "SETUSER", "default", "-restore")
+    words = command(write_list(tmp_path / "dump.rdb", 17), [node], "--replace")
+    assert subprocess.run(words, env=environment(), timeout=120, check=False).returncode in (1, 3)
+    assert (client.keys(), client.lrange("list", 0, -1)) == (["list"], ["old"])
 
 
 def test_a_user_who_may_only_restore_can_import(node, tmp_path):
@@ -151,7 +161,13 @@ def test_a_list_above_the_limits_of_a_node(make_node, tmp_path, mebibytes, limit
     node.enter = ["prlimit", f"--as={limit}"]
     file = write_list(tmp_path / "dump.rdb", mebibytes)
     imports(file, node.start())
-    imports(export(node, tmp_path / "export.rdb"), node, "--replace")
+    exported = export(node, tmp_path / "export.rdb")
+    if limit != "unlimited":
+        # Two copies do not fit.
+        assert "OOM" in imports(exported, node, "--replace", code=1)
+        assert_only_the_list(node, mebibytes)
+        node.client().delete("list")
+    imports(exported, node, "--replace")
     imports(file, node, "--verify")
     assert_only_the_list(node, mebibytes)
 

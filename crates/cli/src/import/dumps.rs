@@ -10,6 +10,7 @@ use super::split::WHOLE_BYTES_MAX;
 use crate::control::{Control, Target};
 use crate::export::snapshot::Download;
 use crate::link::Link;
+use crate::progress;
 
 /// Sends reads, which may be one transaction, and returns their replies.
 pub(super) fn ask(
@@ -40,8 +41,11 @@ pub(super) fn ask(
         && Control::connect(server)?
             .info("piccolo")?
             .contains_key("piccolo_version")
-        && let Ok(download) = Download::start(server)?
-    {
+        && let Ok(download) = Download::start(server)?.inspect_err(|reason| {
+            progress::note(&format!(
+                "warning: cannot read large values from an export: {reason}"
+            ));
+        }) {
         download.payloads(db, &large)?
     } else {
         return Ok(link.ask(db, &bytes, commands.len())?.replies);

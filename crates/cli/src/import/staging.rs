@@ -14,12 +14,10 @@ use resp::client::request;
 
 use super::split::split;
 use crate::link::{Link, Patience, may_pass};
-use crate::progress;
-use crate::tally::shown;
 
 const TRANSACTION_BYTES: usize = 1 << 20;
 const TTL_MILLIS: u64 = 10 * 60 * 1000;
-/// After this many `OOM` replies to one transaction, about 3 s, the value that is to be replaced is deleted.
+/// After this many `OOM` replies to one transaction, about 3 s, a replacement gives up: the old value may be in its way.
 const OOM_REPLIES_MAX: u32 = 7;
 const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
@@ -112,13 +110,15 @@ impl<'a, 's> Staging<'a, 's> {
             self.advance(&name, &private)?;
             match expiry() {
                 Some((command, time)) => {
-                    self.push(&[command.as_bytes(), &private, time.to_string().as_bytes()])
+                    self.push(&[command.as_bytes(), &private, time.to_string().as_bytes()]);
                 }
                 None => self.push(&[b"PERSIST", &private]),
             }
             let rename = if self.replace { "RENAME" } else { "RENAMENX" };
             self.push(&[rename.as_bytes(), &private, self.key]);
-            Ok(self.execute_checked(&private)? != Value::Integer(0))
+            // Only a key that was not renamed is left, and it may have no TTL.
+            self.push(&[b"UNLINK", &private]);
+            Ok(self.execute_checked(&private)? == Value::Integer(0))
         };
         let built: Result<bool> = build();
         let mut unlink = Vec::new();
@@ -175,14 +175,8 @@ impl<'a, 's> Staging<'a, 's> {
             let refusal = anyhow!(Setback::Refused(text.into()));
             if text.starts_with("OOM") {
                 oom_replies += 1;
-                if self.replace
-                    && oom_replies == OOM_REPLIES_MAX
-                    && self.link.call(self.db, &[b"UNLINK", self.key])? == Value::Integer(1)
-                {
-                    let key = shown(self.key);
-                    progress::note(&format!(
-                        "warning: deleted {key} to free memory for its new value"
-                    ));
+                if self.replace && oom_replies == OOM_REPLIES_MAX {
+                    return Err(refusal);
                 }
                 patience.wait(refusal)?;
             } else if may_pass(text) || text.starts_with("UNCERTAIN") {
