@@ -137,8 +137,7 @@ Signals:
 Environment:
   PICCOLO_<SECTION>_<KEY>
                     a configuration key, such as PICCOLO_REDIS_BIND_PORT=7000; overrides the file
-  PICCOLO_PASSWORD  password for `status`, `verify`, `node`, `shard`, `replicas`, `import`,
-                    `export` and `restore`
+  PICCOLO_PASSWORD  password for the commands that connect to a node, such as `status`
   AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
                     credentials for an archive in S3; see docs/backup.md
   REDISCLI_AUTH     password for the source of `import`, if its URL has none
