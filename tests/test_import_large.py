@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from support.archive import Archive, wait_for_point
 from support.content import describe
 from support.importing import Follower, command, imports, url
 from support.node import environment, run
@@ -170,6 +171,18 @@ def test_a_list_above_the_limits_of_a_node(make_node, tmp_path, mebibytes, limit
     imports(exported, node, "--replace")
     imports(file, node, "--verify")
     assert_only_the_list(node, mebibytes)
+
+
+@full_only
+def test_a_long_list_is_restored_from_an_archive(make_node, tmp_path):
+    archive = Archive(tmp_path / "archive")
+    source, target = make_node(**archive.settings).start(), make_node(cluster__shards=2).start()
+    file = write_list(tmp_path / "dump.rdb", 530)
+    imports(file, source)
+    wait_for_point(source)
+    archive.restore(target)
+    assert_only_the_list(target, 530)
+    imports(file, target, "--verify")
 
 
 @full_only

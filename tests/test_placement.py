@@ -87,7 +87,9 @@ def fill_two_shards(cluster):
     def has_sizes(status):
         return all((shard["data_bytes"] or 0) >= 8 << 20 for shard in status["shards"])
 
-    return [cluster.wait_for(has_sizes, "the sizes are reported", 30, node) for node in cluster.nodes][0]
+    for node in cluster.nodes:
+        status = cluster.wait_for(has_sizes, "the sizes are reported", 30, node)
+    return status
 
 
 def test_a_lost_zone_is_rebuilt_only_within_maxmemory(make_cluster):
