@@ -162,6 +162,8 @@ struct Report {
     comparison: Option<Comparison>,
     users: u64,
     settings: u64,
+    /// Possible losses that do not change the exit code.
+    warnings: Vec<String>,
 }
 
 /// What the threads tell the one that counts.
@@ -198,6 +200,7 @@ impl Report {
             comparison,
             users,
             settings,
+            warnings,
         } = self;
         let mut text = Vec::new();
         if as_json {
@@ -209,6 +212,9 @@ impl Report {
             }
             if let Some(comparison) = &comparison {
                 json["verify"] = comparison.json();
+            }
+            if !warnings.is_empty() {
+                json["warnings"] = warnings.into();
             }
             writeln!(text, "{json}")?;
         } else {
@@ -279,6 +285,9 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
         None => Source::File(Side::Source.of(Files::open(&args.source, args.allow_truncated))?),
     };
     report.source = source.to_string();
+    if let Source::File(files) = &source {
+        report.warnings.clone_from(&files.warnings);
+    }
     let fields = match &source {
         Source::File(files) if args.verify => {
             report.comparison = Some(verify::file(files, &target)?);

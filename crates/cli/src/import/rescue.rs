@@ -58,9 +58,10 @@ pub(super) fn read(seed: &Target, transcode: Transcode<'_>) -> Result<Option<Fil
     files.name = seed.to_string();
     // That is what a rescue is for, so it does not change the exit code.
     for (_, shard) in (files.gaps).extract_if(.., |it| it.0 == directories::NO_MAJORITY) {
-        eprintln!(
-            "warning: most replicas of {shard} were not read, so its latest writes may be missing"
-        );
+        let warning =
+            format!("most replicas of {shard} were not read, so its latest writes may be missing");
+        eprintln!("warning: {warning}");
+        files.warnings.push(warning);
     }
     files.gaps.append(&mut gaps);
     Ok(Some(files))

@@ -119,9 +119,9 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
     let report = Report {
         source: name,
         tally: Some(tally),
-        comparison: None,
         users,
         settings,
+        ..Report::default()
     };
     report.print(args.node.json, has_config, start)
 }
