@@ -181,6 +181,20 @@ def test_a_transaction_that_is_refused_as_busy_stops_its_pipeline(node):
         assert other.call("SCRIPT", "KILL") == "OK"
 
 
+def test_busy_ends_with_its_script_on_other_nodes_too(make_cluster):
+    cluster = make_cluster(3, **TIMEOUTS).start()
+    first, second = cluster.others(configure(cluster.leader()))
+    with first.connect(SECONDS) as caller, second.connect(SECONDS) as killer:
+        for name in "EVAL", "EVAL_RO":
+            caller.send(command(name, ENDLESS, 0))
+            for node in first, second:
+                wait_for_ping(node, "BUSY")
+            assert [killer.call("SCRIPT", "KILL"), killer.call("PING")] == ["OK", "PONG"]
+            assert "killed by user" in str(caller.reply())
+            replies = [caller.call(*words.split()) for words in ("PING", "MULTI", f"INCR {name}", "EXEC")]
+            assert replies == ["PONG", "OK", "QUEUED", [1]]
+
+
 def test_a_busy_shard_leaves_the_clients_of_others_alone(cluster):
     node = cluster.nodes[0]
     with node.connect(SECONDS) as caller:

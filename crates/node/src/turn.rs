@@ -241,10 +241,10 @@ impl Turn {
         assert!(self.shard.is_none(), "a node has one replica of a shard");
         shard.set_catch_up_bytes(self.config.catch_up_bytes);
         shard.raise_format(self.config.format);
-        shard.set_slice_steps(self.config.slice_steps);
         self.newest_replica = self.newest_replica.max(shard.replica());
         self.shard = Some(shard);
         self.seen = None;
+        self.adjust_slice();
     }
 
     /// Whether anybody waits, here or elsewhere, for what this node has taken on.
@@ -469,6 +469,9 @@ impl Turn {
                 .send(now, followed, || outside.draw(), &mut out.outbox);
         }
         out.next_turn = self.shard.as_ref().and_then(Shard::holds_back_until);
+        if self.worker == Worker::Busy {
+            self.await_threshold(clock.now(outside).monotonic, out);
+        }
         if self.worker == Worker::CaughtUp {
             self.worker = Worker::Idle;
             return true;
@@ -544,6 +547,7 @@ impl Turn {
         if self.is_applying() {
             self.routes.wait_for_apply(now);
         }
+        self.scripts.doubted_until.take_if(|until| *until <= now);
         self.waits.expire_reservations(now);
         let has_replica = self.shard.is_some();
         self.routes.tick(now, has_replica, &mut out.responses);

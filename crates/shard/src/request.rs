@@ -364,9 +364,12 @@ impl Commands {
 
     /// What they ask about a running script, if they are a call of [`ASK`].
     pub fn question(&self) -> Option<Question> {
+        if base::varint::take(&mut self.as_reads()?) != Ok(ASK.id.0.into()) {
+            return None;
+        }
         let mut args = Vec::new();
-        let (command, _) = decode(&mut self.as_reads()?, &mut args).ok()?;
-        (command.id == ASK.id).then(|| Question::decode(args[1]))?
+        decode(&mut self.as_reads()?, &mut args).ok()?;
+        Question::decode(args[1])
     }
 
     /// Whether they are a call of [`BARRIER`](commands::messages::BARRIER).

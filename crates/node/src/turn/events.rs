@@ -132,6 +132,7 @@ impl Turn {
     ) {
         let before = out.responses.len();
         self.routes.forwarded(from, id, outcome, &mut out.responses);
+        self.doubt_busy_leader(&out.responses[before..], now);
         if self.subscription.precedes_replies()
             && let Some(shard) = &self.shard
             && shard.committed() > shard.applied()

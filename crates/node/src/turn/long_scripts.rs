@@ -3,11 +3,17 @@
 use std::time::Duration;
 
 use base::Feature;
+use commands::Reply;
 use shard::{Refusal, Request, Response, Shard};
 
 use super::outside::TurnClock;
 use super::routes::refused;
 use super::{Outputs, Outside, Turn, Worker};
+
+/// About the steps that a script takes in a millisecond.
+const STEPS_PER_MS: u64 = 100_000;
+/// However low the threshold, a script gets this long without the cost of a trial.
+const SHORTEST_SLICE_MS: u64 = 10;
 
 /// `busy-reply-threshold`, as it is in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +46,8 @@ pub(super) struct LongScripts {
     pub(super) is_busy: bool,
     /// The leader reports that of itself.
     pub(super) is_leader_busy: bool,
+    /// That report is ignored until then, because a reply of the leader has contradicted it.
+    pub(super) doubted_until: Option<Duration>,
 }
 
 impl Turn {
@@ -51,9 +59,44 @@ impl Turn {
     /// Whether the leader answers requests with `BUSY`, as far as is known here.
     pub fn refuses_as_busy(&self) -> bool {
         let scripts = &self.scripts;
-        (scripts.is_busy || scripts.is_leader_busy && !self.leads())
+        let is_leader_busy = scripts.is_leader_busy && scripts.doubted_until.is_none();
+        (scripts.is_busy || is_leader_busy && !self.leads())
             && scripts.threshold.refuses
             && self.config.format.has(Feature::LongScripts)
+    }
+
+    /// A script cannot be killed during its slice, so that is no longer than the threshold.
+    pub(super) fn adjust_slice(&mut self) {
+        let millis = u64::try_from(self.scripts.threshold.time.as_millis()).unwrap_or(u64::MAX);
+        let steps = millis.max(SHORTEST_SLICE_MS).saturating_mul(STEPS_PER_MS);
+        if let Some(shard) = &mut self.shard {
+            shard.set_slice_steps(steps.min(self.config.slice_steps));
+        }
+    }
+
+    /// Asks for a turn at the threshold, if the outstanding job may reach it before the next tick.
+    pub(super) fn await_threshold(&self, now: Duration, out: &mut Outputs) {
+        let at = (self.scripts.since).saturating_add(self.scripts.threshold.time);
+        if now < at && at < now + self.config.heartbeat {
+            out.next_turn = out.next_turn.into_iter().chain([at]).min();
+        }
+    }
+
+    /// The leader's replies overtake its status. A client that has seen a script end must not get `BUSY` for it.
+    pub(super) fn doubt_busy_leader(&mut self, responses: &[Response], now: Duration) {
+        let shows_end = |Response {
+                             commands, outcome, ..
+                         }: &Response| {
+            outcome
+                .as_ref()
+                .is_ok_and(|replies| match commands.question() {
+                    Some(_) => replies[..] == [Reply::Ok],
+                    None => commands.has_writes() || commands.caller().scripts.is_some(),
+                })
+        };
+        if responses.iter().any(shows_end) {
+            self.scripts.doubted_until = Some(now + self.config.election);
+        }
     }
 
     /// Looks at the script of the outstanding job, and answers the requests that need not wait for it.

@@ -49,7 +49,10 @@ impl Turn {
             }
             Order::Relayed(taken) => (self.relay).end_request(taken, now + self.config.heartbeat),
             Order::Busy(is_busy) => self.scripts.is_leader_busy = is_busy,
-            Order::BusyThreshold(threshold) => self.scripts.threshold = threshold,
+            Order::BusyThreshold(threshold) => {
+                self.scripts.threshold = threshold;
+                self.adjust_slice();
+            }
             Order::Placed(nodes) => self.routes.set_placed(nodes),
             Order::Format(format) => {
                 self.config.format = self.config.format.max(format);

@@ -1,9 +1,13 @@
 //! Entries that a worker applies.
 
+use std::time::Duration;
+
 use commands::Reply;
+use commands::cross::Halt;
 use keyspace::Classes;
 
 use super::world::{At, ELECTION, PATIENCE, World};
+use crate::turn::{BusyThreshold, Order};
 
 const SLOW: &[&str] = &[
     "eval",
@@ -160,5 +164,26 @@ fn results_do_not_depend_on_where_an_entry_is_suspended() {
             assert!(allowance > 10_000);
             break;
         }
+    }
+}
+
+#[test]
+fn a_low_threshold_shortens_the_slice_and_waits_for_no_tick() {
+    let (mut world, leader, _) = world();
+    let script = ["eval", "for i = 1, 2e6 do end", "0"];
+    for (millis, is_low) in [(5000, false), (10, true)] {
+        let (time, refuses) = (Duration::from_millis(millis), true);
+        world.order(
+            leader,
+            Order::BusyThreshold(BusyThreshold { time, refuses }),
+        );
+        let ticket = world.ask(leader, &[&script]);
+        world.settle();
+        let next_turn = world.nodes[leader].out.next_turn;
+        assert_eq!(next_turn, is_low.then_some(world.now + time));
+        finish(&mut world, leader);
+        let halt = Halt::split_off(&mut world.replies(ticket).to_vec());
+        assert_eq!(halt.is_some(), is_low);
+        world.pass(ELECTION);
     }
 }
