@@ -141,7 +141,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("crash-log-enabled", "yes", Form::YesNo).idle(PROCESS),
     setting("crash-memcheck-enabled", "yes", Form::YesNo).idle(PROCESS),
     setting("databases", "16", Form::Number(16, 256))
-        .says("The number of databases, from 16 to 256. It can only be raised."),
+        .says("The number of databases, from 16 to 256. It can only be raised, because a lower number could hide keys."),
     setting("dynamic-hz", "yes", Form::YesNo).idle(EXPIRY),
     setting("hash-max-listpack-entries", "512", COUNT).formerly("hash-max-ziplist-entries")
         .says("Maximum number of fields in a packed hash."),
@@ -192,7 +192,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         .says("At most the followers that every write waits for anyway: half of the voters, rounded down. A higher value is refused."),
     setting("no-appendfsync-on-rewrite", "no", Form::YesNo).idle(LOG),
     setting("notify-keyspace-events", "", Form::Events)
-        .says("Which keyspace events are published, as Redis's class letters; `m` (key misses) is accepted but publishes nothing. `S`, `T`, `I` and `V` add the subkey channels, which name the fields of a hash."),
+        .says("Which keyspace events are published, as Redis's class letters; `m` (key misses) is accepted but publishes nothing, because reads create no log entry. `S`, `T`, `I` and `V` add the subkey channels, which name the fields of a hash."),
     setting("oom-score-adj", "no", Form::Word(&["no", "yes", "relative", "absolute"])).idle(PROCESS),
     setting("oom-score-adj-values", "0 200 800", Form::Text).idle(PROCESS),
     setting(
