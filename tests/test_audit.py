@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from support.node import free_port
 from support.resp import Connection, command
 from support.waiting import wait_until
@@ -40,6 +42,21 @@ def test_actions_and_failed_logins_have_user_and_address_and_no_secret(make_node
     assert [event["user"] for event in logins] == ["ops", "eve"]
     assert {event["address"] for event in actions + logins} == {address}
     assert "hunter" not in json.dumps(node.log())
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_the_node_of_a_client_logs_the_actions_of_its_scripts_once(make_cluster, shards):
+    cluster = make_cluster(3, cluster__shards=shards).start()
+    script = "redis.call('incr', 'n') redis.call('flushdb') redis.call('swapdb', 0, 1)"
+    expected = ["ACL SETUSER ops" + " (redacted)" * 4, "FLUSHDB (in a script)", "SWAPDB (in a script)"]
+    for node in cluster.nodes:
+        with node.connect() as connection:
+            assert pipeline(connection, ["ACL SETUSER ops on >secret ~* +@all", "AUTH ops secret"]) == ["OK", "OK"]
+            connection.call("EVAL", script, 0)
+            assert b"cmdstat_swapdb:calls=1," in connection.call("INFO", "commandstats")
+    for node in cluster.nodes:
+        actions = [(event["user"], event["command"]) for event in events(node, "admin command")]
+        assert sorted(actions) == list(zip(["default", "ops", "ops"], expected, strict=True))
 
 
 def test_a_flood_of_failed_logins_is_counted_and_hides_no_action(node):

@@ -6,7 +6,7 @@ use base::lock;
 use base::usage::Sample;
 use keyspace::{CallCounts, ScriptCalls};
 
-use crate::Reply;
+use crate::{Reply, Spec};
 
 /// See the module.
 #[derive(Default)]
@@ -18,6 +18,8 @@ pub(super) struct Counts {
     current: Option<(&'static str, bool)>,
     /// The index into `errors` of the last call's error.
     last_error: Option<usize>,
+    /// The client's node must learn of a command for its audit log.
+    pub(super) has_audited: bool,
     /// The keys so far, if the script is one of those that are sampled.
     pub(super) sample: Option<Box<Sample>>,
 }
@@ -25,8 +27,9 @@ pub(super) struct Counts {
 impl Counts {
     /// The current call names this command.
     #[inline]
-    pub(super) fn begin(&mut self, name: &'static str) {
-        self.current = Some((name, false));
+    pub(super) fn begin(&mut self, spec: &Spec) {
+        self.current = Some((spec.name, false));
+        self.has_audited |= spec.is_audited.is_some();
     }
 
     /// Whether no call has ended yet.

@@ -27,7 +27,7 @@ pub enum ScriptEvent<'e> {
     Delegated,
     /// A script has ended on this node after this many calls.
     Finished(u64),
-    /// A speculated or forwarded script has taken effect. The bytes are for [`Traced::all`](crate::Traced::all).
+    /// A speculated, forwarded or audited script has taken effect. The bytes are for [`Traced::all`](crate::Traced::all).
     Committed(&'e [u8]),
     /// Scripts have read these keys on another node; `None` if there are too many to list.
     Read(Option<&'e [&'e [u8]]>),
@@ -98,7 +98,7 @@ pub(super) fn called(args: &[&[u8]]) {
 /// Counts the calls of a script that has ended with `reply`: in the keyspace, or on its client's node.
 pub(super) fn finished(counts: Counts, reply: &Reply<'_>, state: &ShardState) {
     CURRENT.with_borrow(|observer| match observer {
-        Some(observer) if observer.is_remote => {
+        Some(observer) if observer.is_remote || counts.has_audited => {
             let trace = Trace::new(false);
             counts.report(reply, &trace.counts);
             observer.report(ScriptEvent::Committed(&trace.encode()));

@@ -398,7 +398,7 @@ impl<'k> Running<'k> {
         if watch::has_newer_option(spec, args, format) {
             return Err(WRONG_NUMBER.into());
         }
-        self.counts.begin(spec.name);
+        self.counts.begin(spec);
         if spec.flags.contains(Flags::NOSCRIPT)
             || format.lacks(Feature::ScriptsAsRedis8) && format1::is_refused_in_scripts(spec)
         {
@@ -568,7 +568,7 @@ impl<'k> Running<'k> {
         if !spec.arity_matches(args.len()) {
             return Err(WRONG_NUMBER.into());
         }
-        self.counts.begin(spec.name);
+        self.counts.begin(spec);
         if spec.flags.contains(Flags::NOSCRIPT) {
             return Err(NOT_ALLOWED.into());
         }

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex};
 
 use base::lock;
-use commands::{Flags, ScriptEvent, ScriptObserver, Traced};
+use commands::{Flags, ScriptEvent, ScriptObserver, Spec, Traced};
 
 use super::Session;
-use super::handlers::{CATALOG, called};
+use super::handlers::{CATALOG, called, is_parameter};
 use crate::clients::Client;
 use crate::shared::Shared;
 
@@ -66,7 +66,7 @@ impl Session {
     }
 }
 
-/// Counts the calls of a script that was forwarded or ran as a transaction, and shows them to the monitors of all nodes.
+/// Counts the calls in a script's trace, and shows them to the monitors of all nodes.
 fn report(trace: &[u8], client: &Client, shared: &Shared) {
     let totals = || lock(&shared.metrics.script_calls);
     for record in Traced::all(trace) {
@@ -79,6 +79,9 @@ fn report(trace: &[u8], client: &Client, shared: &Shared) {
                 let Some(spec) = CATALOG.by_name(name.as_bytes()) else {
                     continue;
                 };
+                if spec.is_audited.is_some() && counts.calls > 0 {
+                    audit(spec, client, shared);
+                }
                 let mut totals = totals();
                 let total = totals.commands.entry(spec.name).or_default();
                 total.calls += counts.calls;
@@ -89,5 +92,15 @@ fn report(trace: &[u8], client: &Client, shared: &Shared) {
                 *totals().errors.entry(prefix.to_owned()).or_default() += count;
             }
         }
+    }
+}
+
+/// Logs an administrative command that a script has called. A trace has no arguments.
+fn audit(spec: &Spec, client: &Client, shared: &Shared) {
+    let (name, user) = (spec.name.to_uppercase(), client.described().user.clone());
+    let words = [name.as_bytes(), b"(in a script)"];
+    let logged = (shared.audit).command(spec, &words, &user, client.address, false, is_parameter);
+    if let Some(text) = logged {
+        shared.store().note_audited(text);
     }
 }
