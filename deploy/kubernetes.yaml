@@ -179,7 +179,6 @@ spec:
               memory: 1Gi
             requests:
               cpu: 500m
-              memory: 1Gi
           volumeMounts:
             - {name: data, mountPath: /data}
       containers:
@@ -320,7 +319,6 @@ spec:
               memory: 1Gi
             requests:
               cpu: 500m
-              memory: 1Gi
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}

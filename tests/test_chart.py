@@ -27,6 +27,11 @@ def documents(text):
     return list(yaml.safe_load_all(text))
 
 
+def rendered(helm, values):
+    """The spec of the first object of each kind."""
+    return {it["kind"]: it.get("spec") for it in reversed(documents(helm(f"template cache deploy/helm {values}")))}
+
+
 @pytest.mark.parametrize("options", ["", f"--values {FULL_VALUES}"], ids=["default", "full"])
 def test_helm_lint_passes(helm, options):
     assert "0 chart(s) failed" in helm(f"lint --strict deploy/helm {options}")
@@ -60,6 +65,7 @@ def test_the_chart_has_the_version_of_the_workspace():
         ("piccolo --set backup.region=eu", "backup.region has no effect without backup.url"),
         ("piccolo --set config.redis.bind_port=1", "config.redis.bind_port is managed by the chart"),
         ("piccolo --set config.cluster.shards=2", "config.cluster.shards is managed by the chart"),
+        ("piccolo --set resources.limits.cpu=0.25", "requests.cpu is 500m, which exceeds"),
         ("my.cache", "choose another release name"),
     ],
 )
@@ -69,10 +75,28 @@ def test_a_bad_value_is_named(helm, options, message):
 
 def test_the_network_policy_without_clients_admits_only_the_release(helm):
     values = '--set-json networkPolicy={"enabled":true,"clients":[]}'
-    specs = {it["kind"]: it.get("spec") for it in documents(helm(f"template cache deploy/helm {values}"))}
+    specs = rendered(helm, values)
     nodes, job = ({"matchLabels": specs[kind]["template"]["metadata"]["labels"]} for kind in ("StatefulSet", "Job"))
     assert specs["NetworkPolicy"]["podSelector"] == nodes != job
     assert specs["NetworkPolicy"]["ingress"] == [
         {"from": [{"podSelector": nodes}]},
         {"from": [{"podSelector": job}], "ports": [{"port": 6379}, {"port": 6380}, {"port": 8379}]},
     ]
+
+
+def test_sentinel_and_cluster_ports_are_reachable(helm):
+    ports = "config.redis.sentinel_port=26379,config.redis.cluster_port=7379"
+    specs = rendered(helm, f"--set networkPolicy.enabled=true,{ports}")
+    (container,) = specs["StatefulSet"]["template"]["spec"]["containers"]
+    for name, port in (("sentinel", 26379), ("cluster", 7379)):
+        assert {"name": name, "containerPort": port} in container["ports"]
+        assert {"name": name, "port": port, "targetPort": name} in specs["Service"]["ports"]
+        assert {"port": port} in specs["NetworkPolicy"]["ingress"][1]["ports"]
+
+
+@pytest.mark.parametrize("option", ["--set", "--set-json"], ids=["integer", "float"])
+def test_a_numeric_tag_and_lower_limits_are_accepted(helm, option):
+    specs = rendered(helm, f"{option} image.tag=1234567 --set resources.limits.memory=512Mi,resources.limits.cpu=1")
+    (container,) = specs["StatefulSet"]["template"]["spec"]["containers"]
+    assert container["image"] == "piccolo:1234567"
+    assert container["resources"] == {"requests": {"cpu": "500m"}, "limits": {"cpu": 1, "memory": "512Mi"}}

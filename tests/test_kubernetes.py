@@ -220,6 +220,7 @@ def test_a_rollback_without_any_pod_must_keep_the_replicas(plane, kubelet):
     # Only the jobs can be scheduled.
     plane.add_machines([0])
     plane.run(f"{INSTALL} --set 'zones.names={{nowhere}}'; {UPGRADE} --no-hooks --set replicas=4")
+    assert_refused(kubelet, f"{UPGRADE} --set config.storage.fsync=bogus", "bogus")
     plane.run(f"{UPGRADE} --no-hooks --set image.tag=broken")
     assert_refused(kubelet, "helm rollback piccolo 1", "cannot remove piccolo-3")
     if FULL:

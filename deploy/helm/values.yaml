@@ -8,7 +8,7 @@ replicationFactor: 3
 
 image:
   repository: piccolo
-  # Defaults to the chart's appVersion.
+  # Defaults to the chart's appVersion. Quote it in a file: YAML changes numbers such as 0123 and 1.0.
   tag: ""
   pullPolicy: IfNotPresent
   # Names of secrets.
@@ -33,7 +33,8 @@ storage:
   tmpSize: 10Gi
 
 resources:
-  requests: {cpu: 500m, memory: 1Gi}
+  # The memory request defaults to the limit.
+  requests: {cpu: 500m}
   # The memory guard derives the data limit from this.
   limits: {memory: 1Gi}
 

@@ -21,6 +21,11 @@ redis: 6379
 {{- if .Values.tls.secretName }}
 redis-tls: 6380
 {{- end }}
+{{- range $key, $port := pick (.Values.config.redis | default dict) "cluster_port" "sentinel_port" }}
+{{- if int $port }}
+{{ trimSuffix "_port" $key }}: {{ $port }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{/* The fields that the nodes' pods share with that of the scale-down job. */}}
@@ -47,7 +52,7 @@ imagePullSecrets:
 
 {{/* The fields of every container. The caller may append to `env`. */}}
 {{- define "piccolo.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | toJson | trimAll `"` | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false

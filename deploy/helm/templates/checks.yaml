@@ -16,3 +16,11 @@
     {{- fail (printf "backup.%s has no effect without backup.url" $key) }}
   {{- end }}
 {{- end }}
+{{- $millis := dict }}
+{{- range $kind, $amounts := .Values.resources }}
+  {{- $cpu := toString $amounts.cpu }}
+  {{- $_ := set $millis $kind (mulf (trimSuffix "m" $cpu) (hasSuffix "m" $cpu | ternary 1 1000)) }}
+{{- end }}
+{{- if and $millis.limits $millis.requests (gt $millis.requests $millis.limits) }}
+  {{- fail (printf "resources.requests.cpu is %v, which exceeds resources.limits.cpu; lower it too" .Values.resources.requests.cpu) }}
+{{- end }}

@@ -16,7 +16,12 @@ spec:
             matchLabels:
               {{- include "piccolo.selector" . | nindent 14 }}
     # Both client ports, because pods differ while a rollout changes the TLS mode.
-    - ports: [{port: 6379}, {port: 6380}, {port: 8379}]
+    - ports:
+        - port: 6379
+        - port: 6380
+        {{- range omit (include "piccolo.ports" . | fromYaml) "redis" "redis-tls" }}
+        - port: {{ . }}
+        {{- end }}
       from:
         - podSelector:
             matchLabels:

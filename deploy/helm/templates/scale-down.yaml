@@ -39,6 +39,11 @@ spec:
               value: "{{ $job.confirmed }}"
             - name: TLS_MODE
               value: {{ empty .Values.tls.secretName | ternary "off" .Values.tls.mode | quote }}
+            - name: PICCOLO_DISCOVERY_SECRET
+              valueFrom:
+                secretKeyRef: {name: {{ include "piccolo.authSecret" . }}, key: cluster-secret}
+            {{- /* Without the backup, whose secrets the job does not get. */}}
+            {{- include "piccolo.configEnv" (dict "Values" (omit .Values "backup")) | trim | nindent 12 }}
           command:
             - sh
             - -c
@@ -48,6 +53,7 @@ spec:
               {{- else }}
               # With `helm template`, this job may run before anything is installed.
               CURRENT_REPLICAS=${CURRENT_REPLICAS:-0}
+              piccolo --check || exit
               {{- end }}
               {{- .Files.Get "scripts/check-tls.sh" | trim | nindent 14 }}
               {{- .Files.Get "scripts/members.sh" | trim | nindent 14 }}
