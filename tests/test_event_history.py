@@ -46,7 +46,8 @@ def test_an_incident_can_be_read_without_a_quorum_and_after_a_restart(make_clust
     assert down["warning"]
     assert killed <= down["time_unix_ms"] <= time.time() * 1000
 
-    last = f"{cluster.name(other)} is down".encode()
+    assert "quorum" not in down["message"]
+    last = f"{cluster.name(other)} is down, as seen from {cluster.name(witness)}; shards without a quorum: 0".encode()
     wait_until(lambda: last in (witness.data / "events").read_bytes(), "the history is stored")
     before = events(witness)
     witness.kill()

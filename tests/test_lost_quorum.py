@@ -11,6 +11,7 @@ from support.cluster import shard_of, voters
 from support.node import run
 from support.resp import ReplyError
 from support.waiting import wait_until
+from test_event_history import wait_for as wait_for_event
 from test_recovery import address, restore, transfer
 
 KEYS = {f"key:{number}": str(number) for number in range(600)}
@@ -85,6 +86,8 @@ def test_five_nodes_are_rescued_and_recovered_after_two_voters_are_lost(make_clu
     for node in cluster.running():
         assert node.client().mget(KEYS) == list(KEYS.values())
     assert survivor.client().mset(dict.fromkeys(KEYS, "new"))
+    for node in lost:
+        assert len(wait_for_event(survivor, f"{cluster.name(node)} left the cluster")) == 1
     # Together they are a majority of the old voters.
     for node in lost:
         node.spawn()

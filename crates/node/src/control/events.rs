@@ -10,10 +10,12 @@ use meta::{ClusterMap, NodeState, NodeStatus, ReplicaStatus, Role};
 use super::history::{Digest, Event, History, Kind};
 use super::message::Message;
 use super::spread::send_to_all;
-use super::{Action, Control, SECOND};
+use super::{Action, Control, META, SECOND};
 
 /// The time in which a member that is up connects, and in which all nodes notice that one is gone.
 const GRACE: Duration = Duration::from_secs(10);
+/// After a stall this long, a node gets as long again to reconnect before it blames its peers.
+const STALL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Recorder {
@@ -22,6 +24,9 @@ pub(super) struct Recorder {
     unsent: History,
     /// Whether each member was down at the last look.
     was_down: BTreeMap<NodeId, bool>,
+    /// The time of that look, and the end of the wait after a [`STALL`].
+    looked_at: Option<Duration>,
+    reconnects_until: Duration,
     /// The number of digests sent, and when the next is due.
     exchanges: (usize, Duration),
     admin_commands: u64,
@@ -50,7 +55,13 @@ impl Control {
     /// Sends new events to all members, and once a second asks the next one for those that are missing here.
     pub(super) fn share_events(&mut self, actions: &mut Vec<Action>) {
         let Some(cluster) = self.cluster else { return };
-        self.record_outages();
+        let looked_at = self.recorder.looked_at.replace(self.now);
+        if looked_at.is_some_and(|at| at + STALL <= self.now) {
+            self.recorder.reconnects_until = self.now + STALL;
+        }
+        if self.now >= self.recorder.reconnects_until {
+            self.record_outages();
+        }
         let peers = || self.peers.of_cluster(cluster).map(|(node, _)| node);
         let unsent: Vec<_> = std::mem::take(&mut self.recorder.unsent)
             .events()
@@ -125,7 +136,10 @@ impl Control {
                 true if lost_at.is_none() => format!(
                     "{name} is down, and may have been for longer: {own} has not reached it since starting"
                 ),
-                true => format!("{name} is down, as seen from {own}"),
+                true => format!(
+                    "{name} is down, as seen from {own}{}",
+                    self.lost_quorums(map, node)
+                ),
                 false => format!("{name} is up again, as seen from {own}"),
             };
             let transition = last.map_or(1, |it| it.transition.saturating_add(1));
@@ -141,6 +155,27 @@ impl Control {
             let time = lost_at
                 .unwrap_or_else(|| self.wall_at(if is_down { dialled.since } else { self.now }));
             self.recorder.observe(time, event);
+        }
+    }
+
+    /// The end of the message about a node that is down: its shards that have no majority left.
+    fn lost_quorums(&self, map: &ClusterMap, node: NodeId) -> String {
+        let is_lost = |shard: &ShardId| {
+            let voters = || {
+                map.placements_of(*shard)
+                    .filter(|(_, it)| it.role == Role::Voter)
+            };
+            let up = voters().filter(|(_, it)| self.is_up(it.node)).count();
+            voters().any(|(_, it)| it.node == node) && 2 * up <= voters().count()
+        };
+        let lost: Vec<_> = map
+            .serving_shards()
+            .filter(is_lost)
+            .map(|it| it.0.to_string())
+            .collect();
+        match lost.is_empty() {
+            true => String::new(),
+            false => format!("; shards without a quorum: {}", lost.join(", ")),
         }
     }
 
@@ -229,8 +264,14 @@ impl Control {
 
     /// Records how a new map differs from the last one. Other nodes than the leader may learn of a change much later.
     pub(super) fn record_map(&mut self, map: &ClusterMap) {
-        let before = self.map.as_ref().filter(|_| self.leads_meta());
-        for event in before.map(|it| changes(it, map)).unwrap_or_default() {
+        let Some(before) = &self.map else { return };
+        let events = match self.leads_meta() {
+            true => changes(before, map),
+            // `piccolo recover` removes nodes before any status names the new leader.
+            false if self.quorum_of(META).is_none() => nodes_only_in(before, map, "left"),
+            false => return,
+        };
+        for event in events {
             self.recorder.announce(self.wall, event);
         }
     }
@@ -258,24 +299,17 @@ impl Control {
     }
 }
 
+fn nodes_only_in(map: &ClusterMap, other: &ClusterMap, verb: &str) -> Vec<Event> {
+    let only = (map.nodes.iter()).filter(|(node, _)| !other.nodes.contains_key(node));
+    only.map(|(node, entry)| {
+        let text = format!("{} {verb} the cluster", entry.name);
+        Event::new(Kind::Node, (verb, &[node.0]), &text).of_node(*node)
+    })
+    .collect()
+}
+
 fn changes(before: &ClusterMap, map: &ClusterMap) -> Vec<Event> {
-    let mut events = Vec::new();
-    let nodes = |of: &ClusterMap, other: &ClusterMap, verb: &str| -> Vec<Event> {
-        let only = of
-            .nodes
-            .iter()
-            .filter(|(node, _)| !other.nodes.contains_key(node));
-        only.map(|(node, entry)| {
-            Event::new(
-                Kind::Node,
-                (verb, &[node.0]),
-                &format!("{} {verb} the cluster", entry.name),
-            )
-            .of_node(*node)
-        })
-        .collect()
-    };
-    events.extend(nodes(map, before, "joined"));
+    let mut events = nodes_only_in(map, before, "joined");
     if map.formats > before.formats {
         let text = format!(
             "all nodes are upgraded, and the cluster uses format {}",
@@ -316,7 +350,7 @@ fn changes(before: &ClusterMap, map: &ClusterMap) -> Vec<Event> {
             &text,
         ));
     }
-    events.extend(nodes(before, map, "left"));
+    events.extend(nodes_only_in(before, map, "left"));
     events
 }
 

@@ -75,6 +75,18 @@ fn one_broken_link_neither_floods_the_history_nor_hides_a_later_crash() {
 }
 
 #[test]
+fn a_node_that_has_stalled_blames_only_peers_that_stay_away() {
+    let mut network = Network::started(3, 3, 1);
+    network.run(30);
+    network.now += std::time::Duration::from_secs(20);
+    network.crash(2);
+    network.disconnect(0, 1);
+    network.handle(0, ControlInput::ShareEvents);
+    network.connect(0, 1);
+    assert_eq!(agreed(&mut network, "is down"), ["node-2 is down"]);
+}
+
+#[test]
 fn a_removal_is_recorded_once_with_its_moves() {
     let mut network = Network::started(4, 4, 1);
     network.run(30);
