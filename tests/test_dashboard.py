@@ -37,6 +37,18 @@ def test_a_user_logs_in_and_edits_keys_and_html_stays_text(browse, make_node):
     assert node.connect().call("GET", b"binary\xff") == b"\0\\\r\xfe"
 
 
+def test_an_edit_keeps_ttls_and_recreates_nothing(browse, make_node):
+    browse("staleEdits", [make_node(redis__password=PASSWORD).start()])
+
+
+def test_the_console_queues_no_line_and_cancels_a_blocked_command(browse, make_node):
+    browse("cancel", [make_node(redis__password=PASSWORD).start()])
+
+
+def test_full_memory_is_reported_as_refused_writes_or_eviction(browse, make_node):
+    browse("memory", [make_node(redis__password=PASSWORD).start()])
+
+
 def test_an_operator_drains_transfers_and_sees_a_failover(browse, make_cluster):
     cluster = make_cluster(3, redis__password=PASSWORD, cluster__election_ms=1500).start()
     browse("operations", cluster.nodes)

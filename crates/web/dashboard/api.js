@@ -31,7 +31,9 @@ export function logOut() {
 /** @type {(path: string, options: RequestInit, timeout: number) => Promise<Response>} */
 export async function request(path, options, timeout) {
   const headers = { authorization: sessionStorage.getItem('authorization') ?? '', ...options.headers };
-  const response = await fetch(path, { ...options, headers, signal: AbortSignal.timeout(timeout) }).catch((cause) => {
+  const deadline = AbortSignal.timeout(timeout);
+  const signal = options.signal ? AbortSignal.any([options.signal, deadline]) : deadline;
+  const response = await fetch(path, { ...options, headers, signal }).catch((cause) => {
     throw new Error(`No response from ${location.host}.`, { cause });
   });
   if (response.ok) return response;
@@ -42,13 +44,13 @@ export async function request(path, options, timeout) {
 
 /**
  * Runs commands in order, and returns errors among the replies.
- * @type {(commands: Command[], db?: number, timeout?: number) => Promise<Reply[]>}
+ * @type {(commands: Command[], db?: number, timeout?: number, signal?: AbortSignal) => Promise<Reply[]>}
  */
-export async function attempt(commands, db = 0, timeout = COMMAND_TIMEOUT_MS) {
+export async function attempt(commands, db = 0, timeout = COMMAND_TIMEOUT_MS, signal = undefined) {
   if (!commands.length) return [];
   const body = JSON.stringify(commands, (_, value) => (value instanceof Uint8Array ? { base64: base64(value) } : value));
   const headers = { 'upstash-response-format': 'resp2', ...(db ? { 'piccolo-database': String(db) } : {}) };
-  const response = await request('pipeline', { method: 'POST', headers, body }, timeout);
+  const response = await request('pipeline', { method: 'POST', headers, body, signal }, timeout);
   return parseReplies(new Uint8Array(await response.arrayBuffer()), commands.length);
 }
 

@@ -1,7 +1,7 @@
 // An incremental SCAN of one database, with the type, TTL and size of each key that it has found.
 
 import { attempt, call, isDenied } from './api.js';
-import { decode, fromByteString, toByteString } from './text.js';
+import { decode, encode, fromByteString, toByteString } from './text.js';
 
 /**
  * @typedef {object} Entry What could not be read is undefined.
@@ -46,10 +46,12 @@ export class KeyScan {
   /**
    * @param {number} db
    * @param {import('./api.js').Command} filter Options of SCAN.
+   * @param {{ name: string, type: string }} exact A key to list even if the pattern misses it. An empty type means any.
    */
-  constructor(db, filter) {
+  constructor(db, filter, exact) {
     this.db = db;
     this.filter = filter;
+    this.exact = exact;
   }
 
   get isFull() {
@@ -75,6 +77,10 @@ export class KeyScan {
   async step() {
     /** @type {[Uint8Array, Uint8Array[]]} */
     const [cursor, keys] = await call(['SCAN', this.#cursor, ...this.filter, 'COUNT', this.#count], this.db);
+    if (this.#cursor === '0' && this.exact.name) {
+      const [type] = await attempt([['TYPE', this.exact.name]], this.db);
+      if (typeof type === 'string' && type !== 'none' && ['', type].includes(this.exact.type)) keys.push(encode(this.exact.name));
+    }
     const found = keys.map((key) => this.entryOf(key));
     const queue = found.filter(({ id }) => id.length <= BATCH_BYTES_MAX);
     while (queue.length && !this.skipsDetails) {

@@ -1,6 +1,6 @@
 // Renders every alert. Faults that take long to cause are written into the node's real status and samples.
 const assert = require('node:assert/strict');
-const { click, confirm, logIn, password, see } = require('./harness');
+const { click, confirm, go, logIn, password, see } = require('./harness');
 
 /** A copy with other values, only for fields that the server sends. */
 function changed(real, fields) {
@@ -56,6 +56,7 @@ function cases(real) {
     [{ backup: backup(30, null) }, { restores: 1500 }, [/behind: no restore point for 30s.*piccolo export/, /1\.5k RESTORE/]],
     [{ cluster: cluster('no_quorum'), shards: [], backup: backup(40, 'no archiver') }, {}, [/^This node has no cluster map/, /No archiver\.$/]],
     [{ cluster: cluster('forming', 'waiting for 2 nodes'), shards: [] }, {}, [/^waiting for 2 nodes$/]],
+    [{ backup: changed(backup(30, null), { newest_point_unix_ms: null }) }, {}, [/^The backup is behind/]],
   ];
 }
 
@@ -89,6 +90,23 @@ async function alerts(page, redis) {
     for (const [index, pattern] of expected.entries()) await shown.nth(index).filter({ hasText: pattern }).waitFor();
     assert.equal(await shown.count(), expected.length);
   }
+  await see('BackupUnknown');
+  await go('Backups');
+  await see('unknown to this node');
 }
 
-module.exports = { alerts };
+async function memory(page, redis) {
+  await redis.mset(Array.from({ length: 2000 }, (_, index) => [index, 'v'.repeat(1000)]).flat());
+  await logIn('default', password);
+  await see('Healthy');
+  for (const policy of ['noeviction', 'volatile-lru']) {
+    await redis.config('SET', 'maxmemory', '1mb', 'maxmemory-policy', policy);
+    await assert.rejects(redis.set('key', 'v'), /OOM/);
+    await page.reload();
+    await see('Memory is full: writes are refused');
+  }
+  await redis.config('SET', 'maxmemory-policy', 'allkeys-lru');
+  await see('Keys are evicted');
+}
+
+module.exports = { alerts, memory };

@@ -131,4 +131,71 @@ async function completion(page, redis) {
   await type(page, 'PING', 'PONG');
 }
 
-module.exports = { completion, data };
+async function staleEdits(page, redis) {
+  async function refused(action, fields, reason, verb = 'Save') {
+    await click(action);
+    const dialog = page.getByRole('dialog');
+    for (const [label, value] of Object.entries(fields)) await dialog.getByLabel(label, exact).fill(value);
+    await click(verb, dialog);
+    await see(reason, dialog);
+    await click('Cancel');
+  }
+  await redis.multi().hset('hash', 'f', 'v').rpush('list', 'v').sadd('set', 'm').zadd('zset', 1, 'm').xadd('stream', '*', 'f', 'v')
+    .set('string', 'v').sadd('other', 'm').exec();
+  await redis.call('HEXPIRE', 'hash', 9000, 'FIELDS', 1, 'f');
+  await enter('Keys');
+  await openKey(page, 'hash');
+  await click('Edit');
+  await confirm('Save', { Value: 'w' });
+  assert.ok((await redis.call('HTTL', 'hash', 'FIELDS', 1, 'f'))[0] > 0, 'the field keeps its TTL');
+  await see(/2h \d+m/, page.getByRole('table'));
+  await refused('New key', { Name: 'hash' }, 'A key of this name exists', 'Create');
+  for (const [key, duplicate, editError] of [
+    ['hash', { Field: 'f' }, 'no longer exists'], ['zset', { Member: 'm', Score: '2' }, 'no longer exists'],
+    ['set', { Member: 'm' }], ['list', null, 'the list has changed'], ['stream'],
+  ]) {
+    if (key !== 'hash') await openKey(page, key);
+    if (duplicate) await refused('Add', duplicate, 'already exists');
+    await redis.del(key);
+    await refused('Add', duplicate ?? {}, 'the key no longer exists');
+    if (editError) await refused('Edit', {}, editError);
+    assert.equal(await redis.exists(key), 0);
+  }
+  await openKey(page, 'string');
+  await redis.del('string');
+  await click('Save');
+  await see('Nothing changed: the key no longer exists');
+
+  await switchUser(redis, 'Keys', '~*', '+@read', '+@write');
+  await openKey(page, 'other');
+  await click('Add');
+  await confirm('Save', { Member: 'added' });
+  assert.equal(await redis.srem('other', 'added'), 1);
+  await click('Remove', row('added'));
+  await confirm('Remove');
+  await see('Nothing changed');
+  await redis.del('other');
+  await refused('Add', {}, 'the key no longer exists');
+}
+
+async function cancel(page, redis) {
+  async function blocked(count) {
+    // Less than the server's limit for a request, which would also unblock it.
+    const deadline = Date.now() + 15_000;
+    while (!(await redis.info('clients')).includes(`\nblocked_clients:${count}`)) assert.ok(Date.now() < deadline);
+  }
+  await enter('Console');
+  await type(page, 'blpop q 0', 'blpop q 0');
+  await blocked(1);
+  await go('Keys');
+  await go('Console');
+  await type(page, 'rpush q v', 'was not sent');
+  await click('Cancel');
+  await see('(cancelled)');
+  await blocked(0);
+  await page.getByLabel('Command').press('Enter');
+  await see('(integer) 1');
+  assert.deepEqual(await redis.lrange('q', 0, -1), ['v']);
+}
+
+module.exports = { cancel, completion, data, staleEdits };

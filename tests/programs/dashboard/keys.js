@@ -37,6 +37,16 @@ async function tree(page, redis) {
     assert.equal((await titles(page))[0], 'z:big');
   }
 
+  await redis.mset('[x]:1', 'v', 'x:1', 'v');
+  await search(page, '[x]:1');
+  assert.deepEqual((await titles(page)).sort(), ['[x]:1', 'x:1']);
+  for (const [type, count] of [['hash', 0], ['string', 2]]) {
+    await page.getByLabel('Type filter').selectOption(type);
+    await scanned(page);
+    assert.equal((await titles(page)).length, count);
+  }
+  await openKey(page, '[x]:1');
+
   await page.setViewportSize({ width: 390, height: 844 });
   await click('← All keys');
   await search(page, '"\\xff"');

@@ -220,7 +220,7 @@ async function backups(page, redis) {
   fs.writeFileSync(facts.archive, '');
   await redis.config('SET', 'maxmemory', 1);
   await go('Overview');
-  await see('Memory is running out');
+  await see('Memory is full');
   await see('The backup is failing');
   assert.equal(await page.getByLabel('Alerts').getByText('the backup has').count(), 0);
 }

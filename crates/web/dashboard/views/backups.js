@@ -44,7 +44,7 @@ function continuousCard(backup) {
   const { url, newest_point_unix_ms: newest, age_seconds: age } = backup;
   return card('Continuous backup', isBehind(backup) ? badge('behind', 'dot warn') : badge('on', 'dot good'), properties({
     Archive: h('span', 'mono', url),
-    'Newest restore point': newest ? `${dateTime(newest)} (${duration(age)} ago)` : 'none yet',
+    'Newest restore point': newest ? `${dateTime(newest)} (${duration(age)} ago)` : 'unknown to this node',
     'List the points': commandLine(shellWords(['piccolo', 'backup', 'list', url])),
     'Verify the archive': commandLine(shellWords(['piccolo', 'backup', 'verify', url])),
     'Restore the matching keys deleted since a point': commandLine(shellCommand('restore', url, '--at', 'TIME', '--match', 'PATTERN', '--keep')),

@@ -1,8 +1,8 @@
 // A command line that prints replies as redis-cli does. Each line is one request.
 
-import { call } from '../api.js';
+import { attempt } from '../api.js';
 import { ask } from '../dialog.js';
-import { form, h, patch } from '../dom.js';
+import { button, form, h, patch } from '../dom.js';
 import { decode, show, splitWords } from '../text.js';
 import { Completion } from './completion.js';
 
@@ -19,6 +19,9 @@ const output = h('div', { class: 'output', role: 'log' },
 /** @type {string[]} Newest first. */
 const history = [];
 let db = 0;
+const prompt = h('span', 'echo', 'db0>');
+/** @type {HTMLElement | undefined} The status of the command in flight. There is at most one, so none overtakes a SELECT. */
+let running;
 
 /** @type {(reply: import('../api.js').Reply) => string} */
 function render(reply) {
@@ -36,31 +39,32 @@ function render(reply) {
 
 /** @param {string} line */
 async function run(line) {
-  const result = h('pre', '', '…');
+  const cancel = new AbortController();
+  running = h('span', 'hint', 'Running…');
+  const result = h('pre', '', running, ' ', button('Cancel', () => cancel.abort(), 'small'));
   output.append(h('div', '', h('pre', 'echo', `db${db}> ${line}`), result));
   if (output.childElementCount > ENTRIES_MAX) output.firstElementChild?.remove();
+  output.scrollTop = output.scrollHeight;
   try {
     const words = splitWords(line);
-    const reply = await call(words, db);
+    const [reply] = await attempt([words], db, undefined, cancel.signal);
+    if (reply instanceof Error) throw reply;
     if (decode(words[0]).toLowerCase() === 'select') db = Number(decode(words[1]));
     const text = REPORTS.test(line) && reply instanceof Uint8Array ? decode(reply) : render(reply);
     patch(result, text.slice(0, REPLY_CHARACTERS_MAX), text.length > REPLY_CHARACTERS_MAX && '\n(truncated)');
   } catch (error) {
     result.className = 'error';
-    patch(result, render(error));
+    patch(result, cancel.signal.aborted ? '(cancelled) A write may still have been applied.' : render(error));
   }
+  running = undefined;
+  patch(prompt, `db${db}>`);
   output.scrollTop = output.scrollHeight;
 }
 
 /** @returns {import('../dom.js').View} */
 export function commandConsole() {
-  const prompt = h('span', 'echo', `db${db}>`);
   const input = h('input', { 'aria-label': 'Command', autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
   let recalled = -1;
-  // Lines run in order, so that none overtakes a SELECT.
-  let previous = Promise.resolve();
-  /** @param {string} line */
-  const enqueue = (line) => (previous = previous.then(() => run(line)).then(() => patch(prompt, `db${db}>`)));
   const completion = new Completion(input);
   input.onkeydown = (event) => {
     if (event.isComposing || completion.handle(event)) return;
@@ -74,15 +78,19 @@ export function commandConsole() {
   function submit() {
     const line = input.value.trim();
     if (!line) return;
+    if (running) {
+      patch(running, 'Still running, so the next line was not sent.');
+      return;
+    }
     history.unshift(line);
     history.splice(ENTRIES_MAX);
     [input.value, recalled] = ['', -1];
     completion.close();
     if (/^["']?flush(all|db)\b/i.test(line)) {
       const body = [h('p', '', 'This deletes the keys on every node and cannot be undone.')];
-      ask({ title: `Run ${line}?`, body, verb: 'Run', danger: true }, () => enqueue(line));
+      ask({ title: `Run ${line}?`, body, verb: 'Run', danger: true }, () => run(line));
     } else {
-      enqueue(line);
+      run(line);
     }
   }
   queueMicrotask(() => input.focus());

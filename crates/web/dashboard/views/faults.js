@@ -130,12 +130,18 @@ export function faultAlerts(status) {
 
 /** @type {(nodes: Member[], samples: import('../history.js').Frame['nodes'], info?: Record<string, string>) => Alert[]} */
 export function memoryAlerts(nodes, samples, info) {
-  // A cache is meant to be full.
-  if (!info || (info.maxmemory !== '0' && info.maxmemory_policy !== 'noeviction')) return [];
-  const full = nodes.flatMap(({ id, name }) => {
-    const used = percentOf('memory', 'memory_limit')(samples[id] ?? {}) ?? 0;
-    return used < MEMORY_ALERT_PERCENT ? [] : `${name} uses ${percent(used)} of ${bytes(samples[id].memory_limit)}`;
-  });
-  const detail = `${full.join(', ')}. At the limit, writes fail with OOM. Delete keys, add memory, or set maxmemory with an eviction policy.`;
-  return full.length ? [{ tone: 'warn', title: 'Memory is running out', detail }] : [];
+  /** @param {Member} node */
+  const used = ({ id }) => percentOf('memory', 'memory_limit')(samples[id] ?? {}) ?? 0;
+  const full = nodes.filter((node) => used(node) >= MEMORY_ALERT_PERCENT);
+  if (!info || !full.length) return [];
+  const usage = full.map((node) => `${node.name} uses ${percent(used(node))} of ${bytes(samples[node.id].memory_limit)}`).join(', ');
+  // The memory guard never evicts.
+  const policy = info.maxmemory === '0' ? 'noeviction' : info.maxmemory_policy;
+  const hasTtls = Object.values(info).some((value) => /,expires=[1-9]/.test(value));
+  if (policy.startsWith('allkeys') || (policy.startsWith('volatile') && hasTtls)) {
+    return [{ tone: 'info', title: 'Keys are evicted at the memory limit', detail: `${usage}. The policy is ${policy}.` }];
+  }
+  const detail = `${usage}. At the limit, writes that add data fail with OOM. Delete keys, raise the limit, or set maxmemory with an allkeys policy.`;
+  if (full.some((node) => used(node) >= 100)) return [{ tone: 'bad', title: 'Memory is full: writes are refused', detail }];
+  return [{ tone: 'warn', title: 'Memory is running out', detail }];
 }

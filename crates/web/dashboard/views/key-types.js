@@ -1,6 +1,6 @@
-// The commands that read and edit each type of value.
+// The commands that read and edit each type of value. A write keeps TTLs, and returns 0 or null if it changed nothing.
 
-import { pairs } from '../api.js';
+import { call, isDenied, pairs } from '../api.js';
 import { decode, encode } from '../text.js';
 import { PAGE, byId, byOffset } from './pager.js';
 import { fieldsCell } from './value.js';
@@ -21,6 +21,7 @@ import { fieldsCell } from './value.js';
  * @property {string[]} columns
  * @property {(key: Bytes, cursor: string) => Command} read The cursor starts and ends as "0".
  * @property {(reply: Reply, cursor: string) => [rows: Row[], next: string]} page
+ * @property {(key: Bytes, rows: Row[]) => Command} [ttls] Reads the TTL of each row, in seconds.
  * @property {(row: Row) => Node} [cell] Draws the second column, if that is not a single value.
  * @property {(key: Bytes, row: Row) => Command} remove
  * @property {(key: Bytes, row: Row, value: Bytes) => Command} [edit] Changes the last column.
@@ -31,8 +32,23 @@ const LIST_SET = `if redis.call('LINDEX', KEYS[1], ARGV[1]) ~= ARGV[2] then
   return redis.error_reply('ERR the list has changed; reload it')
 end
 redis.call('LSET', KEYS[1], ARGV[1], ARGV[3])`;
-const LIST_REMOVE = `${LIST_SET} redis.call('LREM', KEYS[1], 1, ARGV[3])`;
+const LIST_EDIT = `${LIST_SET} return 1`;
+const LIST_REMOVE = `${LIST_SET} return redis.call('LREM', KEYS[1], 1, ARGV[3])`;
 const tombstone = () => crypto.getRandomValues(new Uint8Array(16));
+
+const CALL_IF = "if redis.call('EXISTS', KEYS[1]) == tonumber(ARGV[1]) then return redis.pcall(ARGV[2], KEYS[1], unpack(ARGV, 3)) end";
+
+/**
+ * Runs a command if the existence of its key is as expected, and otherwise returns null. Atomic if the user may run EVAL.
+ * @type {(expected: { exists: boolean }, command: Command, db: number) => Promise<Reply>}
+ */
+export function callIf({ exists }, command, db) {
+  const [name, key, ...rest] = command;
+  return call(['EVAL', CALL_IF, 1, key, Number(exists), name, ...rest], db).catch(async (error) => {
+    if (!isDenied(error)) throw error;
+    return Boolean(await call(['EXISTS', key], db)) === exists ? call(command, db) : null;
+  });
+}
 
 /** @type {Record<string, KeyType>} */
 export const KEY_TYPES = {
@@ -41,12 +57,13 @@ export const KEY_TYPES = {
     length: 'HLEN',
     unit: 'field',
     inputs: ['Field', 'Value'],
-    add: (key, inputs) => ['HSET', key, ...inputs],
+    add: (key, inputs) => ['HSETNX', key, ...inputs],
     elements: {
       columns: ['Field', 'Value'],
       read: (key, cursor) => ['HSCAN', key, cursor, 'COUNT', PAGE],
       page: ([next, items]) => [pairs(items), decode(next)],
-      edit: (key, [field], value) => ['HSET', key, field, value],
+      ttls: (key, rows) => ['HTTL', key, 'FIELDS', rows.length, ...rows.map(([field]) => field)],
+      edit: (key, [field], value) => ['HSETEX', key, 'FXX', 'KEEPTTL', 'FIELDS', 1, field, value],
       remove: (key, [field]) => ['HDEL', key, field],
     },
   },
@@ -60,7 +77,7 @@ export const KEY_TYPES = {
       read: (key, cursor) => ['LRANGE', key, cursor, Number(cursor) + PAGE],
       page: (/** @type {Bytes[]} */ items, cursor) =>
         byOffset(items.map((item, index) => [encode(String(Number(cursor) + index)), item]), cursor),
-      edit: (key, row, value) => ['EVAL', LIST_SET, 1, key, ...row, value],
+      edit: (key, row, value) => ['EVAL', LIST_EDIT, 1, key, ...row, value],
       remove: (key, row) => ['EVAL', LIST_REMOVE, 1, key, ...row, tombstone()],
     },
   },
@@ -80,12 +97,12 @@ export const KEY_TYPES = {
     length: 'ZCARD',
     unit: 'member',
     inputs: ['Member', 'Score'],
-    add: (key, [member, score]) => ['ZADD', key, score, member],
+    add: (key, [member, score]) => ['ZADD', key, 'NX', score, member],
     elements: {
       columns: ['Member', 'Score'],
       read: (key, cursor) => ['ZRANGE', key, cursor, Number(cursor) + PAGE, 'WITHSCORES'],
       page: (items, cursor) => byOffset(pairs(items), cursor),
-      edit: (key, [member], score) => ['ZADD', key, score, member],
+      edit: (key, [member], score) => ['ZADD', key, 'XX', 'CH', score, member],
       remove: (key, [member]) => ['ZREM', key, member],
     },
   },

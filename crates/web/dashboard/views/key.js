@@ -7,7 +7,7 @@ import { bytes, duration, plural } from '../format.js';
 import { secondsLeft } from '../key-scan.js';
 import { fromByteString, showName, truncate } from '../text.js';
 import { consumerGroups } from './consumer-groups.js';
-import { KEY_TYPES } from './key-types.js';
+import { KEY_TYPES, callIf } from './key-types.js';
 import { pager } from './pager.js';
 import { VALUE_BYTES_MAX, jsonView, valueCell } from './value.js';
 
@@ -17,6 +17,8 @@ import { VALUE_BYTES_MAX, jsonView, valueCell } from './value.js';
 
 /** @type {(label: string, value?: Uint8Array) => ReturnType<typeof bytesField>} */
 export const elementField = (label, value) => bytesField(label, value, label === 'Value' ? 5 : 1);
+
+const KEY_GONE = 'the key no longer exists';
 
 export class KeyPanel {
   element = h('section', 'card key');
@@ -50,8 +52,8 @@ export class KeyPanel {
     else patch(this.#expiry, left ? `Expires in ${duration(left)}` : 'TTL elapsed');
   }
 
-  /** @param {string} [message] Shown once it is loaded. */
-  async #load(message) {
+  /** @param {HTMLElement} [outcome] Shown once it is loaded. */
+  async #load(outcome) {
     const { key, db, entry } = this;
     const title = h('h2', 'mono', showName(key));
     const reload = button('Reload', () => this.#load(), 'small');
@@ -76,7 +78,7 @@ export class KeyPanel {
         h('div', 'row facts', badge(name, `type ${name}`),
           length !== null && h('span', '', plural(Number(length), type.unit)),
           entry.size !== undefined && h('span', '', `${bytes(entry.size)} in memory`),
-          this.#expiry, message && badge(message, 'good')),
+          this.#expiry, outcome),
         await this.#value(type).catch(notice));
     } catch (error) {
       this.element.replaceChildren(h('header', '', title, reload), notice(error));
@@ -111,8 +113,16 @@ export class KeyPanel {
 
   /** @param {Command} command */
   async #change(command) {
-    await call(command, this.db);
-    await this.#load('Saved');
+    await this.#load(await call(command, this.db) ? badge('Saved', 'good') : badge('Nothing changed', 'warn'));
+  }
+
+  /**
+   * Throws if the write changed nothing, so that its form keeps the input.
+   * @type {(reply: unknown, reason: string) => Promise<void>}
+   */
+  async #saved(reply, reason) {
+    if (!reply) throw new Error(`Nothing changed: ${reason}.`);
+    await this.#load(badge('Saved', 'good'));
   }
 
   async #string() {
@@ -124,8 +134,8 @@ export class KeyPanel {
       return h('div', 'stack padded', field.element, warning);
     }
     const outcome = h('div');
-    const save = () =>
-      this.#change(['SET', this.key, field.read(), 'XX', 'KEEPTTL']).catch((error) => patch(outcome, notice(error)));
+    const save = () => call(['SET', this.key, field.read(), 'XX', 'KEEPTTL'], this.db)
+      .then((reply) => this.#saved(reply, KEY_GONE)).catch((error) => patch(outcome, notice(error)));
     const editor = form('stack padded', save, field.element, outcome, h('footer', '', h('button', 'primary', 'Save')));
     // The editor holds the stored bytes. Formatted text is never written back.
     const json = jsonView(value);
@@ -133,31 +143,43 @@ export class KeyPanel {
   }
 
   /** @param {Elements} elements */
-  #elements({ columns, read, page, cell, edit, remove }) {
+  #elements({ columns, read, page, ttls, cell, edit, remove }) {
     /** @type {[string, (row: Row) => Node | string, string][]} */
     const cells = columns.map((title, index) => [title, index && cell ? cell : (row) => valueCell(row[index]), 'mono wrap']);
     /** @param {Row} row */
     const actions = (row) => h('div', 'row end',
       edit && row[1].length <= VALUE_BYTES_MAX && button('Edit', () => this.#edit(columns[1], row, edit), 'link'),
       button('Remove', () => this.#remove('Remove', row[0], remove(this.key, row)), 'link danger'));
+    /** @type {WeakMap<Row, string>} */
+    const expiring = new WeakMap();
+    /** @type {(rows: Row[]) => typeof cells} */
+    const ttlColumn = (rows) => (rows.some((row) => expiring.has(row)) ? [['TTL', (row) => expiring.get(row) ?? 'none', 'right']] : []);
     return pager(
-      async (cursor) => page(await call(read(this.key, cursor), this.db), cursor),
-      (rows) => h('div', 'elements', table(rows, 'No elements.', [...cells, ['', actions]])),
+      async (cursor) => {
+        const [rows, next] = page(await call(read(this.key, cursor), this.db), cursor);
+        const seconds = ttls && rows.length ? await call(ttls(this.key, rows), this.db).catch(() => []) : [];
+        rows.forEach((row, index) => seconds[index] >= 0 && expiring.set(row, duration(Number(seconds[index]))));
+        return [rows, next];
+      },
+      (rows) => h('div', 'elements', table(rows, 'No elements.', [...cells, ...ttlColumn(rows), ['', actions]])),
       this.#cursors);
   }
 
   /** @param {KeyType} type */
   #add(type) {
     const fields = type.inputs.map((label) => elementField(label));
-    ask({ title: `Add ${type.unit}`, body: fields.map((field) => field.element), verb: 'Save' },
-      () => this.#change(type.add(this.key, fields.map((field) => field.read()))));
+    ask({ title: `Add ${type.unit}`, body: fields.map((field) => field.element), verb: 'Save' }, async () => {
+      const reply = await callIf({ exists: true }, type.add(this.key, fields.map((field) => field.read())), this.db);
+      await this.#saved(reply, reply === null ? KEY_GONE : `this ${type.unit} already exists`);
+    });
   }
 
   /** @type {(label: string, row: Row, edit: Required<Elements>['edit']) => void} */
   #edit(label, row, edit) {
     const field = elementField(label, row[1]);
+    const reason = `it no longer exists${label === 'Score' ? ', or already has this score' : ''}`;
     ask({ title: `Edit ${showName(row[0], 60)}`, body: [field.element], verb: 'Save' },
-      () => this.#change(edit(this.key, row, field.read())));
+      async () => this.#saved(await call(edit(this.key, row, field.read()), this.db), reason));
   }
 
   /** @type {(verb: string, name: Uint8Array, command: Command) => void} */

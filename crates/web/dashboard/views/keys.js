@@ -1,13 +1,13 @@
 // The key browser: a search, its keys, and the selected key.
 
-import { attempt, call } from '../api.js';
+import { attempt } from '../api.js';
 import { ask, bytesField } from '../dialog.js';
 import { button, form, h, select } from '../dom.js';
 import { KeyScan } from '../key-scan.js';
 import { decode, encode, fromByteString, toByteString, unescapeBytes } from '../text.js';
 import { KeyPanel, elementField } from './key.js';
 import { KeyList } from './key-list.js';
-import { KEY_TYPES } from './key-types.js';
+import { KEY_TYPES, callIf } from './key-types.js';
 
 /** The range of the setting `databases`. */
 const [DATABASES_MIN, DATABASES_MAX] = [16, 256];
@@ -50,8 +50,8 @@ function create(db, onCreated) {
   showFields();
   ask({ title: 'New key', body: [name.element, h('label', '', 'Type', type), inputs], verb: 'Create' }, async () => {
     const key = name.read();
-    if (await call(['EXISTS', key], db)) throw new Error('A key of this name exists.');
-    await call(KEY_TYPES[type.value].add(key, fields.map((field) => field.read())), db);
+    const command = KEY_TYPES[type.value].add(key, fields.map((field) => field.read()));
+    if (!(await callIf({ exists: false }, command, db))) throw new Error('A key of this name exists.');
     onCreated(key);
   });
 }
@@ -90,7 +90,7 @@ export function keys() {
 
   function search() {
     const filter = [...(pattern.value ? ['MATCH', patternOf(pattern.value)] : []), ...(type.value ? ['TYPE', type.value] : [])];
-    list = new KeyList(new KeyScan(Number(db.value), filter), delimiter, open);
+    list = new KeyList(new KeyScan(Number(db.value), filter, { name: pattern.value, type: type.value }), delimiter, open);
     panel = undefined;
     detail.replaceChildren(h('section', 'card', h('p', 'empty', 'Select a key to view or edit it.')));
     browser.classList.remove('opened');

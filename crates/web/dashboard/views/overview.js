@@ -40,7 +40,7 @@ function clusterStats({ cluster, nodes, shards, backup }) {
     stat('Live nodes', `${nodes.length - down} / ${nodes.length}`, `${down} down`, down > 0),
     stat('Shards serving', `${serving} / ${shards.length}`, `highest lag ${integer(lags.length ? Math.max(...lags) : null)}`, serving < shards.length),
     backup
-      ? stat('Backup', backup.newest_point_unix_ms ? `${duration(backup.age_seconds)} ago` : 'None', 'newest point', isBehind(backup))
+      ? stat('Backup', backup.newest_point_unix_ms ? `${duration(backup.age_seconds)} ago` : 'Unknown', 'newest point', isBehind(backup))
       : stat('Backup', 'Off', 'no restore points'),
   ];
 }
