@@ -127,6 +127,13 @@ impl<'w> Cargo<'w> {
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = program(cargo());
         command.current_dir(&self.workspace.root).args(arguments);
+        // `cargo run` sets these, and ring would be rebuilt whenever they come or go.
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+                command.env_remove(&name);
+            }
+        }
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         command
     }
