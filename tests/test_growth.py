@@ -134,6 +134,7 @@ def count_requests(monitor, node):
 
 
 @pytest.mark.skipif(not shutil.which("sidekiq"), reason="sidekiq is not installed (Debian: ruby-sidekiq)")
+@pytest.mark.heavy
 def test_applications_stay_in_one_shard_while_three_nodes_grow_to_nine(make_cluster, tool, tmp_path, bounded):
     bounded(4 * SECONDS)
     modules = tool("PICCOLO_NODE_MODULES")

@@ -175,6 +175,7 @@ def peak_memory(source, node):
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="there is no /proc")
 @pytest.mark.parametrize("kind", ["rdb.gz", "aof", "server"])
+@pytest.mark.heavy
 def test_memory_is_flat(kind, make_redis, node, tmp_path):
     peaks = []
     for keys in (1_000_000, 10_000_000) if FULL else (10_000, 100_000):

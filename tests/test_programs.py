@@ -184,6 +184,7 @@ def test_celery_runs_every_job_while_a_leader_dies(deployment, make_workers, imp
 
 
 @SHARDED
+@pytest.mark.heavy
 def test_dramatiq_runs_every_job_while_a_leader_dies(deployment, make_workers, import_program):
     url = deployment.aim_at("dramatiq:default")
     actor = import_program("dramatiq_jobs", url).note
@@ -207,6 +208,7 @@ def test_sidekiq_runs_every_job_while_a_leader_dies(deployment, make_workers):
         run_jobs(deployment, url, workers, enqueue)
 
 
+@pytest.mark.heavy
 def test_bullmq_runs_every_job_while_a_leader_dies(deployment, tool, tmp_path):
     modules = tool("PICCOLO_NODE_MODULES")
     deployment.aim_at("bull:jobs:wait")

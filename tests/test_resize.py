@@ -78,6 +78,7 @@ def measured_resize(cluster, resizer, shards):
 
 
 @pytest.mark.parametrize("origin", ["format 1", "current"])
+@pytest.mark.heavy
 def test_one_shard_on_three_nodes_grows_to_six_of_each_and_back(make_cluster, released, resizer, origin, bounded):
     bounded(4 * SECONDS)
     is_old = origin == "format 1"

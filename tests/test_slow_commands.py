@@ -166,6 +166,7 @@ def test_a_script_outlasts_every_timeout_without_an_election_or_an_error(make_cl
 
 
 @pytest.mark.skipif(not FULL, reason="needs PICCOLO_FULL=1")
+@pytest.mark.heavy
 def test_commands_on_millions_of_members_only_delay_other_clients(make_cluster):
     # Snapshots of this much data take many short steps on the core, so its CPU time proves nothing. Full runs have the
     # machine to themselves, and can use the default timeouts.
@@ -180,6 +181,7 @@ def test_commands_on_millions_of_members_only_delay_other_clients(make_cluster):
 
 @pytest.mark.skipif(not FULL, reason="needs PICCOLO_FULL=1")
 @pytest.mark.parametrize("fsync", ["always", "everysec"])
+@pytest.mark.heavy
 def test_a_value_of_100_mb_only_delays_other_clients(make_cluster, fsync):
     cluster = start(make_cluster, storage__fsync=fsync)
     for _ in range(6):

@@ -131,14 +131,20 @@ fn end_to_end(
             return Ok(());
         }
     };
+    let workers = format!("--numprocesses={}", parallelism().min(8));
+    let mut arguments = vec!["tests", &workers, "--dist=worksteal", "--durations=10"];
+    if size == Size::Full {
+        arguments.extend(["-m", "not heavy", "--ignore", CHAOS, "--ignore", STRESS]);
+    }
+    report.count("pytest", || pytest.run(&arguments, releases));
     if size == Size::Brief {
-        let workers = format!("--numprocesses={}", parallelism().min(8));
-        let arguments = ["tests", &workers, "--dist=worksteal", "--durations=10"];
-        report.count("pytest", || pytest.run(&arguments, releases));
         return Ok(());
     }
-    report.count("pytest", || {
-        pytest.run(&["tests", "--ignore", CHAOS], releases)
+    report.count("heavy tests", || {
+        pytest.run(&["tests", "-m", "heavy", "--durations=10"], releases)
+    });
+    report.count("memory stress", || {
+        pytest.run(&[STRESS, "--numprocesses", "2"], &[])
     });
     let seconds = [(CHAOS_SECONDS, "60".to_owned())];
     report.count("chaos", || {
@@ -146,6 +152,8 @@ fn end_to_end(
     });
     Ok(())
 }
+
+const STRESS: &str = "tests/test_memory_stress.py";
 
 /// Faults on real clusters, and the variable that says for how many seconds each kind is to go on.
 pub(crate) const CHAOS: &str = "tests/test_chaos.py";
