@@ -41,8 +41,8 @@ def test_an_incident_can_be_read_without_a_quorum_and_after_a_restart(make_clust
     successor = cluster.leader()
     term = cluster.status(successor)["shards"][0]["term"]
     wait_for(witness, f"{cluster.name(successor)} was elected leader of shard 0 in term {term}")
-    other.kill()
     (down,) = wait_for(witness, f"{name} is down")
+    other.kill()
     assert down["warning"]
     assert killed <= down["time_unix_ms"] <= time.time() * 1000
 

@@ -84,17 +84,7 @@ impl Turn {
 
     /// The leader's replies overtake its status. A client that has seen a script end must not get `BUSY` for it.
     pub(super) fn doubt_busy_leader(&mut self, responses: &[Response], now: Duration) {
-        let shows_end = |Response {
-                             commands, outcome, ..
-                         }: &Response| {
-            outcome
-                .as_ref()
-                .is_ok_and(|replies| match commands.question() {
-                    Some(_) => replies[..] == [Reply::Ok],
-                    None => commands.has_writes() || commands.caller().scripts.is_some(),
-                })
-        };
-        if responses.iter().any(shows_end) {
+        if responses.iter().any(shows_end_of_script) {
             self.scripts.doubted_until = Some(now + self.config.election);
         }
     }
@@ -206,4 +196,20 @@ impl Turn {
             shard.try_out(budget, now, outside.draw(), request, origin);
         }
     }
+}
+
+/// Whether a busy leader could not have sent it. Reads go on beside a script that only reads.
+fn shows_end_of_script(response: &Response) -> bool {
+    let (commands, Ok(replies)) = (&response.commands, &response.outcome) else {
+        return false;
+    };
+    if commands.question().is_some() {
+        return replies[..] == [Reply::Ok];
+    }
+    let mut has_waited = commands.has_writes();
+    if !has_waited && commands.caller().scripts.is_some() {
+        commands
+            .for_each(|command, _, _| has_waited |= commands::cross::runs_script(&command.spec));
+    }
+    has_waited
 }
