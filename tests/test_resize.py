@@ -215,8 +215,11 @@ def test_an_export_during_a_resize_is_one_moment_of_all_shards(make_cluster, mak
     assert ask(first, "family", "add", "--spread", "account:", "step:").returncode == 0
     exports, overlapped = [], set()
 
-    def export_during_resize(shards):
+    def export_during_resize(shards, is_repeat):
         process = resizer(first, shards)
+        if is_repeat:
+            # An export that begins earlier can take most of the time in which slots move.
+            wait_until(lambda: process.poll() is not None or is_moving(cluster.status(exporter)), "slots move", SECONDS)
         while process.poll() is None:
             was_moving = is_moving(cluster.status(exporter))
             file, counted = tmp_path / f"{len(exports)}.rdb", completed[0]
@@ -228,8 +231,8 @@ def test_an_export_during_a_resize_is_one_moment_of_all_shards(make_cluster, mak
 
     with repeating(count(clients[0]), transfer(clients[1], 1)) as completed:
         wait_until(lambda: completed[0] >= len(STEPS), "all steps exist")
-        for shards in (4, 1) * 10:
-            export_during_resize(shards)
+        for number, shards in enumerate((4, 1) * 10):
+            export_during_resize(shards, number >= 2)
             if overlapped == {4, 1}:
                 break
     assert overlapped == {4, 1}, "no export ran entirely while slots moved"
