@@ -276,6 +276,7 @@ class Stress:
 
 @pytest.mark.skipif(not SECONDS, reason="takes ten minutes; set PICCOLO_FULL or PICCOLO_STRESS_SECONDS")
 @pytest.mark.parametrize("limit", [confine, cap])
+@pytest.mark.heavy
 def test_capped_nodes_survive_large_requests_and_stalled_clients(make_cluster, bounded, limit):
     bounded(int(SECONDS) + 2 * RESTART_SECONDS + REPLY_SECONDS)
     seed = int(os.environ.get("PICCOLO_SEED", random.getrandbits(32)))

@@ -134,7 +134,7 @@ fn end_to_end(
     let workers = format!("--numprocesses={}", parallelism().min(8));
     let mut arguments = vec!["tests", &workers, "--dist=worksteal", "--durations=10"];
     if size == Size::Full {
-        arguments.extend(["-m", "not heavy", "--ignore", CHAOS, "--ignore", STRESS]);
+        arguments.extend(["-m", "not heavy", "--ignore", CHAOS]);
     }
     report.count("pytest", || pytest.run(&arguments, releases));
     if size == Size::Brief {
@@ -143,17 +143,12 @@ fn end_to_end(
     report.count("heavy tests", || {
         pytest.run(&["tests", "-m", "heavy", "--durations=10"], releases)
     });
-    report.count("memory stress", || {
-        pytest.run(&[STRESS, "--numprocesses", "2"], &[])
-    });
     let seconds = [(CHAOS_SECONDS, "60".to_owned())];
     report.count("chaos", || {
         pytest.run(&[CHAOS, "--numprocesses", "3"], &seconds)
     });
     Ok(())
 }
-
-const STRESS: &str = "tests/test_memory_stress.py";
 
 /// Faults on real clusters, and the variable that says for how many seconds each kind is to go on.
 pub(crate) const CHAOS: &str = "tests/test_chaos.py";
