@@ -156,10 +156,8 @@ def test_systemd_is_notified_only_when_the_cluster_has_formed(make_node):
 @full_only
 @pytest.mark.heavy
 def test_cargo_installs_it_from_git(tmp_path, make_node):
-    signal.alarm(3600)  # A build from scratch outlasts the bound on tests.
+    signal.alarm(3600)  # A release build from scratch outlasts the bound on tests.
     command = ["cargo", "install", "--git", ROOT.as_uri(), "piccolo", "--locked", "--root", tmp_path]
-    # The other tests run an optimized build of the same sources.
-    command += ["--debug", "--config", "profile.dev.opt-level=0", "--config", "profile.dev.debug=false"]
     subprocess.run(command, cwd=tmp_path, env={**os.environ, "PROTOC": "/nonexistent"}, check=True)
     node = make_node()
     node.program = tmp_path / "bin/piccolo"
