@@ -10,10 +10,9 @@ use anyhow::{Context, Result};
 use crate::workspace::{Workspace, cargo};
 
 /// Variables that would change what a test sees.
-const UNWANTED: [&str; 13] = [
+const UNWANTED: [&str; 18] = [
     "RUST_LOG",
     "NO_COLOR",
-    "CARGO_MANIFEST_DIR",
     "PYTHONPATH",
     "PYTHONHOME",
     "PYTHONSTARTUP",
@@ -24,6 +23,13 @@ const UNWANTED: [&str; 13] = [
     "PICCOLO_ORACLE_8",
     "PICCOLO_REDIS_CLI",
     "PICCOLO_REDIS_BENCHMARK",
+    // `cargo run` sets these, and ring is rebuilt whenever they come or go.
+    "CARGO_MANIFEST_DIR",
+    "CARGO_PKG_NAME",
+    "CARGO_PKG_VERSION_MAJOR",
+    "CARGO_PKG_VERSION_MINOR",
+    "CARGO_PKG_VERSION_PATCH",
+    "CARGO_PKG_VERSION_PRE",
 ];
 
 /// A program without standard input and without unwanted variables.
@@ -127,13 +133,6 @@ impl<'w> Cargo<'w> {
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = program(cargo());
         command.current_dir(&self.workspace.root).args(arguments);
-        // `cargo run` sets these, and ring would be rebuilt whenever they come or go.
-        for (name, _) in std::env::vars_os() {
-            let text = name.to_string_lossy();
-            if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-                command.env_remove(&name);
-            }
-        }
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         command
     }
