@@ -63,11 +63,10 @@ impl Control {
             self.record_outages();
         }
         let peers = || self.peers.of_cluster(cluster).map(|(node, _)| node);
-        let unsent: Vec<_> = std::mem::take(&mut self.recorder.unsent)
-            .events()
-            .cloned()
-            .collect();
-        if !unsent.is_empty() {
+        // A node has no peers yet when it records its start, and may crash before one asks.
+        if self.recorder.unsent.events().next().is_some() && peers().next().is_some() {
+            let unsent = std::mem::take(&mut self.recorder.unsent);
+            let unsent = unsent.events().cloned().collect();
             send_to_all(peers(), &Message::Events(unsent), actions);
         }
         let (count, due) = self.recorder.exchanges;

@@ -87,6 +87,22 @@ fn a_node_that_has_stalled_blames_only_peers_that_stay_away() {
 }
 
 #[test]
+fn a_node_that_crashes_right_after_connecting_has_reported_its_start() {
+    let mut network = Network::started(3, 3, 1);
+    network.run(30);
+    network.crash(2);
+    network.start_alone(2);
+    network.handle(2, ControlInput::ShareEvents);
+    network.connect(2, 0);
+    network.handle(2, ControlInput::ShareEvents);
+    while !network.under_way.is_empty() {
+        network.deliver();
+    }
+    network.crash(2);
+    assert_eq!(agreed(&mut network, "node-2 started").len(), 2);
+}
+
+#[test]
 fn a_removal_is_recorded_once_with_its_moves() {
     let mut network = Network::started(4, 4, 1);
     network.run(30);
