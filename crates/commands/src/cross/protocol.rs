@@ -22,8 +22,11 @@ use keyspace::{
 
 use super::commit::{self, Ballot, RUN};
 use super::handover::{ACCEPT, STAGE};
+use super::mark::MARK;
+use super::owner::EXPECT;
 use super::work::{self, Work};
 use super::{Halt, Outcome, batch, keys_of, owner, staged};
+use crate::messages::BARRIER;
 use crate::spec::{Flags, Growth};
 use crate::table::internal;
 use crate::{Applied, Command, Handler, ReadContext, Reply, eviction, growth};
@@ -456,10 +459,12 @@ fn prepare(state: &mut ShardState, bytes: &[u8]) -> Option<Outcome> {
     Some(vote.unwrap_or_else(|vote| vote))
 }
 
-/// Whether it is [`AWAIT`], [`HOLDING`] or [`VALIDATE`].
+/// Whether it reads only the shard's locks, versions, slots or position.
 #[inline]
 pub fn reads_no_values(command: &Command) -> bool {
-    [AWAIT.id, HOLDING.id, VALIDATE.id].contains(&command.id)
+    [&AWAIT, &HOLDING, &VALIDATE, &MARK, &EXPECT, &BARRIER]
+        .iter()
+        .any(|it| it.id == command.id)
 }
 
 /// Whether it is [`DECIDE`], [`COMMIT`] or [`RUN`].

@@ -242,3 +242,22 @@ fn a_worker_runs_the_reads_behind_a_script() {
     let replies = read_all(&reads, &ShardState::new(1), now, 0, &mut { UNLIMITED });
     assert_eq!(replies, Some([1, 0, 2].map(Reply::Integer).into()));
 }
+
+#[test]
+fn only_reads_of_values_join_the_slow_reads() {
+    let is_answered = |command: &'static Command| {
+        let args = [command.spec.name.as_bytes(), b""];
+        let args = &args[..command.spec.arity as usize];
+        let reads = Commands::at_once(command, Db::default(), args);
+        read_all(&reads, &ShardState::new(1), Timestamp::ZERO, 0, &mut 0).is_some()
+    };
+    assert!(!is_answered(commands::by_name(b"get").unwrap()));
+    for command in [
+        &cross::mark::MARK,
+        &cross::EXPECT,
+        &cross::protocol::AWAIT,
+        &commands::messages::BARRIER,
+    ] {
+        assert!(is_answered(command), "{}", command.spec.name);
+    }
+}
