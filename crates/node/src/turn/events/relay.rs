@@ -38,8 +38,10 @@ pub(in crate::turn) struct Relay {
     confirmed: EntryId,
     /// The number of requests in flight, and the last entry in them.
     in_flight: (usize, EntryId),
-    /// Present while shard 0 does not take them: when to try again. Replies are not held back meanwhile.
+    /// Present while shard 0 does not take them: when to try again.
     retry_at: Option<Duration>,
+    /// A reply has timed out. No more are held back until shard 0 takes messages again.
+    is_stalled: bool,
     /// Replies that wait for the messages up to an entry, at most until that time.
     held: VecDeque<(EntryId, Duration, Response)>,
 }
@@ -93,6 +95,7 @@ impl Relay {
             .filter(|it| it.is_after(self.confirmed))
             .unwrap_or(self.confirmed);
         self.retry_at = (taken.is_none() && self.is_behind()).then_some(retry_at);
+        self.is_stalled &= self.retry_at.is_some();
     }
 
     /// The request for shard 0 with its last entry, if one is due.
@@ -154,15 +157,16 @@ impl Relay {
         now: Duration,
         patience: Duration,
     ) {
-        if self.is_behind() && self.retry_at.is_none() {
+        if self.is_behind() && !self.is_stalled {
             let held = responses.extract_if(.., |it| must_wait(it));
             (self.held).extend(held.map(|it| (self.owed, now + patience, it)));
         }
         while let Some((entry, _, response)) = self.held.pop_front_if(|(entry, until, _)| {
-            !entry.is_after(self.confirmed) || self.retry_at.is_some() || *until <= now
+            !entry.is_after(self.confirmed) || self.is_stalled || *until <= now
         }) {
             if entry.is_after(self.confirmed) {
                 self.retry_at.get_or_insert(now);
+                self.is_stalled = true;
             }
             responses.push(response);
         }
@@ -181,4 +185,44 @@ pub(super) fn may_publish(response: &Response, has_messages: bool) -> bool {
         });
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use shard::Ticket;
+
+    use super::*;
+
+    #[test]
+    fn replies_outwait_a_refusal_but_not_an_outage() {
+        let ms = Duration::from_millis;
+        let released = |relay: &mut Relay, new: usize, now: u64| {
+            let response = |_| Response {
+                ticket: Ticket(0),
+                outcome: Ok(Vec::new()),
+                commands: Commands::default(),
+            };
+            let mut responses = Vec::from_iter((0..new).map(response));
+            relay.hold(&mut responses, |_| true, ms(now), ms(500));
+            responses.len()
+        };
+        let answer = |relay: &mut Relay, is_taken: bool| {
+            relay.in_flight.0 = 1;
+            relay.end_request(is_taken.then_some(relay.owed), ms(50));
+        };
+        let relay = &mut Relay::default();
+        relay.owed.index = 1;
+        assert_eq!(released(relay, 1, 0), 0);
+        answer(relay, false);
+        assert_eq!(released(relay, 1, 499), 0);
+        assert_eq!(released(relay, 0, 500), 2);
+        answer(relay, false);
+        assert_eq!(released(relay, 1, 600), 1);
+
+        answer(relay, true);
+        relay.owed.index = 2;
+        assert_eq!(released(relay, 1, 700), 0);
+        answer(relay, true);
+        assert_eq!(released(relay, 0, 701), 1);
+    }
 }
