@@ -73,8 +73,8 @@ impl Cut {
         }
     }
 
-    /// The marks of all shards at one moment, and for how long that has paused writes. It makes one attempt without locks, and one
-    /// that holds them for at most `patience`.
+    /// The marks of all shards at one moment, and how long they took under locks. It makes one attempt without locks, and one
+    /// that releases them after at most `patience`.
     ///
     /// # Errors
     /// A shard has no leader, or both attempts have failed.
@@ -91,14 +91,16 @@ impl Cut {
             cut.attempts = ATTEMPTS_MAX - 1;
             let (start, attempt) = (host.monotonic(), async {
                 cut.begin(host).await?;
-                cut.end(host).await
+                let after = cut.marks(host).await?;
+                Ok(cut.holds(&cut.before, &after))
             });
             let holds = within(host, patience, attempt).await;
+            paused = host.monotonic().saturating_sub(start);
+            // The attempt holds however long this takes.
             cut.release(host, &cut.holding).await;
             if !holds.transpose()?.unwrap_or(false) {
                 return Err(cut.refusal);
             }
-            paused = host.monotonic().saturating_sub(start);
         }
         Ok((cut.shards.into_iter().zip(cut.before).collect(), paused))
     }

@@ -28,6 +28,8 @@ struct Cluster {
     entries: Cell<usize>,
     /// Whether [`OTHER`] ends as soon as someone waits for it.
     other_ends: Cell<bool>,
+    /// Whether the next release of shard 0 outlasts all timers.
+    release_is_slow: Cell<bool>,
 }
 
 impl Cluster {
@@ -43,6 +45,7 @@ impl Cluster {
             full: Cell::new(None),
             entries: Cell::new(0),
             other_ends: Cell::new(true),
+            release_is_slow: Cell::new(false),
         }
     }
 
@@ -122,12 +125,21 @@ impl Timers for Cluster {
     }
 
     fn sleep(&self, _: Duration) -> impl Future<Output = ()> {
-        std::future::pending()
+        std::future::ready(())
     }
 }
 
 impl Host for Cluster {
     async fn submit(&self, shard: ShardId, commands: Commands) -> Response {
+        let is_release = shard == META && commands.call().0.id == RELEASE.id;
+        std::future::poll_fn(|context| {
+            if is_release && self.release_is_slow.take() {
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            Poll::Ready(())
+        })
+        .await;
         Response {
             ticket: Ticket(0),
             outcome: self.run(shard, &commands).map(|reply| vec![reply]),
@@ -258,4 +270,16 @@ fn shards_that_the_node_did_not_know_are_read_too() {
     assert_eq!(cut.shards(), [META]);
     assert_eq!(cluster.attempt(&mut cut, || ()), Ok(true));
     assert_eq!(cut.shards().len(), SHARDS as usize);
+}
+
+#[test]
+fn a_slow_release_does_not_fail_the_attempt() {
+    let cluster = Cluster::new();
+    cluster.prepare(3);
+    cluster.release_is_slow.set(true);
+    let mut taken = pin!(Cut::marks_within(&cluster, 7, TIMEOUT));
+    let context = &mut task::Context::from_waker(Waker::noop());
+    assert!(taken.as_mut().poll(context).is_pending());
+    assert_eq!(now(taken).map(|it| it.0.len()), Ok(SHARDS as usize));
+    assert!(cluster.locked().is_empty());
 }
