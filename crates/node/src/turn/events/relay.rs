@@ -40,7 +40,7 @@ pub(in crate::turn) struct Relay {
     in_flight: (usize, EntryId),
     /// Present while shard 0 does not take them: when to try again.
     retry_at: Option<Duration>,
-    /// A reply has timed out. No more are held back until shard 0 takes messages again.
+    /// A reply has timed out, or a refused request had no messages. No replies are held back until shard 0 takes a request.
     is_stalled: bool,
     /// Replies that wait for the messages up to an entry, at most until that time.
     held: VecDeque<(EntryId, Duration, Response)>,
@@ -95,7 +95,7 @@ impl Relay {
             .filter(|it| it.is_after(self.confirmed))
             .unwrap_or(self.confirmed);
         self.retry_at = (taken.is_none() && self.is_behind()).then_some(retry_at);
-        self.is_stalled &= self.retry_at.is_some();
+        self.is_stalled = self.retry_at.is_some() && (self.is_stalled || self.queue.is_empty());
     }
 
     /// The request for shard 0 with its last entry, if one is due.
@@ -212,6 +212,7 @@ mod tests {
         };
         let relay = &mut Relay::default();
         relay.owed.index = 1;
+        relay.queue.push_back((relay.owed, ms(0), Vec::new()));
         assert_eq!(released(relay, 1, 0), 0);
         answer(relay, false);
         assert_eq!(released(relay, 1, 499), 0);
@@ -224,5 +225,11 @@ mod tests {
         assert_eq!(released(relay, 1, 700), 0);
         answer(relay, true);
         assert_eq!(released(relay, 0, 701), 1);
+
+        // A new leader only asks whether old messages have arrived.
+        relay.queue.clear();
+        relay.owed.index = 3;
+        answer(relay, false);
+        assert_eq!(released(relay, 1, 800), 1);
     }
 }
