@@ -1,6 +1,7 @@
 //! The store of the continuous backup, which is slow and fails while there are faults, and the checks of what it holds.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub struct ObjectStore {
     late: Vec<(Duration, Change)>,
     /// When the last point was stored.
     pub(crate) last_point: Option<Duration>,
+    /// When slow reads kept a leader from releasing the write locks of transactions.
+    pub(crate) held_up: Vec<Range<Duration>>,
     /// The numbers of restored states and of compared bases, over all checks.
     pub(crate) checked: (u64, u64),
 }
@@ -64,6 +67,7 @@ impl ObjectStore {
             down_until: Duration::ZERO,
             late: Vec::new(),
             last_point: None,
+            held_up: Vec::new(),
             checked: (0, 0),
         }
     }

@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use base::ShardId;
+use keyspace::Mode;
 use shard::Job;
 
 use super::Process;
 use crate::clock::MachineClock;
 use crate::planted::Planted;
 use crate::scene::{Event, Scene};
+
+/// A cut must outwait any shorter read.
+const SLOW_READ: Duration = Duration::from_millis(500);
 
 impl Process {
     pub(super) fn begin_job(&mut self, shard: ShardId, job: Job, scene: &mut Scene) {
@@ -32,7 +36,18 @@ impl Process {
         if matches!(job, Job::Apply(_)) && scene.has(Planted::ApplyBlocksConsensus) {
             self.paused = self.paused.max(takes);
         }
-        self.host(shard).job = Some(job);
+        let (host, period) = (self.host(shard), scene.now()..scene.now() + takes);
+        let locks = &host.keyspace.locks;
+        if matches!(job, Job::Read(_))
+            && takes > SLOW_READ
+            && period.end > scene.faults_end
+            && host.turn.leads()
+            && (locks.holders().filter(|it| locks.is_granted(it.id)))
+                .any(|it| it.claim.locks().any(|(_, mode)| mode == Mode::Exclusive))
+        {
+            scene.store.held_up.push(period);
+        }
+        host.job = Some(job);
         let (machine, process) = (self.home.machine, self.home.process);
         scene.after(
             takes,

@@ -112,10 +112,14 @@ impl World {
         let scene = &mut self.scene;
         scene.store.check(&scene.witness)?;
         let mut since = scene.now().saturating_sub(POINT_WITHIN);
-        // No cut is possible during the stall, so that time does not count.
-        let stall = &self.settings.apply_stall;
-        if since < stall.end {
-            since = since.saturating_sub(stall.end.min(scene.now()).saturating_sub(stall.start));
+        // A cut cannot get its locks in these periods, so they do not count. They may overlap.
+        let mut stalls = scene.store.held_up.clone();
+        stalls.push(self.settings.apply_stall.clone());
+        stalls.sort_by_key(|it| it.end);
+        let mut counted = scene.now();
+        while let Some(stall) = stalls.pop_if(|it| since < it.end) {
+            since = since.saturating_sub(stall.end.min(counted).saturating_sub(stall.start));
+            counted = counted.min(stall.start);
         }
         let lacked_room = scene.no_room.is_some_and(|(_, last)| last >= since);
         let is_recent = scene.store.last_point >= Some(since);
