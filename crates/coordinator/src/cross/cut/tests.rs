@@ -28,8 +28,9 @@ struct Cluster {
     entries: Cell<usize>,
     /// Whether [`OTHER`] ends as soon as someone waits for it.
     other_ends: Cell<bool>,
-    /// Whether the next release of shard 0 outlasts all timers.
+    /// While set, shard 0 answers no release. Timers expire meanwhile.
     release_is_slow: Cell<bool>,
+    waker: Cell<Option<Waker>>,
 }
 
 impl Cluster {
@@ -46,6 +47,7 @@ impl Cluster {
             entries: Cell::new(0),
             other_ends: Cell::new(true),
             release_is_slow: Cell::new(false),
+            waker: Cell::new(None),
         }
     }
 
@@ -133,8 +135,8 @@ impl Host for Cluster {
     async fn submit(&self, shard: ShardId, commands: Commands) -> Response {
         let is_release = shard == META && commands.call().0.id == RELEASE.id;
         std::future::poll_fn(|context| {
-            if is_release && self.release_is_slow.take() {
-                context.waker().wake_by_ref();
+            if is_release && self.release_is_slow.get() {
+                self.waker.set(Some(context.waker().clone()));
                 return Poll::Pending;
             }
             Poll::Ready(())
@@ -280,6 +282,8 @@ fn a_slow_release_does_not_fail_the_attempt() {
     let mut taken = pin!(Cut::marks_within(&cluster, 7, TIMEOUT));
     let context = &mut task::Context::from_waker(Waker::noop());
     assert!(taken.as_mut().poll(context).is_pending());
+    cluster.release_is_slow.set(false);
+    cluster.waker.take().unwrap().wake();
     assert_eq!(now(taken).map(|it| it.0.len()), Ok(SHARDS as usize));
     assert!(cluster.locked().is_empty());
 }
