@@ -40,7 +40,7 @@ pub(in crate::turn) struct Relay {
     in_flight: (usize, EntryId),
     /// Present while shard 0 does not take them: when to try again.
     retry_at: Option<Duration>,
-    /// A reply has timed out, or a refused request had no messages. No replies are held back until shard 0 takes a request.
+    /// A reply has timed out. No replies are held back until shard 0 takes a request.
     is_stalled: bool,
     /// Replies that wait for the messages up to an entry, at most until that time.
     held: VecDeque<(EntryId, Duration, Response)>,
@@ -95,7 +95,7 @@ impl Relay {
             .filter(|it| it.is_after(self.confirmed))
             .unwrap_or(self.confirmed);
         self.retry_at = (taken.is_none() && self.is_behind()).then_some(retry_at);
-        self.is_stalled = self.retry_at.is_some() && (self.is_stalled || self.queue.is_empty());
+        self.is_stalled &= self.retry_at.is_some();
     }
 
     /// The request for shard 0 with its last entry, if one is due.
@@ -157,14 +157,16 @@ impl Relay {
         now: Duration,
         patience: Duration,
     ) {
-        if self.is_behind() && !self.is_stalled {
+        // Without messages, the refused request only asked whether old ones have arrived.
+        let gives_up = self.is_stalled || self.retry_at.is_some() && self.queue.is_empty();
+        if self.is_behind() && !gives_up {
             let held = responses.extract_if(.., |it| must_wait(it));
             (self.held).extend(held.map(|it| (self.owed, now + patience, it)));
         }
-        while let Some((entry, _, response)) = self.held.pop_front_if(|(entry, until, _)| {
-            !entry.is_after(self.confirmed) || self.is_stalled || *until <= now
+        while let Some((entry, until, response)) = self.held.pop_front_if(|(entry, until, _)| {
+            !entry.is_after(self.confirmed) || gives_up || self.is_stalled || *until <= now
         }) {
-            if entry.is_after(self.confirmed) {
+            if entry.is_after(self.confirmed) && until <= now {
                 self.retry_at.get_or_insert(now);
                 self.is_stalled = true;
             }
@@ -229,7 +231,15 @@ mod tests {
         // A new leader only asks whether old messages have arrived.
         relay.queue.clear();
         relay.owed.index = 3;
+        assert_eq!(released(relay, 1, 790), 0);
         answer(relay, false);
-        assert_eq!(released(relay, 1, 800), 1);
+        assert_eq!(released(relay, 1, 800), 2);
+
+        // That refusal does not let a reply overtake a new message.
+        relay.owed.index = 4;
+        relay.queue.push_back((relay.owed, ms(810), Vec::new()));
+        assert_eq!(released(relay, 1, 810), 0);
+        answer(relay, true);
+        assert_eq!(released(relay, 0, 860), 1);
     }
 }
