@@ -115,11 +115,13 @@ pub enum Planted {
     GapIgnored,
     /// A subscription begins before its node has caught up.
     SubscribedWhileBehind,
+    /// The archiver waits for ever for the answer to a request, and reports no error.
+    ArchiverHangs,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 50] = [
+    pub const ALL: [Planted; 51] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -170,6 +172,7 @@ impl Planted {
         Planted::RetriedAfterForgotten,
         Planted::GapIgnored,
         Planted::SubscribedWhileBehind,
+        Planted::ArchiverHangs,
     ];
 
     /// The format that has this bug, if it is one of a release or of its protocol.
@@ -243,6 +246,7 @@ impl Planted {
             Planted::ApplyBlocksConsensus => several && plan.apply_allowance.is_some(),
             Planted::GapIgnored | Planted::SubscribedWhileBehind => several && plan.pubsub,
             Planted::SkippedCutValidation => plan.has_calls(),
+            Planted::ArchiverHangs => plan.archive,
             Planted::StaleReadIndex | Planted::AnswerToPreviousProcess => {
                 several && plan.has_calls()
             }

@@ -67,6 +67,7 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::RetriedAfterForgotten => &[3],
         Planted::LateVoteAccepted => &[4],
         Planted::GapIgnored | Planted::SubscribedWhileBehind => &[6, 4],
+        Planted::ArchiverHangs => &[19, 39],
     }
 }
 
@@ -132,6 +133,10 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                     .text
                     .contains("xreadgroup")
                     .then_some(Invariant::Oracle)?,
+                Planted::ArchiverHangs => violation
+                    .text
+                    .contains("no point")
+                    .then_some(Invariant::Liveness)?,
                 Planted::TimeNotTakenOver | Planted::ReadAfterOwnTime => Invariant::Time,
                 Planted::ScanPastPrepared => Invariant::Scan,
                 Planted::SkippedCutValidation => Invariant::Cut,

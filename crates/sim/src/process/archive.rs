@@ -13,6 +13,7 @@ use node::{ArchiveStatus, LogError, Order, StoredEntry};
 use super::Process;
 use super::host::Port;
 use crate::archive::{Change, Content, Fate, SCHEDULE};
+use crate::planted::Planted;
 use crate::scene::Scene;
 
 /// The way of a process to the store.
@@ -27,7 +28,8 @@ impl Port {
 
 impl Process {
     pub(super) fn start_archiver(&mut self) {
-        let (port, seed) = (self.front.port.clone(), self.chance.draw());
+        let (mut port, seed) = (self.front.port.clone(), self.chance.draw());
+        port.is_archiver = true;
         self.spawn(async move { match archive::run(&port, seed).await {} });
     }
 
@@ -36,7 +38,12 @@ impl Process {
         self.front.port.node.borrow().archive_error.clone()
     }
 
-    pub(super) fn order_kept_logs(&mut self, scene: &mut Scene) {
+    /// Records the archiver's attempts at a cut, and keeps the logs that it needs.
+    pub(super) fn follow_archiver(&mut self, scene: &mut Scene) {
+        if std::mem::take(&mut self.front.port.node.borrow_mut().archiver_asked_for_locks) {
+            let now = scene.now();
+            scene.store.attempts.push(now);
+        }
         let kept = std::mem::take(&mut self.front.port.node.borrow_mut().kept_logs);
         for (shard, after) in kept {
             self.driver(scene).order(shard, Order::KeepLog(Some(after)));
@@ -53,7 +60,8 @@ impl Client {
     ) -> Result<T> {
         let draw = |_: &mut Process, scene: &mut Scene, _| {
             let now = scene.now();
-            Some(scene.store.draw(now, scene.faults_end))
+            let hangs = scene.has(Planted::ArchiverHangs) && now >= scene.faults_end;
+            (!hangs).then(|| scene.store.draw(now, scene.faults_end))
         };
         let (takes, fate) = self.0.on_process(draw).await;
         self.0.sleep(takes).await;

@@ -39,6 +39,7 @@ pub(super) struct NodeState {
     pub(super) cluster: Option<(base::ClusterId, base::Format)>,
     pub(super) kept_logs: BTreeMap<ShardId, u64>,
     pub(super) archive_error: Option<String>,
+    pub(super) archiver_asked_for_locks: bool,
     errands: Vec<Errand>,
     pub(super) has_new_errands: bool,
     /// For [`Planted::StaleReadIndex`].
@@ -81,7 +82,7 @@ impl Port {
 impl Process {
     /// Returns whether one has ended.
     pub(super) fn run_errands(&mut self, now: Duration, scene: &mut Scene) -> bool {
-        self.order_kept_logs(scene);
+        self.follow_archiver(scene);
         let mut errands = std::mem::take(&mut self.front.port.node.borrow_mut().errands);
         let before = errands.len();
         errands.retain_mut(|errand| !errand(self, scene, now));

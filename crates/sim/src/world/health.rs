@@ -111,18 +111,19 @@ impl World {
     pub(super) fn check_archive(&mut self) -> Result<(), crate::invariants::Violation> {
         let scene = &mut self.scene;
         scene.store.check(&scene.witness)?;
-        let mut since = scene.now().saturating_sub(POINT_WITHIN);
         // A cut cannot get its locks in these periods, so they do not count. They may overlap.
-        let mut stalls = scene.store.held_up.clone();
-        stalls.push(self.settings.apply_stall.clone());
-        stalls.sort_by_key(|it| it.end);
-        let mut counted = scene.now();
-        while let Some(stall) = stalls.pop_if(|it| since < it.end) {
-            since = since.saturating_sub(stall.end.min(counted).saturating_sub(stall.start));
-            counted = counted.min(stall.start);
-        }
-        let lacked_room = scene.no_room.is_some_and(|(_, last)| last >= since);
-        let is_recent = scene.store.last_point >= Some(since);
+        let since = |mut stalls: Vec<Range<Duration>>| {
+            stalls.push(self.settings.apply_stall.clone());
+            stalls.sort_by_key(|it| it.end);
+            let (mut since, mut counted) = (scene.now().saturating_sub(POINT_WITHIN), scene.now());
+            while let Some(stall) = stalls.pop_if(|it| since < it.end) {
+                since = since.saturating_sub(stall.end.min(counted).saturating_sub(stall.start));
+                counted = counted.min(stall.start);
+            }
+            since
+        };
+        let lacked_room = (scene.no_room).is_some_and(|(_, last)| last >= since(Vec::new()));
+        let is_recent = scene.store.last_point >= Some(since(scene.store.blocked_periods()));
         let may_archive = |map: &ClusterMap| map.format().has(base::Feature::Archive);
         if !self.plan.archive
             || is_recent
@@ -133,7 +134,10 @@ impl World {
         }
         let mut processes = self.sites.iter().filter_map(|it| it.process.as_ref());
         let error = processes.find_map(|it| it.archive_error());
-        let text = format!("the archive has got no point for {POINT_WITHIN:?}: {error:?}");
+        let held_up = &self.scene.store.held_up;
+        let text = format!(
+            "the archive has got no point for {POINT_WITHIN:?}: {error:?}; slow reads under write locks: {held_up:?}"
+        );
         violated(Invariant::Liveness, text)
     }
 
