@@ -54,13 +54,24 @@ pub(super) fn run(suite: &Path, file: &str, port: u16, skipped: &[String]) -> Re
         .args(["--dont-clean", "--dont-pre-clean"])
         .args(ARGUMENTS);
     for test in skipped {
-        // Some names end with a space, which is lost at the end of a line of output.
-        runtest.args(["--skiptest", test, "--skiptest", &format!("{test} ")]);
+        runtest.args(["--skiptest", &skip_pattern(test)]);
     }
     let mut reading = Reading::default();
     // The exit status adds nothing to the output.
     streamed_quietly(&mut runtest, |line| reading.read(line))?;
     Ok(reading.finish())
+}
+
+/// The suite's regular expression for the test of that name or, if the name ends with `*`, for all that start with the rest.
+fn skip_pattern(test: &str) -> String {
+    // Some names end with a space, which is lost at the end of a line of output.
+    let (start, end) = test.strip_suffix('*').map_or((test, " ?$"), |it| (it, ""));
+    let mut pattern = "/^".to_owned();
+    for character in start.chars() {
+        pattern.extend(character.is_ascii_punctuation().then_some('\\'));
+        pattern.push(character);
+    }
+    pattern + end
 }
 
 /// The state of parsing the output of a run.
@@ -123,6 +134,12 @@ impl Reading {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_trailing_star_skips_by_prefix_and_other_punctuation_is_literal() {
+        assert_eq!(skip_pattern("FUNCTION - kill*"), r"/^FUNCTION \- kill");
+        assert_eq!(skip_pattern("KEYS * (a.b)"), r"/^KEYS \* \(a\.b\) ?$");
+    }
 
     const LINES: [&str; 4] = [
         "[ok]: SET and GET (an item) (12 ms)",
