@@ -23,11 +23,6 @@ pub(crate) const SCHEDULE: Schedule = Schedule {
     object_bytes: 1 << 10,
 };
 
-/// The documented limit of the time for which a cut may pause writes.
-const PAUSE_MAX: Duration = Duration::from_millis(1_500);
-/// A cut must be able to use a longer gap between two slow reads.
-const GAP_MAX: Duration = Duration::from_millis(100);
-
 /// A change of the store.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
@@ -78,29 +73,6 @@ impl ObjectStore {
             attempts: Vec::new(),
             checked: (0, 0),
         }
-    }
-
-    /// The periods of `held_up` that no cut could outwait: those in a chain that outlasted the longest pause, and during which
-    /// the archiver tried.
-    pub(crate) fn blocked_periods(&self) -> Vec<Range<Duration>> {
-        let (mut blocked, mut rest) = (Vec::new(), &self.held_up[..]);
-        while let Some(first) = rest.first() {
-            let mut whole = first.clone();
-            let follows = |it: &&Range<Duration>| {
-                let follows = it.start <= whole.end + GAP_MAX;
-                if follows {
-                    whole.end = whole.end.max(it.end);
-                }
-                follows
-            };
-            let chain;
-            (chain, rest) = rest.split_at(rest.iter().take_while(follows).count());
-            let has_tried = self.attempts.iter().any(|at| whole.contains(at));
-            if has_tried && whole.end > whole.start + PAUSE_MAX {
-                blocked.extend_from_slice(chain);
-            }
-        }
-        blocked
     }
 
     /// How long the next request takes, and how it ends.
@@ -236,29 +208,5 @@ fn at_once<F: Future>(future: F) -> F::Output {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
         Poll::Pending => unreachable!("the content answers at once"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_long_chain_of_slow_reads_with_an_attempt_excuses_a_late_point() {
-        let ms = Duration::from_millis;
-        let blocked = |reads: &[(u64, u64)], attempt: u64| {
-            let mut store = ObjectStore::new(1);
-            store.held_up = reads.iter().map(|it| ms(it.0)..ms(it.1)).collect();
-            store.attempts.push(ms(attempt));
-            store.blocked_periods().len()
-        };
-        assert_eq!(blocked(&[(0, 1_500)], 10), 0);
-        assert_eq!(blocked(&[(0, 1_000), (1_101, 2_000)], 10), 0);
-        assert_eq!(blocked(&[(0, 1_000), (1_100, 2_000)], 2_000), 0);
-        assert_eq!(
-            blocked(&[(0, 1_000), (1_100, 2_000), (3_000, 4_000)], 10),
-            2
-        );
-        assert_eq!(blocked(&[(0, 1_400), (100, 700), (1_450, 2_000)], 10), 3);
     }
 }

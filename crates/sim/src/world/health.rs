@@ -24,6 +24,10 @@ const JOIN_RETRY: Duration = Duration::from_millis(1_250);
 const EVERY: Duration = Duration::from_millis(250);
 /// The newest point of the archive is at most this old at the end.
 const POINT_WITHIN: Duration = Duration::from_secs(4);
+/// The documented limit of the time for which a cut may pause writes.
+const PAUSE_MAX: Duration = Duration::from_millis(1_500);
+/// A cut must be able to use a longer gap between two slow reads.
+const GAP_MAX: Duration = Duration::from_millis(100);
 
 /// How recovery goes.
 #[derive(Debug, Default)]
@@ -123,7 +127,8 @@ impl World {
             since
         };
         let lacked_room = (scene.no_room).is_some_and(|(_, last)| last >= since(Vec::new()));
-        let is_recent = scene.store.last_point >= Some(since(scene.store.blocked_periods()));
+        let blocking = blocking_reads(&scene.store.held_up, &scene.store.attempts);
+        let is_recent = scene.store.last_point >= Some(since(blocking));
         let may_archive = |map: &ClusterMap| map.format().has(base::Feature::Archive);
         if !self.plan.archive
             || is_recent
@@ -317,5 +322,44 @@ impl World {
                 ),
             ));
         }
+    }
+}
+
+/// The slow reads that no cut could outwait: those in a chain that outlasted the longest pause, and during which the archiver
+/// made an attempt. `reads` are in the order of their starts.
+fn blocking_reads(reads: &[Range<Duration>], attempts: &[Duration]) -> Vec<Range<Duration>> {
+    let mut chains: Vec<Range<Duration>> = Vec::new();
+    for read in reads {
+        match chains.last_mut() {
+            Some(chain) if read.start <= chain.end + GAP_MAX => chain.end = chain.end.max(read.end),
+            _ => chains.push(read.clone()),
+        }
+    }
+    chains.retain(|chain| chain.end > chain.start + PAUSE_MAX);
+    chains.retain(|chain| attempts.iter().any(|at| chain.contains(at)));
+    let mut blocking = reads.to_vec();
+    blocking.retain(|read| chains.iter().any(|chain| chain.contains(&read.start)));
+    blocking
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_chain_of_slow_reads_with_an_attempt_excuses_a_late_point() {
+        let ms = Duration::from_millis;
+        let blocked = |reads: &[(u64, u64)], attempt: u64| {
+            let reads = Vec::from_iter(reads.iter().map(|it| ms(it.0)..ms(it.1)));
+            blocking_reads(&reads, &[ms(attempt)]).len()
+        };
+        assert_eq!(blocked(&[(0, 1_500)], 10), 0);
+        assert_eq!(blocked(&[(0, 1_000), (1_101, 2_000)], 10), 0);
+        assert_eq!(blocked(&[(0, 1_000), (1_100, 2_000)], 2_000), 0);
+        assert_eq!(
+            blocked(&[(0, 1_000), (1_100, 2_000), (3_000, 4_000)], 10),
+            2
+        );
+        assert_eq!(blocked(&[(0, 1_400), (100, 700), (1_450, 2_000)], 10), 3);
     }
 }
