@@ -40,9 +40,11 @@ fn alike(call: &Call, ours: &Value, redis: &Value) -> bool {
             let name = |name| Value::bulk(name);
             ours == redis
                 || match subcommand.as_deref() {
-                    // Each replica would have another answer for a script.
-                    Some(b"IDLETIME" | b"FREQ") if args.len() < call.len() => {
-                        matches!(ours, Value::Error(_))
+                    // Each replica would have another answer for a script. One that spans shards runs once, and gets an answer.
+                    Some(b"IDLETIME" | b"FREQ")
+                        if args.len() < call.len() && matches!(ours, Value::Error(_)) =>
+                    {
+                        true
                     }
                     Some(b"IDLETIME") => near(10),
                     // A whole number that INCRBYFLOAT wrote is text in Redis, until it is replicated.
