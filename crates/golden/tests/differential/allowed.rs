@@ -40,11 +40,9 @@ fn alike(call: &Call, ours: &Value, redis: &Value) -> bool {
             let name = |name| Value::bulk(name);
             ours == redis
                 || match subcommand.as_deref() {
-                    // Each replica would have another answer for a script. One that spans shards runs once, and gets an answer.
-                    Some(b"IDLETIME" | b"FREQ")
-                        if args.len() < call.len() && matches!(ours, Value::Error(_)) =>
-                    {
-                        true
+                    // Each replica would have another answer for a script.
+                    Some(b"IDLETIME" | b"FREQ") if args.len() < call.len() => {
+                        matches!(ours, Value::Error(_))
                     }
                     Some(b"IDLETIME") => near(10),
                     // A whole number that INCRBYFLOAT wrote is text in Redis, until it is replicated.
@@ -71,6 +69,15 @@ fn alike(call: &Call, ours: &Value, redis: &Value) -> bool {
             _ => ours == redis || nearly(ours, redis),
         },
     }
+}
+
+/// Whether a script got an idle time that would be accepted outside a script. That needs a cluster: a script that spans shards
+/// runs only once, so it gets no error.
+pub(crate) fn is_idle_time_across_shards(call: &Call, ours: &Value, redis: &Value) -> bool {
+    let args = called(call).to_vec();
+    matches!(&args[..], [name, subcommand, ..]
+        if name.eq_ignore_ascii_case(b"OBJECT") && subcommand.eq_ignore_ascii_case(b"IDLETIME"))
+        && alike(&args, ours, redis)
 }
 
 /// Whether arrays of times differ by at most so much at each place. The negative codes must be equal.

@@ -246,6 +246,8 @@ impl Both {
                 self.compared += 1;
                 if !allowed::alike_in(self.format, &call, &ours, &redis)
                     && !allowed::is_unpacked_set(&self.thresholds, &call, &ours, &redis)
+                    && !(matches!(self.ours, Ours::Node(_))
+                        && allowed::is_idle_time_across_shards(&call, &ours, &redis))
                 {
                     return Some(Difference {
                         at,
