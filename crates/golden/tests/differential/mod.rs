@@ -244,11 +244,11 @@ impl Both {
                     return None;
                 }
                 self.compared += 1;
-                if !allowed::alike_in(self.format, &call, &ours, &redis)
-                    && !allowed::is_unpacked_set(&self.thresholds, &call, &ours, &redis)
-                    && !(matches!(self.ours, Ours::Node(_))
-                        && allowed::is_idle_time_across_shards(&call, &ours, &redis))
-                {
+                let is_allowed = allowed::alike_in(self.format, &call, &ours, &redis)
+                    || allowed::is_unpacked_set(&self.thresholds, &call, &ours, &redis)
+                    || (matches!(self.ours, Ours::Node(_))
+                        && allowed::is_idle_time_across_shards(&call, &ours, &redis));
+                if !is_allowed {
                     return Some(Difference {
                         at,
                         call,
