@@ -112,6 +112,36 @@ fn a_status_is_shown_as_tables() {
     }
 }
 
+/// The rows of the tables for that status, with one space between cells.
+fn rows(status: &'static [&'static str]) -> Vec<String> {
+    let (address, _) = node(&["PICCOLO", "STATUS"], status);
+    let (_, text) = run(&format!("status --address {address}")).expect("a status");
+    let row = |line: &str| Vec::from_iter(line.split_ascii_whitespace()).join(" ");
+    text.lines().skip(3).map(row).collect()
+}
+
+#[test]
+fn nodes_are_listed_by_name_and_number() {
+    let rows = rows(&[r#"{"cluster": {"state": "ok"}, "nodes": [
+        {"id": "a", "name": "db-10.east"}, {"id": "b", "name": "web"},
+        {"id": "c", "name": "db-9.west"}, {"id": "d", "name": "db-9.east"}
+    ]}"#]);
+    let names = Vec::from_iter(rows.iter().filter_map(|row| row.split(' ').next()));
+    assert_eq!(names, ["db-9.east", "db-9.west", "db-10.east", "web"]);
+}
+
+#[test]
+fn a_leader_that_is_down_is_marked() {
+    let rows = rows(&[r#"{"cluster": {"state": "degraded"}, "shards": [
+        {"shard": 0, "leader": "a1", "leader_name": "left", "members_from": "plan", "learners": [],
+         "voters": [{"node": "a1", "name": "left", "alive": false}, {"node": "b2", "name": "right", "alive": true}]}
+    ]}"#]);
+    assert_eq!(
+        rows,
+        ["0 left (down) - - - - left (down), right (planned) - -"]
+    );
+}
+
 #[test]
 fn json_is_printed_as_it_came() {
     let (address, _) = node(&["PICCOLO", "STATUS"], &[STATUS]);

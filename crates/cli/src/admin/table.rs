@@ -115,7 +115,9 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
             "peer address",
             "client address",
         ]);
-        for node in &status.nodes {
+        let mut by_name = Vec::from_iter(&status.nodes);
+        by_name.sort_by_cached_key(|node| natural_order(&node.name));
+        for node in by_name {
             nodes.add(node_cells(node));
         }
         nodes.write(out)?;
@@ -167,6 +169,15 @@ fn pending_upgrade(status: &Status) -> Option<String> {
     })
 }
 
+/// A sort key that puts `db-9` before `db-10`: of two numbers, the shorter one comes first.
+fn natural_order(name: &str) -> Vec<(usize, &[u8])> {
+    let digits = |run: &[u8]| run.iter().filter(|byte| byte.is_ascii_digit()).count();
+    name.as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())
+        .map(|run| (digits(run), run))
+        .collect()
+}
+
 fn node_cells(node: &Node) -> Vec<String> {
     let alive = node
         .alive
@@ -201,10 +212,17 @@ fn shard_cells(shard: &Shard) -> Vec<String> {
         }
         voters => voters,
     };
-    let leader = shard.leader_name.as_ref().or(shard.leader.as_ref());
+    // Followers name their last leader until an election begins.
+    let is_dead_leader =
+        |voter: &Replica| Some(&voter.node) == shard.leader.as_ref() && voter.alive == Some(false);
+    let leader = match shard.leader_name.as_ref().or(shard.leader.as_ref()) {
+        Some(name) if shard.voters.iter().any(is_dead_leader) => format!("{name} (down)"),
+        Some(name) => name.clone(),
+        None => "NONE".to_owned(),
+    };
     vec![
         shard.shard.to_string(),
-        leader.map_or("NONE", String::as_str).to_owned(),
+        leader,
         known(shard.term),
         known(shard.commit),
         known(shard.applied),
