@@ -219,9 +219,10 @@ impl Dialling {
                 hub.set_host(index, HostState::IsSelf);
                 self.is_over = true;
             }
-            Target::Node { .. } => {
+            Target::Node { node_id, .. } => {
                 self.give_up(hub);
-                self.failed(hub, at, &HangUp::Myself.to_string(), true, now);
+                let why = format!("the address of node {node_id} now belongs to this node");
+                self.failed(hub, at, &why, true, now);
             }
         }
     }
