@@ -35,6 +35,19 @@ def dist(tmp_path_factory):
     return out
 
 
+def test_the_packaged_manual_has_every_file_that_it_links_to(dist, tmp_path):
+    [tarball] = dist.glob("*.tar.gz")
+    subprocess.run(["tar", "-xzf", tarball, "--strip-components=1"], cwd=tmp_path, check=True)
+    manual = tmp_path / "share/doc/piccolo"
+    links = [
+        page.parent / target
+        for page in manual.rglob("*.md")
+        for target in re.findall(r"\]\(([\w./-]+)[#)]", page.read_text())
+    ]
+    assert manual / "docs/limits.md" in links
+    assert [link for link in links if not link.exists()] == []
+
+
 @full_only
 def test_the_training_load_of_packages_gets_no_error_reply():
     xtask = os.environ.get("PICCOLO_XTASK")

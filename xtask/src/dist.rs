@@ -115,7 +115,17 @@ fn stage(source: &Path, binary: &Path, tree: &Path) -> Result<()> {
         "LICENSE-APACHE",
         "LICENSE-MIT",
         "docs",
+        // The manual links to these.
+        "ARCHITECTURE.md",
+        "CONTRIBUTING.md",
+        "benches/README.md",
+        "deploy/Dockerfile",
+        "deploy/compose.yaml",
+        "deploy/helm",
+        "deploy/kubernetes.yaml",
         "deploy/monitoring",
+        "deploy/piccolo.service",
+        "tests/programs/failover_client.go",
     ] {
         copy(&source.join(name), &tree.join(DOC).join(name))?;
     }
