@@ -71,9 +71,9 @@ fn alike(call: &Call, ours: &Value, redis: &Value) -> bool {
     }
 }
 
-/// Whether a script got an idle time that would be accepted outside a script. That needs a cluster: a script that spans shards
-/// runs only once, so it gets no error.
-pub(crate) fn is_idle_time_across_shards(call: &Call, ours: &Value, redis: &Value) -> bool {
+/// Whether a script got an idle time that would be accepted outside a script. That needs a cluster: replicas apply the writes of
+/// a cross-shard script without running it, so it gets no error.
+pub(crate) fn is_idle_time_in_script(call: &Call, ours: &Value, redis: &Value) -> bool {
     let args = called(call).to_vec();
     matches!(&args[..], [name, subcommand, ..]
         if name.eq_ignore_ascii_case(b"OBJECT") && subcommand.eq_ignore_ascii_case(b"IDLETIME"))

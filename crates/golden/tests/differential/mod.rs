@@ -247,7 +247,7 @@ impl Both {
                 let is_allowed = allowed::alike_in(self.format, &call, &ours, &redis)
                     || allowed::is_unpacked_set(&self.thresholds, &call, &ours, &redis)
                     || (matches!(self.ours, Ours::Node(_))
-                        && allowed::is_idle_time_across_shards(&call, &ours, &redis));
+                        && allowed::is_idle_time_in_script(&call, &ours, &redis));
                 if !is_allowed {
                     return Some(Difference {
                         at,
