@@ -39,6 +39,25 @@ def test_clients_are_served_in_arrival_order(node):
             assert worker.reply() == [KEYS[job % 2].encode(), b"%d" % job]
 
 
+def test_circular_moves_keep_exactly_one_element(make_cluster):
+    nodes = make_cluster(3, cluster__shards=SHARDS).start().nodes
+    client = nodes[2].client()
+
+    def lists():
+        return client.pipeline().lrange(KEYS[0], 0, -1).lrange(KEYS[1], 0, -1).execute()
+
+    with nodes[0].connect() as forth, nodes[1].connect() as back:
+        for _ in range(5):
+            block(nodes[0], forth, 1, "BRPOPLPUSH", *KEYS, 0)
+            block(nodes[1], back, 1, "BRPOPLPUSH", *reversed(KEYS), 0)
+            client.rpush(KEYS[0], "job")
+            for mover in forth, back:
+                assert sorted(lists()) == [[], ["job"]]
+                assert mover.reply() == b"job"
+            assert lists() == [["job"], []]
+            client.delete(*KEYS)
+
+
 @pytest.mark.parametrize(
     ("write", "expected"),
     [

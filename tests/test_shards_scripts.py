@@ -44,6 +44,15 @@ def test_changes_to_large_values_give_the_replies_of_one_shard(make_node, client
         assert results[0] == results[1], calls
 
 
+def test_a_script_gets_the_idle_time_unless_replicas_run_it(client):
+    client.set("a", 1)
+    client.restore("b", 0, client.dump("a"), idletime=1000)
+    script = "for at = 2, #KEYS do redis.call('incr', KEYS[at]) end return redis.call('object', 'idletime', KEYS[1])"
+    with pytest.raises(redis.ResponseError, match="only a read-only script can use OBJECT IDLETIME"):
+        client.eval(script, 1, "b")
+    assert 1000 <= client.eval_ro(script, 1, "b") <= client.eval(script, 2, "b", "a") <= client.object("idletime", "b")
+
+
 def test_speculation_neither_copies_a_large_string_nor_exhausts_the_memory(make_node):
     node = cap(make_node(cluster__shards=16)).start("--threads", "2")
     client = node.client(socket_timeout=100)
