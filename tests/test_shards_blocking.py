@@ -40,7 +40,7 @@ def test_clients_are_served_in_arrival_order(node):
 
 
 def test_circular_moves_keep_exactly_one_element(make_cluster):
-    nodes = make_cluster(3, cluster__shards=SHARDS).start().nodes
+    nodes = make_cluster(3, cluster__shards=SHARDS).start().wait_until_balanced().nodes
     client = nodes[2].client()
 
     def lists():
