@@ -1,6 +1,7 @@
 """Blocking commands over keys of several shards behave as on one shard."""
 
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -37,6 +38,27 @@ def test_clients_are_served_in_arrival_order(node):
         for job, worker in enumerate(workers):
             client.lpush(KEYS[job % 2], job)
             assert worker.reply() == [KEYS[job % 2].encode(), b"%d" % job]
+
+
+def send_until_blocked(client, connection, count, *words):
+    """Polls without a pause, so that the caller acts as soon as INFO reports the client."""
+    connection.send(command(*words))
+    deadline = time.monotonic() + 30
+    while client.info("clients")["blocked_clients"] != count:
+        assert time.monotonic() < deadline, "the client is not blocked"
+
+
+def test_a_client_that_is_reported_as_blocked_does_not_overtake_earlier_ones(make_cluster):
+    for node in make_cluster(5, cluster__shards=SHARDS).start().wait_until_balanced().nodes:
+        client = node.client()
+        with node.connect() as first, node.connect() as second:
+            for _ in range(20):
+                send_until_blocked(client, first, 1, "BLPOP", *KEYS, 0)
+                send_until_blocked(client, second, 2, "BLPOP", *KEYS, 0)
+                client.rpush(KEYS[0], "a")
+                assert first.reply()[1] == b"a"
+                client.rpush(KEYS[0], "b")
+                assert second.reply()[1] == b"b"
 
 
 def test_circular_moves_keep_exactly_one_element(make_cluster):

@@ -150,6 +150,8 @@ enum Waiting {
     EndsWithError,
     /// It waits for the end of `CLIENT PAUSE`, and cannot be unblocked.
     Paused,
+    /// Its command has not begun to wait: it tries keys in several shards, resolves a stream's `$`, or sets up a subscription.
+    Starting,
 }
 
 /// The client waits for a key as long as this lives.
@@ -350,9 +352,10 @@ impl Client {
             .map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// It begins to wait for a key.
+    /// Starts a blocking command. The client can be unblocked from now on, and is reported as blocked from [`Client::wait_over`] on.
     pub(crate) fn block(&self) -> Blocked<'_> {
-        self.waiting.store(Waiting::Yes as u8, Ordering::Relaxed);
+        self.waiting
+            .store(Waiting::Starting as u8, Ordering::Relaxed);
         Blocked(self)
     }
 
@@ -362,7 +365,13 @@ impl Client {
         Blocked(self)
     }
 
+    /// Whether `INFO` and `CLIENT LIST` report it as blocked. Its command is queued by then, on this node at least.
     pub(crate) fn is_blocked(&self) -> bool {
+        let waiting = self.waiting.load(Ordering::Relaxed);
+        waiting != Waiting::No as u8 && waiting != Waiting::Starting as u8
+    }
+
+    pub(crate) fn is_blocked_or_starting(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) != Waiting::No as u8
     }
 
@@ -372,12 +381,18 @@ impl Client {
             true => Waiting::EndsWithError,
             false => Waiting::EndsInTime,
         };
-        let (from, to) = (Waiting::Yes as u8, ends as u8);
-        let order = Ordering::Relaxed;
-        let changed = self.waiting.compare_exchange(from, to, order, order);
-        if changed.is_ok() {
+        // In this order, because the client's own thread goes from the first state to the second.
+        let changed =
+            self.change_waiting(Waiting::Starting, ends) || self.change_waiting(Waiting::Yes, ends);
+        if changed {
             self.unblocked.notify_one();
         }
+        changed
+    }
+
+    fn change_waiting(&self, from: Waiting, to: Waiting) -> bool {
+        let (from, to, order) = (from as u8, to as u8, Ordering::Relaxed);
+        let changed = self.waiting.compare_exchange(from, to, order, order);
         changed.is_ok()
     }
 
@@ -396,6 +411,7 @@ impl Client {
 
     /// Resolves when the client is to wait no longer, with its reply.
     pub(crate) async fn wait_over(&self, timeout: Option<Duration>) -> Reply<'static> {
+        self.change_waiting(Waiting::Starting, Waiting::Yes);
         let with_error = match timeout {
             Some(timeout) => tokio::time::timeout(timeout, self.unblocked())
                 .await

@@ -325,7 +325,7 @@ impl Shared {
             return;
         };
         for client in self.clients.list() {
-            let waits = client.is_blocked()
+            let waits = client.is_blocked_or_starting()
                 || client.flags.monitoring.get()
                 // Predis never returns to a Sentinel that has closed its connection.
                 || client.flags.looks_up.get()

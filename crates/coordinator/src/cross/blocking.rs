@@ -129,11 +129,12 @@ async fn wait_at_owners<H: Host>(
             });
         }
         let ended = poll_fn(|task| {
+            // A probe that is refused also leads to an attempt, which reports the refusal if it lasts.
+            probes.retain(|_, probe| probe.as_mut().poll(task).is_pending());
+            // After the probes are queued, because its first poll reports the client as blocked.
             if let Poll::Ready(reply) = over.as_mut().poll(task) {
                 return Poll::Ready(Some(reply));
             }
-            // A probe that is refused also leads to an attempt, which reports the refusal if it lasts.
-            probes.retain(|_, probe| probe.as_mut().poll(task).is_pending());
             match probes.len() < keys.len() {
                 true => Poll::Ready(None),
                 false => Poll::Pending,
