@@ -92,7 +92,7 @@ def test_expiries_survive_a_snapshot_a_restart_and_a_failover(make_cluster):
         pairs = [word for name in names for word in (name, "v")]
         call_when_led(leader, "HSETEX", key, "PXAT", LATER, "FIELDS", len(names), *pairs)
         call_when_led(leader, "HSET", key, "stays", "v")
-    cluster.wait_until_caught_up()
+    wait_until(lambda: restarted.read_local("HEXISTS", "large", "stays") == 1, "the replica has all writes")
     call_when_led(restarted, "SAVE")
     restarted.kill()
     restarted.start()

@@ -7,6 +7,7 @@ import pytest
 import redis
 
 from support.resp import Connection, ReplyError
+from support.waiting import wait_until
 
 REFERENCES = ["redis-8.8", "valkey-9.1"]
 COMPATIBILITY = Path(__file__).parent.parent / "docs" / "compatibility.md"
@@ -158,7 +159,8 @@ def test_memory_usage_in_a_script_is_equal_on_all_replicas_and_after_a_snapshot(
     cluster.restart(cluster.nodes[2])
     store = "for _, key in ipairs(KEYS) do redis.call('hset', 'usage', key, redis.call('memory', 'usage', key)) end"
     client.eval(store, len(keys), *keys)
-    cluster.wait_until_ok().wait_until_caught_up()
+    cluster.wait_until_ok()
+    wait_until(lambda: all(node.read_local("EXISTS", "usage") == 1 for node in cluster.nodes), "all ran the script")
     usage = client.hgetall("usage")
     for key in keys:
         assert 0.3 < int(usage[key]) / client.memory_usage(key) <= 1, key
