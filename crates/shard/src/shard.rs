@@ -15,6 +15,7 @@ mod stored;
 mod tests;
 mod thrift;
 mod trials;
+mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -171,7 +172,7 @@ impl Shard {
             heartbeat_tick: 1,
             applied,
             max_size_per_msg: 1 << 20,
-            max_inflight_msgs: 64,
+            max_inflight_msgs: window::WINDOW_MESSAGES,
             check_quorum: true,
             pre_vote: true,
             max_uncommitted_size: NO_LIMIT,
@@ -596,6 +597,7 @@ impl Shard {
                 self.record_hard_state(effects);
             }
             self.raft.mut_store().append(ready.entries());
+            self.adjust_windows();
             for state in ready.take_read_states() {
                 self.round_answered(&state);
             }

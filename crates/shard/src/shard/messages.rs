@@ -113,6 +113,9 @@ impl Shard {
             self.answered.insert(sender, now);
             self.disks.heard(sender, lowest_priority);
             self.promote_on_answer(sender);
+            if kind == MessageType::MsgHeartbeatResponse {
+                self.check_for_lost_appends(sender);
+            }
         }
         Ok(())
     }

@@ -10,6 +10,7 @@
 
 use base::ReplicaId;
 use keyspace::LogPosition;
+use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, Storage};
 use wal::StoredEntry;
 
@@ -96,14 +97,9 @@ impl Shard {
         let outline = log.outline();
         let on_disk = |next: u64| next > log.base() && next <= log.stored();
         let waiting = self.raft.raft.prs().iter().filter(|(_, progress)| {
-            let (matched, next) = (progress.matched, progress.next_idx);
-            let on_its_way = || outline.bytes_after(matched) - outline.bytes_after(next - 1);
-            // While Raft looks for the entry from which a follower can go on, it sends one message at a time, wherever that
-            // is. A new leader knows of nothing that matches, and of all that comes before none is on its way.
-            let is_probed = progress.state == ProgressState::Probe;
-            on_disk(next)
+            on_disk(progress.next_idx)
                 && !progress.is_paused()
-                && (is_probed || on_its_way() < READ_BYTES as u64)
+                && self.unacknowledged_bytes(progress) < READ_BYTES as u64
         });
         let first = waiting.map(|(_, progress)| progress.next_idx).min()?;
         self.reads_entries = true;
@@ -114,6 +110,31 @@ impl Shard {
             bytes: READ_BYTES,
             terms: outline.terms(first..log.stored() + 1),
         })
+    }
+
+    /// Sends an empty append to a follower for which nothing is read until it acknowledges more.
+    ///
+    /// Appends can be dropped while the connection stays up. Raft learns that when the follower rejects a later one, but
+    /// sends none while the next entry is on the disk.
+    pub(super) fn check_for_lost_appends(&mut self, replica: u64) {
+        let log = self.raft.store();
+        if let Some(progress) = self.raft.raft.prs().get(replica)
+            && progress.next_idx <= log.stored()
+            && self.unacknowledged_bytes(progress) >= READ_BYTES as u64
+            && let Ok(log_term) = log.term(progress.next_idx - 1)
+        {
+            let append = Message {
+                msg_type: MessageType::MsgAppend,
+                from: self.config.replica.0,
+                to: replica,
+                term: self.term(),
+                index: progress.next_idx - 1,
+                log_term,
+                commit: self.committed(),
+                ..Message::default()
+            };
+            self.raft.raft.msgs.push(append);
+        }
     }
 
     /// The entries that were wanted, as many as could be read. Without any, all that is on the disk counts as lost to

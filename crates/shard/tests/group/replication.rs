@@ -120,3 +120,47 @@ fn all_come_back_with_what_was_acknowledged() {
         Some(Ok(vec![Reply::Integer(21)]))
     );
 }
+
+#[test]
+fn a_silent_follower_is_sent_a_bounded_amount_and_catches_up() {
+    let (mut world, leader) = World::led(3);
+    let follower = *world.replicas.keys().find(|id| **id != leader).unwrap();
+    // Each round needs the window that the one before it closed. An entry above the limit is still sent.
+    for (value_mib, writes, sent_mib) in [(3, 16, 33), (20, 3, 40), (33, 2, 33), (1, 40, 32)] {
+        let value = "x".repeat(value_mib << 20);
+        world.cut.insert((leader, follower));
+        world.sent_bytes.clear();
+        for ticket in 0..writes {
+            world.write(leader, ticket, &["set", "k", &value]);
+            if value_mib > 32 {
+                // Such appends are paced.
+                world.run(Duration::from_millis(50));
+            }
+            assert_eq!(world.outcome(leader, ticket), Some(Ok(vec![Reply::Ok])));
+        }
+        let sent = world.sent_bytes[&follower] >> 20;
+        assert!(
+            (sent_mib..=sent_mib + 1).contains(&sent),
+            "{sent} MiB were sent in values of {value_mib} MiB"
+        );
+        world.cut.clear();
+        world.run(Duration::from_millis(300));
+        world.assert_equal();
+    }
+}
+
+#[test]
+fn lost_appends_are_sent_again_after_the_log_has_left_memory() {
+    let (mut world, leader) = World::led(3);
+    world.replica(leader).shard.set_catch_up_bytes(1 << 20);
+    let follower = *world.replicas.keys().find(|id| **id != leader).unwrap();
+    let value = "x".repeat(64 << 10);
+    // The leader sees no disconnect, as when its send queue is full.
+    world.cut.insert((leader, follower));
+    for ticket in 0..100 {
+        world.write(leader, ticket, &["append", "k", &value]);
+    }
+    world.cut.clear();
+    world.run(Duration::from_millis(300));
+    world.assert_equal();
+}

@@ -45,6 +45,8 @@ pub(crate) struct World {
     wire: VecDeque<(u64, u64, Vec<u8>)>,
     /// From, to.
     pub(crate) cut: BTreeSet<(u64, u64)>,
+    /// The size of all messages to each replica, including lost ones.
+    pub(crate) sent_bytes: BTreeMap<u64, usize>,
     seed: u64,
 }
 
@@ -88,6 +90,7 @@ impl World {
             replicas: BTreeMap::new(),
             wire: VecDeque::new(),
             cut: BTreeSet::new(),
+            sent_bytes: BTreeMap::new(),
             seed: 0,
         };
         for member in members.members() {
@@ -276,6 +279,7 @@ impl World {
         replica.changes.append(&mut effects.changes);
         for (to, mut bytes, tail) in effects.messages.drain(..) {
             bytes.extend_from_slice(&tail);
+            *self.sent_bytes.entry(to.0).or_default() += bytes.len();
             self.wire.push_back((id, to.0, bytes));
         }
     }
