@@ -10,12 +10,14 @@ use std::time::Duration;
 use base::{NodeId, ShardId};
 use node::{Copies, Fsync, Tally};
 
-use crate::host::{NodeHost, join_all, until};
+use crate::host::{NodeHost, join_all, until, within};
 use crate::message::{Message, REFUSED, decode_positions, encode_positions};
 
 /// A node is asked again after a quarter of the time waited so far, within these bounds.
 const PAUSE_LEAST: Duration = Duration::from_millis(1);
 const PAUSE_MOST: Duration = Duration::from_millis(100);
+/// The longest wait in [`catch_up`]: `INFO` must answer during an outage.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// What a client waits for.
 #[derive(Clone, Debug, Default)]
@@ -105,6 +107,20 @@ pub(crate) async fn read_barrier(
     let tallies = goal.tally(host, host.sleep(host.timeout())).await;
     let target = |(shard, tally): (ShardId, Tally)| Some((shard, tally.target()?));
     tallies.into_iter().filter_map(target).collect()
+}
+
+/// Gives this node's followers a short time to apply all writes that were acknowledged before the call.
+pub async fn catch_up(host: &impl NodeHost) {
+    let follows = |shard: &ShardId| {
+        let leader = host.leader_of(*shard);
+        host.applied_index(*shard) > 0 && leader.is_some_and(|it| it != host.calls().node)
+    };
+    let shards = (0..host.shard_count()).map(ShardId).filter(follows);
+    let applied = async {
+        let targets = read_barrier(host, shards.collect()).await.into_iter();
+        join_all(targets.map(|(shard, (_, index))| host.applied(shard, index))).await
+    };
+    within(host, CATCH_UP_TIMEOUT, applied).await;
 }
 
 /// Answers [`Message::Positions`].

@@ -162,6 +162,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             format: Some(format),
         };
         self.batch.seal(client, || self.replicas.random());
+        session.has_new_writes |= self.batch.may_write();
         if self.shards > 1 {
             session.written.extend(self.batch.written());
         }

@@ -22,6 +22,8 @@ pub struct Session {
     pub no_touch: bool,
     /// The shards written to, for `WAIT`; empty while there is only one.
     pub written: BTreeSet<ShardId>,
+    /// It may have written since `INFO` last waited for the replicas.
+    pub has_new_writes: bool,
     /// The user and their permissions.
     pub access: Access,
     /// Raised while the rest of a pipeline is refused.
@@ -43,6 +45,7 @@ impl Session {
             stale: false,
             no_touch: false,
             written: BTreeSet::new(),
+            has_new_writes: false,
             access: Access::new(users),
             fence: Fence::default(),
             hang_up: HangUp::default(),

@@ -7,7 +7,7 @@ mod cluster;
 mod sections;
 mod sentinel;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ShardId;
@@ -15,6 +15,7 @@ use commands::keysizes::KEYSIZES;
 use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::cluster::Topology;
 use coordinator::key_counts::KeyCounts;
+use coordinator::replication;
 
 use super::SessionCommand;
 use super::argument::{is, verbatim};
@@ -67,6 +68,11 @@ impl Section {
     const fn on_request(mut self) -> Section {
         self.default = false;
         self
+    }
+
+    /// Whether it describes the replicas' data.
+    fn shows_writes(&self) -> bool {
+        matches!(self.title, "Memory" | "Persistence" | KEYSPACE)
     }
 }
 
@@ -137,13 +143,23 @@ fn info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     {
         let own = info.topology.as_deref().map(Topology::own_shards);
         info.missing = own.unwrap_or_else(|| store.slot_map().owners());
-        info.counts = store.key_counts(|it| info.missing.contains(&it));
-        info.missing.retain(|it| !info.counts.contains_key(it));
     }
-    match info.missing.is_empty() {
-        true => verbatim(info.text(&shared)),
-        false => session.ask(Asked::Info(Box::new(info))),
+    // A leader can acknowledge a write before the follower here has applied it.
+    info.catches_up = info.sections.iter().any(|it| it.shows_writes())
+        && std::mem::take(&mut session.state.has_new_writes)
+        && !store.statuses().iter().all(|it| it.led);
+    if !info.catches_up {
+        info.count_local_keys(&shared);
     }
+    if info.missing.is_empty() && !info.catches_up {
+        return verbatim(info.text(&shared));
+    }
+    // The rest of a transaction runs before the wait, and may reset the counters.
+    for section in info.sections.iter().filter(|it| !it.shows_writes()) {
+        let fields = info.fields(section, &shared);
+        info.rendered.insert(section.title, fields);
+    }
+    session.ask(Asked::Info(Box::new(info)))
 }
 
 /// The text of all sections, with the keys of this node's replicas only.
@@ -162,13 +178,21 @@ pub(crate) struct Info {
     sections: Vec<&'static Section>,
     topology: Option<Arc<Topology>>,
     counts: KeyCounts,
-    /// The shards that other nodes must count.
+    /// The shards whose keys are still to be counted.
     missing: BTreeSet<ShardId>,
+    /// It first waits for this node's followers.
+    catches_up: bool,
+    /// The sections that did not have to wait, by title.
+    rendered: BTreeMap<&'static str, Fields>,
 }
 
 impl Info {
     pub(crate) async fn carry_out(mut self, server: &CoreServer) -> Reply<'static> {
         let (shared, core) = (&server.shared, &*server.core);
+        if self.catches_up {
+            Box::pin(replication::catch_up(core)).await;
+            self.count_local_keys(shared);
+        }
         let remote = shared
             .remote_counts
             .fetch(core, &core.store().calls, &self.missing);
@@ -176,21 +200,27 @@ impl Info {
         verbatim(self.text(shared))
     }
 
-    fn text(mut self, shared: &Shared) -> String {
-        let mut fields = Fields::default();
-        for section in self.sections {
-            if !fields.0.is_empty() {
-                fields.0.push_str("\r\n");
-            }
-            fields.0.push_str(&format!("# {}\r\n", section.title));
-            match &self.topology {
-                _ if section.title == KEYSPACE => {
-                    sections::keyspace(std::mem::take(&mut self.counts), &mut fields);
-                }
-                Some(topology) => cluster::write(section, shared, topology, &mut fields),
-                None => (section.write)(shared, &mut fields),
-            }
+    fn count_local_keys(&mut self, shared: &Shared) {
+        self.counts = shared.store().key_counts(|it| self.missing.contains(&it));
+        self.missing.retain(|it| !self.counts.contains_key(it));
+    }
+
+    fn fields(&self, section: &Section, shared: &Shared) -> Fields {
+        let mut fields = Fields(format!("# {}\r\n", section.title));
+        match &self.topology {
+            _ if section.title == KEYSPACE => sections::keyspace(self.counts.clone(), &mut fields),
+            Some(topology) => cluster::write(section, shared, topology, &mut fields),
+            None => (section.write)(shared, &mut fields),
         }
-        fields.0
+        fields
+    }
+
+    fn text(mut self, shared: &Shared) -> String {
+        let mut texts = Vec::new();
+        for section in &self.sections {
+            let rendered = self.rendered.remove(section.title);
+            texts.push(rendered.unwrap_or_else(|| self.fields(section, shared)).0);
+        }
+        texts.join("\r\n")
     }
 }
