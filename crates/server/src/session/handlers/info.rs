@@ -51,6 +51,8 @@ struct Section {
     title: &'static str,
     /// Whether it is told to whom asks for nothing in particular.
     default: bool,
+    /// Whether it describes the replicas' data.
+    shows_writes: bool,
     /// Appends its fields.
     write: fn(&Shared, &mut Fields),
 }
@@ -60,6 +62,7 @@ const fn section(title: &'static str, write: fn(&Shared, &mut Fields)) -> Sectio
     Section {
         title,
         default,
+        shows_writes: false,
         write,
     }
 }
@@ -70,9 +73,9 @@ impl Section {
         self
     }
 
-    /// Whether it describes the replicas' data.
-    fn shows_writes(&self) -> bool {
-        matches!(self.title, "Memory" | "Persistence" | KEYSPACE)
+    const fn showing_writes(mut self) -> Section {
+        self.shows_writes = true;
+        self
     }
 }
 
@@ -83,8 +86,8 @@ const KEYSPACE: &str = "Keyspace";
 const SECTIONS: &[Section] = &[
     section("Server", sections::server),
     section("Clients", sections::clients),
-    section("Memory", sections::memory),
-    section("Persistence", sections::persistence),
+    section("Memory", sections::memory).showing_writes(),
+    section("Persistence", sections::persistence).showing_writes(),
     section("Stats", sections::stats),
     section("Replication", sections::replication),
     section("CPU", sections::cpu),
@@ -93,7 +96,7 @@ const SECTIONS: &[Section] = &[
     section("Errorstats", sections::error_stats),
     section("Latencystats", sections::latency_stats).on_request(),
     section("Cluster", sections::cluster),
-    section(KEYSPACE, |_, _| {}),
+    section(KEYSPACE, |_, _| {}).showing_writes(),
     section("Piccolo", sections::piccolo),
 ];
 
@@ -145,7 +148,7 @@ fn info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         info.missing = own.unwrap_or_else(|| store.slot_map().owners());
     }
     // A leader can acknowledge a write before the follower here has applied it.
-    info.catches_up = info.sections.iter().any(|it| it.shows_writes())
+    info.catches_up = info.sections.iter().any(|it| it.shows_writes)
         && std::mem::take(&mut session.state.has_new_writes)
         && !store.statuses().iter().all(|it| it.led);
     if !info.catches_up {
@@ -155,7 +158,7 @@ fn info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         return verbatim(info.text(&shared));
     }
     // The rest of a transaction runs before the wait, and may reset the counters.
-    for section in info.sections.iter().filter(|it| !it.shows_writes()) {
+    for section in info.sections.iter().filter(|it| !it.shows_writes) {
         let fields = info.fields(section, &shared);
         info.rendered.insert(section.title, fields);
     }
