@@ -286,3 +286,14 @@ def test_the_unix_socket_serves_and_never_replaces_what_is_in_use(make_node, mon
     node.start()
     assert client.get("key") == value
     assert node.stop() == 0 and not path.exists()
+
+
+def test_pem_files_may_have_byte_order_marks(make_node, ca, tmp_path):
+    node, own = make_node(redis__tls_port=0, tls__client_auth="required"), ca.issue("node")
+    files = {"cert": [own.cert], "key": [own.key], "ca": [Authority(tmp_path / "other").cert, ca.cert]}
+    for name, parts in files.items():
+        path = tmp_path / f"{name}.pem"
+        path.write_bytes(b"".join(part.read_text().replace("\n", "\r\n").encode("utf-8-sig") for part in parts))
+        node.settings[f"tls.{name}_file"] = str(path)
+    with connect(node.start().bound("tls"), ca.context(ca.issue("client", usage="clientAuth"))) as connection:
+        assert connection.call("PING") == "PONG"

@@ -111,7 +111,11 @@ impl Pem {
                 FILE_BYTES_MAX >> 20
             )));
         }
-        pem.bytes = fs::read(path).map_err(unreadable)?;
+        let bytes = fs::read(path).map_err(unreadable)?;
+        // Windows editors write a byte order mark, and a chain that is joined from such files has one before each part.
+        let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+        let lines = lines.flat_map(|line| line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line));
+        pem.bytes = lines.copied().collect();
         Ok(pem)
     }
 
