@@ -37,6 +37,10 @@ def test_a_user_logs_in_and_edits_keys_and_html_stays_text(browse, make_node):
     assert node.connect().call("GET", b"binary\xff") == b"\0\\\r\xfe"
 
 
+def test_a_login_is_asked_for_only_while_one_is_needed(browse, node):
+    browse("open", [node])
+
+
 def test_an_edit_keeps_ttls_and_recreates_nothing(browse, make_node):
     browse("staleEdits", [make_node(redis__password=PASSWORD).start()])
 

@@ -83,6 +83,11 @@ impl Server {
         (self.shared.links.admin)(AdminCommand::Status).await.ok()
     }
 
+    /// Whether clients must authenticate.
+    pub fn needs_password(&self) -> bool {
+        self.shared.needs_password()
+    }
+
     /// Waits until the initial settings are stored, or the first attempt has failed, and the node knows whether it inherits a password.
     pub async fn settings_initialized(&self) {
         self.shared.config.initial_settings.attempted().await;

@@ -23,8 +23,18 @@ export async function logIn(user, password) {
   session.dispatchEvent(new Event('change'));
 }
 
+/** Logs in as the default user if that needs no password, unless the user has logged out to choose another. */
+export async function logInIfOpen() {
+  if (sessionStorage.getItem('loggedOut')) return false;
+  const need = await request('dashboard/login', {}, POLL_TIMEOUT_MS);
+  if ((await need.text()) !== 'none') return false;
+  await logIn('default', '');
+  return true;
+}
+
 export function logOut() {
   sessionStorage.clear();
+  sessionStorage.setItem('loggedOut', 'yes');
   session.dispatchEvent(new Event('change'));
 }
 

@@ -1,6 +1,6 @@
 // The frame around the views: login, navigation, and the refresh loop.
 
-import { currentUser, isDenied, logOut, session } from './api.js';
+import { currentUser, isDenied, logInIfOpen, logOut, session } from './api.js';
 import { STATES, ownNode, status } from './cluster.js';
 import { badge, button, h, notice, patch } from './dom.js';
 import { dateTime } from './format.js';
@@ -103,6 +103,7 @@ if (currentUser()) {
   addEventListener('resize', drawView);
   navigate();
   setInterval(poll, TICK_MS);
-} else {
+} else if (!(await logInIfOpen().catch(() => false))) {
+  // The form reports an error again when it is submitted.
   document.body.replaceChildren(login());
 }

@@ -112,6 +112,7 @@ fn routes(app: &Arc<App>) -> Router {
     let check_origin = from_fn_with_state(Arc::clone(app), origin::check);
     Router::new()
         .route("/metrics", get(metrics::scrape))
+        .route("/dashboard/login", get(login::need))
         .route("/dashboard/history", get(history::of_node))
         .route("/dashboard/cluster", get(history::of_cluster))
         .route("/", any(api::serve))

@@ -1,5 +1,8 @@
 //! Turns a request's `Authorization` header into a client of the server. There are no cookies and no sessions.
 
+use std::sync::Arc;
+
+use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -34,6 +37,14 @@ pub(crate) async fn optional(app: &App, request: &Parts) -> Result<LocalClient, 
         .server
         .connect(addresses.remote, addresses.local, credentials);
     client.await.map_err(Failure::new)
+}
+
+/// Returns `none` or `required`. The dashboard asks, because trying an empty password would be logged as a failed login.
+pub(crate) async fn need(State(app): State<Arc<App>>) -> &'static str {
+    match *app.config.accepts_clients.borrow() && !app.server.needs_password() {
+        true => "none",
+        false => "required",
+    }
 }
 
 /// Metrics reveal about as much as `INFO`, so they need the same permission.

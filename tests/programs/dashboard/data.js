@@ -198,4 +198,19 @@ async function cancel(page, redis) {
   assert.deepEqual(await redis.lrange('q', 0, -1), ['v']);
 }
 
-module.exports = { cancel, completion, data, staleEdits };
+async function open(page, redis) {
+  await see('Healthy');
+  await redis.acl('SETUSER', 'reader', 'on', '>pw', '~*', '+@all');
+  await click('Log out');
+  await logIn('reader', 'pw');
+  await see('reader', page.locator('footer'));
+
+  await redis.config('SET', 'requirepass', password);
+  await redis.acl('LOG', 'RESET');
+  const other = await page.context().browser().newPage();
+  await other.goto(page.url());
+  await other.getByLabel('Password').waitFor();
+  assert.deepEqual(await redis.acl('LOG'), []);
+}
+
+module.exports = { cancel, completion, data, open, staleEdits };
