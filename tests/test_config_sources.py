@@ -65,6 +65,21 @@ def test_a_variable_without_effect_is_a_warning(tmp_path, name, meant):
     assert f"PICCOLO_{meant}" in result.stderr and "31337" not in result.stderr
 
 
+@pytest.mark.parametrize("name", ["PICCOLO_REDIS_PASSWORD", "PICCOLO_DISCOVERY_SECRET"])
+def test_a_secret_that_ends_in_a_newline_is_a_warning(tmp_path, name):
+    for end in ("\n", "\r", ""):
+        result = check(tmp_path, **{name: "hunter2-hunter2-hunter2" + end})
+        assert result.returncode == 0 and "hunter" not in result.stderr
+        assert (f"warning: {name}: " in result.stderr and "ends in a newline" in result.stderr) == bool(end)
+
+
+def test_a_refused_password_variable_that_ends_in_a_newline_is_explained(make_node):
+    node = make_node(redis__password="hunter2").start()
+    address = "{}:{}".format(*node.redis_address)
+    result = run("status", "--address", address, cwd=node.folder, env=environment(PICCOLO_PASSWORD="hunter2\n"))
+    assert result.returncode == 1 and "PICCOLO_PASSWORD ends in a newline" in result.stderr
+
+
 def test_a_variable_reference_stays_literal_with_a_warning(make_node):
     node = make_node(redis__password="${HUNTER}").start(HUNTER="2")
     assert node.client().ping()

@@ -127,11 +127,10 @@ pub(crate) struct SourceTlsArgs {
 impl SourceTlsArgs {
     pub(crate) fn endpoint(&self, mut url: Url) -> Result<Endpoint> {
         let is_login_optional = url.password.is_none();
-        let variable = |name| std::env::var(name).ok().filter(|word| !word.is_empty());
         url.password = url
             .password
-            .or_else(|| variable("REDISCLI_AUTH"))
-            .or_else(|| variable("VALKEYCLI_AUTH"));
+            .or_else(|| password_in("REDISCLI_AUTH"))
+            .or_else(|| password_in("VALKEYCLI_AUTH"));
         let options = ClientOptions {
             ca_file: self.source_cacert.as_deref(),
             identity: self.source_cert.as_deref().zip(self.source_key.as_deref()),
@@ -157,8 +156,15 @@ impl SourceTlsArgs {
 }
 
 pub(crate) fn environment_password() -> Option<String> {
-    let password = std::env::var("PICCOLO_PASSWORD").ok();
-    password.filter(|word| !word.is_empty())
+    password_in("PICCOLO_PASSWORD")
+}
+
+fn password_in(variable: &str) -> Option<String> {
+    let password = std::env::var(variable).ok().filter(|it| !it.is_empty())?;
+    if password.ends_with(['\n', '\r']) {
+        eprintln!("warning: {variable} ends in a newline, which is sent as part of the password");
+    }
+    Some(password)
 }
 
 /// The flags override the URL's parameters.

@@ -132,6 +132,13 @@ impl Entry {
         self.has_variable().then(|| self.finding(format!("{NOT_EXPANDED}, so the value is used literally; to take it from the environment, set {}", variable(&self.key))))
     }
 
+    /// A warning if a secret ends in a line break, as after `echo secret | base64`.
+    pub(super) fn trailing_newline(&self) -> Option<Finding> {
+        (self.kind == Kind::Secret && self.value.as_str()?.ends_with(['\n', '\r'])).then(|| {
+            self.finding("ends in a newline, which is part of the secret; if that is not intended, create it with `printf` or `echo -n`")
+        })
+    }
+
     /// A warning if it is a setting that exists only for compatibility.
     pub(super) fn without_effect(&self) -> Option<Finding> {
         let reason = settings::by_key(&self.key)?.why_ignored()?;

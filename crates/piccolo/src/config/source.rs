@@ -69,6 +69,7 @@ fn load_with(
     let mut entries = last_of_each_key(all)?;
 
     warnings.extend(entries.iter().filter_map(Entry::unexpanded));
+    warnings.extend(entries.iter().filter_map(Entry::trailing_newline));
     warnings.extend(entries.iter().filter_map(Entry::without_effect));
     for entry in entries.iter_mut().filter(|entry| entry.kind == Kind::Path) {
         warnings.extend(files::expand_home(entry)?);
