@@ -4,9 +4,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs};
 
 use socket2::{Domain, Protocol, Socket, Type};
-use tracing::{error, info};
+use tracing::{debug, error, info, warn};
 
-use crate::config::Host;
+use crate::config::{BindHosts, Host};
 
 /// How many connections may wait to be accepted.
 pub(crate) const BACKLOG: i32 = 1024;
@@ -92,9 +92,7 @@ pub(crate) enum BindError {
         ip: IpAddr,
         first: u16,
     },
-    #[error(
-        "cannot bind {address}: the port is in use and node.strict_ports is set; stop the other program or change {key}"
-    )]
+    #[error("cannot bind {address}: the port is in use; stop the other program or change {key}")]
     InUse {
         key: &'static str,
         address: SocketAddr,
@@ -123,16 +121,71 @@ pub(crate) fn bind(
     strict: bool,
 ) -> Result<(TcpListener, SocketAddr), BindError> {
     info!(listener = listener.name(), host = %host, port = *port, "binding");
+    let (socket, address) = bind_host(listener, host, *port, strict, false)?;
+    *port = address.port();
+    info!(listener = listener.name(), address = %address, "bound");
+    Ok((socket, address))
+}
+
+/// As [`bind`], with one socket for each of `hosts`. The first one that is bound chooses the port, and its address is
+/// returned.
+///
+/// # Errors
+/// A host that is not optional cannot be bound, or none can.
+pub(crate) fn bind_all(
+    listener: Listener,
+    hosts: &BindHosts,
+    port: &mut u16,
+    strict: bool,
+) -> Result<(Vec<TcpListener>, SocketAddr), BindError> {
+    let name = listener.name();
+    info!(listener = name, host = %hosts.first(), port = *port, "binding");
+    // Otherwise `::` would collide with the IPv4 addresses beside it.
+    let only_v6 = hosts.all().len() > 1;
+    let (mut sockets, mut first, mut unavailable) = (Vec::new(), None, None);
+    for it in hosts.all() {
+        match bind_host(
+            listener,
+            &it.host,
+            *port,
+            strict || first.is_some(),
+            only_v6,
+        ) {
+            Ok((socket, address)) => {
+                let also = if first.is_some() { "also " } else { "" };
+                info!(listener = name, address = %address, "{also}bound");
+                *port = first.get_or_insert(address).port();
+                sockets.push(socket);
+            }
+            Err(error @ BindError::NotOfThisMachine { .. }) if it.is_optional => {
+                debug!(listener = name, host = %it.host, "skipping an optional address");
+                unavailable = Some(error);
+            }
+            Err(error) if it.is_optional && first.is_some() => {
+                warn!(
+                    listener = name,
+                    "continuing without an optional address: {error}"
+                );
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    let first = first.ok_or_else(|| unavailable.expect("there is at least one host"))?;
+    Ok((sockets, first))
+}
+
+fn bind_host(
+    listener: Listener,
+    host: &Host,
+    port: u16,
+    strict: bool,
+    only_v6: bool,
+) -> Result<(TcpListener, SocketAddr), BindError> {
     let mut last_error = None;
     for ip in addresses(listener, host)? {
-        match bind_ip(listener, ip, *port, strict) {
-            Ok((socket, address)) => {
-                *port = address.port();
-                info!(listener = listener.name(), address = %address, "bound");
-                return Ok((socket, address));
-            }
+        match bind_ip(listener, ip, port, strict, only_v6) {
             Err(error @ BindError::NotOfThisMachine { .. }) => last_error = Some(error),
-            Err(error) => return Err(error),
+            result => return result,
         }
     }
     Err(last_error.expect("a host resolves to at least one address"))
@@ -168,12 +221,13 @@ fn bind_ip(
     ip: IpAddr,
     first: u16,
     strict: bool,
+    only_v6: bool,
 ) -> Result<(TcpListener, SocketAddr), BindError> {
     let (table, key) = (listener.table(), listener.port_key());
     let mut port = first;
     loop {
         let address = SocketAddr::new(ip, port);
-        let source = match listen(address) {
+        let source = match listen(address, only_v6) {
             Ok(bound) => return Ok(bound),
             Err(error) => error,
         };
@@ -216,13 +270,16 @@ fn bind_ip(
 /// With `SO_REUSEADDR` a port is free as soon as its last listener is gone, although connections of
 /// that one linger. Two that listen still exclude each other: at `bind`, or at `listen` when both
 /// bound before either listened.
-fn listen(address: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
+fn listen(address: SocketAddr, only_v6: bool) -> io::Result<(TcpListener, SocketAddr)> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,
         Some(Protocol::TCP),
     )?;
     socket.set_reuse_address(true)?;
+    if only_v6 && address.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     socket.set_nonblocking(true)?;

@@ -14,7 +14,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use tls::Certificates;
 use tracing::{info, warn};
 
-use crate::bind::{BACKLOG, Listener, bind};
+use crate::bind::{BACKLOG, Listener, bind_all};
 use crate::config::Config;
 use crate::security;
 
@@ -26,6 +26,8 @@ pub(crate) struct ClientPorts {
     /// The plaintext port, or the TLS port if there is none.
     pub(crate) address: SocketAddr,
     pub(crate) tls_address: Option<SocketAddr>,
+    /// Whether other machines can connect, and are refused while there is no password.
+    pub(crate) is_protected: bool,
     sentinel_port: Option<u16>,
     /// Without TLS and with it; at most one is set.
     cluster_port: [Option<u16>; 2],
@@ -39,14 +41,17 @@ impl ClientPorts {
         certificates: Option<&Certificates>,
     ) -> anyhow::Result<(ClientPorts, Vec<Port>)> {
         let (redis, strict) = (&mut config.redis, config.node.strict_ports);
-        let mut ports = Vec::new();
+        let (mut ports, mut is_protected) = (Vec::new(), false);
         let mut listen = |kind, port: Option<&mut u16>, is_tls: bool| {
             let Some(port) = port else {
                 return anyhow::Ok(None);
             };
-            let (listener, address) = bind(kind, &redis.bind_host, port, strict)?;
+            let (listeners, address) = bind_all(kind, &redis.bind_host, port, strict)?;
             let certificates = is_tls.then(|| security::needed(certificates));
-            ports.push(Port::tcp(listener, certificates));
+            for listener in listeners {
+                is_protected |= Config::protected_mode(listener.local_addr()?);
+                ports.push(Port::tcp(listener, certificates.clone()));
+            }
             Ok(Some(address))
         };
         let (only_tls, cluster_tls) = (!redis.plaintext, redis.cluster_tls || !redis.plaintext);
@@ -68,6 +73,7 @@ impl ClientPorts {
                 .or(tls_address)
                 .context("redis.plaintext = false needs redis.tls_port")?,
             tls_address,
+            is_protected,
             sentinel_port: sentinel.map(|address| address.port()),
             cluster_port,
             unix_socket: redis.unix_socket.clone(),

@@ -9,6 +9,7 @@
 //! 2. [`source`] merges the entries into a [`Config`], whose types are in [`values`].
 //! 3. [`contradictions`] checks ranges and relations between keys.
 
+mod bind_hosts;
 mod contradictions;
 mod document;
 mod entry;
@@ -28,6 +29,7 @@ use std::time::Duration;
 use peer::HostAddr;
 use serde::Deserialize;
 
+pub(crate) use bind_hosts::BindHosts;
 pub(crate) use source::load;
 pub(crate) use values::{ByteSize, Endpoint, Host, Secret};
 use values::{GIB, KIB, MIB};
@@ -118,7 +120,7 @@ pub(crate) struct Tls {
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Http {
     pub(crate) enabled: bool,
-    pub(crate) bind_host: Host,
+    pub(crate) bind_host: BindHosts,
     #[serde(deserialize_with = "values::port")]
     pub(crate) bind_port: u16,
     pub(crate) tls: bool,
@@ -134,7 +136,7 @@ pub(crate) struct Http {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Redis {
-    pub(crate) bind_host: Host,
+    pub(crate) bind_host: BindHosts,
     #[serde(deserialize_with = "values::port")]
     pub(crate) bind_port: u16,
     #[serde(deserialize_with = "values::optional_port")]
@@ -335,7 +337,7 @@ impl Default for Discovery {
 impl Default for Redis {
     fn default() -> Redis {
         Redis {
-            bind_host: Host::Ip(LOCALHOST),
+            bind_host: BindHosts::default(),
             bind_port: REDIS_PORT,
             tls_port: None,
             plaintext: true,
@@ -361,7 +363,7 @@ impl Default for Http {
     fn default() -> Http {
         Http {
             enabled: true,
-            bind_host: Host::Ip(LOCALHOST),
+            bind_host: BindHosts::default(),
             bind_port: HTTP_PORT,
             tls: false,
             allowed_hosts: Vec::new(),

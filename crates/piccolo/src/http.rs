@@ -13,12 +13,14 @@ const CONNECTIONS_MAX: u32 = 4_096;
 const CONNECTIONS_MIN: u32 = 32;
 
 /// Binds the port, unless HTTP is disabled.
-pub(crate) fn bind(config: &mut Config) -> Result<Option<(TcpListener, SocketAddr)>, BindError> {
+pub(crate) fn bind(
+    config: &mut Config,
+) -> Result<Option<(Vec<TcpListener>, SocketAddr)>, BindError> {
     let (http, strict) = (&mut config.http, config.node.strict_ports);
     if !http.enabled {
         return Ok(None);
     }
-    bind::bind(Listener::Http, &http.bind_host, &mut http.bind_port, strict).map(Some)
+    bind::bind_all(Listener::Http, &http.bind_host, &mut http.bind_port, strict).map(Some)
 }
 
 /// HTTP gets the open files that Redis clients do not need, and accepts the names that the configuration gives this node.
@@ -33,7 +35,8 @@ pub(crate) fn settings(
     let spare = server::allow_clients(clients.saturating_add(CONNECTIONS_MAX), cores)
         .saturating_sub(clients);
     let mut allowed_hosts = http.allowed_hosts.clone();
-    allowed_hosts.extend([http.bind_host.to_string(), advertised.host()]);
+    allowed_hosts.extend(http.bind_host.all().iter().map(|it| it.host.to_string()));
+    allowed_hosts.push(advertised.host());
     allowed_hosts.extend(
         config
             .redis

@@ -123,14 +123,14 @@ pub(crate) fn run(
 
     let (client_ports, ports) = ClientPorts::bind(&mut config, certificates)?;
     let redis_address = client_ports.address;
-    let (http_listener, http_address) = http::bind(&mut config)?.unzip();
+    let (http_listeners, http_address) = http::bind(&mut config)?.unzip();
     let (failed, failure) = watch::channel(None);
     let store = Store::new(store_config(&config, identity.node, threads));
     if let Some((objects, url)) = archive.zip(config.backup.url.clone()) {
         store.set_archive(objects, url, config.backup.retention_hours);
     }
     let advertised = config.advertise(peer_address);
-    if Config::protected_mode(redis_address) && config.redis.password.is_none() {
+    if client_ports.is_protected && config.redis.password.is_none() {
         warn!(
             address = %redis_address,
             "protected mode: redis.password is not set, so only local clients are accepted"
@@ -158,13 +158,13 @@ pub(crate) fn run(
         Arc::clone(&store),
     );
     let links = links::to(&linked, warnings, stop.clone());
-    let server = new_server(&config, facts, &store, redis_address, links);
+    let server = new_server(&config, facts, &store, client_ports.is_protected, links);
     let (end_cores, end) = watch::channel(false);
     let (admission, opened) = Admission::new(server.clone(), Arc::clone(&store));
     let history = web::History::start(server.clone()).context("cannot start sampling the load")?;
-    if let Some(listener) = http_listener {
+    if let Some(listeners) = http_listeners {
         let settings = http::settings(&config, &advertised, certificates, &opened, threads.get());
-        web::start(listener, settings, server.clone(), history)
+        web::start(listeners, settings, server.clone(), history)
             .context("cannot start the HTTP server")?;
     }
     let (first_core, cores) = start_cores(&store, &server, ports, &opened, &end)?;
@@ -423,14 +423,14 @@ fn new_server(
     config: &Config,
     facts: NodeFacts,
     store: &Arc<Store>,
-    address: SocketAddr,
+    protected: bool,
     links: Links,
 ) -> Server {
     let password = config.redis.password.as_ref().map(|it| it.reveal());
     let settings = server::Config {
         max_clients: config.redis.max_clients as usize,
         password: password.map(str::to_owned),
-        protected: Config::protected_mode(address),
+        protected,
         io_uring: config.redis.io_uring,
         query_limit_bytes: at_most_of_memory(
             config.redis.query_buffer_limit.bytes(),

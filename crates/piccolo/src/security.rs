@@ -8,7 +8,7 @@ use runtime::Store;
 use tls::{Certificates, ClientAuth};
 use tracing::warn;
 
-use crate::config::{Config, Host, TlsMode};
+use crate::config::{Config, TlsMode};
 
 const SHARED_CA: &str = "a client certificate can join the cluster as a node unless it is limited to clientAuth, because peers \
     trust the CA of clients: set tls.peer_ca_file to a separate CA, or set discovery.secret";
@@ -139,11 +139,7 @@ impl Warnings {
 
 /// The ways around a requirement of TLS or of client certificates.
 fn tls_gaps(config: &Config) -> impl Iterator<Item = &'static str> {
-    let is_http_open = config.http.enabled
-        && match &config.http.bind_host {
-            Host::Ip(ip) => !ip.is_loopback(),
-            Host::Name(name) => name != "localhost",
-        };
+    let is_http_open = config.http.enabled && !config.http.bind_host.first().is_loopback();
     let needs_certificates = config.tls.client_auth == TlsMode::Required;
     let gaps = [
         (

@@ -66,7 +66,7 @@ struct App {
     history: History,
 }
 
-/// Serves a bound, non-blocking listener until the process ends.
+/// Serves bound, non-blocking listeners until the process ends.
 ///
 /// # Errors
 /// The thread or its runtime could not be created.
@@ -74,7 +74,7 @@ struct App {
 /// # Panics
 /// If [`Config::tls`] is set without certificates.
 pub fn start(
-    listener: TcpListener,
+    listeners: Vec<TcpListener>,
     config: Config,
     server: Server,
     history: History,
@@ -88,9 +88,10 @@ pub fn start(
         .thread_name("http-worker")
         .max_blocking_threads(1)
         .build()?;
-    let listener = {
+    let listeners = {
         let _entered = runtime.enter();
-        tokio::net::TcpListener::from_std(listener)?
+        let listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std);
+        listeners.collect::<io::Result<_>>()?
     };
     let app = Arc::new(App {
         requests: Arc::new(Semaphore::new(config.max_connections * 3 / 4)),
@@ -101,7 +102,7 @@ pub fn start(
         config,
         server,
     });
-    let serve = move || runtime.block_on(listener::run(listener, routes(&app), app));
+    let serve = move || runtime.block_on(listener::run(listeners, routes(&app), app));
     std::thread::Builder::new()
         .name("http".into())
         .spawn(serve)?;

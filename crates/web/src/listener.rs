@@ -1,8 +1,10 @@
 //! Accepts HTTP/1.1 connections, and limits their number, their headers and their idle time.
 
 use std::error::Error;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::Router;
@@ -39,10 +41,16 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-pub(crate) async fn run(listener: TcpListener, routes: Router, app: Arc<App>) {
+pub(crate) async fn run(mut listeners: Vec<TcpListener>, routes: Router, app: Arc<App>) {
     let slots = Arc::new(Semaphore::new(app.config.max_connections));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-        let (stream, address) = match listener.accept().await {
+        // A busy address must not starve the others.
+        listeners.rotate_left(1);
+        let accept = poll_fn(|context| {
+            let mut polls = listeners.iter().map(|it| it.poll_accept(context));
+            polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        });
+        let (stream, address) = match accept.await {
             Ok(accepted) => accepted,
             Err(error) => {
                 debug!(%error, "cannot accept an HTTP connection");

@@ -168,13 +168,21 @@ fn addresses(config: &Config, found: &mut Found) {
         ),
         (
             "redis.bind_port",
-            &redis.bind_host,
+            redis.bind_host.first(),
             redis.plaintext.then_some(redis.bind_port),
         ),
-        ("redis.tls_port", &redis.bind_host, redis.tls_port),
-        ("redis.sentinel_port", &redis.bind_host, redis.sentinel_port),
-        ("redis.cluster_port", &redis.bind_host, redis.cluster_port),
-        ("http.bind_port", &http.bind_host, http_port),
+        ("redis.tls_port", redis.bind_host.first(), redis.tls_port),
+        (
+            "redis.sentinel_port",
+            redis.bind_host.first(),
+            redis.sentinel_port,
+        ),
+        (
+            "redis.cluster_port",
+            redis.bind_host.first(),
+            redis.cluster_port,
+        ),
+        ("http.bind_port", http.bind_host.first(), http_port),
     ];
     for (index, &(key, host, port)) in listeners.iter().enumerate() {
         let same = listeners[..index]

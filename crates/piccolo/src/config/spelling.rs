@@ -26,6 +26,8 @@ pub(super) enum Kind {
     TlsMode,
     /// Empty for the default.
     BindHost,
+    /// One string, or an array of its words.
+    BindHosts,
     /// An array, or one comma-separated string.
     List,
     /// A list of addresses whose ports may be left out.
@@ -48,6 +50,10 @@ impl Kind {
             },
             Kind::BindHost if text == Some("") => Some(LOCALHOST.to_string().into()),
             Kind::BindHost => text.map(Value::from),
+            Kind::BindHosts => value.as_array().and_then(|items| {
+                let words: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
+                Some(words?.join(" ").into())
+            }),
             Kind::List => list(value).map(Value::Array),
             Kind::Peers => list(value).map(|hosts| {
                 Value::Array(

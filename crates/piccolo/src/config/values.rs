@@ -177,6 +177,16 @@ pub(crate) enum Host {
     Name(String),
 }
 
+impl Host {
+    /// Whether it is certain, without resolving it, that only this machine can connect.
+    pub(crate) fn is_loopback(&self) -> bool {
+        match self {
+            Host::Ip(ip) => ip.is_loopback(),
+            Host::Name(name) => name == "localhost",
+        }
+    }
+}
+
 /// An IPv6 address stands in brackets, as before a port.
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
