@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::Prefix;
 use base::usage::{SPANNING_MAX, Usage};
+use base::{Prefix, shell_word};
 use meta::Rules;
 
 /// A report is shown this long. Nodes repeat theirs every few seconds.
@@ -55,17 +55,6 @@ impl Spanning {
             status::Spanning { prefixes, command }
         };
         sets.iter().map(entry).collect()
-    }
-}
-
-/// Clients choose the keys, and an operator may paste the command.
-fn shell_word(text: &str) -> String {
-    match text
-        .chars()
-        .all(|it| it.is_ascii_alphanumeric() || ":/._-".contains(it))
-    {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', "'\\''")),
     }
 }
 
