@@ -12,15 +12,17 @@ pub enum Format {
     V1 = 1,
     /// Released as commit `d9b8d5c`.
     V2 = 2,
-    /// Not released yet.
+    /// Released as commit `aaabae6`.
     V3 = 3,
+    /// Not released yet.
+    V4 = 4,
 }
 
 impl Format {
     /// The format of a node that does not know the cluster's yet.
     pub const FIRST: Format = Format::V1;
     /// The newest format that this version supports.
-    pub const LATEST: Format = Format::V3;
+    pub const LATEST: Format = Format::V4;
 
     /// The format with that number, if this version supports it.
     pub const fn from_number(number: u32) -> Option<Format> {
@@ -28,6 +30,7 @@ impl Format {
             1 => Some(Format::V1),
             2 => Some(Format::V2),
             3 => Some(Format::V3),
+            4 => Some(Format::V4),
             _ => None,
         }
     }

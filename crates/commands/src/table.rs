@@ -35,7 +35,8 @@ impl Command {
     pub const fn format(&self) -> Format {
         match self.id.0 {
             320..500 => Format::V2,
-            600..700 => Format::V3,
+            600..800 => Format::V3,
+            800..900 => Format::V4,
             _ => Format::V1,
         }
     }
@@ -313,7 +314,7 @@ static TABLE: [Command; COUNT] = {
 pub static COMMANDS: &[Command] = &TABLE;
 
 /// Ids stay below this, the end of the last range in [`Command::format`].
-const IDS: usize = 700;
+const IDS: usize = 900;
 const NONE: u16 = u16::MAX;
 
 /// The index into [`COMMANDS`] of each id.

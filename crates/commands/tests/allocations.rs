@@ -155,7 +155,7 @@ fn commands_stay_within_the_budget() {
         let own = std::slice::from_ref(&command.spec);
         let specs = Some(command.spec.subcommands).filter(|it| !it.is_empty());
         for spec in specs.unwrap_or(own).iter().filter(|it| !it.keys.is_empty()) {
-            let mut keyspace = filled(Format::V3, "");
+            let mut keyspace = filled(Format::LATEST, "");
             let key = spec.group.replace("bitmap", "string");
             for round in 0..8 {
                 let mut call: Vec<String> = spec.name.split('|').map(str::to_owned).collect();
@@ -182,7 +182,7 @@ fn commands_stay_within_the_budget() {
     }
 
     let many = "for i = 1, 70 do redis.call('zadd', 'z', 1, i .. big) redis.call('sadd', 's', i .. big) end";
-    let mut keyspace = filled(Format::V3, many);
+    let mut keyspace = filled(Format::LATEST, many);
     for (call, expected) in [
         ("sort list by nosort get doc:* store page", true),
         ("sort list get doc:*", true),
@@ -208,7 +208,7 @@ fn commands_stay_within_the_budget() {
     }
 
     for payload in inflating_payloads() {
-        let (mut keyspace, restore) = (filled(Format::V3, ""), by_name(b"restore").unwrap());
+        let (mut keyspace, restore) = (filled(Format::LATEST, ""), by_name(b"restore").unwrap());
         let before = ALLOCATOR.current_usage();
         ALLOCATOR.reset_peak_usage();
         let reply = run(

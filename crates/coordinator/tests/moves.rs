@@ -231,7 +231,7 @@ impl Replicas for Node<'_> {
         if self.cluster.families.is_empty() {
             Format::V2
         } else {
-            Format::V3
+            Format::LATEST
         }
     }
 

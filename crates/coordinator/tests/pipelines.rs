@@ -81,7 +81,7 @@ impl Cluster {
             shards: RefCell::new([0, 1].map(keyspace)),
             rng: RefCell::new(Rng::new(1)),
             fault: Box::new(|_, _, _, _| None),
-            format: Format::V3,
+            format: Format::LATEST,
             batcher: Batcher::default(),
             contenders: Contenders::default(),
             monotonic: Cell::default(),

@@ -106,12 +106,12 @@ fn measure(interpreter: &mut Interpreter, text: &str, format: Format) -> String 
 /// One line for each script and format.
 pub(crate) fn record() -> String {
     let mut lines = String::new();
-    for (format, number) in [(Format::V1, 1), (Format::V2, 2)] {
+    for format in [Format::V1, Format::V2, Format::V3] {
         let mut interpreter = Interpreter::new();
         for script in include_str!("replay/scripts.lua").split("\n--- ").skip(1) {
             let (name, text) = script.split_once('\n').unwrap();
             let measured = measure(&mut interpreter, text.trim_end(), format);
-            writeln!(lines, "format {number}, {name}: {measured}").unwrap();
+            writeln!(lines, "format {format}, {name}: {measured}").unwrap();
         }
     }
     lines

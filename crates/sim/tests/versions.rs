@@ -127,16 +127,28 @@ fn what_all_nodes_read_is_used() {
     outcome
         .result
         .unwrap_or_else(|violation| panic!("{violation}\n{trace}"));
-    let told = "supports formats up to 1, but the cluster uses format 3: start a newer version";
-    assert!(trace.contains(told), "{trace}");
+    let told = format!(
+        "supports formats up to 1, but the cluster uses format {}: start a newer version",
+        Format::LATEST
+    );
+    assert!(trace.contains(&told), "{trace}");
 }
 
 #[test]
 fn transactions_and_resizes_run_in_format_2_and_through_an_upgrade() {
+    transactions_and_resizes_run_from(Format::V2);
+}
+
+#[test]
+fn transactions_and_resizes_run_in_format_3_and_through_an_upgrade() {
+    transactions_and_resizes_run_from(Format::V3);
+}
+
+fn transactions_and_resizes_run_from(oldest: Format) {
     for upgrades in [false, true] {
         let plans = (1..).map(Plan::with_resizes).filter(|plan| {
             let has = |wanted: fn(&Fault) -> bool| plan.faults.iter().any(|(_, it)| wanted(it));
-            plan.oldest_format() == Format::V2
+            plan.oldest_format() == oldest
                 && has(|fault| matches!(fault, Fault::Upgrade { .. })) == upgrades
                 && !has(Fault::takes_a_disk)
         });
@@ -148,7 +160,7 @@ fn transactions_and_resizes_run_in_format_2_and_through_an_upgrade() {
                 formats.extend(report.format);
             }
         }
-        let expected = if upgrades { Format::LATEST } else { Format::V2 };
+        let expected = if upgrades { Format::LATEST } else { oldest };
         assert_eq!(formats.into_iter().max(), Some(expected));
     }
 }

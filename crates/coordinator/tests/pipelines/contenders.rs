@@ -43,7 +43,7 @@ fn serve(cluster: &Rc<Cluster>, workers: &Workers, calls: &[&'static str]) -> Ve
 
 #[test]
 fn workers_share_a_transaction_and_keep_their_order() {
-    for (format, transactions) in [(Format::V3, 1), (Format::V2, 13)] {
+    for (format, transactions) in [(Format::LATEST, 1), (Format::V2, 13)] {
         let mut cluster = Cluster::new();
         cluster.format = format;
         cluster.send(&format!("rpush {{a}}high {}", numbers(0..30)));
@@ -69,7 +69,7 @@ fn workers_share_a_transaction_and_keep_their_order() {
 
 #[test]
 fn nothing_is_taken_for_a_worker_that_hangs_up_before_the_decision() {
-    for format in [Format::V3, Format::V2] {
+    for format in [Format::LATEST, Format::V2] {
         for (moment, gone) in [("step", 0), ("step", 2), ("prepare", 0), ("prepare", 2)] {
             let (mut cluster, workers) = (Cluster::new(), Workers::default());
             cluster.format = format;

@@ -114,7 +114,7 @@ fn writes_halt_once_their_entry_has_returned_too_much() {
 
 #[test]
 fn large_reads_do_not_displace_the_reply_of_a_write() {
-    let mut replicas = Replicas::new(Format::V3, "set a BIG;rpush l BIG BIG");
+    let mut replicas = Replicas::new(Format::LATEST, "set a BIG;rpush l BIG BIG");
     // Reads get 256 MiB and the size of the data.
     let calls = "get a;".repeat(261) + "lpop l;get a";
     assert_eq!(
@@ -132,7 +132,7 @@ fn large_reads_do_not_displace_the_reply_of_a_write() {
 #[test]
 fn reads_get_all_that_later_writes_remove_even_without_free_memory() {
     for request in [pipeline, multi] {
-        let mut replicas = Replicas::new(Format::V3, &"rpush l BIG;".repeat(270));
+        let mut replicas = Replicas::new(Format::LATEST, &"rpush l BIG;".repeat(270));
         replicas.leader.set_free_memory(4 * MIB);
         let replies = replicas.apply(request(&"lindex l 0;ltrim l 1 -1;".repeat(270)));
         assert_eq!(replies, ["1 big, 1 small"; 270].join(", "));
@@ -141,7 +141,7 @@ fn reads_get_all_that_later_writes_remove_even_without_free_memory() {
 
 #[test]
 fn reads_before_a_write_stay_within_the_free_memory() {
-    let mut replicas = Replicas::new(Format::V3, &"rpush l BIG;".repeat(20));
+    let mut replicas = Replicas::new(Format::LATEST, &"rpush l BIG;".repeat(20));
     replicas.leader.set_free_memory(12 * MIB);
     let replies = replicas.apply(pipeline(&("lindex l 0;".repeat(270) + "incr n")));
     assert_eq!(replies, "260 big, 10 ERR not executed, 1 =1");
@@ -150,7 +150,7 @@ fn reads_before_a_write_stay_within_the_free_memory() {
 #[test]
 fn the_large_reads_of_one_request_cost_the_next_one_nothing() {
     for request in [pipeline, multi] {
-        let mut keyspace = Replicas::new(Format::V3, "set big BIG;set job small").leader;
+        let mut keyspace = Replicas::new(Format::LATEST, "set big BIG;set job small").leader;
         keyspace.set_free_memory(0);
         let (mut bytes, mut header) = (Vec::new(), BatchHeader::new(Timestamp::from_millis(1), 1));
         header.budget.hard_bytes = keyspace.data_bytes() + MIB;
@@ -190,7 +190,7 @@ fn the_large_reads_of_one_request_cost_the_next_one_nothing() {
 
 #[test]
 fn a_read_after_a_refused_one_gets_its_own_reply() {
-    let mut replicas = Replicas::new(Format::V3, &("rpush l BIG;".repeat(20) + "set a BIG"));
+    let mut replicas = Replicas::new(Format::LATEST, &("rpush l BIG;".repeat(20) + "set a BIG"));
     replicas.leader.set_free_memory(0);
     let calls = "get a;".repeat(258) + "del l;strlen a;incr n";
     assert_eq!(
@@ -203,7 +203,7 @@ fn a_read_after_a_refused_one_gets_its_own_reply() {
 fn a_small_value_is_read_after_large_ones_were_read_and_deleted() {
     for request in [pipeline, multi] {
         let calls = "rpush l BIG;".repeat(258) + "set small 1";
-        let mut replicas = Replicas::new(Format::V3, &calls);
+        let mut replicas = Replicas::new(Format::LATEST, &calls);
         let replies = replicas.apply(request("lrange l 0 -1;del l;strlen small;del small"));
         assert_eq!(replies, "1 big, 3 =1");
     }
@@ -211,7 +211,7 @@ fn a_small_value_is_read_after_large_ones_were_read_and_deleted() {
 
 #[test]
 fn a_transaction_returns_all_that_it_removes_and_repeats_only_so_much() {
-    let mut replicas = Replicas::new(Format::V3, &"rpush l BIG;".repeat(201));
+    let mut replicas = Replicas::new(Format::LATEST, &"rpush l BIG;".repeat(201));
     assert_eq!(replicas.apply(multi(&"lpop l;".repeat(200))), "200 big");
     let calls = "lmove l l left right;".repeat(200) + "lpop l";
     assert_eq!(replicas.apply(multi(&calls)), "193 big, 8 ERR not executed");
@@ -223,7 +223,7 @@ fn a_script_whose_reply_is_too_large_removes_nothing() {
     let script = "eval local~v,t=redis.call('lpop','l'),{}~for~i=1,130~do~t[i]=v~end~return~t 0";
     for (format, reply, left) in [
         (
-            Format::V3,
+            Format::LATEST,
             "1 ERR the script's reply exceeds 128 MiB",
             "1 =1",
         ),
