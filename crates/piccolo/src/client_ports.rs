@@ -8,6 +8,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use base::shell_word;
 use peer::HostAddr;
 use server::{Endpoints, Port, SentinelFacts};
 use socket2::{Domain, SockAddr, Socket, Type};
@@ -18,16 +19,13 @@ use crate::bind::{BACKLOG, Listener, bind_all};
 use crate::config::Config;
 use crate::security;
 
-/// The node's user and group may connect.
-const SOCKET_MODE: u32 = 0o660;
-
 /// Where clients connect. Dropping it removes the file of the Unix socket.
 pub(crate) struct ClientPorts {
-    /// The plaintext port, or the TLS port if there is none.
+    /// The plaintext port, or the TLS port if there is none. With only a Unix socket, the port is 0.
     pub(crate) address: SocketAddr,
     pub(crate) tls_address: Option<SocketAddr>,
-    /// Whether other machines can connect, and are refused while there is no password.
-    pub(crate) is_protected: bool,
+    /// Whether other machines can connect.
+    pub(crate) is_exposed: bool,
     sentinel_port: Option<u16>,
     /// Without TLS and with it; at most one is set.
     cluster_port: [Option<u16>; 2],
@@ -41,7 +39,7 @@ impl ClientPorts {
         certificates: Option<&Certificates>,
     ) -> anyhow::Result<(ClientPorts, Vec<Port>)> {
         let (redis, strict) = (&mut config.redis, config.node.strict_ports);
-        let (mut ports, mut is_protected) = (Vec::new(), false);
+        let (mut ports, mut is_exposed) = (Vec::new(), false);
         let mut listen = |kind, port: Option<&mut u16>, is_tls: bool| {
             let Some(port) = port else {
                 return anyhow::Ok(None);
@@ -49,7 +47,7 @@ impl ClientPorts {
             let (listeners, address) = bind_all(kind, &redis.bind_host, port, strict)?;
             let certificates = is_tls.then(|| security::needed(certificates));
             for listener in listeners {
-                is_protected |= Config::protected_mode(listener.local_addr()?);
+                is_exposed |= Config::protected_mode(listener.local_addr()?);
                 ports.push(Port::tcp(listener, certificates.clone()));
             }
             Ok(Some(address))
@@ -63,7 +61,7 @@ impl ClientPorts {
         let mut cluster_port = [None; 2];
         cluster_port[usize::from(cluster_tls)] = cluster.map(|address| address.port());
         if let Some(path) = &redis.unix_socket {
-            let listener = bind_unix(path)
+            let listener = bind_unix(path, redis.unix_socket_mode)
                 .with_context(|| format!("cannot bind redis.unix_socket {}", path.display()))?;
             info!(listener = "unix", address = %path.display(), "bound");
             ports.push(Port::unix(listener));
@@ -71,9 +69,9 @@ impl ClientPorts {
         let bound = ClientPorts {
             address: plain_address
                 .or(tls_address)
-                .context("redis.plaintext = false needs redis.tls_port")?,
+                .unwrap_or((Ipv4Addr::LOCALHOST, 0).into()),
             tls_address,
-            is_protected,
+            is_exposed,
             sentinel_port: sentinel.map(|address| address.port()),
             cluster_port,
             unix_socket: redis.unix_socket.clone(),
@@ -105,8 +103,17 @@ impl ClientPorts {
         }
     }
 
+    fn only_socket(&self) -> Option<&Path> {
+        self.unix_socket
+            .as_deref()
+            .filter(|_| self.address.port() == 0)
+    }
+
     /// The command that connects to this node.
     pub(crate) fn redis_cli(&self) -> String {
+        if let Some(path) = self.only_socket() {
+            return format!("redis-cli -s {}", shell_word(&path.to_string_lossy()));
+        }
         let ip = self.address.ip();
         let host = match ip == Ipv4Addr::LOCALHOST || ip.is_unspecified() {
             true => String::new(),
@@ -132,7 +139,7 @@ impl Drop for ClientPorts {
 }
 
 /// Replaces the socket that a crashed node left behind, and nothing else.
-fn bind_unix(path: &Path) -> anyhow::Result<UnixListener> {
+fn bind_unix(path: &Path, mode: u32) -> anyhow::Result<UnixListener> {
     let address = SockAddr::unix(path).context("the path is too long; keep it under 100 bytes")?;
     if let Ok(existing) = fs::symlink_metadata(path) {
         ensure!(
@@ -148,7 +155,7 @@ fn bind_unix(path: &Path) -> anyhow::Result<UnixListener> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&address)?;
     // Nobody can connect before `listen`.
-    fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
+    fs::set_permissions(path, Permissions::from_mode(mode))?;
     socket.listen(BACKLOG)?;
     socket.set_nonblocking(true)?;
     Ok(socket.into())

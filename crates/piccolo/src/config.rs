@@ -65,6 +65,8 @@ pub(crate) struct Node {
     pub(crate) data_dir: PathBuf,
     /// Fail on a port that is in use, instead of trying the next one.
     pub(crate) strict_ports: bool,
+    /// Holds the process id while the node runs.
+    pub(crate) pid_file: Option<PathBuf>,
 }
 
 /// How nodes find each other.
@@ -141,9 +143,11 @@ pub(crate) struct Redis {
     pub(crate) bind_port: u16,
     #[serde(deserialize_with = "values::optional_port")]
     pub(crate) tls_port: Option<u16>,
-    /// Whether `bind_port` is served. If not, `tls_port` is set.
+    /// Whether `bind_port` is served. If not, `tls_port` or `unix_socket` is set.
     pub(crate) plaintext: bool,
     pub(crate) unix_socket: Option<PathBuf>,
+    #[serde(deserialize_with = "values::file_mode")]
+    pub(crate) unix_socket_mode: u32,
     /// See [`Config::advertise_redis`].
     pub(crate) advertise: Option<Endpoint>,
     pub(crate) sentinel_name: String,
@@ -160,6 +164,8 @@ pub(crate) struct Redis {
     password_file: Option<PathBuf>,
     /// Whether this start gives the cluster's default user `password` and all rights.
     pub(crate) reset_password: bool,
+    /// Whether clients on other machines are refused while there is no password.
+    pub(crate) protected_mode: bool,
     /// Whether replies are sent in batches where the system allows it.
     pub(crate) io_uring: bool,
     /// How many bytes a connection may have sent that are not yet executed.
@@ -260,11 +266,13 @@ pub(crate) struct Backup {
 }
 
 /// What is logged and how it looks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Log {
     pub(crate) level: LogLevel,
     pub(crate) format: LogFormat,
+    /// Replaces standard error.
+    pub(crate) file: Option<PathBuf>,
 }
 
 /// The least important events that are still logged.
@@ -302,6 +310,7 @@ impl Default for Node {
             zone: None,
             data_dir: PathBuf::from("piccolo-data"),
             strict_ports: false,
+            pid_file: None,
         }
     }
 }
@@ -342,6 +351,7 @@ impl Default for Redis {
             tls_port: None,
             plaintext: true,
             unix_socket: None,
+            unix_socket_mode: 0o660,
             advertise: None,
             sentinel_name: "mymaster".to_owned(),
             sentinel_port: None,
@@ -351,6 +361,7 @@ impl Default for Redis {
             password: None,
             password_file: None,
             reset_password: false,
+            protected_mode: true,
             io_uring: true,
             query_buffer_limit: ByteSize::from_bytes(GIB),
             output_buffer_limit: ByteSize::from_bytes(GIB),

@@ -1,7 +1,10 @@
-//! The log: `tracing` events to standard error, as text or as one JSON object a line.
+//! The log: `tracing` events to standard error or a file, as text or as one JSON object a line.
 
-use std::io::{self, IsTerminal};
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::path::Path;
 
+use anyhow::anyhow;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 
@@ -17,28 +20,48 @@ pub(crate) struct FilterError {
     source: ParseError,
 }
 
-/// Sends events to standard error from now on. To be called once, before the first event.
+/// Logs events from now on. To be called once, before the first event.
 ///
 /// # Errors
-/// [`FilterError`] if `RUST_LOG` is set to something that is no filter.
-pub(crate) fn start(log: Log) -> Result<(), FilterError> {
+/// [`FilterError`] if `RUST_LOG` is set to something that is no filter, or the file cannot be opened.
+pub(crate) fn start(log: &Log) -> anyhow::Result<()> {
     let filter = filter(log, std::env::var("RUST_LOG").ok())?;
+    if let Some(path) = &log.file {
+        append_to(path).map_err(|error| {
+            anyhow!(
+                "cannot open the log file {}: {error}; change log.file or logfile",
+                path.display()
+            )
+        })?;
+    }
+    let file = log.file.clone();
+    // As in Redis, the file is opened for each line, so that rotating it needs no signal.
+    let writer = move || -> Box<dyn Write> {
+        match file.as_deref().map(append_to) {
+            Some(Ok(file)) => Box::new(file),
+            _ => Box::new(io::stderr()),
+        }
+    };
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(io::stderr)
+        .with_writer(writer)
         // A closed standard error must not end a node that could go on.
         .log_internal_errors(false);
     match log.format {
         LogFormat::Text => {
             let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-            subscriber.with_ansi(colours).init();
+            subscriber.with_ansi(colours && log.file.is_none()).init();
         }
         LogFormat::Json => subscriber.json().flatten_event(true).init(),
     }
     Ok(())
 }
 
-fn filter(log: Log, variable: Option<String>) -> Result<EnvFilter, FilterError> {
+fn append_to(path: &Path) -> io::Result<File> {
+    File::options().create(true).append(true).open(path)
+}
+
+fn filter(log: &Log, variable: Option<String>) -> Result<EnvFilter, FilterError> {
     match variable.filter(|value| !value.trim().is_empty()) {
         Some(value) => EnvFilter::builder()
             .parse(&value)
@@ -55,9 +78,9 @@ mod tests {
     fn shown(level: LogLevel, variable: Option<&str>) -> Result<String, String> {
         let log = Log {
             level,
-            format: LogFormat::Text,
+            ..Log::default()
         };
-        filter(log, variable.map(str::to_owned))
+        filter(&log, variable.map(str::to_owned))
             .map(|filter| filter.to_string())
             .map_err(|error| error.to_string())
     }

@@ -14,6 +14,7 @@ mod loading;
 mod logging;
 mod manual;
 mod node;
+mod pid_file;
 mod security;
 mod signals;
 mod systemd;
@@ -152,7 +153,7 @@ fn start(arguments: &StartArguments) -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    if let Err(error) = logging::start(loaded.config.log) {
+    if let Err(error) = logging::start(&loaded.config.log) {
         return refuse(error);
     }
     let config_file = loaded
@@ -170,6 +171,7 @@ fn start(arguments: &StartArguments) -> ExitCode {
     for warning in &loaded.warnings {
         warn!("{warning}");
     }
+    let has_log_file = loaded.config.log.file.is_some();
     let ended = signals::listen()
         .map_err(anyhow::Error::from)
         .and_then(|stop| {
@@ -186,6 +188,9 @@ fn start(arguments: &StartArguments) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             error!("{}", in_full(&error));
+            if has_log_file {
+                eprintln!("error: {}", in_full(&error));
+            }
             let is_refused = matches!(error.downcast_ref(), Some(SteeringError::Refused(_)));
             ExitCode::from(if is_refused { REFUSED } else { FAILED })
         }

@@ -40,6 +40,7 @@ use crate::folder::{self, Folder};
 use crate::http;
 use crate::links;
 use crate::loading::Admission;
+use crate::pid_file::PidFile;
 use crate::security::{self, Warnings};
 use crate::signals::Stop;
 use crate::systemd::{self, State};
@@ -124,17 +125,21 @@ pub(crate) fn run(
     let (client_ports, ports) = ClientPorts::bind(&mut config, certificates)?;
     let redis_address = client_ports.address;
     let (http_listeners, http_address) = http::bind(&mut config)?.unzip();
+    let _pid_file = config.node.pid_file.as_deref().and_then(PidFile::create);
     let (failed, failure) = watch::channel(None);
     let store = Store::new(store_config(&config, identity.node, threads));
     if let Some((objects, url)) = archive.zip(config.backup.url.clone()) {
         store.set_archive(objects, url, config.backup.retention_hours);
     }
     let advertised = config.advertise(peer_address);
-    if client_ports.is_protected && config.redis.password.is_none() {
-        warn!(
-            address = %redis_address,
-            "protected mode: redis.password is not set, so only local clients are accepted"
-        );
+    if client_ports.is_exposed && config.redis.password.is_none() {
+        let effect = match config.redis.protected_mode {
+            true => "protected mode: redis.password is not set, so only local clients are accepted",
+            false => {
+                "protected mode is off and redis.password is not set, so anyone who can reach the port has full access"
+            }
+        };
+        warn!(address = %redis_address, "{effect}");
     }
     let facts = NodeFacts {
         version: env!("CARGO_PKG_VERSION"),
@@ -148,6 +153,7 @@ pub(crate) fn run(
         unix_socket: client_ports.unix_socket.clone(),
         http_address,
         config_file,
+        log_file: (config.log.file.as_ref()).map_or(String::new(), |it| it.display().to_string()),
         started,
     };
     let linked = Arc::default();
@@ -158,7 +164,7 @@ pub(crate) fn run(
         Arc::clone(&store),
     );
     let links = links::to(&linked, warnings, stop.clone());
-    let server = new_server(&config, facts, &store, client_ports.is_protected, links);
+    let server = new_server(&config, facts, &store, client_ports.is_exposed, links);
     let (end_cores, end) = watch::channel(false);
     let (admission, opened) = Admission::new(server.clone(), Arc::clone(&store));
     let history = web::History::start(server.clone()).context("cannot start sampling the load")?;
@@ -423,14 +429,14 @@ fn new_server(
     config: &Config,
     facts: NodeFacts,
     store: &Arc<Store>,
-    protected: bool,
+    is_exposed: bool,
     links: Links,
 ) -> Server {
     let password = config.redis.password.as_ref().map(|it| it.reveal());
     let settings = server::Config {
         max_clients: config.redis.max_clients as usize,
         password: password.map(str::to_owned),
-        protected,
+        protected: is_exposed && config.redis.protected_mode,
         io_uring: config.redis.io_uring,
         query_limit_bytes: at_most_of_memory(
             config.redis.query_buffer_limit.bytes(),

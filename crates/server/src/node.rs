@@ -35,6 +35,8 @@ pub struct NodeFacts {
     pub http_address: Option<SocketAddr>,
     /// The configuration file, if there is one.
     pub config_file: String,
+    /// The path of the log file; empty for standard error.
+    pub log_file: String,
     /// When the node started.
     pub started: Timestamp,
 }

@@ -199,7 +199,9 @@ fn addresses(config: &Config, found: &mut Found) {
 
 fn tls(config: &Config, found: &mut Found) {
     let Config { tls, redis, .. } = config;
-    if !redis.plaintext && redis.tls_port.is_none() {
+    let is_socket_enough =
+        redis.unix_socket.is_some() && redis.sentinel_port.or(redis.cluster_port).is_none();
+    if !redis.plaintext && redis.tls_port.is_none() && !is_socket_enough {
         found.add(
             &["redis.plaintext"],
             "false leaves no port for clients; set redis.tls_port",

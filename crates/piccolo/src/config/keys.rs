@@ -9,6 +9,7 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("node.zone", Kind::Text),
     ("node.data_dir", Kind::Path),
     ("node.strict_ports", Kind::Bool),
+    ("node.pid_file", Kind::Path),
     ("discovery.hosts", Kind::Peers),
     ("discovery.bind_host", Kind::BindHost),
     ("discovery.bind_port", Kind::Integer),
@@ -23,6 +24,7 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("redis.tls_port", Kind::Integer),
     ("redis.plaintext", Kind::Bool),
     ("redis.unix_socket", Kind::Path),
+    ("redis.unix_socket_mode", Kind::Text),
     ("redis.advertise", Kind::Text),
     ("redis.sentinel_name", Kind::Text),
     ("redis.sentinel_port", Kind::Integer),
@@ -32,6 +34,7 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("redis.password", Kind::Secret),
     ("redis.password_file", Kind::Path),
     ("redis.reset_password", Kind::Bool),
+    ("redis.protected_mode", Kind::Bool),
     ("redis.io_uring", Kind::Bool),
     ("redis.query_buffer_limit", Kind::Text),
     ("redis.output_buffer_limit", Kind::Text),
@@ -70,6 +73,7 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("backup.key_file", Kind::Path),
     ("log.level", Kind::Word),
     ("log.format", Kind::Word),
+    ("log.file", Kind::Path),
 ];
 
 /// Directives of redis.conf and other common names, with the keys that replace them.
@@ -78,7 +82,7 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("bind", "redis.bind_host"),
     ("host", "redis.bind_host"),
     ("requirepass", "redis.password"),
-    ("protected_mode", "redis.password"),
+    ("protected_mode", "redis.protected_mode"),
     ("dir", "node.data_dir"),
     ("availability_zone", "node.zone"),
     ("rack", "node.zone"),

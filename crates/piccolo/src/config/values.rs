@@ -155,6 +155,16 @@ pub(crate) fn optional_port<'de, D: Deserializer<'de>>(
     port(deserializer).map(Some)
 }
 
+/// Reads permissions in octal; for `#[serde(deserialize_with)]`.
+pub(crate) fn file_mode<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    const EXPECTED: &str = "octal permissions as a string, such as \"660\"";
+    let parse = |text: &str| match u32::from_str_radix(text, 8) {
+        Ok(mode @ 1..=0o777) => Ok(mode),
+        _ => Err(refusal(text, "not from 1 to 777", EXPECTED)),
+    };
+    deserializer.deserialize_str(Text(EXPECTED, parse))
+}
+
 /// Reads a count of things; for `#[serde(deserialize_with)]`.
 pub(crate) fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
     deserializer.deserialize_any(Integer("a non-negative integer", PhantomData))

@@ -14,7 +14,8 @@ use crate::session::Session;
 use crate::shared::CoreServer;
 
 const DENIED: &[u8] = b"-DENIED Piccolo is in protected mode: it listens on a non-loopback address without a password, so it accepts \
-    only local clients. Set redis.password, or set redis.bind_host to 127.0.0.1.\r\n";
+    only local clients. Set redis.password (--requirepass), or set redis.bind_host to 127.0.0.1. On a trusted network, you can \
+    turn redis.protected_mode off (--protected-mode no).\r\n";
 
 /// The ways to the cores of a node.
 pub(crate) type Cores = Vec<UnboundedSender<Arrival>>;

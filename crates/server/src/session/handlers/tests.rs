@@ -89,6 +89,7 @@ impl Node {
             sentinel: crate::SentinelFacts::default(),
             unix_socket: None,
             http_address: Some(address(8379)),
+            log_file: String::new(),
             config_file: String::new(),
             started: Timestamp::ZERO,
         };

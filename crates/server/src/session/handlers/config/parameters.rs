@@ -85,8 +85,8 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     },
     Parameter {
         name: "logfile",
-        get: |_| String::new(),
-        set: Set::Never("the log is written to standard error"),
+        get: |shared| shared.facts.log_file.clone(),
+        set: Set::AtStart("log.file"),
     },
     Parameter {
         name: "masterauth",
@@ -116,7 +116,7 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
             }
         },
         set: Set::Never(
-            "it is determined by redis.bind_host and redis.password in the configuration",
+            "it is determined by redis.bind_host and redis.protected_mode in the configuration",
         ),
     },
     Parameter {
