@@ -56,6 +56,10 @@ impl Tools {
                 Err(error) => println!("{name} {version}: not available: {error:#}"),
             }
         }
+        match redis::stock_configuration(&folder) {
+            Ok(path) => others.push(("PICCOLO_DEBIAN_CONF", path)),
+            Err(error) => println!("Debian's redis.conf: not available: {error:#}"),
+        }
         match node::bring(workspace, &folder) {
             Ok(modules) => others.push(("PICCOLO_NODE_MODULES", modules)),
             Err(error) => println!("packages of Node.js: not to be had: {error:#}"),

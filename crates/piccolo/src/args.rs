@@ -1,9 +1,10 @@
 //! The command line.
 
+use std::ffi::OsString;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use cli::admin::{
     EventsArgs, FamilyArgs, NodeArgs, NodeToAsk, RecoverArgs, ReplicasArgs, ShardArgs, StatusArgs,
 };
@@ -11,6 +12,8 @@ use cli::backup::BackupArgs;
 use cli::bench::BenchArgs;
 use cli::export::ExportArgs;
 use cli::import::{ImportArgs, RestoreArgs};
+
+use crate::config::RedisArguments;
 
 /// More threads than this were asked for by mistake.
 const THREADS_MAX: usize = 1024;
@@ -20,6 +23,7 @@ const THREADS_MAX: usize = 1024;
 #[command(
     name = "piccolo",
     version,
+    override_usage = "piccolo [OPTIONS] [REDIS_CONF] [--DIRECTIVE VALUE...]...\n       piccolo <COMMAND>",
     args_conflicts_with_subcommands = true,
     long_about = LONG_ABOUT,
     after_long_help = AFTER_HELP,
@@ -96,6 +100,18 @@ pub(crate) struct StartArguments {
     pub(crate) threads: Option<NonZeroUsize>,
 }
 
+/// Removes the arguments of `redis-server` from a command line, and leaves those of [`Arguments`].
+pub(crate) fn take_redis(words: &mut Vec<OsString>) -> Result<Option<RedisArguments>, String> {
+    let command = Arguments::command();
+    RedisArguments::take(words, |name| {
+        let own = command
+            .get_arguments()
+            .find(|it| it.get_long() == Some(name));
+        own.map(|it| usize::from(it.get_action().takes_values()))
+            .or(["help", "version"].contains(&name).then_some(0))
+    })
+}
+
 fn threads(text: &str) -> Result<NonZeroUsize, String> {
     text.parse()
         .ok()
@@ -109,7 +125,10 @@ A distributed key-value store that speaks the Redis protocol.
 With no options, a node bootstraps a single-node cluster, listens for clients on 127.0.0.1:6379,
 for HTTP on 127.0.0.1:8379 and for peers on 127.0.0.1:19919, and stores its data in piccolo-data.
 If a port is in use, the node takes the next free one, so running the same command in several
-terminals starts several nodes. Each node logs its ports.";
+terminals starts several nodes. Each node logs its ports.
+
+A redis.conf and the options of redis-server, such as --port, --bind, --dir and --requirepass,
+work too. A node that is started with them stands alone, unless a discovery key is set.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -117,6 +136,7 @@ Examples:
   piccolo --config /etc/piccolo.toml           start a node with a configuration file
   piccolo --config /etc/piccolo.toml --check   validate the configuration
   piccolo --set redis.bind_port=7000 --set storage.fsync=everysec
+  piccolo redis.conf --port 7000 --dir data    start a standalone node like redis-server
   redis-cli -p 6379                            connect to the node
   piccolo status                               show the cluster of the node on 127.0.0.1:6379
   piccolo node remove NAME --address HOST:6379 remove a node; HOST is any member
@@ -156,8 +176,6 @@ Exit codes:
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     fn start(line: &str) -> Result<StartArguments, clap::Error> {

@@ -128,7 +128,7 @@ pub(crate) fn bind(
 }
 
 /// As [`bind`], with one socket for each of `hosts`. The first one that is bound chooses the port, and its address is
-/// returned.
+/// returned. With `exclusive`, as in Redis, the port must not be in use even at an optional address.
 ///
 /// # Errors
 /// A host that is not optional cannot be bound, or none can.
@@ -137,6 +137,7 @@ pub(crate) fn bind_all(
     hosts: &BindHosts,
     port: &mut u16,
     strict: bool,
+    exclusive: bool,
 ) -> Result<(Vec<TcpListener>, SocketAddr), BindError> {
     let name = listener.name();
     info!(listener = name, host = %hosts.first(), port = *port, "binding");
@@ -161,7 +162,7 @@ pub(crate) fn bind_all(
                 debug!(listener = name, host = %it.host, "skipping an optional address");
                 unavailable = Some(error);
             }
-            Err(error) if it.is_optional && first.is_some() => {
+            Err(error) if it.is_optional && first.is_some() && !exclusive => {
                 warn!(
                     listener = name,
                     "continuing without an optional address: {error}"

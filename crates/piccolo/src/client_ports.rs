@@ -38,13 +38,16 @@ impl ClientPorts {
         config: &mut Config,
         certificates: Option<&Certificates>,
     ) -> anyhow::Result<(ClientPorts, Vec<Port>)> {
-        let (redis, strict) = (&mut config.redis, config.node.strict_ports);
+        // Whoever starts a `redis-server` connects to the port that they gave.
+        let exclusive = config.redis_start.is_some();
+        let strict = config.node.strict_ports || exclusive;
+        let redis = &mut config.redis;
         let (mut ports, mut is_exposed) = (Vec::new(), false);
         let mut listen = |kind, port: Option<&mut u16>, is_tls: bool| {
             let Some(port) = port else {
                 return anyhow::Ok(None);
             };
-            let (listeners, address) = bind_all(kind, &redis.bind_host, port, strict)?;
+            let (listeners, address) = bind_all(kind, &redis.bind_host, port, strict, exclusive)?;
             let certificates = is_tls.then(|| security::needed(certificates));
             for listener in listeners {
                 is_exposed |= Config::protected_mode(listener.local_addr()?);
@@ -107,6 +110,25 @@ impl ClientPorts {
         self.unix_socket
             .as_deref()
             .filter(|_| self.address.port() == 0)
+    }
+
+    /// The `--address` with which subcommands on this machine reach the node.
+    pub(crate) fn cli_address(&self) -> String {
+        let mut address = self.address;
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        match self.only_socket() {
+            Some(path) => format!(
+                "unix://{}",
+                std::path::absolute(path)
+                    .as_deref()
+                    .unwrap_or(path)
+                    .display()
+            ),
+            None if self.tls_address == Some(self.address) => format!("rediss://{address}"),
+            None => address.to_string(),
+        }
     }
 
     /// The command that connects to this node.

@@ -1,16 +1,18 @@
 //! The configuration of a node.
 //!
-//! Values come from a TOML file, the environment and `--set`, in rising precedence. An unknown key,
+//! Values come from a TOML file, the environment, the directives of `redis-server` and `--set`, in rising
+//! precedence. An unknown key,
 //! an invalid value or a contradiction rejects the whole configuration. `docs/configuration.md`
 //! describes the keys; their defaults are the `Default` implementations here.
 //!
-//! 1. [`document`], [`environment`] and [`entry`] turn each source into checked entries that know
+//! 1. [`document`], [`environment`], [`directives`] and [`entry`] turn each source into checked entries that know
 //!    their place. [`keys`] lists the names, [`spelling`] the alternative ways to write a value.
 //! 2. [`source`] merges the entries into a [`Config`], whose types are in [`values`].
 //! 3. [`contradictions`] checks ranges and relations between keys.
 
 mod bind_hosts;
 mod contradictions;
+mod directives;
 mod document;
 mod entry;
 mod environment;
@@ -30,6 +32,7 @@ use peer::HostAddr;
 use serde::Deserialize;
 
 pub(crate) use bind_hosts::BindHosts;
+pub(crate) use directives::{RedisArguments, RedisStart};
 pub(crate) use source::load;
 pub(crate) use values::{ByteSize, Endpoint, Host, Secret};
 use values::{GIB, KIB, MIB};
@@ -51,6 +54,9 @@ pub(crate) struct Config {
     /// Initial values of cluster settings, in their stored form.
     #[serde(skip)]
     pub(crate) settings: BTreeMap<&'static str, String>,
+    /// Set if the node was started like `redis-server`.
+    #[serde(skip)]
+    pub(crate) redis_start: Option<RedisStart>,
 }
 
 /// Who this node is to people, and where its files are.
@@ -446,12 +452,23 @@ impl LogLevel {
 }
 
 impl Config {
+    /// How the node was started, if it stands alone.
+    pub(crate) fn standalone(&self) -> Option<&RedisStart> {
+        self.redis_start.as_ref().filter(|it| it.is_standalone)
+    }
+
+    /// Makes the node that listens at `peer` the only host, with a secret that no other node knows.
+    pub(crate) fn isolate(&mut self, peer: SocketAddr, secret: String) {
+        self.discovery.hosts = vec![peer.into()];
+        self.discovery.secret = Some(Secret::new(secret));
+    }
+
     /// The name of the node whose peer listener is bound to `peer`: what is configured, else the
     /// host's name and the port.
     pub(crate) fn node_name(&self, peer: SocketAddr) -> String {
         match &self.node.name {
             Some(name) => name.clone(),
-            None => format!("{}-{}", host_name(), peer.port()),
+            None => format!("{}-{}", host_name(), self.stable_port(peer)),
         }
     }
 
@@ -490,7 +507,17 @@ impl Config {
 
     /// The folder of the node whose peer listener is bound to `peer`.
     pub(crate) fn node_dir(&self, peer: SocketAddr) -> PathBuf {
-        self.node.data_dir.join(format!("node-{}", peer.port()))
+        let name = match self.standalone().and_then(|it| it.instance.as_ref()) {
+            Some(instance) => format!("standalone-{instance}"),
+            None => format!("node-{}", self.stable_port(peer)),
+        };
+        self.node.data_dir.join(name)
+    }
+
+    /// A standalone node has another peer port at each start. It is named after the default one, so that it keeps its
+    /// name and its data when it becomes a member of a cluster.
+    fn stable_port(&self, peer: SocketAddr) -> u16 {
+        self.standalone().map_or(peer.port(), |_| PEER_PORT)
     }
 }
 

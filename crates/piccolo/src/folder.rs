@@ -68,10 +68,25 @@ pub(crate) fn open(config: &Config, wanted: u16, address: SocketAddr) -> anyhow:
     if matches!(DataDir::holder(&path), Holder::Stopping { .. }) {
         return Ok(Folder::Held(path));
     }
+    let standalone = config.standalone();
+    if standalone.is_some() && is_stopping(&path) {
+        return Ok(Folder::Held(path));
+    }
     if !path.exists() {
-        check_for_unused_data(&config.node.data_dir, &path, wanted)?;
+        let is_new_expected = standalone.map_or(wanted == 0, |it| it.instance.is_some());
+        check_for_unused_data(&config.node.data_dir, &path, is_new_expected)?;
+        report_standalone_data(&config.node.data_dir);
     }
     let folder = DataDir::open(&path)?;
+    if standalone.is_some()
+        && let Some(members @ 2..) = stored_map(&folder).map(|map| map.nodes.len())
+    {
+        bail!(
+            "{} belongs to a cluster of {members} nodes, but with options of redis-server a node stands alone: set \
+             discovery.hosts to rejoin the cluster, or choose another --dir",
+            path.display()
+        );
+    }
     let identity = start_identity(&folder)?;
     Ok(Folder::Opened(folder, identity))
 }
@@ -79,8 +94,8 @@ pub(crate) fn open(config: &Config, wanted: u16, address: SocketAddr) -> anyhow:
 /// Keeps a node from starting empty in the new directory `own` beside data that is probably its own.
 ///
 /// The data is never adopted: it may belong to another node that is merely down. Where a running node shows that
-/// `data_dir` is shared, and with port 0, a new directory is expected, and unused data only causes a warning.
-fn check_for_unused_data(data_dir: &Path, own: &Path, wanted: u16) -> anyhow::Result<()> {
+/// `data_dir` is shared, and where a new directory is expected, as with port 0, unused data only causes a warning.
+fn check_for_unused_data(data_dir: &Path, own: &Path, is_new_expected: bool) -> anyhow::Result<()> {
     // A node has a log from the moment it belongs to a cluster.
     let has_data = |path: &Path| path.join("identity").exists() && path.join("log").exists();
     if has_data(data_dir) {
@@ -109,7 +124,7 @@ fn check_for_unused_data(data_dir: &Path, own: &Path, wanted: u16) -> anyhow::Re
     };
     let runs = |path: &Path| DataDir::holder(path) == Holder::Running && !is_stopping(path);
     for _ in 0..STARTS.as_millis() / LOOK_EVERY.as_millis() {
-        if wanted == 0 || others.iter().any(|(_, path)| runs(path)) {
+        if is_new_expected || others.iter().any(|(_, path)| runs(path)) {
             for (_, path) in &others {
                 if DataDir::holder(path) == Holder::Nobody {
                     warn!(unused = %path.display(), "starting as a new node; the data directory also holds data that no running node uses");
@@ -132,6 +147,27 @@ fn check_for_unused_data(data_dir: &Path, own: &Path, wanted: u16) -> anyhow::Re
         first = first.display(),
         own = own.display()
     )
+}
+
+/// Warns of the directories of stopped standalone nodes, one of which may be this node's under its former name.
+fn report_standalone_data(data_dir: &Path) {
+    let entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
+    let mut unused = entries
+        .filter(|entry| {
+            entry
+                .file_name()
+                .as_encoded_bytes()
+                .starts_with(b"standalone-")
+        })
+        .map(|entry| entry.path())
+        .filter(|path| DataDir::holder(path) == Holder::Nobody);
+    if let Some(path) = unused.next() {
+        warn!(
+            unused = %path.display(),
+            others = unused.count(),
+            "starting as a new node; the data directory also holds the data of another port or dbfilename, which `piccolo import` can read"
+        );
+    }
 }
 
 /// Whether the process that has a folder stops. One that was told to a moment ago may not have noted it yet.

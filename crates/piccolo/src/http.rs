@@ -16,11 +16,21 @@ const CONNECTIONS_MIN: u32 = 32;
 pub(crate) fn bind(
     config: &mut Config,
 ) -> Result<Option<(Vec<TcpListener>, SocketAddr)>, BindError> {
-    let (http, strict) = (&mut config.http, config.node.strict_ports);
+    let takes_any = config
+        .standalone()
+        .is_some_and(|it| it.has_default_http_port);
+    let (http, strict) = (&mut config.http, config.node.strict_ports || takes_any);
     if !http.enabled {
         return Ok(None);
     }
-    bind::bind_all(Listener::Http, &http.bind_host, &mut http.bind_port, strict).map(Some)
+    let bind = |port: &mut u16| {
+        bind::bind_all(Listener::Http, &http.bind_host, port, strict, takes_any).map(Some)
+    };
+    match bind(&mut http.bind_port) {
+        // The next port may be meant for another fixture.
+        Err(BindError::InUse { .. }) if takes_any => bind(&mut 0),
+        result => result,
+    }
 }
 
 /// HTTP gets the open files that Redis clients do not need, and accepts the names that the configuration gives this node.

@@ -15,6 +15,7 @@ mod logging;
 mod manual;
 mod node;
 mod pid_file;
+mod redis_files;
 mod security;
 mod signals;
 mod systemd;
@@ -26,7 +27,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use base::ShardId;
+use base::{Format, ShardId};
 use clap::Parser;
 use cli::admin::{self, Ended};
 use cli::import::Origin;
@@ -34,6 +35,7 @@ use runtime::{Choice, SteeringError, StoppedCluster, StoppedError};
 use tracing::{error, info, warn};
 
 use crate::args::{Arguments, Command, StartArguments};
+use crate::config::RedisArguments;
 
 const FAILED: u8 = 1;
 const USAGE: u8 = 2;
@@ -44,11 +46,31 @@ const REFUSED: u8 = 4;
 fn main() -> ExitCode {
     allocator::configure();
     abort_on_panic();
-    let arguments = Arguments::parse();
+    let mut words = std::env::args_os().collect();
+    let redis = match args::take_redis(&mut words) {
+        Ok(redis) => redis,
+        Err(error) => return refuse(error),
+    };
+    let redis = redis.as_ref();
+    // Test fixtures check the version of the `redis-server` that they start.
+    if redis.is_some_and(|it| it.has_redis_name)
+        && matches!(&words[1..], [it] if it == "--version" || it == "-v")
+    {
+        let version = server::redis_version(Format::LATEST);
+        println!(
+            "Redis server v={version} piccolo={}",
+            env!("CARGO_PKG_VERSION")
+        );
+        return ExitCode::SUCCESS;
+    }
+    let arguments = Arguments::parse_from(words);
+    if redis.is_some() && !matches!(arguments.command, None | Some(Command::Start(_))) {
+        return refuse("a subcommand takes no redis.conf; see `piccolo --help`");
+    }
     let out = &mut io::stdout();
     match arguments.command {
-        None => start(&arguments.start),
-        Some(Command::Start(start_arguments)) => start(&start_arguments),
+        None => start(&arguments.start, redis),
+        Some(Command::Start(start_arguments)) => start(&start_arguments, redis),
         Some(Command::Status(arguments)) => ask(admin::status(&arguments, out)),
         Some(Command::Events(arguments)) => ask(admin::events(&arguments, out)),
         Some(Command::Health(node)) => ask(admin::health(&node)),
@@ -130,8 +152,8 @@ fn abort_on_panic() {
     }));
 }
 
-fn start(arguments: &StartArguments) -> ExitCode {
-    let loaded = match config::load(arguments.config.as_deref(), &arguments.set) {
+fn start(arguments: &StartArguments, redis: Option<&RedisArguments>) -> ExitCode {
+    let loaded = match config::load(arguments.config.as_deref(), redis, &arguments.set) {
         Ok(loaded) => loaded,
         Err(error) => return refuse(error),
     };
@@ -147,8 +169,12 @@ fn start(arguments: &StartArguments) -> ExitCode {
         for warning in &loaded.warnings {
             eprintln!("warning: {warning}");
         }
+        if let Some(note) = &loaded.note {
+            eprintln!("note: {note}");
+        }
         match &loaded.path {
             Some(path) => println!("{}: the configuration is valid", path.display()),
+            None if redis.is_some() => println!("the configuration is valid"),
             None => println!("the configuration is valid (no file, using the defaults)"),
         }
         return ExitCode::SUCCESS;
@@ -170,6 +196,9 @@ fn start(arguments: &StartArguments) -> ExitCode {
     );
     for warning in &loaded.warnings {
         warn!("{warning}");
+    }
+    if let Some(note) = &loaded.note {
+        warn!("{note}");
     }
     let has_log_file = loaded.config.log.file.is_some();
     let ended = signals::listen()

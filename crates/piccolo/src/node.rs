@@ -17,6 +17,7 @@
 //! To stop, it hands over what it leads, then ends the cores, the log and the peers.
 
 use std::fs;
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::pin::pin;
@@ -41,6 +42,7 @@ use crate::http;
 use crate::links;
 use crate::loading::Admission;
 use crate::pid_file::PidFile;
+use crate::redis_files;
 use crate::security::{self, Warnings};
 use crate::signals::Stop;
 use crate::systemd::{self, State};
@@ -100,6 +102,9 @@ pub(crate) fn run(
             }
         }
     };
+    if config.standalone().is_some() {
+        config.isolate(peer_address, format!("{:016x}{:016x}", draw(), draw()));
+    }
     // It stays locked for as long as the port is taken.
     let folder = Arc::new(folder);
     let node_name = config.node_name(peer_address);
@@ -115,17 +120,22 @@ pub(crate) fn run(
     let runtime = new_runtime()?;
     let (peer_config, local) =
         peer_settings(&config, certificates, &identity, &node_name, peer_address);
-    runtime.block_on(folder::refuse_copy(
-        &folder,
-        &peer_config,
-        &local,
-        (&peer_listener, peer_address),
-    ))?;
+    if config.standalone().is_none() {
+        runtime.block_on(folder::refuse_copy(
+            &folder,
+            &peer_config,
+            &local,
+            (&peer_listener, peer_address),
+        ))?;
+    }
 
     let (client_ports, ports) = ClientPorts::bind(&mut config, certificates)?;
     let redis_address = client_ports.address;
     let (http_listeners, http_address) = http::bind(&mut config)?.unzip();
     let _pid_file = config.node.pid_file.as_deref().and_then(PidFile::create);
+    if identity.cluster.is_none() {
+        redis_files::report(&config, folder.path(), &client_ports.cli_address());
+    }
     let (failed, failure) = watch::channel(None);
     let store = Store::new(store_config(&config, identity.node, threads));
     if let Some((objects, url)) = archive.zip(config.backup.url.clone()) {
@@ -203,7 +213,7 @@ pub(crate) fn run(
         let ticks = tokio::spawn(tick(Arc::clone(&store), config.cluster.heartbeat / 2));
         let steered = steering.run(peers.clone(), config.cluster.heartbeat);
         let outcome = tokio::select! {
-            outcome = live(&store, &server, &helm, &client_ports, &admission, stop) => outcome,
+            outcome = live(&config, &store, &server, &helm, &client_ports, &admission, stop) => outcome,
             reason = steered => Err(reason.into()),
             failure = failure_of(failure) => Err(anyhow!(
                 "cannot write the log, so no more writes can be acknowledged: {failure}"
@@ -240,6 +250,7 @@ async fn note_stopping(mut stop: Stop, folder: Arc<DataDir>) {
 /// Opens the door to clients once they can be served or told why not, says that the node is ready, and
 /// waits for the signal to stop. Then others take over what this node leads.
 async fn live(
+    config: &Config,
     store: &Store,
     server: &Server,
     helm: &Helm,
@@ -262,7 +273,8 @@ async fn live(
         anyhow::Ok(())
     };
     let mut ready = pin!(ready);
-    let (mut is_ready, mut has_waited) = (false, false);
+    // A standalone node waits for no other, and serves only once its directives are in force.
+    let (mut is_ready, mut has_waited) = (false, config.standalone().is_some());
     loop {
         tokio::select! {
             outcome = &mut ready, if !is_ready => {
@@ -271,6 +283,13 @@ async fn live(
                 admission.open();
                 tokio::spawn(systemd::notify_when_ready(server.clone()));
                 info!("ready to serve: {}", ports.redis_cli());
+                if config.redis_start.is_some() {
+                    // Test fixtures wait for Redis's line. Nobody may be reading.
+                    drop(writeln!(io::stdout(), "* Ready to accept connections"));
+                    if config.log.file.is_some() {
+                        info!("Ready to accept connections");
+                    }
+                }
             }
             () = &mut patience, if !has_waited => {
                 has_waited = true;
@@ -392,7 +411,7 @@ fn listens_first(config: &Config, peer: SocketAddr) -> Duration {
         .flatten()
         .flatten()
         .any(|entry| entry.path() != own && entry.path().is_dir());
-    if peer.ip().is_loopback() && !nodes_beside {
+    if config.standalone().is_some() || peer.ip().is_loopback() && !nodes_beside {
         Duration::ZERO
     } else {
         runtime::ControlConfig::LISTENING
@@ -454,6 +473,7 @@ fn new_server(
         initial_settings: server::InitialSettings::new(
             config.settings.clone(),
             password.filter(|_| config.redis.reset_password),
+            config.standalone().map(|it| it.settings.clone()),
         ),
     };
     Server::new(settings, facts, Arc::clone(store), links)

@@ -93,7 +93,7 @@ impl Warnings {
             )
         });
         let mut of_config = Vec::from_iter(open_peer_port);
-        of_config.extend(tls_gaps(config).map(str::to_owned));
+        of_config.extend(gaps(config).map(str::to_owned));
         for warning in &of_config {
             warn!("{warning}");
         }
@@ -137,11 +137,17 @@ impl Warnings {
     }
 }
 
-/// The ways around a requirement of TLS or of client certificates.
-fn tls_gaps(config: &Config) -> impl Iterator<Item = &'static str> {
+/// The ways around a requirement of TLS, of client certificates or of local clients.
+fn gaps(config: &Config) -> impl Iterator<Item = &'static str> {
     let is_http_open = config.http.enabled && !config.http.bind_host.first().is_loopback();
     let needs_certificates = config.tls.client_auth == TlsMode::Required;
     let gaps = [
+        (
+            config.redis_start.is_some()
+                && config.redis.bind_host.first().is_loopback()
+                && is_http_open,
+            "the HTTP port serves data to other machines, although `bind` allows only this one: set http.bind_host = \"127.0.0.1\"",
+        ),
         (
             needs_certificates && config.redis.plaintext,
             "redis.bind_port serves clients without a certificate, despite tls.client_auth: use redis.tls_port and set redis.plaintext = false",

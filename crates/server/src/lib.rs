@@ -38,6 +38,7 @@ mod settings;
 mod shared;
 mod stats;
 
+pub use commands::redis_version;
 pub use coordinator::sentinel::Endpoints;
 pub use node::{AdminAnswer, ClusterFacts, Links, NodeFacts, PeerFacts, SentinelFacts};
 pub use ports::open_files::allow_clients;

@@ -13,10 +13,12 @@ const MAY_NAME_FORMATS: &[&str] = &[
     "/format1.rs",
 ];
 
-/// The table of commands, the one of connection commands in scripts, and format 1's frozen lists.
+/// The table of commands, the one of connection commands in scripts, and format 1's frozen lists. The reader of a `redis.conf`
+/// compares directives, of which `save` and `slaveof` are spelt like commands.
 const MAY_COMPARE_COMMANDS: &[&str] = &[
     "crates/commands/src/table.rs",
     "crates/commands/src/scripts/running.rs",
+    "crates/piccolo/src/config/directives/reader.rs",
     "/format1.rs",
 ];
 

@@ -25,6 +25,17 @@ pub(super) fn bring(folder: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
     if let Some(programs) = usable(in_path) {
         return Ok(programs);
     }
+    let home = unpacked(folder)?;
+    usable(|name| Some(home.join("bin").join(name)).filter(|path| path.exists()))
+        .context("what was unpacked is no redis-server of version 7 that runs")
+}
+
+/// The `redis.conf` of the system's package, as it is shipped.
+pub(super) fn stock_configuration(folder: &Path) -> Result<PathBuf> {
+    Ok(unpacked(folder)?.join("root/etc/redis/redis.conf"))
+}
+
+fn unpacked(folder: &Path) -> Result<PathBuf> {
     let home = folder.join("redis");
     if !home.join("ready").exists() {
         if home.exists() {
@@ -32,8 +43,7 @@ pub(super) fn bring(folder: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
         }
         unpack(&home)?;
     }
-    usable(|name| Some(home.join("bin").join(name)).filter(|path| path.exists()))
-        .context("what was unpacked is no redis-server of version 7 that runs")
+    Ok(home)
 }
 
 /// The programs, if the server among them is of the version that is wanted.

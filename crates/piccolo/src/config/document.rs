@@ -141,7 +141,7 @@ fn other_format(text: &str) -> Option<String> {
     renames.dedup();
     if !renames.is_empty() {
         return Some(format!(
-            "this looks like a redis.conf, expected TOML (`key = value`), where {}",
+            "this looks like a redis.conf, expected TOML (`key = value`), where {}; to use it as it is, run `piccolo ./redis.conf`",
             renames.join(", ")
         ));
     }

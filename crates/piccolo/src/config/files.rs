@@ -7,15 +7,19 @@ use std::path::Path;
 
 use super::entry::{Entry, Finding};
 
+/// A larger configuration file was named by mistake.
+pub(super) const CONFIG_BYTES_MAX: u64 = 1 << 20;
 /// The limit for a file that holds a secret.
 const SECRET_BYTES_MAX: u64 = 16 << 10;
 
 /// Reads a small text file.
 pub(super) fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    read_from(File::open(path)?, bytes_max)
+}
+
+pub(super) fn read_from(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?
-        .take(bytes_max + 1)
-        .read_to_end(&mut bytes)?;
+    source.take(bytes_max + 1).read_to_end(&mut bytes)?;
     match bytes[..] {
         _ if bytes.len() as u64 > bytes_max => Err(io::Error::other(format!(
             "it is larger than {bytes_max} bytes"

@@ -227,7 +227,7 @@ mod tests {
     fn an_unknown_key_is_reported_with_the_known_ones() {
         assert_eq!(
             unknown("log.levle"),
-            "unknown key `log.levle`, did you mean `log.level`? expected one of level, format"
+            "unknown key `log.levle`, did you mean `log.level`? expected one of level, format, file"
         );
         assert!(unknown("loging").contains("node, discovery, redis, http, tls, storage"));
     }

@@ -1,4 +1,4 @@
-//! Merges the file, the environment and the `--set` options into one configuration.
+//! Merges the file, the environment, the directives of `redis-server` and the `--set` options into one configuration.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use super::directives::{RedisArguments, Translation};
 use super::document::Document;
 use super::entry::{Entry, Finding, Place};
 use super::environment::{self, CLIENT_PASSWORD, Variables};
@@ -15,8 +16,6 @@ use super::{Config, PEER_PORT, contradictions, files, settings};
 
 /// The file that is read if it exists and no other is named.
 const DEFAULT_PATH: &str = "config.toml";
-/// A larger file was named by mistake.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Why there is no configuration.
 #[derive(Debug, thiserror::Error)]
@@ -43,34 +42,53 @@ pub(crate) struct Loaded {
     pub(crate) path: Option<PathBuf>,
     /// Values that were accepted but are probably not what was meant.
     pub(crate) warnings: Vec<Finding>,
+    /// A line that lists the directives without effect.
+    pub(crate) note: Option<String>,
 }
 
 /// Reads the file `explicit`, else `config.toml` if it exists. The environment overrides the file,
-/// and the `KEY=VALUE` of `options` override both.
+/// `redis` overrides both, and the `KEY=VALUE` of `options` override all.
 ///
 /// # Errors
 /// All unknown keys and invalid values, even overridden ones; if there are none, all contradictions.
-pub(crate) fn load(explicit: Option<&Path>, options: &[String]) -> Result<Loaded, ConfigError> {
-    load_with(explicit, &std::env::vars_os().collect(), options)
+pub(crate) fn load(
+    explicit: Option<&Path>,
+    redis: Option<&RedisArguments>,
+    options: &[String],
+) -> Result<Loaded, ConfigError> {
+    load_with(explicit, &std::env::vars_os().collect(), redis, options)
 }
 
 fn load_with(
     explicit: Option<&Path>,
     variables: &Variables,
+    redis: Option<&RedisArguments>,
     options: &[String],
 ) -> Result<Loaded, ConfigError> {
-    let document = read_document(explicit)?;
+    // A fixture may run in a project whose `config.toml` is another program's.
+    let document = match redis.is_some_and(|it| it.has_redis_name || it.file.is_some()) {
+        true if explicit.is_none() => None,
+        _ => read_document(explicit)?,
+    };
     let mut warnings = Vec::new();
     let mut all = document
         .as_ref()
         .map_or(Ok(Vec::new()), Document::entries)?;
     all.extend(environment::entries(variables, &mut warnings));
-    all.extend(options.iter().map(|option| Entry::from_option(option)));
+    let options = Vec::from_iter(options.iter().map(|option| Entry::from_option(option)));
+    let own = || all.iter().chain(&options).flatten();
+    warnings.extend(own().filter_map(Entry::without_effect));
+    let mut translation =
+        redis.map(|it| Translation::of(it, &Vec::from_iter(own().map(|it| &*it.key))));
+    if let Some(translation) = &mut translation {
+        all.append(&mut translation.entries);
+        warnings.append(&mut translation.warnings);
+    }
+    all.extend(options);
     let mut entries = last_of_each_key(all)?;
 
     warnings.extend(entries.iter().filter_map(Entry::unexpanded));
     warnings.extend(entries.iter().filter_map(Entry::trailing_newline));
-    warnings.extend(entries.iter().filter_map(Entry::without_effect));
     for entry in entries.iter_mut().filter(|entry| entry.kind == Kind::Path) {
         warnings.extend(files::expand_home(entry)?);
     }
@@ -85,6 +103,13 @@ fn load_with(
     if config.discovery.bind_port != 0 {
         config = merge(&entries, config.discovery.bind_port);
     }
+    let has_directory = entries.iter().any(|entry| entry.key == "node.data_dir");
+    config.redis_start = translation
+        .as_ref()
+        .map(|it| it.start(&config, has_directory));
+    if config.standalone().is_some() {
+        config.discovery.bind_port = 0;
+    }
     check(&config, &entries)?;
     if variables.contains_key(OsStr::new(CLIENT_PASSWORD)) && config.redis.password.is_none() {
         warnings.push(Place::Variable(CLIENT_PASSWORD.to_owned()).finding(
@@ -94,14 +119,24 @@ fn load_with(
     }
     Ok(Loaded {
         config,
-        path: document.map(|document| document.path),
+        path: document
+            .map(|document| document.path)
+            .or_else(|| redis?.file.clone()),
         warnings,
+        note: translation
+            .filter(|it| !it.without_effect.is_empty())
+            .map(|it| {
+                format!(
+                    "these directives have no effect: {}",
+                    it.without_effect.join(", ")
+                )
+            }),
     })
 }
 
 fn read_document(explicit: Option<&Path>) -> Result<Option<Document>, ConfigError> {
     let path = explicit.unwrap_or(Path::new(DEFAULT_PATH)).to_owned();
-    match files::read(&path, FILE_BYTES_MAX) {
+    match files::read(&path, files::CONFIG_BYTES_MAX) {
         Ok(bytes) => Ok(Some(Document::new(&path, &bytes)?)),
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
             Err(ConfigError::Unreadable { path, source })

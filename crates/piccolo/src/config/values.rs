@@ -302,6 +302,10 @@ pub(crate) fn addresses<'de, D: Deserializer<'de>>(
 pub(crate) struct Secret(String);
 
 impl Secret {
+    pub(super) fn new(text: String) -> Secret {
+        Secret(text)
+    }
+
     pub(crate) fn reveal(&self) -> &str {
         &self.0
     }

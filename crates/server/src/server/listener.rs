@@ -169,7 +169,14 @@ fn start_tasks(server: &Rc<CoreServer>) {
     tokio::task::spawn_local(runtime::run_resizes(Rc::clone(&server.core)));
     tokio::task::spawn_local(runtime::recover_transactions(Rc::clone(&server.core)));
     spawn(server, async |shared, core| {
-        initial::initialize(&shared.config.initial_settings, core, &shared.links).await;
+        initial::initialize(
+            &shared.config.initial_settings,
+            core,
+            &shared.links,
+            &shared.settings,
+            &shared.users,
+        )
+        .await;
     });
 }
 

@@ -2,13 +2,18 @@
 //!
 //! A node stores a value only if the cluster has none for that setting. The change is conditional on
 //! the version of the settings, so a node with stale settings never undoes a `CONFIG SET`.
+//!
+//! The directives of a standalone node act as in Redis instead: they hold at every start, and a setting whose
+//! directive is removed returns to its default.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use commands::Reply;
-use coordinator::acl::{DEFAULT, setting_of};
+use commands::settings::check_db_count;
+use coordinator::acl::{DEFAULT, Users, setting_of};
 use coordinator::settings::{Changes, change, change_at};
+use keyspace::Settings;
 use runtime::Core;
 use tokio::sync::watch;
 use tracing::warn;
@@ -20,6 +25,9 @@ use crate::node::Links;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The setting that lists the directives of the last start. Its name has a space, so `CONFIG` does not know it.
+const DIRECTIVES: &str = "startup directives";
+const PASSWORD: &str = "requirepass";
 
 /// A cluster setting that can have an initial value: any but `requirepass`.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +70,14 @@ impl ClusterSetting {
     pub fn parse(self, value: &str) -> Result<String, String> {
         self.0.form.read(value.as_bytes())
     }
+
+    /// Checks a value in its stored form.
+    ///
+    /// # Errors
+    /// It promises a protection that shards with so many voters do not give.
+    pub fn check_protection(self, value: &str, voters: usize) -> Result<(), String> {
+        super::check_protection(self.0.name, value, voters)
+    }
 }
 
 /// The initial values of one node, and whether it has tried to store them.
@@ -70,15 +86,24 @@ pub struct InitialSettings {
     values: BTreeMap<&'static str, String>,
     /// The stored form of the password to which the default user is reset.
     password: Option<String>,
+    /// On a standalone node, the settings that directives give.
+    directives: Option<Vec<&'static str>>,
     is_pending: watch::Sender<bool>,
 }
 
 impl InitialSettings {
     /// Names and values are those that [`ClusterSetting`] returns. With a `password`, the default user gets that and all rights,
-    /// whatever the cluster has stored.
-    pub fn new(values: BTreeMap<&'static str, String>, password: Option<&str>) -> InitialSettings {
+    /// whatever the cluster has stored. A standalone node names the settings that `directives` give.
+    pub fn new(
+        values: BTreeMap<&'static str, String>,
+        password: Option<&str>,
+        directives: Option<Vec<&'static str>>,
+    ) -> InitialSettings {
         InitialSettings {
-            is_pending: watch::Sender::new(!values.is_empty() || password.is_some()),
+            is_pending: watch::Sender::new(
+                !values.is_empty() || password.is_some() || directives.is_some(),
+            ),
+            directives,
             password: password.and_then(|it| Some(super::Password::of(it.as_bytes())?.text())),
             values,
         }
@@ -98,11 +123,66 @@ impl InitialSettings {
         );
     }
 
-    /// Repeats a change until it succeeds. A full disk or a rolling upgrade must not keep the node from becoming ready meanwhile.
-    async fn repeat(&self, what: &str, change: impl AsyncFn() -> Result<(), String>) {
+    /// The directives that `CONFIG SET` has overridden until the next start.
+    pub(crate) fn overridden(&self, settings: &super::Settings) -> Vec<&'static str> {
+        let is_overridden = |name: &&str| match self.values.get(name) {
+            Some(value) => *name != "databases" && settings.text_of(name) != *value,
+            None => settings.overrules_file(),
+        };
+        self.directives
+            .iter()
+            .flatten()
+            .copied()
+            .filter(is_overridden)
+            .collect()
+    }
+
+    /// The changes that put the directives of a standalone node in force, and undo those that it no longer has.
+    fn directive_changes(
+        &self,
+        current: &Settings,
+        settings: &super::Settings,
+        users: &Users,
+    ) -> Changes {
+        let names = self.directives.as_deref().unwrap_or_default();
+        let former = String::from_utf8_lossy(current.get(DIRECTIVES).unwrap_or_default());
+        let mut wanted = BTreeMap::new();
+        for name in former.split_whitespace().chain(names.iter().copied()) {
+            let value = self.values.get(name).map(|it| it.clone().into_bytes());
+            if name == PASSWORD {
+                // Without a stored password, `redis.password` holds. A stored default user has its own copy.
+                let Some(password) = &settings.file_password else {
+                    continue;
+                };
+                let (text, user) = (password.text(), users.default_user());
+                if user.passwords().any(|digest| format!("#{digest}") == text) {
+                    continue;
+                }
+                wanted.extend([users.with_password(&text)]);
+            }
+            if check_db_count(name, value.as_deref(), settings.db_count()).is_ok() {
+                wanted.insert(name.to_owned(), value);
+            }
+        }
+        let list = (!names.is_empty()).then(|| names.join(" ").into_bytes());
+        wanted.insert(DIRECTIVES.to_owned(), list);
+        wanted
+            .into_iter()
+            .filter(|(name, value)| current.get(name) != value.as_deref())
+            .collect()
+    }
+
+    /// Repeats a change until it succeeds. A full disk or a rolling upgrade must not keep the node from becoming ready meanwhile,
+    /// unless the change `is_essential`.
+    async fn repeat(
+        &self,
+        what: &str,
+        is_essential: bool,
+        change: impl AsyncFn() -> Result<(), String>,
+    ) {
         let mut has_failed = false;
         while let Err(error) = change().await {
-            self.is_pending.send_replace(false);
+            self.is_pending.send_replace(is_essential);
             if !std::mem::replace(&mut has_failed, true) {
                 warn!(error, "cannot {what} yet; retrying");
             }
@@ -114,7 +194,12 @@ impl InitialSettings {
     ///
     /// # Errors
     /// Why some are still missing.
-    async fn store(&self, core: &Core) -> Result<(), String> {
+    async fn store(
+        &self,
+        core: &Core,
+        settings: &super::Settings,
+        users: &Users,
+    ) -> Result<(), String> {
         let store = core.store();
         loop {
             let current = store.settings();
@@ -135,6 +220,12 @@ impl InitialSettings {
                     changes.push((name.to_owned(), Some(value.clone().into_bytes())));
                 }
             }
+            if deferred.is_none() {
+                // In one entry, so that a new limit never meets a former eviction policy.
+                changes.extend(self.directive_changes(&current, settings, users));
+                changes.sort_unstable();
+                changes.dedup();
+            }
             if changes.is_empty() {
                 return deferred.map_or(Ok(()), Err);
             }
@@ -149,10 +240,7 @@ impl InitialSettings {
 
 async fn reset_default_user(password: &str, core: &Core) -> Result<(), String> {
     let (store, password) = (core.store(), Some(password.as_bytes().to_vec()));
-    let changes = vec![
-        (setting_of(DEFAULT), None),
-        ("requirepass".to_owned(), password),
-    ];
+    let changes = vec![(setting_of(DEFAULT), None), (PASSWORD.to_owned(), password)];
     if let Reply::Error(error) =
         change(core, store.shards() as u32, &store.settings(), &changes).await
     {
@@ -166,16 +254,25 @@ async fn reset_default_user(password: &str, core: &Core) -> Result<(), String> {
 }
 
 /// Runs on one core until the cluster has a value for each initial setting.
-pub(crate) async fn initialize(initial: &InitialSettings, core: &Core, links: &Links) {
-    while initial.is_pending() && (links.cluster)().readiness.is_err() {
+pub(crate) async fn initialize(
+    initial: &InitialSettings,
+    core: &Core,
+    links: &Links,
+    settings: &super::Settings,
+    users: &Users,
+) {
+    while (links.cluster)().readiness.is_err() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     if let Some(password) = &initial.password {
         let reset = async || reset_default_user(password, core).await;
-        initial.repeat("reset the default user", reset).await;
+        initial.repeat("reset the default user", false, reset).await;
     }
-    let store = async || initial.store(core).await;
-    initial.repeat("store all of [settings]", store).await;
+    let store = async || initial.store(core, settings, users).await;
+    let has_former_password = initial.overridden(settings).contains(&PASSWORD);
+    initial
+        .repeat("store all of [settings]", has_former_password, store)
+        .await;
     let current = core.store().settings();
     for (name, configured) in &initial.values {
         let stored = String::from_utf8_lossy(current.get(name).unwrap_or_default());

@@ -18,7 +18,7 @@ fn read_with(text: &str, variables: &[&str], options: &[&str]) -> Result<Loaded,
     std::fs::write(&path, text).unwrap();
     let options: Vec<String> = options.iter().map(|&option| option.to_owned()).collect();
     let strip = format!("{}/", folder.path().display());
-    load_with(Some(&path), &variables, &options)
+    load_with(Some(&path), &variables, None, &options)
         .map_err(|error| error.to_string().replace(&strip, ""))
 }
 
@@ -268,11 +268,11 @@ fn a_file_that_cannot_be_read_is_told_by_its_path() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("no.toml");
     assert!(
-        matches!(load(Some(&missing), &[]), Err(ConfigError::Missing { path }) if path == missing)
+        matches!(load(Some(&missing), None, &[]), Err(ConfigError::Missing { path }) if path == missing)
     );
-    let error = load(Some(folder.path()), &[]).unwrap_err();
+    let error = load(Some(folder.path()), None, &[]).unwrap_err();
     assert!(matches!(error, ConfigError::Unreadable { .. }), "{error}");
-    let error = load(Some(Path::new("/dev/zero")), &[]).unwrap_err();
+    let error = load(Some(Path::new("/dev/zero")), None, &[]).unwrap_err();
     assert!(
         error.to_string().contains("larger than 1048576 bytes"),
         "{error}"
@@ -284,7 +284,7 @@ fn a_file_that_is_not_utf8_is_told_with_its_place() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("c.toml");
     std::fs::write(&path, b"# \xc3\xa9\nx = '\xff'").unwrap();
-    let error = load(Some(&path), &[]).unwrap_err().to_string();
+    let error = load(Some(&path), None, &[]).unwrap_err().to_string();
     assert!(error.contains("c.toml:2:6: invalid UTF-8"), "{error}");
 }
 

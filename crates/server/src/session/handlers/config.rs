@@ -349,6 +349,14 @@ impl Configure {
 
 /// The settings of the cluster are durable already. `maxclients` is the only other one that can change.
 fn rewrite(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
+    let shared = &session.shared;
+    let overridden = shared.config.initial_settings.overridden(&shared.settings);
+    if !overridden.is_empty() {
+        return Reply::error(format_args!(
+            "ERR the next start resets {}: edit the redis.conf or the command line, which the node never rewrites",
+            overridden.join(", ")
+        ));
+    }
     match session.shared.max_clients() {
         most if most == session.shared.config.max_clients => Reply::Ok,
         most => Reply::error(format_args!(
