@@ -1,6 +1,6 @@
 """Sentinel discovery on the wire: replies, events, the Sentinel port, and the connections that a cut-off node closes."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 import redis
@@ -203,6 +203,25 @@ def test_a_cut_off_node_closes_the_connection_of_a_lookup(make_cluster, keep):
         connection = keep(Connection(node.bound(port)))
         connection.send(command("PING") + command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"))
         assert connection.closed() == b"+PONG\r\n"
+
+
+def test_a_node_that_is_named_again_keeps_its_first_client(make_cluster, keep):
+    node, *others = make_cluster(3).start().nodes
+
+    def lookup():
+        with suppress(Closed), node.connect() as connection:
+            return master(connection)
+
+    for _ in range(2):
+        for other in others:
+            other.kill()
+        with pytest.raises(Closed), node.connect() as kept:
+            wait_until(lambda it=kept: master(it) and False, "the node is cut off", 30, 0.05)
+        others[0].spawn()
+        client = keep(Connection(wait_until(lookup, "a master", 30, 0.001)))
+        client.send(command("GET", "a"))
+        client.reply()
+        assert client.call("PING") == "PONG"
 
 
 def test_ckquorum_follows_the_quorum(make_cluster, keep):

@@ -111,7 +111,11 @@ impl Sentinel {
             members: cluster.members,
         };
         let mut discovery = self.discovery();
-        discovery.observe(SystemClock.monotonic(), &seen);
+        let now = SystemClock.monotonic();
+        discovery.observe(now, &seen);
+        // A lookup may name this node from now on, and its client must not be disconnected.
+        self.is_cut_off
+            .store(discovery.is_cut_off(now), Ordering::Relaxed);
         if let Some(port) = &self.cluster_port {
             port.observe(store, &self.pubsub, &mut discovery, &seen);
         }
@@ -167,9 +171,8 @@ impl Sentinel {
             let now = SystemClock.monotonic();
             let (own, is_cut_off) = {
                 let discovery = self.observe();
-                (discovery.own().clone(), discovery.is_cut_off(now))
+                (discovery.own().clone(), self.is_cut_off())
             };
-            self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
             let state = Some((
                 own.clone(),
                 is_cut_off,
