@@ -204,7 +204,13 @@ impl Steering {
             // The peer is sent the last status, and must catch up to its commit indexes before it passes probes.
             self.hear(ControlInput::Status(self.status()));
         }
+        let is_loss = matches!(input, ControlInput::Lost(_));
         self.hear(input);
+        // If another connection to the peer remains, its return is queued already, because the peers run on this
+        // thread. Probes must not see the state in between.
+        if is_loss && let Ok(next) = self.inputs.try_recv() {
+            self.take(next);
+        }
     }
 
     fn look_at_hosts(&mut self, peers: &Peers) {
