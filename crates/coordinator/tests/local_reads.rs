@@ -1,7 +1,5 @@
 //! A node that follows two shards serves reads that are as fresh as the leaders', and in order.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
 use std::cell::{Cell, Ref, RefCell};
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};

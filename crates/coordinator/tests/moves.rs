@@ -1,10 +1,6 @@
 //! A client of a node that learns of moves only from the shards gets the replies of a single keyspace, although slots move
 //! between any two of its requests.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
-mod support;
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -22,6 +18,8 @@ use coordinator::moves::{BATCH_BYTES, Move, move_slots};
 use coordinator::{Batcher, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View};
 use keyspace::{Budget, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
+
+use crate::support;
 
 const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
 const SHARDS: u32 = 4;

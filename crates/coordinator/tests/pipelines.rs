@@ -2,17 +2,10 @@
 //!
 //! Of the two shards, the first has the tag `b` and the second the tag `a`.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
-#[path = "pipelines/batches.rs"]
 mod batches;
-#[path = "pipelines/contenders.rs"]
 mod contenders;
-#[path = "pipelines/databases.rs"]
 mod databases;
-#[path = "pipelines/speculation.rs"]
 mod speculation;
-mod support;
 
 use std::cell::{Cell, RefCell};
 use std::future::{pending, poll_fn, ready};
@@ -31,6 +24,8 @@ use coordinator::{
 };
 use keyspace::{Budget, LogPosition, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
+
+use crate::support;
 
 const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
 const MIB: usize = 1 << 20;

@@ -1,5 +1,6 @@
 //! A process that runs out of file descriptors. Alone in its process, whose limit it lowers.
 
+#[path = "log/capture.rs"]
 mod capture;
 #[expect(dead_code, reason = "other tests need more of it")]
 mod node;

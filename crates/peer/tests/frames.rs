@@ -1,9 +1,7 @@
 //! A short, repeatable run of what the fuzz target `peer_frames` looks for.
 
-mod feed;
-
+use crate::feed::{check, greeting};
 use base::layout::Unversioned;
-use feed::{check, greeting};
 use peer::frame::{self, Kind};
 use peer::greeting::Side;
 use peer::message::{Goodbye, Introduction, Ping, Pong, Refused, Update, encode_introductions};

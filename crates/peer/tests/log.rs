@@ -1,5 +1,6 @@
 //! What a peer that goes leaves in the log. Alone in its process, whose log it reads.
 
+#[path = "log/capture.rs"]
 mod capture;
 #[expect(dead_code, reason = "other tests need more of it")]
 mod node;

@@ -1,13 +1,11 @@
 //! Nodes that meet over real sockets.
 
-mod node;
-
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::node::{Node, Plan, read_all};
 use base::layout::Unversioned;
 use base::{ClusterId, Incarnation, Lineage, NodeId};
-use node::{Node, Plan, read_all};
 use peer::frame::{self, Decoder, Kind, PAYLOAD_LIMIT};
 use peer::greeting::{Greeting, Side, VERSION, Version};
 use peer::message::{Ping, Refused};

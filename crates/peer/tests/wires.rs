@@ -1,7 +1,6 @@
 //! Nodes on wires, in one thread and in simulated time: the same decisions as over sockets, driven from outside. The
-//! driver in `wires/mod.rs` is an example for others.
+//! driver in `wires/driver.rs` is an example for others.
 
-#[path = "wires/mod.rs"]
 mod driver;
 
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use wal::Body;
 use wal::testing::{Fault, Operation};
 
-use crate::world::{World, entry, hard_state, replicas, snapshot_id, stored};
+use super::world::{World, entry, hard_state, replicas, snapshot_id, stored};
 
 /// A disk with all there can be: a replica that goes on, one that was never filled, one that was removed,
 /// and one that nobody told to go.

@@ -8,7 +8,7 @@ use node::startup::{self, OpenError, Recovered};
 use wal::testing::{Fault, MemDisk, Operation};
 use wal::{Disk, Snapshots};
 
-use crate::world::{NODE, World, hard_state, map, options, replicas, snapshot_id};
+use super::world::{NODE, World, hard_state, map, options, replicas, snapshot_id};
 
 /// The shard and replica of each of this node's replicas, and the entry of its snapshot.
 fn here(map: &ClusterMap) -> Vec<(u32, u64, Option<u64>)> {

@@ -6,7 +6,7 @@ use shard::Effects;
 use wal::testing::MemDisk;
 use wal::{Body, Record};
 
-use crate::world::{World, entry, hard_state, map, replicas, snapshot_id, stored};
+use super::world::{World, entry, hard_state, map, replicas, snapshot_id, stored};
 
 #[test]
 fn each_shard_gets_its_own_records() {

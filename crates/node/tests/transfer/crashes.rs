@@ -3,7 +3,7 @@
 
 use wal::testing::{Fault, Operation};
 
-use crate::world::{World, content, entries, expect_loaded, id, local, settings, wanted};
+use super::world::{World, content, entries, expect_loaded, id, local, settings, wanted};
 
 #[test]
 fn a_power_cut_at_any_step_leaves_the_old_snapshot_or_the_new_one() {

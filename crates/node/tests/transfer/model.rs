@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use wal::SnapshotId;
 use wal::testing::{Fault, Operation};
 
-use crate::world::{World, content, entries, expect_loaded, id, local, settings, wanted};
+use super::world::{World, content, entries, expect_loaded, id, local, settings, wanted};
 
 /// Enough for some pieces.
 const KEYS: u32 = 250;

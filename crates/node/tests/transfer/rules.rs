@@ -9,7 +9,7 @@ use node::transfer::{Chunk, Content, Received, Settings, TransferError};
 use wal::Snapshots;
 use wal::testing::{Fault, Operation};
 
-use crate::world::{DIR, SENDER, World, content, expect_loaded, id, local, settings, wanted};
+use super::world::{DIR, SENDER, World, content, expect_loaded, id, local, settings, wanted};
 
 #[test]
 fn a_snapshot_arrives_whole_and_replaces_the_older_one() {
@@ -301,7 +301,7 @@ fn a_snapshot_that_cannot_be_loaded_is_never_visible() {
 #[test]
 fn a_snapshot_of_another_entry_than_offered_is_refused() {
     let mut world = World::new(settings());
-    let bytes = crate::world::encoded(id(0, 9), &mut content(10, 1));
+    let bytes = super::world::encoded(id(0, 9), &mut content(10, 1));
     let mut writer = world.sender_files.create(id(0, 10)).unwrap();
     writer.write(&bytes).unwrap();
     writer.finish().unwrap();
@@ -396,7 +396,7 @@ fn others_wait_while_enough_are_received_and_each_comes() {
             let shard = id.shard.0;
             expect_loaded(
                 received,
-                crate::world::id(shard, 10),
+                super::world::id(shard, 10),
                 &contents[shard as usize],
             );
             done.push(shard);

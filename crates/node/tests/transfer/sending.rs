@@ -6,7 +6,7 @@ use std::time::Duration;
 use base::NodeId;
 use node::transfer::{Chunk, Content, Fetch, Received, Settings, TransferError};
 
-use crate::world::{DIR, RECEIVER, World, content, expect_loaded, id, settings, wanted};
+use super::world::{DIR, RECEIVER, World, content, expect_loaded, id, settings, wanted};
 
 #[test]
 fn a_snapshot_that_is_removed_while_it_is_sent_still_arrives() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use node::transfer::{Letter, Received, Settings};
 
-use crate::world::{World, content, expect_loaded, id, wanted};
+use super::world::{World, content, expect_loaded, id, wanted};
 
 const MILLI: Duration = Duration::from_millis(1);
 

@@ -6,7 +6,7 @@ use base::{NodeId, ReplicaId};
 use commands::Reply;
 use shard::{ChangeRefused, Refusal};
 
-use crate::world::{ELECTION, World};
+use super::world::{ELECTION, World};
 
 #[test]
 fn there_is_one_leader_and_all_know_it() {

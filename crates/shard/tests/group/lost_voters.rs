@@ -7,7 +7,7 @@ use commands::Reply;
 use meta::Change;
 use shard::{MemberChange, Survivors};
 
-use crate::world::World;
+use super::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
 

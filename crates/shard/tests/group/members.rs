@@ -7,7 +7,7 @@ use commands::Reply;
 use meta::{Change, Outcome, Role};
 use shard::{ChangeRefused, Effects, MemberChange, Ticket};
 
-use crate::world::World;
+use super::world::World;
 
 fn add(world: &mut World, leader: u64, id: u64) -> Result<(), ChangeRefused> {
     let (replica, node) = (ReplicaId(id), NodeId(id));

@@ -7,7 +7,7 @@ use base::{Moment, ReplicaId, Timestamp};
 use commands::{Reply, SHORT_BYTES};
 use shard::Refusal;
 
-use crate::world::{ELECTION, World, request};
+use super::world::{ELECTION, World, request};
 
 fn bulk(text: &'static str) -> Reply<'static> {
     Reply::Bulk(Cow::Borrowed(text.as_bytes()))

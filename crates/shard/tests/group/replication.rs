@@ -5,7 +5,7 @@ use std::time::Duration;
 use commands::Reply;
 use shard::Refusal;
 
-use crate::world::{PATIENCE, World};
+use super::world::{PATIENCE, World};
 
 #[test]
 fn a_write_reaches_all() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::{NodeId, ReplicaId};
 use commands::Reply;
 
-use crate::world::World;
+use super::world::World;
 
 /// Leaves a follower behind that only a snapshot can help.
 fn left_behind(world: &mut World, leader: u64) -> u64 {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use base::{Db, Timestamp};
 use proptest::prelude::*;
 
-use crate::driver::{Disk, Driver, REPLICA, bytes_of, config};
-use crate::model::{Call, Model, request_of};
+use super::driver::{Disk, Driver, REPLICA, bytes_of, config};
+use super::model::{Call, Model, request_of};
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -8,7 +8,7 @@ use keyspace::ShardState;
 use shard::{Recovery, RecoveryError, Replayed, Shard, SnapshotMeta};
 use wal::Body;
 
-use crate::driver::{Disk, Driver, config, members, request};
+use super::driver::{Disk, Driver, config, members, request};
 
 const NOW: u64 = 1_000_000;
 

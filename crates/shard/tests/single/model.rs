@@ -7,7 +7,7 @@ use commands::Reply;
 use proptest::prelude::*;
 use shard::Request;
 
-use crate::driver::request;
+use super::driver::request;
 
 /// A call of a command on one of a few keys.
 #[derive(Clone, Debug)]

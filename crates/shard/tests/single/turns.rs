@@ -6,7 +6,7 @@ use base::Timestamp;
 use commands::Reply;
 use shard::{Effects, Refusal, Shard};
 
-use crate::driver::{Disk, Driver, may_read, moment, request};
+use super::driver::{Disk, Driver, may_read, moment, request};
 
 const NOW: u64 = 1_000_000;
 

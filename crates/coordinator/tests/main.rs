@@ -1,0 +1,8 @@
+//! The integration tests of this crate, in one binary to keep the build short.
+
+#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
+
+mod local_reads;
+mod moves;
+mod pipelines;
+mod support;
