@@ -4,6 +4,7 @@ import faulthandler
 import os
 import resource
 import signal
+from contextlib import closing
 
 import pytest
 
@@ -15,6 +16,7 @@ from support.manifests import Engine
 from support.node import Node
 from support.redis_server import REFERENCE_SERVERS, RedisServer
 from support.releases import variable_of
+from support.shared_clusters import SharedClusters
 
 TEST_SECONDS = 240 + 2 * float(os.environ.get("PICCOLO_CHAOS_SECONDS", "0"))
 """No test takes longer; one that hangs fails and says where."""
@@ -127,6 +129,19 @@ def small_disk(tmp_path):
 def make_cluster(network_of, small_disk, make_node):
     """Makes clusters that are not started yet. Their nodes end before their networks and disks do."""
     return lambda *args, **settings: Cluster(make_node, *args, **settings)
+
+
+@pytest.fixture(scope="module")
+def module_clusters(tmp_path_factory):
+    with closing(SharedClusters(tmp_path_factory)) as clusters:
+        yield clusters
+
+
+@pytest.fixture
+def shared_cluster(module_clusters):
+    """Gives a running cluster without keys, scripts or clients. The test must change nothing else."""
+    yield module_clusters.get
+    module_clusters.print_logs()
 
 
 @pytest.fixture

@@ -30,9 +30,9 @@ def shard_of(key):
 
 
 @pytest.fixture
-def nodes(make_cluster):
+def nodes(shared_cluster):
     assert len({shard_of(key) for key in "abc"}) == 3
-    return make_cluster(5, cluster__shards=SHARDS).start().wait_until_ok().nodes
+    return shared_cluster(5, cluster__shards=SHARDS).nodes
 
 
 def fill_stream(client, stream, count):
