@@ -2,10 +2,11 @@
 
 Run it once per release, and never again for that format. It takes an optimized build; a slow one snapshots the tail.
 
-    PICCOLO_BIN=path/to/released/piccolo python tests/make_fixtures.py tests/fixtures/format2
+    PICCOLO_BIN=path/to/released/piccolo python tests/make_fixtures.py tests/fixtures/format3
 
 The fixtures of format 1 lack what that release could not do: field expiry, transactions across shards and resizes.
-The archives of continuous backups begin with format 3.
+Key families, batches, databases above 15 and the archives of continuous backups begin with format 3. A commit before
+that release wrote `archives/format3.tar.xz`, which lacks the families and those databases.
 """
 
 import json
@@ -21,7 +22,7 @@ from pathlib import Path
 import pytest
 
 from support.archive import Archive, wait_for_point
-from support.content import content
+from support.content import content, family_rules
 from support.node import ROOT, Node, run
 from support.resp import Connection, ReplyError, command
 from support.waiting import wait_until
@@ -47,6 +48,10 @@ STORE_TIME = "for _, key in ipairs(KEYS) do redis.call('rpush', key, table.conca
 # Of four shards, each tag is in the one with its index. The first and the last differ whenever there are several.
 TAGS = ("{b}", "{c}", "{d}", "{a}")
 DECIDED, UNDECIDED = (TAGS[0], TAGS[2]), TAGS[1:]
+SLOW_KEY = f"{TAGS[0]}slow"
+VARINT = rb"[\x80-\xff]*[\x00-\x7f]"
+# A shard's vote on a batch (command 624) and the decision (621) in the log, each up to the batch's id.
+STAGE, RUN = rb"\xf0\x04\x00\x01" + VARINT * 2, rb"\xed\x04\x00\x01" + VARINT
 
 
 def write_every_type(connection: Connection, name: str) -> None:
@@ -155,6 +160,49 @@ def use_consumer_groups(node: Node, name: str) -> None:
         list(pool.map(consume, "abcd"))
 
 
+def write_high_databases(connection: Connection, name: str) -> None:
+    call = connection.call
+    call("CONFIG", "SET", "databases", 256)
+    call("SELECT", 17)
+    call("MSET", *(word for tag in TAGS for word in (f"{tag}{name}:high", tag)))
+    call("HSETEX", f"{name}:high:fields", "EX", CENTURY_SECONDS, "FIELDS", 1, "f", "v")
+    call("EXPIRE", f"{TAGS[0]}{name}:high", CENTURY_SECONDS)
+    call("COPY", f"{TAGS[0]}{name}:high", f"{TAGS[-1]}{name}:copied", "DB", 255)
+    call("MOVE", f"{TAGS[1]}{name}:high", 16)
+    call("SWAPDB", 17, 200)
+    call("SELECT", 0)
+
+
+def write_batches(connection: Connection, name: str) -> None:
+    """A pipeline across shards. Its results depend on the order of its commands, and on each running once."""
+    keys = [f"{name}:batch:{number}" for number in range(8)]
+    requests = [("MSET", *(word for key in keys for word in (key, 1)))]
+    requests += [("APPEND", key, number) for number, key in enumerate(keys)]
+    requests += [("MULTI",), *(("INCR", key) for key in keys), ("EXPIRE", keys[-1], CENTURY_SECONDS), ("EXEC",)]
+    requests += [("DEL", *keys[:2])]
+    connection.send(b"".join(command(*words) for words in requests))
+    replies = [connection.reply() for _ in requests]
+    assert replies[-2:] == [[*range(11, 19), 1], 2], replies
+
+
+def write_families(node: Node, name: str) -> None:
+    """A group of two prefixes, a spread prefix within it, and a removed rule. Each has keys from before and after."""
+    jobs, locks, logs, former = prefixes = [f"{name}:{part}:" for part in ("jobs", "locks", "jobs:logs", "former")]
+
+    def write(numbers: range) -> None:
+        for db in (0, 255):
+            with node.client(db=db) as client:
+                # A resize chooses a rule for the keys of RQ.
+                client.mset({f"{prefix}{number}": name for prefix in (*prefixes, "rq:") for number in numbers})
+
+    write(range(3))
+    # Otherwise a resize would put the keys of all transactions on one shard.
+    administer(node, "family", "add", "--spread", *(tag.strip("{}") for tag in TAGS), f"{name}:batch:")
+    for words in (("add", jobs, locks), ("add", "--spread", logs), ("add", former), ("remove", former)):
+        administer(node, "family", *words)
+    write(range(3, 5))
+
+
 def run_scripts(connection: Connection) -> None:
     # Every start replays the scripts up to this budget.
     connection.call("CONFIG", "SET", "script-max-steps", 5_000_000)
@@ -190,27 +238,45 @@ def fill_until_snapshots(node: Node, connection: Connection, shards: int) -> Non
     wait_until(has_all, "every shard has a snapshot", 120, interval=0.2)
 
 
-def kill_during_transactions(node: Node) -> None:
-    """Kills a node of four shards while two transactions are prepared at a participant and not committed there.
+def read_log(node: Node) -> bytes:
+    return b"".join(path.read_bytes() for path in sorted(node.data.rglob("*.seg")))
 
-    An endless read occupies shard 2, which then appends entries but answers none. It is the home of one transaction, so
-    that decision is in the log. The other one waits for its vote, and is never decided.
+
+def batch_ids(log: bytes, key: str) -> list[bytes]:
+    """Eight bytes of the id of each batch whose first command on a shard has this key."""
+    return re.findall(STAGE + rb"(.{8}).{0,48}?" + re.escape(key.encode()), log, re.DOTALL)
+
+
+def kill_during_transactions(node: Node) -> None:
+    """Kills a node of four shards while two batches are staged at participants that have not run them.
+
+    Both publish, so shard 0 takes part, and gets each decision up to 500 ms before the others. The first batch has slow
+    reads there, which a replay leaves out. Shard 0 thus logs its decision, and answers nothing more. The second batch
+    waits 100 ms for the vote of shard 0, and is never decided. The kill must come within both times.
     """
 
-    def begin(name: str, tags: tuple[str, ...], holders: int) -> None:
+    def begin(name: str, tags: tuple[str, ...], reads: list[tuple]) -> bytes:
         writes = [("INCR", f"{tag}{name}") for tag in tags]
         writes += [("XREADGROUP", "GROUP", "group", name, "STREAMS", f"{tag}{name}:stream", ">") for tag in tags]
-        requests = [("MULTI",), *writes, ("EXEC",)]
+        requests = [("MULTI",), *writes, *reads, ("PUBLISH", "channel", name), ("EXEC",)]
         stack.enter_context(node.connect()).send(b"".join(command(*words) for words in requests))
-        wait_until(lambda: client.info("stats")["lock_holders"] == holders, f"the {name} transaction is prepared")
 
-    with ExitStack() as stack, node.client() as client:
+        def staged() -> bytes | None:
+            log = read_log(node)
+            votes = [batch_ids(log, f"{tag}{name}") for tag in tags]
+            return votes[0][0] if all(votes) else None
+
+        return wait_until(staged, f"the {name} batch is staged", interval=0.001)
+
+    with ExitStack() as stack:
         wait_until(lambda: not node.busy_workers(), "all shards are idle")
-        stack.enter_context(node.connect()).send(command("EVAL_RO", "while true do end", 1, TAGS[2]))
-        wait_until(node.busy_workers, "shard 2 is busy")
-        begin("decided", DECIDED, 1)
-        begin("undecided", UNDECIDED, 2)
+        decided = begin("decided", DECIDED, [("LCS", SLOW_KEY, SLOW_KEY, "LEN")] * 20)
+        wait_until(node.busy_workers, "shard 0 is busy")
+        undecided = begin("undecided", UNDECIDED, [])
         node.kill()
+    log = read_log(node)
+    decisions = re.findall(RUN + rb"(.{8})", log, re.DOTALL)
+    assert (decisions.count(decided), decisions.count(undecided)) == (1, 0), "the kill came too late"
 
 
 def check_recovered_transactions(node: Node) -> None:
@@ -224,18 +290,20 @@ def check_recovered_transactions(node: Node) -> None:
 
 
 def set_up_transactions(connection: Connection) -> None:
-    connection.call("CONFIG", "SET", "script-max-steps", 10**15)
+    connection.call("SET", SLOW_KEY, "ab" * 4000)
     for name, tags in (("decided", DECIDED), ("undecided", UNDECIDED)):
         for tag in tags:
             connection.call("SET", f"{tag}{name}", 0)
             create_group(connection, f"{tag}{name}:stream", 1)
 
 
-def resize(node: Node, shards: int) -> None:
-    ended = run(
-        "shard", "resize", shards, "--address", "{}:{}".format(*node.redis_address), cwd=node.folder, timeout=300
-    )
+def administer(node: Node, *words: str | int) -> None:
+    ended = run(*words, "--address", "{}:{}".format(*node.redis_address), cwd=node.folder, timeout=300)
     assert ended.returncode == 0, ended.stderr
+
+
+def resize(node: Node, shards: int) -> None:
+    administer(node, "shard", "resize", shards)
 
 
 def write_all(node: Node, name: str) -> None:
@@ -246,14 +314,24 @@ def write_all(node: Node, name: str) -> None:
     use_consumer_groups(node, name)
 
 
+def write_stage(node: Node, name: str, has_families: bool) -> None:
+    """Adds what needs format 3 to `write_all`. Families move slots, so `TAGS` may no longer be in their shards."""
+    write_all(node, name)
+    with node.connect(timeout=120) as connection:
+        write_high_databases(connection, name)
+        write_batches(connection, name)
+    if has_families:
+        write_families(node, name)
+
+
 def make(node: Node, shards: int, resizes: tuple[int, ...], stem: Path) -> None:
     with node.start().connect(timeout=120) as connection:
         connection.call("CONFIG", "SET", "hash-max-listpack-entries", 2, "slowlog-max-len", 7)
-        write_all(node, "snapshot")
+        write_stage(node, "snapshot", has_families=bool(resizes))
         fill_until_snapshots(node, connection, shards)
     assert node.stop() == 0
     node.settings["storage.snapshot_every"] = "1GiB"
-    write_all(node.start(), "tail")
+    write_stage(node.start(), "tail", has_families=bool(resizes))
     for count in resizes:
         resize(node, count)
         write_all(node, f"resized_{count}")
@@ -264,11 +342,12 @@ def make(node: Node, shards: int, resizes: tuple[int, ...], stem: Path) -> None:
         connection.call("CONFIG", "SET", "maxmemory", "2gb", "notify-keyspace-events", "Ex")
         if has_open_transactions := shards == 4:
             set_up_transactions(connection)
-    served = content(node)
+    served = content(node) | {"families": family_rules(node)}
     if has_open_transactions:
         kill_during_transactions(node)
     node.kill()
     assert not any(event["message"] == "made a snapshot" for event in node.log()), "the tail must stay in the log"
+    assert shards == 1 or batch_ids(read_log(node), "tail:batch:"), "the tail must have a batch"
     with tarfile.open(f"{stem}.tar.xz", "w:xz") as archive:
         archive.add(node.data, ".")
 
@@ -276,7 +355,7 @@ def make(node: Node, shards: int, resizes: tuple[int, ...], stem: Path) -> None:
     node.spawn().wait_until_ready(120)
     if has_open_transactions:
         check_recovered_transactions(node)
-    recovered = content(node)
+    recovered = content(node) | {"families": family_rules(node)}
     changed = {name for name in served | recovered if served.get(name) != recovered.get(name)}
     written = {f"0/{tag}decided{suffix}" for tag in DECIDED for suffix in ("", ":stream")}
     assert changed == (written if has_open_transactions else set()), changed
@@ -285,20 +364,20 @@ def make(node: Node, shards: int, resizes: tuple[int, ...], stem: Path) -> None:
 
 
 def make_archive(stem: Path) -> None:
-    """An encrypted archive with its key. Its newest point has snapshots, and a log with a resize."""
+    """An encrypted archive with its key. Its newest point has snapshots, and a log with a resize and new rules."""
     with tempfile.TemporaryDirectory() as directory:
         (folder := Path(directory, "fixture")).mkdir()
         (folder / "key").write_text("the key of a fixture, which guards nothing\n")
         archive = Archive(folder / "archive", key_file=folder / "key")
         node = Node(directory, node__name="fixture", cluster__shards=2)
         try:
-            write_all(node.start(), "snapshot")
+            write_stage(node.start(), "snapshot", has_families=True)
             assert node.stop() == 0
             node.settings |= archive.settings
             wait_for_point(node.start())
             resize(node, 3)
             wait_for_point(node)
-            write_all(node, "tail")
+            write_stage(node, "tail", has_families=True)
             wait_for_point(node)
             Path(f"{stem}.json").write_text(json.dumps(content(node), indent=0) + "\n")
         finally:
@@ -309,7 +388,7 @@ def make_archive(stem: Path) -> None:
 
 def main(out: Path) -> None:
     out.mkdir(parents=True)
-    make_archive(out.parent / "archives" / out.name)
+    make_archive(out.parent / "archives" / f"{out.name}-released")
     small = {"storage__segment_size": "1MiB", "storage__snapshot_every": "1MiB"}
     for name, shards, resizes in (("shards-1", 1, ()), ("shards-4", 4, ()), ("resized", 2, (5, 3))):
         with tempfile.TemporaryDirectory() as directory:

@@ -13,7 +13,7 @@ import pytest
 
 from make_fixtures import check_recovered_transactions
 from support.archive import Archive
-from support.content import content, format_of
+from support.content import content, family_rules, format_of
 from support.releases import CURRENT_FORMAT, RELEASES
 from support.resp import ReplyError
 from support.waiting import wait_until
@@ -35,9 +35,22 @@ def open_archive(make_node, archive):
     return node
 
 
+def assert_families(node, rules):
+    """The node lists these rules, and routes new keys by them."""
+    assert family_rules(node) == rules
+    with node.client() as client:
+        for rule in rules:
+            before = client.info("stats")["cross_shard_transactions"]
+            client.delete(*(f"{prefix}new:{number}" for prefix in rule["prefixes"] for number in range(20)))
+            spans_shards = client.info("stats")["cross_shard_transactions"] > before
+            assert spans_shards == (rule["placement"] == "spread"), rule
+
+
+@pytest.mark.quick
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: f"{path.parent.name}/{path.name}")
 def test_released_data_opens_with_equal_content(make_node, archive):
     expected = json.loads(archive.with_suffix("").with_suffix(".json").read_text())
+    rules = expected.pop("families", [])
     node = open_archive(make_node, archive)
     assert content(node) == expected
 
@@ -51,11 +64,13 @@ def test_released_data_opens_with_equal_content(make_node, archive):
             assert call("AUTH", name, f"{name}-password") == "OK"
             with pytest.raises(ReplyError, match="NOPERM"):
                 call("DEL", f"{name}:calls")
+    assert_families(node, rules)
 
     # The directory now holds both formats.
     node.kill()
     start(node)
     assert content(node) == expected
+    assert_families(node, rules)
 
 
 @pytest.mark.parametrize("release", RELEASES[1:])
@@ -63,6 +78,7 @@ def test_transactions_that_a_release_left_prepared_end_alike_on_all_shards(make_
     check_recovered_transactions(open_archive(make_node, FIXTURES / f"format{release}/shards-4.tar.xz"))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("packed", sorted(FIXTURES.glob("archives/*.tar.xz")), ids=lambda path: path.name)
 def test_the_archive_of_a_continuous_backup_is_restored(node, tmp_path, packed):
     shutil.unpack_archive(packed, tmp_path / "fixture")

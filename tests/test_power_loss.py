@@ -11,6 +11,7 @@ import pytest
 from support.node import run
 from support.releases import each_release
 from support.resp import Closed, ReplyError
+from support.sizes import full_only
 from support.waiting import wait_until
 
 SECONDS = 90
@@ -131,6 +132,7 @@ def test_a_follower_regains_its_tail_from_the_same_leader(make_cluster):
     converges(cluster, **{key: b"1"})
 
 
+@full_only
 @pytest.mark.parametrize("release", each_release())
 def test_a_power_cut_during_an_upgrade_loses_no_write(make_cluster, released, release):
     cluster = make_cluster(3, storage__fsync="everysec", storage__segment_size="1MiB", cluster__patience_ms=2500)

@@ -23,6 +23,14 @@ def format_of(connection):
     return json.loads(connection.call("PICCOLO", "STATUS"))["cluster"].get("format", 1)
 
 
+def family_rules(node):
+    """The key families and their shards. `content` omits them: a resize changes them, and backups lack them."""
+    with node.connect(timeout=60) as connection:
+        families = json.loads(connection.call("PICCOLO", "FAMILY", "LIST"))["families"]
+    rules = [{name: family[name] for name in ("prefixes", "observed", "placement", "shard")} for family in families]
+    return sorted(rules, key=lambda rule: rule["prefixes"])
+
+
 def describe(connection, key, has_field_expiry):
     kind = connection.call("TYPE", key)
     read = {
@@ -64,7 +72,7 @@ def content(node, pattern="*"):
             "settings": text(connection.call("CONFIG", "GET", *SETTINGS)),
             "functions": text(connection.call("FUNCTION", "LIST", "WITHCODE")),
         }
-        for db in range(16):
+        for db in range(int(connection.call("CONFIG", "GET", "databases")["databases"])):
             connection.call("SELECT", db)
             for key in sorted(connection.call("KEYS", pattern)):
                 found[f"{db}/{text(key)}"] = describe(connection, key, has_field_expiry)

@@ -1,12 +1,12 @@
-"""The released versions. `cargo xtask test` builds the latest, and with `--full` all of them."""
+"""The released versions. CI builds those of formats 2 and 3, and `cargo xtask test --full` all of them."""
 
 import pytest
 
 from .sizes import FULL
 
-RELEASES = (1, 2)
+RELEASES = (1, 2, 3)
 """The format of each release, oldest first. `xtask/src/tools/releases.rs` has their commits."""
-CURRENT_FORMAT = 3
+CURRENT_FORMAT = 4
 """The newest format of the binary under test."""
 
 
@@ -15,7 +15,10 @@ def variable_of(release):
     return f"PICCOLO_FORMAT{release}_BIN"
 
 
-def each_release(brief=False):
-    """Parameters for a test that runs once per release; with the latest one only at full size, unless it is `brief`."""
-    releases = RELEASES if brief or FULL else RELEASES[:-1]
+def each_release(brief=False, oldest=1):
+    """Parameters for a test that runs once per release at full size; otherwise only if it is `brief`.
+
+    Pytest reports a test without parameters as skipped, so mark one that has no others as `full_only`.
+    """
+    releases = RELEASES[RELEASES.index(oldest) :] if brief or FULL else ()
     return [pytest.param(release, id=f"format {release}") for release in releases]
