@@ -1,15 +1,15 @@
-# Build from the repository root: docker build -f deploy/Dockerfile -t piccolo:0.3.0 .
+# Build from the repository root: docker build -f deploy/Dockerfile -t piccolo:0.4.0 .
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked --package piccolo && strip target/release/piccolo
+RUN cargo build --profile dist --locked --package piccolo && strip target/dist/piccolo
 
 FROM debian:bookworm-slim
 RUN groupadd --gid 10001 piccolo \
     && useradd --uid 10001 --gid piccolo --home-dir /data --no-create-home --no-log-init piccolo \
     && install -d -o piccolo -g piccolo /data
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
-COPY --from=build /src/target/release/piccolo /usr/local/bin/piccolo
+COPY --from=build /src/target/dist/piccolo /usr/local/bin/piccolo
 # Clients outside the container are refused until PICCOLO_REDIS_PASSWORD is set.
 # The peer port stays on loopback until PICCOLO_DISCOVERY_BIND_HOST is set.
 ENV PICCOLO_NODE_DATA_DIR=/data \

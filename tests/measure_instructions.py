@@ -1,6 +1,6 @@
 """Counts a node's user-space instructions per command with callgrind, at 8 connections.
 
-    PICCOLO_BIN=target/release/piccolo python tests/measure_instructions.py [--pipeline N] DIRECTORY [COMMAND ...]
+    PICCOLO_BIN=target/dist/piccolo python tests/measure_instructions.py [--pipeline N] DIRECTORY [COMMAND ...]
 
 It leaves one profile per command in DIRECTORY, for `callgrind_annotate`. `cargo xtask test` installs the Python
 environment under target/test-tools/.

@@ -1,6 +1,6 @@
 """Measures the leader's serial time per request on three nodes with one shard, and calculates the ceilings that follow.
 
-    PICCOLO_BIN=target/release/piccolo python tests/measure_serial.py DIRECTORY
+    PICCOLO_BIN=target/dist/piccolo python tests/measure_serial.py DIRECTORY
 
 The nodes keep their data in DIRECTORY, which should be on a real disk. See "Many cores" in docs/benchmarks.md.
 """

@@ -9,7 +9,9 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
     let mut rest = bytes;
-    let Ok(header) = BatchHeader::decode(&mut rest) else { return };
+    let Ok(header) = BatchHeader::decode(&mut rest) else {
+        return;
+    };
     let mut again = Vec::new();
     header.encode(&mut again);
     let mut keyspace = ShardState::new(1);
@@ -22,7 +24,11 @@ fuzz_target!(|bytes: &[u8]| {
         if command.spec.name == "setrange" && args[2].len() > 5 {
             continue;
         }
-        let context = WriteContext { db, stamp: header.stamp, seed: header.seed };
+        let context = WriteContext {
+            db,
+            stamp: header.stamp,
+            seed: header.seed,
+        };
         apply(&mut keyspace, command, &args, context);
     }
 });

@@ -16,6 +16,9 @@ fuzz_target!(|bytes: &[u8]| {
     }
     let skipped = skip_reply(bytes);
     if let Ok(Some((_, length))) = Value::decode(bytes) {
-        assert_eq!(skipped.map(|skipped| skipped.map(|skipped| skipped.length)), Ok(Some(length)));
+        assert_eq!(
+            skipped.map(|skipped| skipped.map(|skipped| skipped.length)),
+            Ok(Some(length))
+        );
     }
 });

@@ -19,9 +19,14 @@ thread_local! {
 }
 
 fuzz_target!(|bytes: &[u8]| {
-    let Some((choice, bytes)) = bytes.split_first() else { return };
+    let Some((choice, bytes)) = bytes.split_first() else {
+        return;
+    };
     let text = feed::SCRIPTS[usize::from(*choice) % feed::SCRIPTS.len()];
-    let end = bytes.iter().rposition(|byte| *byte == 0).unwrap_or(bytes.len());
+    let end = bytes
+        .iter()
+        .rposition(|byte| *byte == 0)
+        .unwrap_or(bytes.len());
     let (one, other) = (&bytes[..end], bytes.get(end + 1..).unwrap_or_default());
     INTERPRETER.with_borrow_mut(|interpreter| {
         feed::check_libraries(interpreter, text, [one, other]);

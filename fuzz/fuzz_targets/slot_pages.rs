@@ -13,7 +13,12 @@ fuzz_target!(|bytes: &[u8]| {
     }
     let mut target = ShardState::new(1);
     target.slots.set_empty(ShardId(1));
-    let pages = Pages { nonce: 1, early: 0, staged: 0, last: bytes };
+    let pages = Pages {
+        nonce: 1,
+        early: 0,
+        staged: 0,
+        last: bytes,
+    };
     let departure = ShardState::new(1).departure(SlotRange::ALL, &base::KeyFilter::ALL);
     if target.accept_slots(&departure, pages).is_some() {
         let mut snapshot = Vec::new();

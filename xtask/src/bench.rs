@@ -39,7 +39,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 use std::{env, fs};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
 use self::comparison::Comparison;
@@ -112,6 +112,8 @@ pub(crate) struct Options {
     keys: Option<u64>,
     /// None: it is built.
     binary: Option<PathBuf>,
+    /// The Cargo profile of the binary.
+    profile: String,
     /// Another build, which is measured beside it.
     baseline: Option<PathBuf>,
     /// Where samples are saved. None: `target/bench/results`.
@@ -133,6 +135,7 @@ impl Options {
             seconds: 3.0,
             keys: None,
             binary: None,
+            profile: "release".to_owned(),
             baseline: None,
             results: None,
             chart: None,
@@ -161,6 +164,10 @@ impl Options {
                 }
                 "--keys" => options.keys = Some(number(name, value()?, |keys| *keys > 0)?),
                 "--binary" => options.binary = Some(value()?.into()),
+                "--profile" => match value()? {
+                    profile @ ("release" | "dist") => options.profile = profile.to_owned(),
+                    other => return Err(format!("--profile is release or dist, not `{other}`")),
+                },
                 "--baseline" => options.baseline = Some(value()?.into()),
                 "--results" => options.results = Some(value()?.into()),
                 "--chart" => options.chart = Some(value()?.into()),
@@ -258,7 +265,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         options,
         piccolo: match &options.binary {
             Some(path) => path.clone(),
-            None => built(&workspace)?,
+            None => Cargo::new(&workspace).piccolo(&options.profile)?,
         },
         baseline: None,
         redis: None,
@@ -370,14 +377,6 @@ fn draw(options: &Options, results: &Path, chart: &Path) -> Result<()> {
         .with_context(|| format!("cannot write {}", chart.display()))
 }
 
-fn built(workspace: &Workspace) -> Result<PathBuf> {
-    let arguments = ["build", "--release", "--package", "piccolo", "--locked"];
-    if !Cargo::new(workspace).succeeds(&arguments)? {
-        bail!("piccolo does not build");
-    }
-    Ok(workspace.target.join("release/piccolo"))
-}
-
 /// The commit that is checked out, for the record; sources without git have none.
 fn commit(root: &Path) -> String {
     let mut git = program("git");
@@ -412,6 +411,7 @@ mod tests {
             seconds: 0.5,
             keys: Some(10),
             binary: Some("a/b".into()),
+            profile: "release".to_owned(),
             baseline: None,
             results: None,
             chart: None,

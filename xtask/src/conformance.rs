@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use self::cluster::Topology;
 use crate::run::{Cargo, output, program};
@@ -173,7 +173,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         piccolo: match &options.binary {
             Some(path) => fs::canonicalize(path)
                 .with_context(|| format!("there is no binary {}", path.display()))?,
-            None => built(&workspace)?,
+            None => Cargo::new(&workspace).piccolo("release")?,
         },
         topology: options.topology,
         disruptive,
@@ -422,14 +422,6 @@ fn without_culprits(mut run: impl FnMut(&[String]) -> Result<Results>) -> Result
         results.failed.append(&mut culprits);
         return Ok(results);
     }
-}
-
-fn built(workspace: &Workspace) -> Result<PathBuf> {
-    let arguments = ["build", "--release", "--package", "piccolo", "--locked"];
-    if !Cargo::new(workspace).succeeds(&arguments)? {
-        bail!("piccolo does not build");
-    }
-    Ok(workspace.target.join("release/piccolo"))
 }
 
 /// Reads lines of `file: test = reason`; a line without the last part goes on with the reason of the line before.

@@ -1,7 +1,5 @@
 //! `cargo xtask lint`: the checks that run no test and change nothing.
 
-use anyhow::Result;
-
 use crate::report::Report;
 use crate::run::{Cargo, program, succeeds};
 use crate::tidy;
@@ -49,7 +47,8 @@ fn javascript(workspace: &Workspace, report: &mut Report) {
 }
 
 fn rust(workspace: &Workspace, report: &mut Report) {
-    let cargo = Cargo::new(workspace);
+    // The fuzz targets are not linked, so libFuzzer need not be built, which takes a C++ compiler.
+    let cargo = Cargo::new(workspace).with("CUSTOM_LIBFUZZER_PATH", "/nowhere/libfuzzer.a");
     report.check("formatting", || {
         cargo.succeeds(&["fmt", "--all", "--check"])
     });
@@ -58,6 +57,7 @@ fn rust(workspace: &Workspace, report: &mut Report) {
             "clippy",
             "--workspace",
             "--all-targets",
+            "--features=fuzz/libfuzzer",
             "--locked",
             "--keep-going",
             "--",
@@ -72,19 +72,12 @@ fn rust(workspace: &Workspace, report: &mut Report) {
             "doc",
             "--workspace",
             "--no-deps",
+            // With the examples, features resolve as for clippy, whose dependencies are then reused.
+            "--examples",
+            "--lib",
+            // The program `sim` would collide with its library.
+            "--bin=[!s]*",
             "--locked",
         ])
     });
-    report.check("fuzz targets", || check_fuzz_targets(workspace, &cargo));
-}
-
-/// They run by hand, with another compiler, and are a workspace of their own: here only whether they compile.
-fn check_fuzz_targets(workspace: &Workspace, cargo: &Cargo<'_>) -> Result<bool> {
-    let manifest = workspace.root.join("fuzz/Cargo.toml").display().to_string();
-    let target = workspace.target.display().to_string();
-    let arguments = ["check", "--locked", "--manifest-path", &manifest];
-    // Nothing is linked, so libFuzzer need not be built, which takes a compiler of C++.
-    cargo
-        .with("CUSTOM_LIBFUZZER_PATH", "/nowhere/libfuzzer.a")
-        .succeeds(&[&arguments[..], &["--target-dir", &target]].concat())
 }

@@ -3,6 +3,7 @@
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
+use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::{Context, Result};
@@ -98,6 +99,15 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Gives this thread, and all that it starts, the lowest priority. Only Linux keeps a priority per thread.
+pub(crate) fn lower_priority() {
+    if cfg!(target_os = "linux")
+        && let Err(error) = rustix::process::nice(19)
+    {
+        println!("cannot lower the priority: {error}");
+    }
+}
+
 fn shown(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     words
@@ -133,12 +143,29 @@ impl<'w> Cargo<'w> {
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = program(cargo());
         command.current_dir(&self.workspace.root).args(arguments);
+        if cfg!(target_os = "linux") {
+            // Huge pages for rustc's allocator save about 4 % of a build.
+            command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
+        }
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         command
     }
 
     pub(crate) fn succeeds(&self, arguments: &[&str]) -> Result<bool> {
         succeeds(&mut self.command(arguments))
+    }
+
+    /// Builds the binary with `release` or `dist`, and returns its path.
+    pub(crate) fn piccolo(&self, profile: &str) -> Result<PathBuf> {
+        let build = [
+            "build",
+            "--locked",
+            "--package=piccolo",
+            "--profile",
+            profile,
+        ];
+        anyhow::ensure!(self.succeeds(&build)?, "piccolo does not build");
+        Ok(self.workspace.target.join(profile).join("piccolo"))
     }
 }
 

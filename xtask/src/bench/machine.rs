@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::hint::black_box;
 use std::io::Write;
+use std::path::Path;
 use std::thread;
 use std::time::Instant;
 
@@ -26,10 +27,16 @@ pub(super) fn origin(bench: &Bench<'_>, commit: &str) -> Result<String> {
         output(program("date").args(["-u", "+%F"]))?.trim(),
         field("/proc/cpuinfo", "model name").unwrap_or_else(|| "unknown processor".to_owned()),
         thread::available_parallelism()?,
-        if bench.options.binary.is_some() {
-            "a given binary, harness at"
-        } else {
-            "commit"
+        match &bench.options.binary {
+            // Cargo names the directory after the profile.
+            Some(path) => format!(
+                "a given binary from `{}`, harness at",
+                path.parent()
+                    .and_then(Path::file_name)
+                    .unwrap_or_default()
+                    .display()
+            ),
+            None => format!("profile `{}`, commit", bench.options.profile),
         },
         bench.options.rounds,
         bench.options.seconds,

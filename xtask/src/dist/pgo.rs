@@ -1,4 +1,4 @@
-//! The release build of a package, with profile-guided optimization where the tools allow it.
+//! The `dist` build of a package, with profile-guided optimization where the tools allow it.
 //!
 //! Source: The rustc book, "Profile-guided Optimization".
 
@@ -90,7 +90,7 @@ fn cargo_build(workspace: &Workspace, target: &str, flags: &[&str]) -> Result<Pa
     }
     let build = [
         "build",
-        "--release",
+        "--profile=dist",
         "--locked",
         "--package",
         "piccolo",
@@ -98,7 +98,7 @@ fn cargo_build(workspace: &Workspace, target: &str, flags: &[&str]) -> Result<Pa
         target,
     ];
     ensure!(cargo.succeeds(&build)?, "the build failed");
-    Ok(workspace.target.join(target).join("release/piccolo"))
+    Ok(workspace.target.join(target).join("dist/piccolo"))
 }
 
 /// An `llvm-profdata` that reads the counts of the compiler with that `-vV` output, or why there is no profile.
