@@ -74,9 +74,11 @@ class Connection:
         return value.decode() if isinstance(value, bytes) else value
 
     def line(self):
-        while b"\r\n" not in self.buffer:
+        while (end := self.buffer.find(b"\r\n")) < 0:
             self.fill()
-        return self.exactly(self.buffer.index(b"\r\n") + 2)[:-2]
+        line = bytes(self.buffer[:end])
+        del self.buffer[: end + 2]
+        return line
 
     def exactly(self, length):
         while len(self.buffer) < length:
