@@ -3,7 +3,7 @@
     PICCOLO_BIN=... PICCOLO_NODE_MODULES=... python tests/measure_shards.py [ROW ...]
 
 No key has a hash tag or a job library's default prefix. The exit code is 1 if a request fails or exceeds the time limit.
-`cargo xtask test` installs the Python environment and the Node.js packages under target/test-tools/.
+`cargo xtask lint` installs the Python environment and the Node.js packages under target/test-tools/.
 """
 
 import itertools

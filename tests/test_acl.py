@@ -14,6 +14,7 @@ def as_user(node, name, password=None, **options):
     return node.client(username=name, password=password, **options)
 
 
+@pytest.mark.quick
 def test_a_user_may_do_what_its_rules_say(node):
     admin = node.client()
     assert admin.acl_setuser("bob", enabled=True, passwords=["+secret"], commands=["+get", "+set"], keys=["bob:*"])
@@ -46,6 +47,7 @@ def test_every_destination_of_georadius_is_checked(node):
     assert admin.exists("alice:near") == 0
 
 
+@pytest.mark.quick
 def test_users_outlive_a_restart_and_show_no_password(node):
     admin = node.client()
     admin.acl_setuser("bob", enabled=True, passwords=["+much-secret"], commands=["+@all"], keys=["*"])
@@ -56,6 +58,7 @@ def test_users_outlive_a_restart_and_show_no_password(node):
     assert b"much-secret" not in node.log_path.read_bytes()
 
 
+@pytest.mark.quick
 def test_users_hold_on_all_nodes(make_cluster):
     first, *others = make_cluster(3).start().nodes
     first.client().acl_setuser("bob", enabled=True, passwords=["+secret"], commands=["+ping"])

@@ -16,6 +16,7 @@ import redis
 
 from support.keys import assert_same, fill
 from support.node import binary, environment, run
+from support.sizes import full_only
 from support.waiting import wait_until
 
 LIBRARY = "#!lua name=mine\nredis.register_function('answer', function() return 42 end)"
@@ -103,6 +104,7 @@ def fill_list(client, mib):
         client.rpush("queue", *[b"x" * 4096] * 256)
 
 
+@pytest.mark.quick
 def test_transactions_are_whole_in_an_export(node, make_node, tmp_path):
     client, file = node.client(), tmp_path / "backup.rdb"
     client.mset({f"key:{n}": n for n in range(51_000 - 22)})
@@ -326,6 +328,7 @@ def test_on_a_full_disk_the_export_is_no_snapshot(small_disk, make_node, tmp_pat
     assert_falls_back(node, tmp_path / "a.rdb", "MISCONF")
 
 
+@full_only
 def test_during_an_upgrade_the_export_is_no_snapshot(make_cluster, released, tmp_path):
     cluster = make_cluster(3)
     for node in cluster.nodes:

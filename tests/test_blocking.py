@@ -44,6 +44,7 @@ class Waiting(threading.Thread):
         return self.result
 
 
+@pytest.mark.quick
 def test_a_timeout_and_its_forms(node):
     client = node.client()
     start = time.monotonic()
@@ -81,6 +82,7 @@ def test_what_comes_behind_a_command_that_waits_waits_too(node):
         assert blocked(node) == 0
 
 
+@pytest.mark.quick
 def test_whatever_fills_a_list_wakes_who_waits(node):
     with node.connect() as waiting, node.connect() as writer:
         writer.call("RPUSH", "kept", "x")
@@ -155,6 +157,7 @@ def test_nothing_is_taken_for_a_client_that_has_gone(node):
         assert client.lpop("q") == "kept"
 
 
+@pytest.mark.quick
 def test_who_reads_streams_waits_through_a_change_of_leader(make_cluster):
     cluster = make_cluster(3).start()
     leader = cluster.leader()

@@ -50,6 +50,7 @@ def heal_and_judge(cluster, load, folder):
     load.judge(folder)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("shards", [1, 4])
 def test_kill_9_of_the_leader(make_cluster, tmp_path, shards):
     cluster = make_cluster(3, cluster__shards=shards, **SMALL).start()
@@ -69,6 +70,7 @@ def test_kill_9_of_the_leader(make_cluster, tmp_path, shards):
     heal_and_judge(cluster, load, tmp_path)
 
 
+@pytest.mark.quick
 def test_kill_9_of_all_nodes_at_once(make_cluster, tmp_path):
     cluster = make_cluster(3, **SMALL).start()
     load = cluster.load(pause=PAUSE)
@@ -103,6 +105,7 @@ def test_planned_hand_over(make_cluster, tmp_path):
     heal_and_judge(cluster, load, tmp_path)
 
 
+@pytest.mark.quick
 def test_rolling_restart(make_cluster, tmp_path):
     cluster = make_cluster(3, cluster__shards=4, **SMALL).start()
     load = cluster.load(pause=PAUSE)

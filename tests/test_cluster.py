@@ -42,6 +42,7 @@ def answer_of(node, *words):
 # Founding and joining.
 
 
+@pytest.mark.quick
 def test_three_terminals(make_node, tmp_path):
     # The same command three times, in one folder: the first founds and serves at once, the others join by themselves.
     peer, client = free_port(count=3), free_port(count=3)
@@ -141,6 +142,7 @@ def test_a_node_that_is_not_listed_only_joins(make_cluster):
 # Requests through any node.
 
 
+@pytest.mark.quick
 def test_any_node_serves_any_key(make_cluster):
     cluster = make_cluster(3, cluster__shards=8).start()
     connections = [node.connect() for node in cluster.nodes]
@@ -276,6 +278,7 @@ def test_a_folder_that_is_put_back_from_an_older_copy_is_kept_out(make_cluster, 
     wait_until(lambda: answer_of(behind, "GET", "key") == b"value", "it is there", 30)
 
 
+@pytest.mark.quick
 def test_without_a_majority_only_old_data_is_read(make_cluster):
     cluster = make_cluster(3).start()
     assert cluster.nodes[0].connect().call("SET", "key", "value") == "OK"
@@ -317,6 +320,7 @@ def assert_done(cluster, holds):
         cluster.wait_for(holds, f"{cluster.name(node)} has heard of it", node=node)
 
 
+@pytest.mark.quick
 def test_status_is_told_by_any_node(make_cluster, piccolo):
     cluster = make_cluster(3, cluster__shards=4).start()
 
@@ -382,6 +386,7 @@ def test_a_shard_is_led_and_moved_where_it_is_wanted(make_cluster, piccolo):
     assert piccolo(cluster, cluster.nodes[0], "shard", "lead", "7", "n1").returncode == 1
 
 
+@pytest.mark.quick
 def test_a_node_is_removed_and_told_so_when_it_returns(make_cluster, piccolo):
     cluster = make_cluster(4, founders=3, cluster__shards=2).start().wait_until_balanced()
     assert cluster.nodes[0].connect().call("SET", "key", "value") == "OK"

@@ -123,6 +123,7 @@ def cluster(make_cluster):
     return cluster
 
 
+@pytest.mark.quick
 def test_only_the_cluster_port_is_a_cluster_and_it_needs_the_password(make_node):
     node = make_node(redis__cluster_port=free_port(), redis__password="secret").start()
     with node.connect() as ordinary:
@@ -164,6 +165,7 @@ def test_only_the_cluster_port_is_a_cluster_and_it_needs_the_password(make_node)
                 client.call(*words)
 
 
+@pytest.mark.quick
 def test_redirects_follow_the_leaders_and_keep_the_order(cluster):
     first, second, third = wait_until_leaders_are_primaries(cluster)
     moved = f"MOVED {key_slot(b'c')} 127.0.0.1:{port(second)}"

@@ -37,6 +37,7 @@ def test_the_version_is_the_same_everywhere(node):
     assert set(re.findall(r'(?:piccolo:|appVersion: "?)(\d+\.\d+\.\d+)', deployed)) == {version}
 
 
+@pytest.mark.quick
 def test_version_and_help(tmp_path):
     version = run("--version", cwd=tmp_path)
     assert (version.returncode, version.stdout.split()[0]) == (0, "piccolo")
@@ -65,6 +66,7 @@ def test_a_wrong_command_line_is_a_usage_error(tmp_path, arguments):
     assert result.stderr.strip(), "it says why"
 
 
+@pytest.mark.quick
 def test_the_defaults_are_in_order(tmp_path):
     for arguments in (["--check"], ["start", "--check"]):
         result = run(*arguments, cwd=tmp_path)

@@ -270,6 +270,7 @@ def test_points_continue_after_a_shrink_while_the_store_is_frozen(s3, make_node)
     assert target.client().mget(ACCOUNTS) == ["1"] * len(ACCOUNTS)
 
 
+@pytest.mark.quick
 def test_an_archive_has_one_cluster_and_begins_again_if_it_is_emptied(make_node, tmp_path):
     archive = Archive(tmp_path / "archive")
     owner = make_node(**archive.settings).start()

@@ -29,7 +29,7 @@ def require(*programs):
 def dist(tmp_path_factory):
     xtask = os.environ.get("PICCOLO_XTASK")
     if not xtask:
-        pytest.skip("PICCOLO_XTASK is not set: run cargo xtask test")
+        pytest.skip("PICCOLO_XTASK is not set: run cargo xtask test --rest")
     out = tmp_path_factory.mktemp("dist")
     subprocess.run([xtask, "dist", "--binary", binary(), "--out", out], cwd=ROOT, check=True, umask=0o077)
     return out
@@ -52,7 +52,7 @@ def test_the_packaged_manual_has_every_file_that_it_links_to(dist, tmp_path):
 def test_the_training_load_of_packages_gets_no_error_reply():
     xtask = os.environ.get("PICCOLO_XTASK")
     if not xtask:
-        pytest.skip("PICCOLO_XTASK is not set: run cargo xtask test")
+        pytest.skip("PICCOLO_XTASK is not set: run cargo xtask test --full")
     subprocess.run([xtask, "dist", "--train", binary()], cwd=ROOT, check=True, timeout=600)
 
 

@@ -78,6 +78,7 @@ def verify(node, writers):
     return {writer.name: (writer.acknowledged, writer.next) for writer in writers}
 
 
+@pytest.mark.quick
 def test_kill_9_under_load_keeps_every_acknowledged_write(make_node):
     chance = random.Random(SEED)
     print(f"PICCOLO_SEED={SEED} PICCOLO_KILLS={KILLS}")

@@ -40,6 +40,7 @@ def test_a_redis_loads_what_is_exported(full, make_redis, tmp_path):
     assert_same(redis.client(), full.client(decode_responses=False))
 
 
+@pytest.mark.quick
 def test_what_is_exported_comes_back(full, make_node, tmp_path):
     other = make_node(cluster__shards=4).start()
     command = [binary(), "export", "-", "--json", "--address", address(full)]

@@ -232,6 +232,7 @@ def test_the_cluster_port_stays_hashed_until_a_rule_is_added_and_then_forwards(m
         assert sorted(client.keys("rq:job:*", target_nodes=client.PRIMARIES)) == sorted(keys)
 
 
+@pytest.mark.quick
 def test_a_rule_that_was_added_with_one_shard_is_measured(node):
     fill(node, 2000)
     assert succeed(node, "family", "add", "key:1", "--dry-run").startswith("no keys move\n")

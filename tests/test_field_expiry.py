@@ -82,6 +82,7 @@ def test_an_expired_field_aborts_a_transaction_and_invalidates_a_cache(node):
     assert node.client().info("stats")["expired_subkeys"] == 1
 
 
+@pytest.mark.quick
 def test_expiries_survive_a_snapshot_a_restart_and_a_failover(make_cluster):
     cluster = make_cluster(3, cluster__verify_interval_ms=0).start()
     leader = cluster.leader()

@@ -3,6 +3,8 @@
 import subprocess
 from pathlib import Path
 
+import pytest
+
 CRATES = Path(__file__).parent.parent / "crates"
 
 
@@ -18,6 +20,7 @@ def play(player, cluster, *options):
     assert played.returncode == 0, played.stdout + played.stderr
 
 
+@pytest.mark.quick
 def test_golden_scripts_through_a_follower(make_cluster, tool):
     play(tool("PICCOLO_PLAYER"), make_cluster(3).start())
 

@@ -9,7 +9,7 @@ import upstash_redis
 from upstash_redis.errors import UpstashError
 
 from support.node import ROOT, environment
-from support.sizes import FULL
+from support.sizes import full_only
 from support.waiting import wait_until
 from support.web import basic, fetch, metrics, result, send, url
 
@@ -34,6 +34,7 @@ def statuses(node, routes, **headers):
     return {fetch(node, path, body, **headers).status for path, body in routes}
 
 
+@pytest.mark.quick
 def test_commands_come_in_the_path_the_query_or_the_body(node):
     redis = node.connect()
     assert result(node, "/set/a%2Fb/c+d%FF?EX=1000&NX") == "OK"
@@ -55,6 +56,7 @@ def test_commands_come_in_the_path_the_query_or_the_body(node):
     assert refused.status == 400 and refused.json["error"].startswith("WRONGTYPE")
 
 
+@pytest.mark.quick
 def test_pipelines_and_transactions(node):
     commands = [["SET", "a", "x"], ["INCR", "a"], ["PUBLISH", "c", "m"], ["GET", "a"]]
     error = {"error": "ERR value is not an integer or out of range"}
@@ -67,6 +69,7 @@ def test_pipelines_and_transactions(node):
     assert [reply["result"] for reply in long[::2]] == list(range(1, 2001))
 
 
+@pytest.mark.quick
 def test_every_route_refuses_missing_and_wrong_credentials(make_node):
     node = make_node(redis__password="default:secret").start()
     wrong = [None, "", "Bearer", "Bearer wrong", "Basic !", basic("default", ""), basic("nobody", node.password)]
@@ -92,6 +95,7 @@ def test_metrics_can_be_public(make_node):
     assert statuses(node, DATA_ROUTES, authorization=None) == {401}
 
 
+@pytest.mark.quick
 def test_acls_apply(node):
     redis = node.connect()
     redis.call("ACL", "SETUSER", "app", "on", ">p:w", "~app:*", "+set", "+eval", "+exec")
@@ -195,7 +199,7 @@ def test_a_client_that_disconnects_while_blocked_takes_nothing(node):
     wait_until(lambda: len(redis.client_list()) == 1, "the HTTP clients are gone")
 
 
-@pytest.mark.skipif(not FULL, reason="waits for the 30-second timeouts; runs with --full")
+@full_only
 def test_slow_requests_time_out(node):
     with (
         socket.create_connection(node.bound("http"), timeout=60) as silent,

@@ -33,6 +33,7 @@ def test_what_one_node_has_left_is_rescued(make_cluster, make_node, tmp_path):
     assert new.client().dbsize() == 1000
 
 
+@pytest.mark.quick
 def test_an_export_of_several_databases_is_imported_in_batches(make_node, tmp_path):
     source, target = make_node().start(), make_node().start()
     for db in 0, 3:

@@ -60,6 +60,7 @@ def test_an_older_key_that_has_expired_is_not_read_either(sharded):
     assert [batches.client.lrange(b, 0, -1) for _, b in PAIRS] == [["x"]] * len(PAIRS)
 
 
+@pytest.mark.quick
 def test_a_repeated_or_fenced_batch_changes_nothing(sharded):
     batches, move = Batches(sharded), "LMOVE {a} {b} LEFT RIGHT"
     batches.send("RPUSH {a} x y")

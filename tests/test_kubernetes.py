@@ -17,8 +17,9 @@ from support.control_plane import CORE, ControlPlane
 from support.kubelet import Kubelet
 from support.manifests import PASSWORD, SECRET, assert_imports_from_a_pipe, call, eventually
 from support.network import SUBNET
+from support.releases import CURRENT_FORMAT
 from support.resp import Closed, ReplyError
-from support.sizes import FULL, full_only
+from support.sizes import full_only
 
 APPLY = "kubectl apply -f deploy/kubernetes.yaml"
 APPLY_RELEASED = "kubectl apply -f tests/kubernetes/manifest-0.2.0.yaml"
@@ -142,6 +143,7 @@ def unblock_helm(plane):
     plane.run(f"helm rollback piccolo {revision}")
 
 
+@full_only
 def test_the_api_server_accepts_default_and_full_values_and_the_upgrade(plane):
     plane.run(PREREQUISITES)
     apply = "kubectl apply --validate=strict --warnings-as-errors -f -"
@@ -152,13 +154,14 @@ def test_the_api_server_accepts_default_and_full_values_and_the_upgrade(plane):
     assert "statefulset.apps/piccolo configured" in plane.run(APPLY)
 
 
+@full_only
 def test_a_rollout_keeps_the_quorum_while_a_node_is_down(plane, kubelet):
     old = deploy(kubelet, APPLY)
     with no_write_is_lost(kubelet):
         old[0].crash()
         plane.run(RESTART)
         # Without a reason to wait, the hook ends after five rounds.
-        assert_hook_holds(old[2], 7 if FULL else 2)
+        assert_hook_holds(old[2], 7)
         assert call(old[1], "SET", "city", "Oslo") == "OK"
         old[0].is_down = False
         new = rolled_out(kubelet)
@@ -216,6 +219,7 @@ def test_a_broken_cluster_can_be_upgraded_but_not_scaled_down(plane, kubelet):
     assert not rolled_out(kubelet, 4)[3].machine.path("/data/removed").exists()
 
 
+@full_only
 def test_a_rollback_without_any_pod_must_keep_the_replicas(plane, kubelet):
     # Only the jobs can be scheduled.
     plane.add_machines([0])
@@ -223,15 +227,15 @@ def test_a_rollback_without_any_pod_must_keep_the_replicas(plane, kubelet):
     assert_refused(kubelet, f"{UPGRADE} --set config.storage.fsync=bogus", "bogus")
     plane.run(f"{UPGRADE} --no-hooks --set image.tag=broken")
     assert_refused(kubelet, "helm rollback piccolo 1", "cannot remove piccolo-3")
-    if FULL:
-        plane.run("kubectl delete configmap piccolo-replicas")
-        log = assert_refused(kubelet, "helm rollback piccolo 2", "number of replicas is unknown")
-        plane.run(re.search("kubectl .*", log)[0].replace("NUMBER", "4"))
+    plane.run("kubectl delete configmap piccolo-replicas")
+    log = assert_refused(kubelet, "helm rollback piccolo 2", "number of replicas is unknown")
+    plane.run(re.search("kubectl .*", log)[0].replace("NUMBER", "4"))
     plane.run("helm rollback piccolo 2")
     assert "broken" not in plane.run("kubectl get statefulset piccolo -o jsonpath={.spec}")
     plane.run(f"{UPGRADE} --no-hooks --set replicas=5")
 
 
+@full_only
 def test_pods_need_a_machine_each_and_replace_lost_volumes_by_readiness_alone(plane, kubelet):
     plane.add_machines(range(2))
     plane.run(APPLY)
@@ -240,7 +244,7 @@ def test_pods_need_a_machine_each_and_replace_lost_volumes_by_readiness_alone(pl
     assert not any(pod.passes("readinessProbe") for pod in kubelet.pods.values())
     plane.add_machines([2])
     pods = rolled_out(kubelet)
-    values = {f"key{number}": os.urandom(1 << 20) for number in range(100 if FULL else 2)}
+    values = {f"key{number}": os.urandom(1 << 20) for number in range(100)}
     for key, value in values.items():
         call(pods[0], "SET", key, value)
     ids = {node["id"] for node in status(pods[0])["nodes"]}
@@ -299,7 +303,7 @@ def test_the_released_manifest_upgrades_in_place(plane, kubelet, released, comma
     with no_write_is_lost(kubelet):
         plane.run(command)
         pods = rolled_out(kubelet)
-    eventually(lambda: status(pods[0])["cluster"]["format"] == 3, "the new format starts")
+    eventually(lambda: status(pods[0])["cluster"]["format"] == CURRENT_FORMAT, "the new format starts")
 
 
 @full_only

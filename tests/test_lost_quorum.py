@@ -160,6 +160,7 @@ def test_a_survivor_that_lags_keeps_the_settings_that_other_nodes_know(make_clus
     assert copy.client().config_get("timeout", "tcp-keepalive") == {"timeout": "603", "tcp-keepalive": "77"}
 
 
+@pytest.mark.quick
 def test_the_standby_takes_over_and_new_nodes_join(make_cluster):
     cluster = make_cluster(3, founders=1)
     first, second, third = cluster.nodes

@@ -57,6 +57,7 @@ def test_the_data_stays_within_its_limit_and_replicas_agree(make_cluster, policy
     assert wait_until(agreed_evictions, "all replicas have as many keys and evictions") > 5000
 
 
+@pytest.mark.quick
 def test_keys_in_use_stay(make_cluster):
     cluster = make_cluster(1).start()
     client = cluster.nodes[0].client()
@@ -68,6 +69,7 @@ def test_keys_in_use_stay(make_cluster):
     assert len(keys(client, "used")) > 900
 
 
+@pytest.mark.quick
 def test_what_adds_is_refused_when_nothing_may_go(make_cluster):
     cluster = make_cluster(3).start()
     clients = [node.client() for node in cluster.nodes]

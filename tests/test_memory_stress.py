@@ -22,6 +22,8 @@ from test_memory_limits import MIB, cap, peak
 from test_memory_limits import PROCESS_LIMIT as RESIDENT_WITHIN_CAP
 
 SECONDS = float(os.environ.get("PICCOLO_STRESS_SECONDS", "600" if FULL else "0"))
+# It takes ten minutes, so it is collected only on request.
+__test__ = bool(SECONDS)
 PROCESS_LIMIT = 1024 * MIB
 CLIENTS = 6
 STALLED_PER_CLIENT = 6
@@ -274,7 +276,6 @@ class Stress:
             client.result()
 
 
-@pytest.mark.skipif(not SECONDS, reason="takes ten minutes; set PICCOLO_FULL or PICCOLO_STRESS_SECONDS")
 @pytest.mark.parametrize("limit", [confine, cap])
 @pytest.mark.heavy
 def test_capped_nodes_survive_large_requests_and_stalled_clients(make_cluster, bounded, limit):

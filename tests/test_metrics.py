@@ -17,6 +17,7 @@ from support.web import fetch, metrics
 MONITORING = ROOT / "deploy/monitoring"
 
 
+@pytest.mark.quick
 def test_metrics_count_what_happened(node):
     redis, before = node.connect(), metrics(node)
     for key in range(10):

@@ -7,6 +7,7 @@ import pytest
 from support.cluster import is_balanced, voters
 from support.node import run
 from support.resp import ReplyError
+from support.sizes import full_only
 
 # With six shards, each has some of these.
 KEYS = [f"key:{number}" for number in range(60)]
@@ -187,6 +188,7 @@ def test_large_shards_move_apart(make_cluster):
     assert [shard["data_bytes"] >= 8 << 20 for shard in status["shards"]] == [True, False, True, False]
 
 
+@full_only
 def test_zones_and_a_new_replication_factor_wait_for_format_2(make_cluster, released):
     cluster = zoned(make_cluster, "abc")
     first, _, last = cluster.nodes

@@ -3,6 +3,8 @@
 import json
 import socket
 
+import pytest
+
 from support.cluster import shard_of, voters
 from support.node import environment, free_port, run
 from support.waiting import wait_until
@@ -20,6 +22,7 @@ def probes(node):
     return *statuses, health(node).returncode
 
 
+@pytest.mark.quick
 def test_readiness_needs_a_cluster_and_a_quorum_but_not_every_node(make_cluster):
     # Elections may take four timeouts before a node stops being ready.
     cluster = make_cluster(3, redis__password="secret", cluster__election_ms=1500)

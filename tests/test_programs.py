@@ -176,6 +176,7 @@ def test_rq_runs_every_job_while_a_leader_dies(deployment, make_workers):
     run_jobs(deployment, url, workers, lambda job: queue.enqueue("jobs.note", str(job)))
 
 
+@pytest.mark.quick
 def test_celery_runs_every_job_while_a_leader_dies(deployment, make_workers, import_program):
     url = deployment.aim_at("celery")
     app = import_program("jobs", url).app
@@ -297,6 +298,7 @@ def test_django_caches(deployment):
     assert cache.get("a") is None
 
 
+@pytest.mark.quick
 def test_a_lock_has_one_holder_at_a_time(cluster):
     clients, rounds = 6, 20
     holders, failures = [], []

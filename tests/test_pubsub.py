@@ -2,6 +2,8 @@
 
 import threading
 
+import pytest
+
 from support.resp import command
 from support.waiting import wait_until
 
@@ -15,8 +17,9 @@ def listener(node, *channels):
     return connection
 
 
-def test_what_is_published_anywhere_reaches_all_who_listen(make_cluster):
-    cluster = make_cluster(3).start()
+@pytest.mark.quick
+def test_what_is_published_anywhere_reaches_all_who_listen(shared_cluster):
+    cluster = shared_cluster(3)
     listeners = [listener(node, "news") for node in cluster.nodes]
     for number, node in enumerate(cluster.nodes):
         with node.connect() as publisher:
@@ -29,8 +32,8 @@ def test_what_is_published_anywhere_reaches_all_who_listen(make_cluster):
         assert [connection.reply()[2] for _ in range(3)] == [b"from 0", b"from 1", b"from 2"]
 
 
-def test_messages_of_one_publisher_keep_their_order(make_cluster):
-    cluster = make_cluster(3).start()
+def test_messages_of_one_publisher_keep_their_order(shared_cluster):
+    cluster = shared_cluster(3)
     count = 20_000
     listeners = [listener(node, "numbers") for node in cluster.nodes]
     with cluster.nodes[1].connect(timeout=60) as publisher:
@@ -66,8 +69,8 @@ def test_concurrent_publishers_each_get_their_own_counts(make_cluster):
         assert sorted(received, key=lambda message: message[0]) == expected
 
 
-def test_sharded_channels_reach_all_nodes_and_are_channels_of_their_own(make_cluster):
-    cluster = make_cluster(3).start()
+def test_sharded_channels_reach_all_nodes_and_are_channels_of_their_own(shared_cluster):
+    cluster = shared_cluster(3)
     connections = [node.connect(timeout=30) for node in cluster.nodes]
     for connection in connections:
         assert connection.call("SSUBSCRIBE", "news") == [b"ssubscribe", b"news", 1]
@@ -92,8 +95,9 @@ def test_a_node_that_goes_away_is_not_waited_for(make_cluster):
     assert [kept.reply()[2], kept.reply()[2]] == [b"one", b"two"]
 
 
-def test_a_client_library_listens_on_one_node_and_publishes_on_another(make_cluster):
-    cluster = make_cluster(3).start()
+@pytest.mark.quick
+def test_a_client_library_listens_on_one_node_and_publishes_on_another(shared_cluster):
+    cluster = shared_cluster(3)
     for protocol in (2, 3):
         with cluster.nodes[0].client(protocol=protocol) as subscriber, cluster.nodes[2].client() as publisher:
             listening = subscriber.pubsub(ignore_subscribe_messages=False)
@@ -141,6 +145,7 @@ def events_on(node, *classes):
     return connection
 
 
+@pytest.mark.quick
 def test_what_keys_go_through_is_heard_on_every_node_once(make_cluster):
     # With four nodes, one has no replica.
     cluster = make_cluster(4).start()

@@ -62,6 +62,7 @@ def client(port, **options):
     return redis.Redis(**{"host": "127.0.0.1", "port": port, "decode_responses": True, "retry": None, **options})
 
 
+@pytest.mark.quick
 def test_the_options_of_a_compose_file_take_effect(serve, tmp_path):
     port = free_port()
     options = f"""redis-server --port {port} --bind 127.0.0.2 127.0.0.3 --dir data --requirepass 'z z' --maxmemory 64mb
@@ -86,6 +87,7 @@ def test_the_options_of_a_compose_file_take_effect(serve, tmp_path):
     assert "z z" not in server.log
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("own", [("--dir", "{}"), (), ("--dir", ".", "--dbfilename", "{}.rdb")], ids=" ".join)
 def test_two_fixtures_share_nothing_and_keep_their_data(serve, own):
     def start(port):
@@ -172,6 +174,7 @@ def test_a_port_that_is_in_use_on_ipv6_is_not_shared(tmp_path):
     assert ended.returncode == 1 and f"[::1]:{port}: the port is in use" in ended.stderr
 
 
+@pytest.mark.quick
 def test_all_refused_directives_are_reported_with_their_remedies(tmp_path):
     lines = {
         "replicaof 192.0.2.1 6379": "piccolo import --follow",
@@ -247,6 +250,7 @@ def test_without_protected_mode_another_machine_needs_no_password(network_of, ma
     assert fetch(node, "/ping").status == 403
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("name", ["dump.rdb", "appendonlydir"])
 def test_a_new_node_names_the_data_of_redis_and_the_command_that_imports_it(node, make_node, tmp_path, name):
     node.client().set("city", "Oslo")

@@ -13,7 +13,7 @@ from support.content import content
 from support.node import binary, environment
 from support.resizing import MERGE, OTHER, SPLIT, Clients, check_keys, fill
 from support.resp import ReplyError
-from support.sizes import FULL
+from support.sizes import FULL, full_only
 from support.waiting import wait_until
 from support.web import local_keys
 from test_backup import piccolo
@@ -77,7 +77,7 @@ def measured_resize(cluster, resizer, shards):
     return [(peak_memory(node), max(keys, local_keys(node))) for node, keys in zip(cluster.nodes, before, strict=True)]
 
 
-@pytest.mark.parametrize("origin", ["format 1", "current"])
+@pytest.mark.parametrize("origin", [*["format 1"] * FULL, "current"])
 @pytest.mark.heavy
 def test_one_shard_on_three_nodes_grows_to_six_of_each_and_back(make_cluster, released, resizer, origin, bounded):
     bounded(4 * SECONDS)
@@ -169,6 +169,7 @@ def test_a_resize_survives_its_cli_and_its_leader_and_a_node_sleeps_through_reus
     assert verify(sleeper)[0] == 0
 
 
+@full_only
 def test_several_shards_that_format_1_wrote_are_resized(make_cluster, released):
     cluster = start(make_cluster, released(1), cluster__shards=3)
     first = cluster.nodes[0]
@@ -244,6 +245,7 @@ def test_an_export_during_a_resize_is_one_moment_of_all_shards(make_cluster, mak
         redis.kill()
 
 
+@pytest.mark.quick
 def test_a_new_target_replaces_the_old_one(make_cluster, resizer):
     cluster = make_cluster(1).start()
     (node,) = cluster.nodes

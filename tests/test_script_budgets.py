@@ -9,6 +9,7 @@ import pytest
 import redis
 
 from support.node import environment
+from support.sizes import full_only
 from support.waiting import wait_until
 
 COUNT = "for i = 1, ARGV[1] do redis.call('incr', KEYS[1]) end"
@@ -126,6 +127,7 @@ def test_a_script_of_several_seconds_runs_once_and_the_cluster_recovers(make_clu
     wait_for_replicas(cluster, ["after", "begun", "ended"], ["1", "1", "1"])
 
 
+@full_only
 def test_budgets_and_digits_of_format_1_hold_until_the_last_node_is_upgraded(make_cluster, released):
     cluster = make_cluster(3)
     for node in cluster.nodes:

@@ -17,6 +17,7 @@ def client(request, node):
     return node.client(protocol=request.param)
 
 
+@pytest.mark.quick
 def test_registered_scripts_and_pipelines(client):
     add = client.register_script("return redis.call('incrby', KEYS[1], ARGV[1])")
     assert add(keys=["counter"], args=[5]) == 5
@@ -35,6 +36,7 @@ def test_registered_scripts_and_pipelines(client):
     assert add(keys=["counter"], args=[1]) == 8
 
 
+@pytest.mark.quick
 def test_scripts_and_functions_are_known_to_all_nodes_and_after_a_restart(make_cluster):
     cluster = make_cluster(3).start()
     one, other, third = [node.client() for node in cluster.nodes]

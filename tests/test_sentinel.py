@@ -7,6 +7,7 @@ import redis
 
 from support.certificates import connect
 from support.resp import Closed, Connection, ReplyError, command
+from support.sizes import full_only
 from support.waiting import wait_until
 
 
@@ -70,6 +71,7 @@ def test_every_port_names_the_leader_and_publishes_a_switch(make_cluster, ca, ke
     assert application.call("PING") == [b"pong", b""]
 
 
+@pytest.mark.quick
 def test_a_node_is_a_replica_only_to_a_host_that_it_was_listed_to(make_cluster, keep):
     cluster = make_cluster(3).start()
     connections = [keep(node.connect()) for node in cluster.nodes]
@@ -224,6 +226,7 @@ def test_a_node_that_is_named_again_keeps_its_first_client(make_cluster, keep):
         assert client.call("PING") == "PONG"
 
 
+@pytest.mark.quick
 def test_ckquorum_follows_the_quorum(make_cluster, keep):
     cluster = make_cluster(3, redis__sentinel_port=0).start()
     connection = keep(Connection(cluster.nodes[-1].bound("sentinel")))
@@ -246,6 +249,7 @@ def test_the_idle_timeout_spares_the_connection_of_a_lookup(node, keep):
     assert master(sentinel) == node.redis_address
 
 
+@full_only
 def test_an_upgraded_node_names_itself_among_format_1_nodes(make_cluster, released, keep):
     cluster = make_cluster(3)
     node = cluster.nodes[0]

@@ -30,9 +30,9 @@ def shard_of(key):
 
 
 @pytest.fixture
-def cluster(make_cluster):
+def cluster(shared_cluster):
     assert len({shard_of(key) for key in KEYS}) > 3
-    return make_cluster(3, **{"cluster.shards": SHARDS}).start()
+    return shared_cluster(3, cluster__shards=SHARDS)
 
 
 def run_all(count, work):
@@ -102,6 +102,7 @@ def test_a_pipelines_writes_become_visible_in_order(cluster):
     assert len(set.union(*seen)) > 5
 
 
+@pytest.mark.quick
 def test_a_watched_key_of_any_shard_aborts_the_transaction(cluster):
     client, other = cluster.nodes[0].client(), cluster.nodes[1].client()
     for changed in [*KEYS[:4], None]:
@@ -118,6 +119,7 @@ def test_a_watched_key_of_any_shard_aborts_the_transaction(cluster):
                 assert transaction.execute() == [1, 1]
 
 
+@pytest.mark.quick
 def test_a_transaction_has_one_time(cluster):
     client = cluster.nodes[0].client()
     transaction = client.pipeline()
@@ -127,6 +129,7 @@ def test_a_transaction_has_one_time(cluster):
     assert len({client.pexpiretime(key) for key in KEYS}) == 1
 
 
+@pytest.mark.quick
 def test_a_script_that_leaves_its_shard_runs_once_and_sees_its_own_writes(cluster):
     client = cluster.nodes[0].client()
     script = """
@@ -162,7 +165,9 @@ def test_a_script_may_change_shards_at_every_call(cluster):
     assert client.dbsize() == 0
 
 
-def test_a_dead_coordinator_leaves_no_lock_and_no_partial_transaction(cluster):
+@pytest.mark.quick
+def test_a_dead_coordinator_leaves_no_lock_and_no_partial_transaction(make_cluster):
+    cluster = make_cluster(3, cluster__shards=SHARDS).start()
     victim, survivor = cluster.nodes[0], cluster.nodes[1].client()
     survivor.mset(dict.fromkeys(KEYS, 0))
 
@@ -189,6 +194,7 @@ def test_a_dead_coordinator_leaves_no_lock_and_no_partial_transaction(cluster):
     assert survivor.mset(dict.fromkeys(KEYS, "after"))
 
 
+@pytest.mark.quick
 def test_blocked_clients_get_each_element_once_and_keys_keep_their_priority(cluster):
     client, queues = cluster.nodes[0].client(), KEYS[:3]
     assert client.brpop(queues, timeout=0.05) is None
@@ -273,7 +279,8 @@ def test_the_reads_of_scripts_are_tracked(make_node):
             assert keys[-1] in str(connection.reply())
 
 
-def test_a_readonly_connection_reads_several_shards_without_their_leaders(cluster):
+def test_a_readonly_connection_reads_several_shards_without_their_leaders(make_cluster):
+    cluster = make_cluster(3, cluster__shards=SHARDS).start()
     cluster.nodes[0].client().mset(dict.fromkeys(KEYS, 1))
     client = cluster.nodes[0].client(single_connection_client=True)
     client.readonly()

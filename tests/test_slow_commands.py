@@ -11,7 +11,7 @@ from contextlib import ExitStack
 import pytest
 
 from support.resp import ReplyError, command
-from support.sizes import FULL
+from support.sizes import full_only
 from support.waiting import wait_until
 
 SECONDS = 120
@@ -165,7 +165,7 @@ def test_a_script_outlasts_every_timeout_without_an_election_or_an_error(make_cl
     assert term(cluster) == before
 
 
-@pytest.mark.skipif(not FULL, reason="needs PICCOLO_FULL=1")
+@full_only
 @pytest.mark.heavy
 def test_commands_on_millions_of_members_only_delay_other_clients(make_cluster):
     # Snapshots of this much data take many short steps on the core, so its CPU time proves nothing. Full runs have the
@@ -179,7 +179,7 @@ def test_commands_on_millions_of_members_only_delay_other_clients(make_cluster):
     assert call(cluster.nodes[0], "EXISTS", "set", "a", "b", "c") == 0
 
 
-@pytest.mark.skipif(not FULL, reason="needs PICCOLO_FULL=1")
+@full_only
 @pytest.mark.parametrize("fsync", ["always", "everysec"])
 @pytest.mark.heavy
 def test_a_value_of_100_mb_only_delays_other_clients(make_cluster, fsync):

@@ -16,6 +16,7 @@ def client(request, node):
     return node.client(protocol=request.param)
 
 
+@pytest.mark.quick
 def test_strings(client):
     assert client.set("key", "value") is True
     assert client.get("key") == "value"
@@ -42,6 +43,7 @@ def test_binary_is_kept_as_it_is(node):
     assert client.keys() == [key]
 
 
+@pytest.mark.quick
 def test_counters(client):
     assert client.incr("n") == 1
     assert client.incrby("n", 41) == 42
@@ -57,6 +59,7 @@ def test_counters(client):
     assert client.get("s") == "abc"
 
 
+@pytest.mark.quick
 def test_expiry(client):
     client.set("key", "value", px=60_000)
     assert 0 < client.pttl("key") <= 60_000
@@ -91,6 +94,7 @@ def test_keys(client):
     assert client.dbsize() == 0
 
 
+@pytest.mark.quick
 def test_databases_are_apart(node):
     first, second = node.client(db=0), node.client(db=5)
     first.set("key", "0")
@@ -152,6 +156,7 @@ def test_a_command_may_come_in_pieces(node):
         assert [connection.reply(), connection.reply()] == ["OK", b"value"]
 
 
+@pytest.mark.quick
 def test_hello_changes_the_protocol(node):
     with node.connect() as connection:
         assert connection.call("GET", "none") is None
@@ -166,6 +171,7 @@ def test_hello_changes_the_protocol(node):
         assert isinstance(greeting, list) and greeting[greeting.index(b"proto") + 1] == 2
 
 
+@pytest.mark.quick
 def test_a_password_is_asked_for(make_node):
     node = make_node(redis__password="a long secret").start()
     with node.connect(authenticate=False) as connection:

@@ -15,6 +15,7 @@ def blocking(client):
     return info["blocked_clients"], info["total_blocking_keys"], info["total_blocking_keys_on_nokey"]
 
 
+@pytest.mark.quick
 def test_a_blocked_reader_claims_an_entry_once_it_is_idle(node):
     with node.connect() as connection:
         connection.call("XADD", "s", "1", "n", "1")
@@ -27,6 +28,7 @@ def test_a_blocked_reader_claims_an_entry_once_it_is_idle(node):
         assert connection.call("XPENDING", "s", "g")[3] == [[b"bob", b"1"]]
 
 
+@pytest.mark.quick
 def test_a_blocked_reader_is_a_consumer_and_its_keys_are_counted(node):
     client = node.client()
     client.xgroup_create("s", "g", mkstream=True)

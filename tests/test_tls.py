@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 import redis
+import trustme
 
-from support.certificates import EXPIRED, Authority, connect
+from support.certificates import EXPIRED, Authority, Identity, connect
 from support.history import Load
 from support.node import environment, free_port
 from support.resp import Closed, Connection, ReplyError, command
@@ -32,6 +33,16 @@ def output(*words, **env):
     )
     assert ended.returncode == 0, ended.stderr
     return ended.stdout.strip()
+
+
+@pytest.mark.quick
+def test_a_write_passes_through_tls_from_the_client_and_between_nodes(make_cluster, tmp_path):
+    authority, own, trusted = trustme.CA(), tmp_path / "node.pem", tmp_path / "ca.pem"
+    authority.cert_pem.write_to_path(trusted)
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(own)
+    cluster = make_cluster(3, redis__tls_port=0, discovery__tls="required", **Identity(own, own, trusted).settings)
+    context = ssl.create_default_context(cafile=trusted)
+    assert [connect(node.bound("tls"), context).call("INCR", "n") for node in cluster.start().nodes] == [1, 2, 3]
 
 
 def test_redis_cli_redis_py_and_ioredis_with_plaintext_off(make_node, ca, tool):

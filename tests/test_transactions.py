@@ -73,6 +73,7 @@ def test_versions_outlive_a_restart(node):
         assert pipeline.execute() == [1, 2]
 
 
+@pytest.mark.quick
 def test_watched_keys_are_watched_through_a_change_of_leader(make_cluster):
     cluster = make_cluster(3).start()
     leader = cluster.leader()
@@ -174,6 +175,7 @@ class Transfer(threading.Thread):
                 assert str(error).split()[0] in ("UNCERTAIN", "CLUSTERDOWN", "TRYAGAIN"), error
 
 
+@pytest.mark.quick
 def test_nothing_is_half_done_when_leaders_die(make_cluster):
     cluster = make_cluster(3).start()
     done = threading.Event()

@@ -20,7 +20,7 @@ from support.history import Load
 from support.node import environment
 from support.releases import CURRENT_FORMAT, each_release
 from support.resp import ReplyError, command
-from support.sizes import FULL
+from support.sizes import FULL, full_only
 from support.transactions import TransactionLoad
 from support.waiting import wait_until
 from support.web import wait_for_probe
@@ -78,7 +78,7 @@ def assert_refuses_to_start(cluster, node, program):
     cluster.wait_until_ok()
 
 
-@pytest.mark.parametrize("release", each_release(brief=True)[1:])
+@pytest.mark.parametrize("release", each_release(brief=True, oldest=2))
 @pytest.mark.parametrize("shards", [1, 4] if FULL else [4])
 def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
     make_cluster, released, tmp_path, release, shards
@@ -88,6 +88,10 @@ def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
     cluster = start(make_cluster, old, cluster__shards=shards, storage__segment_size="1MiB")
     first, second, last = cluster.nodes
     consistent = (0, ["consistent"] * shards)
+    if release >= 3:
+        # Otherwise the resizes would put the keys of each transaction on one shard.
+        prefixes = ("list:", "open:", "guarded:", "lists:", "sets:", "queues:")
+        assert ask(first, "family", "add", "--spread", *prefixes).returncode == 0
 
     def data(node):
         return content(node, "*written_*")
@@ -144,6 +148,7 @@ def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
     assert verify(last) == consistent
 
 
+@full_only
 @pytest.mark.parametrize("shards", [1, 4])
 def test_a_rolling_upgrade_from_format_1_and_a_rollback_keep_all_data(make_cluster, released, tmp_path, shards):
     old = released(1)
@@ -183,6 +188,7 @@ def test_a_rolling_upgrade_from_format_1_and_a_rollback_keep_all_data(make_clust
     assert verify(last) == (0, ["consistent"] * shards)
 
 
+@full_only
 @pytest.mark.parametrize("release", each_release())
 def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_cluster, released, release, tool, tmp_path):
     modules = tool("PICCOLO_NODE_MODULES")
@@ -309,6 +315,7 @@ def test_more_databases_wait_for_format_3(make_cluster, released):
     assert client.swapdb(15, 63) and first.client(db=63).get("key") == "kept"
 
 
+@full_only
 def test_an_initial_value_with_newer_event_classes_waits_for_format_2(make_cluster, released):
     cluster = start(make_cluster, released(1))
     first, *others = cluster.nodes
@@ -346,6 +353,7 @@ def test_users_and_libraries_change_through_old_and_new_nodes(make_cluster, rele
                 client.fcall("passing", 1, key)
 
 
+@full_only
 def test_client_commands_skip_nodes_of_format_1(make_cluster, released):
     cluster = start(make_cluster, released(1))
     first, second, last = cluster.nodes
@@ -365,6 +373,7 @@ def test_client_commands_skip_nodes_of_format_1(make_cluster, released):
         wait_until(lambda: last.read_local("LLEN", "list") == 1_100_000, "the old node applies the command")
 
 
+@full_only
 def test_format_1_receives_an_entry_that_is_sent_from_the_log_without_a_copy(make_cluster, released):
     cluster = start(make_cluster, released(1))
     first, second, _ = cluster.nodes

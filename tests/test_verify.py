@@ -101,6 +101,7 @@ def test_a_quarantine_survives_a_restart(make_cluster):
     wait_until(lambda: verify(leader) == (0, ["consistent"]), "it is rebuilt", 60)
 
 
+@pytest.mark.quick
 def test_periodic_checks_rebuild_only_the_shard_that_differs(make_cluster):
     cluster = start(make_cluster, cluster__shards=4, cluster__verify_interval_ms=1000)
     before = replica_ids(cluster.status())

@@ -7,6 +7,7 @@ import pytest
 
 from support.cluster import voters
 from support.resp import command
+from support.sizes import full_only
 from support.waiting import wait_until
 
 
@@ -91,6 +92,7 @@ def test_waitaof_syncs_a_log_that_is_never_synced(make_node, tmp_path):
         assert syncs() >= before + 10
 
 
+@full_only
 def test_format_1_nodes_are_neither_overcounted_nor_waited_for(make_cluster, released):
     cluster = make_cluster(3)
     new, _, old = cluster.nodes

@@ -5,7 +5,7 @@ use anyhow::{Result, bail};
 
 use crate::report::Report;
 use crate::run::Cargo;
-use crate::test::{self, CHAOS, CHAOS_SECONDS, CHECKER, Pytest, Size};
+use crate::test::{CHAOS, CHAOS_SECONDS, CHECKER, Suite, Tests};
 use crate::workspace::Workspace;
 
 /// How long, and what.
@@ -54,30 +54,20 @@ impl Options {
     }
 }
 
-/// Runs the scenarios on a release build.
+/// Runs the scenarios on the `dist` profile.
 ///
 /// # Errors
 /// Python or the binary is not to be had.
 pub(crate) fn run(workspace: &Workspace, report: &mut Report, options: &Options) -> Result<()> {
-    let Some(tools) = test::prepare(workspace, report, Size::Full) else {
-        bail!("there is no binary to test, or nothing to judge its histories with");
-    };
-    let python = match &tools.python {
-        Ok(python) => python,
-        Err(reason) => bail!("there is no Python: {reason}"),
-    };
-    let pytest = Pytest {
-        workspace,
-        tools: &tools,
-        python,
-        size: Size::Full,
+    let Some(tests) = Tests::prepare(workspace, report, Suite::Full) else {
+        bail!("there is no binary to test, or no Python to test it with");
     };
     let mut arguments = vec!["-s", CHAOS];
     if let Some(only) = &options.only {
         arguments.extend(["-k", only]);
     }
     let seconds = [(CHAOS_SECONDS, (options.minutes * 60.0).to_string())];
-    report.count("chaos", || pytest.run(&arguments, &seconds));
+    report.count("chaos", || tests.pytest(&arguments, &seconds));
     Ok(())
 }
 

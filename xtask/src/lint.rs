@@ -75,8 +75,11 @@ fn rust(workspace: &Workspace, report: &mut Report) {
             // With the examples, features resolve as for clippy, whose dependencies are then reused.
             "--examples",
             "--lib",
-            // The program `sim` would collide with its library.
-            "--bin=[!s]*",
+            // All programs but `sim`, which would collide with its library, and the fuzz targets.
+            "--bin=check-history",
+            "--bin=piccolo",
+            "--bin=play-golden",
+            "--bin=xtask",
             "--locked",
         ])
     });

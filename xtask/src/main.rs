@@ -22,23 +22,24 @@ use anyhow::Result;
 
 use crate::report::Report;
 use crate::run::Cargo;
-use crate::test::Size;
+use crate::test::Suite;
 use crate::workspace::Workspace;
 
 const USAGE: &str = "\
 cargo xtask COMMAND
 
-  verify   lint, then test, as in CI; changes no files
-  lint     formatting, clippy, tidy, docs, fuzz targets, ruff, eslint
-  test     every test, each scenario briefly; fetches their tools: Python packages in a virtual
-           environment and a redis-server as oracle, both under target/; builds the latest release
-           for the upgrade tests, once, into ~/.cache/piccolo
-             --full           at full size, on the release build, with upgrades from all releases
+  test     the Rust tests, simulator seeds and end-to-end tests of the main capabilities; needs only
+           Rust, a C compiler and Python
+             --rest           the other tests and the lints; needs root and git history, and fetches
+                              its tools to target/ and the releases to ~/.cache/piccolo
+             --full           all tests at full size, on the dist profile, with all releases
+  verify   test, then test --rest, as in CI; changes no files
+  lint     formatting, clippy, tidy, docs, ruff, eslint, tsc
   tidy     project rules: crate dependencies in ARCHITECTURE.md, file lengths, vocabulary, links
   fix      applies formatting and clippy's automatic fixes
   dist     build a tarball and, with dpkg-dev, a Debian package, with profile-guided optimization
              --no-pgo         build once, without a profile
-             --binary PATH    package this binary instead of a new release build
+             --binary PATH    package this binary instead of a new dist build
              --out DIR        where to put them [default: target/dist]
              --train PATH     only run the training load on this binary
   sim      deterministic cluster simulation with faults; prints the first failing seed and the shortest
@@ -77,6 +78,7 @@ cargo xtask COMMAND
                               replicated, types, tls: 100000; cluster: 20000; capacity, disk: 200000;
                               unions: 3000000 members; backup: 100000 written, 10000000 restored]
              --binary PATH    uses this binary instead of building a release
+             --profile NAME   builds with release or dist [default: release]
              --baseline PATH  measures this other build in the same rounds
              --results DIR    where samples are saved [default: target/bench/results]
              --chart FILE     measures nothing: prints the saved tables and draws them as an SVG
@@ -84,23 +86,21 @@ cargo xtask COMMAND
              --loads NAMES         capacity: set, set-pipeline, get-pipeline, mset, jobs, 16-shards [default: all]
              --distributions NAMES capacity: uniform, zipf [default: both]
 
-A check or a test that could not run is reported as SKIPPED, by name. The last line is:
-N passed, N failed, N skipped. Exit codes: 0 success, 1 failure, 2 usage error.";
+A check or a test that could not run is reported as SKIPPED, by name, and with PICCOLO_NO_SKIPS=1 as FAILED.
+The last line is: N passed, N failed, N skipped. Exit codes: 0 success, 1 failure, 2 usage error.";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let result = match arguments[..] {
-        ["verify"] => checked(|workspace, report| {
-            lint::run(workspace, report);
-            test::run(workspace, report, Size::Brief)
-        }),
+        ["verify"] => tested(&[Suite::Quick, Suite::Rest]),
         ["lint"] => checked(|workspace, report| {
             lint::run(workspace, report);
             Ok(())
         }),
-        ["test"] => checked(|workspace, report| test::run(workspace, report, Size::Brief)),
-        ["test", "--full"] => checked(|workspace, report| test::run(workspace, report, Size::Full)),
+        ["test"] => tested(&[Suite::Quick]),
+        ["test", "--rest"] => tested(&[Suite::Rest]),
+        ["test", "--full"] => tested(&[Suite::Full]),
         ["tidy"] => checked(|workspace, report| {
             tidy::run(workspace, report);
             Ok(())
@@ -160,8 +160,20 @@ fn checked(checks: impl FnOnce(&Workspace, &mut Report) -> Result<()>) -> Result
     let workspace = Workspace::load()?;
     let mut report = Report::new();
     checks(&workspace, &mut report)?;
+    if std::env::var_os("PICCOLO_NO_SKIPS").is_some_and(|it| it == "1") {
+        report.forbid_skips();
+    }
     println!("{report}");
     Ok(report.failed() == 0)
+}
+
+fn tested(suites: &[Suite]) -> Result<bool> {
+    checked(|workspace, report| {
+        for &suite in suites {
+            test::run(workspace, report, suite);
+        }
+        Ok(())
+    })
 }
 
 fn fix() -> Result<bool> {

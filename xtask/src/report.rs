@@ -32,6 +32,13 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
+    pub(crate) fn and(mut self, other: Counts) -> Counts {
+        self.passed += other.passed;
+        self.failed.extend(other.failed);
+        self.skipped.extend(other.skipped);
+        self
+    }
+
     fn of(name: &str, passed: bool) -> Counts {
         match passed {
             true => Counts {
@@ -77,7 +84,11 @@ impl Report {
             )
         });
         for row in other.rows {
-            self.add(&format!("{} (meanwhile)", row.name), row.counts, row.time);
+            self.add(
+                &format!("{} (meanwhile)", row.name.trim_end_matches(" (meanwhile)")),
+                row.counts,
+                row.time,
+            );
         }
         results
     }
@@ -98,6 +109,16 @@ impl Report {
             Ok(Counts::of(name, all_well))
         });
         all_well
+    }
+
+    /// Runs a step whose result later ones need. An error is a failure, and is printed.
+    pub(crate) fn step<T>(&mut self, name: &str, step: impl FnOnce() -> Result<T>) -> Option<T> {
+        let mut result = None;
+        self.check(name, || {
+            result = Some(step()?);
+            Ok(true)
+        });
+        result
     }
 
     /// Runs a step that counts for itself. An error is a failure of the whole step, and is printed.
@@ -126,6 +147,16 @@ impl Report {
     pub(crate) fn skip(&mut self, name: &str, reason: &str) {
         println!("\n=== {name}: SKIPPED: {reason}");
         self.add(name, Counts::skipped(name, reason), Duration::ZERO);
+    }
+
+    /// Turns each skip so far into a failure.
+    pub(crate) fn forbid_skips(&mut self) {
+        for Row { counts, .. } in &mut self.rows {
+            let skipped = counts.skipped.drain(..);
+            counts
+                .failed
+                .extend(skipped.map(|(name, reason)| format!("{name}: cannot run: {reason}")));
+        }
     }
 
     /// How many tests and checks failed.
@@ -237,5 +268,12 @@ mod tests {
             assert!(text.lines().any(|known| known == line), "{line} in\n{text}");
         }
         assert_eq!(report.failed(), 3);
+
+        report.forbid_skips();
+        let text = report.to_string();
+        assert!(
+            text.ends_with("FAILED one: cannot run: no tool\n41 passed, 5 failed, 0 skipped"),
+            "{text}"
+        );
     }
 }

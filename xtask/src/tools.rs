@@ -7,34 +7,29 @@
 mod conda;
 mod node;
 mod prometheus;
-pub(crate) mod python;
+mod python;
 mod redis;
 mod redis_rs;
 pub(crate) mod releases;
 pub(crate) mod suites;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
 use crate::workspace::Workspace;
 
-/// The tools that are there; for one that is not, why.
-pub(crate) struct Tools {
-    pub(crate) python: std::result::Result<PathBuf, String>,
-    /// What tests find by variables.
-    others: Vec<(&'static str, PathBuf)>,
-}
+/// The environment by which tests find their programs.
+pub(crate) type Variables = Vec<(&'static str, OsString)>;
+
+/// Finds each tool, or fetches it when it is first needed.
+pub(crate) struct Tools;
 
 impl Tools {
-    /// Finds or brings everything, and says what it found. What cannot be had is no error.
-    pub(crate) fn bring(workspace: &Workspace) -> Tools {
+    /// All but Python, and but the Kubernetes control plane unless `is_full`. Tests report a missing one as a skip.
+    pub(crate) fn bring(workspace: &Workspace, is_full: bool) -> Variables {
         let folder = workspace.target.join("test-tools");
-        let python = python::bring(workspace, &folder).map_err(|error| format!("{error:#}"));
-        match &python {
-            Ok(path) => println!("python: {}", path.display()),
-            Err(reason) => println!("python: not to be had: {reason}"),
-        }
         let mut others = match redis::bring(&folder) {
             Ok(programs) => programs,
             Err(error) => {
@@ -42,15 +37,20 @@ impl Tools {
                 Vec::new()
             }
         };
-        for (variable, name, version) in [
+        let mut packages = vec![
             ("PICCOLO_ORACLE_8", "redis-server", "8.8"),
             ("PICCOLO_VALKEY", "valkey-server", "9.1"),
             ("PICCOLO_RCLONE", "rclone", "1.73"),
             ("PICCOLO_HELM", "helm", "4.2"),
-            ("PICCOLO_KUBECTL", "kubectl", "1.34"),
-            ("PICCOLO_KUBE_APISERVER", "kube-apiserver", "1.34"),
-            ("PICCOLO_ETCD", "etcd", "3.4"),
-        ] {
+        ];
+        if is_full {
+            packages.extend([
+                ("PICCOLO_KUBECTL", "kubectl", "1.34"),
+                ("PICCOLO_KUBE_APISERVER", "kube-apiserver", "1.34"),
+                ("PICCOLO_ETCD", "etcd", "3.4"),
+            ]);
+        }
+        for (variable, name, version) in packages {
             match conda::bring(&folder, name, version) {
                 Ok(path) => others.push((variable, path)),
                 Err(error) => println!("{name} {version}: not available: {error:#}"),
@@ -84,7 +84,7 @@ impl Tools {
         for (variable, path) in &others {
             println!("{variable}: {}", path.display());
         }
-        Tools { python, others }
+        others.into_iter().map(|it| (it.0, it.1.into())).collect()
     }
 
     /// The Python interpreter alone, with the packages of `tests/requirements.txt`.
@@ -107,12 +107,5 @@ impl Tools {
     pub(crate) fn valkey_server(workspace: &Workspace) -> Result<PathBuf> {
         conda::bring(&workspace.target.join("test-tools"), "valkey-server", "9.1")
             .context("valkey-server 9.1 is not available")
-    }
-
-    /// What tests find the programs of Redis by: `PICCOLO_ORACLE` and `PICCOLO_ORACLE_8` (redis-server), `PICCOLO_VALKEY`,
-    /// `PICCOLO_REDIS_CLI`, `PICCOLO_REDIS_BENCHMARK`; and the packages of Node.js: `PICCOLO_NODE_MODULES`. Each is set
-    /// if it is there.
-    pub(crate) fn variables(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {
-        self.others.iter().map(|(variable, path)| (*variable, path))
     }
 }

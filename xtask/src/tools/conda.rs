@@ -39,7 +39,7 @@ pub(super) fn bring(folder: &Path, name: &str, version: &str) -> Result<PathBuf>
                 "conda-forge",
             ])
             .arg("--root-prefix")
-            .arg(home.join("cache"))
+            .arg(folder.join("conda-cache"))
             .arg("--prefix")
             .arg(&prefix)
             .arg(format!("{package}={version}")),

@@ -24,19 +24,6 @@ if hashlib.sha256(data).hexdigest() != sha256:
     sys.exit('the checksum of pip does not match')
 open(path, 'wb').write(data)";
 
-/// The files of `tests/`, by name.
-pub(crate) fn test_files(workspace: &Workspace) -> Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(workspace.root.join("tests"))? {
-        let name = entry?.file_name().to_string_lossy().into_owned();
-        if name.starts_with("test_") && name.ends_with(".py") {
-            names.push(name);
-        }
-    }
-    names.sort();
-    Ok(names)
-}
-
 /// The interpreter of the environment for the end-to-end tests.
 pub(super) fn bring(workspace: &Workspace, folder: &Path) -> Result<PathBuf> {
     environment(&workspace.root.join("tests/requirements.txt"), folder)
@@ -90,6 +77,7 @@ pub(super) fn environment(requirements: &Path, folder: &Path) -> Result<PathBuf>
         "install",
         "--quiet",
         "--no-input",
+        "--no-compile",
         "--disable-pip-version-check",
         "--requirement",
     ]);

@@ -8,8 +8,8 @@ use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::run::{output, program, succeeds};
-use crate::workspace::{Workspace, cargo};
+use crate::run::{Cargo, output, program, succeeds};
+use crate::workspace::Workspace;
 
 /// A released version.
 pub(crate) struct Release {
@@ -21,7 +21,7 @@ pub(crate) struct Release {
 }
 
 /// Oldest first. `tests/support/releases.py` has the same list.
-pub(crate) const RELEASES: [Release; 2] = [
+pub(crate) const RELEASES: [Release; 3] = [
     Release {
         format: 1,
         commit: "da5d37ea90a1ed1c07c616148091f0a8db142f62",
@@ -32,6 +32,11 @@ pub(crate) const RELEASES: [Release; 2] = [
         commit: "d9b8d5cedca7a7b1f2a14c0af3d1d4f251dd9c51",
         variable: "PICCOLO_FORMAT2_BIN",
     },
+    Release {
+        format: 3,
+        commit: "aaabae6b27e25a4a1b7196c718946810554cf723",
+        variable: "PICCOLO_FORMAT3_BIN",
+    },
 ];
 
 /// How a release is built.
@@ -39,26 +44,11 @@ pub(crate) const RELEASES: [Release; 2] = [
 pub(crate) enum Build {
     /// Its own crates are not optimized, and its dependencies come from the workspace's dev build.
     Quick,
-    /// With the release profile, as it was shipped.
+    /// With its `release` profile.
     Optimized,
 }
 
 impl Release {
-    /// Why there can be no binary, as in a shallow clone or a source archive.
-    pub(crate) fn missing(&self, workspace: &Workspace, build: Build) -> Option<String> {
-        let Release {
-            commit, variable, ..
-        } = self;
-        let mut git = program("git");
-        git.current_dir(&workspace.root);
-        let is_available = self.given().is_some()
-            || self.cached(workspace, build).exists()
-            || output(git.args(["cat-file", "-e", commit])).is_ok();
-        (!is_available).then(|| {
-            format!("cannot read commit {commit}: run `git fetch --unshallow`, or set {variable}")
-        })
-    }
-
     /// The binary that the release's variable names, or else one that is built once.
     pub(crate) fn bring(&self, workspace: &Workspace, build: Build) -> Result<PathBuf> {
         if let Some(path) = self.given() {
@@ -103,10 +93,16 @@ impl Release {
             git.args(["archive", "--output"])
                 .arg(&archive)
                 .arg(self.commit),
-        )?;
+        )
+        .with_context(|| {
+            format!(
+                "cannot read the release: run `git fetch --unshallow`, or set {}",
+                self.variable
+            )
+        })?;
         output(program("tar").current_dir(source).arg("-xf").arg(&archive))?;
 
-        let mut command = program(cargo());
+        let mut command = Cargo::new(workspace).command(&[]);
         command.current_dir(source).env("CARGO_INCREMENTAL", "0");
         command.args(["build", "--locked", "--target-dir", "target"]);
         let binary = match build {
@@ -125,11 +121,16 @@ impl Release {
                     &workspace.target.join("debug"),
                     &source.join("target/debug"),
                 )?;
+                copy_profiles(&workspace.root, source)?;
                 // These flags resolve features as the workspace's build did, so that cargo accepts the copies.
                 command.args(["--workspace", "--bin", "piccolo", "--examples"]);
                 let mut unoptimized = names_in(&source.join("crates"))?;
                 // They depend on the patched `protobuf-build`, which is a crate of the release.
                 unoptimized.extend(["raft", "raft-proto"].map(String::from));
+                // These had other features before format 3, so their copies do not fit.
+                if self.format < 3 {
+                    unoptimized.extend(["rustix", "rustls", "tokio"].map(String::from));
+                }
                 for name in unoptimized {
                     for setting in ["opt-level=0", "debug=false", "debug-assertions=false"] {
                         command.arg(format!("--config=profile.dev.package.{name}.{setting}"));
@@ -145,6 +146,19 @@ impl Release {
         );
         Ok(source.join(binary))
     }
+}
+
+/// Gives a release the workspace's profiles, which end both manifests, so that the copied dependencies fit.
+fn copy_profiles(from: &Path, to: &Path) -> Result<()> {
+    let split = |root: &Path| {
+        let mut head = fs::read_to_string(root.join("Cargo.toml"))?;
+        let profiles = head.split_off(head.find("\n[profile.").context("there is no profile")?);
+        anyhow::Ok((head, profiles))
+    };
+    Ok(fs::write(
+        to.join("Cargo.toml"),
+        split(to)?.0 + &split(from)?.1,
+    )?)
 }
 
 fn path_in(variable: &str) -> Option<PathBuf> {
