@@ -1,5 +1,6 @@
 """Starting a node with a redis.conf and the options of redis-server."""
 
+import hashlib
 import re
 import shlex
 import shutil
@@ -186,12 +187,13 @@ def test_all_refused_directives_are_reported_with_their_remedies(tmp_path):
         "maxmemroy 1gb": "did you mean `maxmemory`",
         "maxmemory lots": "expected a size",
         "requirepass hunter2 # a comment": "expected one",
+        "port abc": "0 to turn the port off",
         "requirepass=hunter2": "a space",
         "masterauth 'hunter2": "unbalanced quotes",
         "include nowhere.conf": "cannot read",
     }
     (tmp_path / "redis.conf").write_text("\n".join(lines))
-    ended = run("redis.conf", "--cluster-enabled", "yes", "--port", "--requirepass:hunter2", cwd=tmp_path)
+    ended = run("redis.conf", "--cluster-enabled", "yes", "--maxclients", "--requirepass:hunter2", cwd=tmp_path)
     assert ended.returncode == 2 and len(ended.stderr.splitlines()) == len(lines) + 3, ended.stderr
     for number, remedy in enumerate(lines.values(), 1):
         assert re.search(f"redis.conf:{number}:1: .*{remedy}", ended.stderr), ended.stderr
@@ -217,7 +219,7 @@ def test_a_link_named_redis_server_serves_a_socket_with_a_log_and_a_pid_file(ser
     (link := tmp_path / "redis-server").symlink_to(binary())
     assert subprocess.check_output([link, "--version"], text=True).startswith("Redis server v=8.8.")
     options = "--port 0 --unixsocket s --unixsocketperm 700 --logfile log --pidfile pid --dir data"
-    (data := Path("data")).mkdir()
+    data = Path("data")
     server = serve(*options.split(), program=link)
     assert redis.Redis(unix_socket_path="data/s").config_get("port") == {"port": "0"}
     assert stat.S_IMODE((data / "s").stat().st_mode) == 0o700
@@ -289,3 +291,10 @@ def test_every_directive_of_a_reference_server_is_accepted_with_its_default(make
     defaults = make_redis(version=version).client(decode_responses=True).config_get("*")
     ended = run("--check", *(word for name, value in defaults.items() for word in (f"--{name}", value)), cwd=tmp_path)
     assert len(defaults) > 150 and ended.returncode == 0, ended.stderr
+
+
+def test_the_default_user_of_a_rewritten_file_must_match_requirepass(tmp_path):
+    rules = f"on sanitize-payload #{hashlib.sha256(b'hunter2').hexdigest()} ~* &* +@all"
+    (tmp_path / "redis.conf").write_text(f"user default {rules}")
+    for password, code in (("hunter2", 0), ("other", 2), ("", 2)):
+        assert run("redis.conf", "--check", "--requirepass", password, cwd=tmp_path).returncode == code

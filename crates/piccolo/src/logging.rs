@@ -1,7 +1,8 @@
 //! The log: `tracing` events to standard error or a file, as text or as one JSON object a line.
 
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use anyhow::anyhow;
@@ -27,7 +28,13 @@ pub(crate) struct FilterError {
 pub(crate) fn start(log: &Log) -> anyhow::Result<()> {
     let filter = filter(log, std::env::var("RUST_LOG").ok())?;
     if let Some(path) = &log.file {
-        append_to(path).map_err(|error| {
+        // It may be in the data directory, which does not exist yet.
+        let directory = path.parent().unwrap_or(path);
+        let created = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory);
+        created.and_then(|()| append_to(path)).map_err(|error| {
             anyhow!(
                 "cannot open the log file {}: {error}; change log.file or logfile",
                 path.display()

@@ -1,5 +1,6 @@
 //! The data of a Redis that ran in the directory of a new node.
 
+use std::io::{self, Write};
 use std::path::{Path, absolute};
 
 use base::shell_word;
@@ -23,12 +24,17 @@ pub(crate) fn report(config: &Config, own: &Path, address: &str) {
             } else {
                 " instead, if Redis ran with `appendonly no`"
             };
-            warn!(
+            let message = format!(
                 "found Redis data in {}, which a new node does not load; to import it{choice}, run: piccolo import {} --address {}",
                 path.display(),
                 shell_word(&path.to_string_lossy()),
                 shell_word(address),
             );
+            warn!("{message}");
+            if config.log.file.is_some() {
+                // Nobody may be reading.
+                drop(writeln!(io::stderr(), "warning: {message}"));
+            }
         }
     }
 }

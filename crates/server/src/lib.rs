@@ -39,6 +39,7 @@ mod shared;
 mod stats;
 
 pub use commands::redis_version;
+pub use coordinator::acl::Password;
 pub use coordinator::sentinel::Endpoints;
 pub use node::{AdminAnswer, ClusterFacts, Links, NodeFacts, PeerFacts, SentinelFacts};
 pub use ports::open_files::allow_clients;

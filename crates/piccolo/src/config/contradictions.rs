@@ -204,7 +204,7 @@ fn tls(config: &Config, found: &mut Found) {
     if !redis.plaintext && redis.tls_port.is_none() && !is_socket_enough {
         found.add(
             &["redis.plaintext"],
-            "false leaves no port for clients; set redis.tls_port",
+            "false leaves no port for clients; set redis.tls_port (--tls-port) or redis.unix_socket (--unixsocket)",
         );
     }
     if redis.cluster_tls && redis.cluster_port.is_none() {

@@ -6,7 +6,7 @@ mod reader;
 mod syntax;
 mod table;
 
-use server::ClusterSetting;
+use server::{ClusterSetting, Password};
 
 use super::entry::{Entry, Finding, Place};
 use super::spelling::Kind;
@@ -131,6 +131,12 @@ impl Translation {
         let (name, value) = (&*directive.name, directive.values.join(" "));
         let word = value.to_ascii_lowercase();
         if let Some((_, harmless, remedy)) = table::REFUSED.iter().find(|it| it.0 == name) {
+            // CONFIG REWRITE repeats `requirepass` in the default user's line, which then asks for nothing more.
+            let password = self.directives.value("requirepass").unwrap_or_default();
+            let word = match Password::of(password.as_bytes()) {
+                Some(password) => word.replace(&password.text(), "nopass"),
+                None => word,
+            };
             return match harmless.contains(&&*word) && !directive.values.is_empty() {
                 true => Ok(()),
                 false => Err(format!("not supported: {remedy}")),
@@ -156,6 +162,9 @@ impl Translation {
             }
             ("dbfilename", _) if self.start.is_standalone && value != DUMP_FILE.1 => {}
             ("loglevel", _) => self.set("log.level", log_level(&word)?, place),
+            ("port" | "tls-port", _) if word.parse::<u16>().is_err() => {
+                return Err("expected a number from 1 to 65535, or 0 to turn the port off".into());
+            }
             ("port", "0") => self.set("redis.plaintext", "false", place),
             ("tls-cluster" | "tls-replication", "yes") if !self.start.is_standalone => {
                 self.set("discovery.tls", "required", place);
@@ -266,6 +275,9 @@ fn check_name_and_arity(Directive { name, values }: &Directive) -> Result<(), St
         });
     }
     match values.len() {
+        2.. if values[0].starts_with("--") => {
+            Err("the value is missing, as after an unset variable".into())
+        }
         count @ 2.. if name != "bind" => Err(format!(
             "{count} values, expected one; quote a value with spaces, and put a comment on a line of its own"
         )),

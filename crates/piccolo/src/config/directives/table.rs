@@ -22,7 +22,7 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ("unixsocketperm", "redis.unix_socket_mode"),
 ];
 
-const USERS: &str = "create users once with ACL SETUSER, which stores them with the data; `requirepass` sets the default user's password";
+const USERS: &str = "remove it, and create users once with ACL SETUSER, which stores them with the data; `requirepass` sets the default user's password";
 const CIPHERS: &str = "remove it; only AEAD ciphers with forward secrecy are offered";
 
 /// Those that cannot be honoured: the values that ask for nothing, in lower case, and the remedy for any other.
@@ -102,6 +102,7 @@ pub(super) const REFUSED: &[(&str, &[&str], &str)] = &[
         &[
             "default on nopass ~* &* +@all",
             "default on nopass sanitize-payload ~* &* +@all",
+            "default on sanitize-payload nopass ~* &* +@all",
         ],
         USERS,
     ),
