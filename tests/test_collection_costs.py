@@ -98,26 +98,27 @@ def test_a_change_of_one_library_costs_the_same_beside_many(make_node, shards):
 
 @pytest.mark.parametrize(("size", "users", "pattern_bytes"), [(1, MANY if FULL else 3000, 5), (3, 1000, 900)])
 def test_adding_a_user_or_changing_a_setting_costs_the_same_beside_many_users(make_cluster, size, users, pattern_bytes):
-    cluster = make_cluster(size, **{"cluster.shards": size}).start()
-    node = cluster.nodes[-1]
-
-    def change():
-        names, calls = [f"user{number}x" for number in range(150)], []
-        for number, name in enumerate(names):
-            calls += [("ACL", "SETUSER", name, "on"), ("CONFIG", "SET", "maxmemory-samples", 1 + number % 2)]
-        before = sum(each.cpu_seconds() for each in cluster.nodes)
-        assert run(node, calls)[0] == ["OK"] * 300
-        seconds = sum(each.cpu_seconds() for each in cluster.nodes) - before
-        assert run(node, [("ACL", "DELUSER", *names)])[0] == [150]
-        return seconds
-
-    alone = change()
-    replies, _ = run(
-        node, [("ACL", "SETUSER", f"user{number}", "on", "~" + "x" * pattern_bytes) for number in range(users)]
-    )
+    few, many = (make_cluster(size, **{"cluster.shards": size}).start() for _ in range(2))
+    pattern = "~" + "x" * pattern_bytes
+    replies, _ = run(many.nodes[-1], [("ACL", "SETUSER", f"user{number}", "on", pattern) for number in range(users)])
     assert set(replies) == {"OK"}
-    assert all(len(each.client().acl_users()) == users + 1 for each in cluster.nodes)
-    assert change() < 3 * alone + 0.3
+    assert all(len(each.client().acl_users()) == users + 1 for each in many.nodes)
+
+    def change(cluster, numbers):
+        calls = []
+        for number in numbers:
+            calls += [("ACL", "SETUSER", f"user{number}x", "on"), ("CONFIG", "SET", "maxmemory-samples", 1 + number % 2)]
+        before = sum(each.cpu_seconds() for each in cluster.nodes)
+        assert run(cluster.nodes[-1], calls)[0] == ["OK"] * len(calls)
+        return sum(each.cpu_seconds() for each in cluster.nodes) - before
+
+    # The clusters take turns, because the machine's load changes the CPU time of the same work.
+    alone = beside = 0
+    for first in range(0, 150, 30):
+        alone += change(few, range(first, first + 30))
+        beside += change(many, range(first, first + 30))
+    assert beside < 3 * alone + 0.3
+    assert run(many.nodes[-1], [("ACL", "DELUSER", *(f"user{number}x" for number in range(150)))])[0] == [150]
 
 
 def test_users_beyond_the_limit_are_refused(node):

@@ -266,7 +266,7 @@ impl Settings {
     /// # Errors
     /// What is wrong with it if it is not that.
     pub fn decode(bytes: &[u8]) -> Result<Settings, &'static str> {
-        Settings::default().decode_similar(bytes)
+        Settings::default().decode_similar(&Arc::new(bytes.to_vec()))
     }
 
     /// As [`Settings::get`] on what [`Settings::encode`] wrote. It does not read the later names, such as those of users.
@@ -279,32 +279,42 @@ impl Settings {
         (found == name).then_some(text)
     }
 
-    /// As [`Settings::decode`], but does not parse again what is the same as here.
+    /// As [`Settings::decode`], but shares the bytes, and does not parse again what is the same as here.
     ///
     /// # Errors
     /// The same.
-    pub fn decode_similar(&self, mut bytes: &[u8]) -> Result<Settings, &'static str> {
-        u32::try_from(bytes.len()).map_err(|_| "the settings take 4 GiB or more")?;
-        let mut settings = Builder::new(decode_number(&mut bytes)?, decode_number(&mut bytes)?);
-        settings.encoded.reserve(bytes.len());
-        let mut last = None;
+    pub fn decode_similar(&self, encoded: &Arc<Vec<u8>>) -> Result<Settings, &'static str> {
+        let size = u32::try_from(encoded.len()).map_err(|_| "the settings take 4 GiB or more")?;
+        let mut bytes = &encoded[..];
+        let (version, data_version) = (decode_number(&mut bytes)?, decode_number(&mut bytes)?);
+        let (mut starts, mut last) = (Vec::with_capacity(self.starts.len() + 1), None);
         while !bytes.is_empty() {
-            let (name, text) = take_setting(&mut bytes)?;
+            starts.push(size - bytes.len() as u32);
+            let (name, _) = take_setting(&mut bytes)?;
             if last.replace(name) >= Some(name) {
                 return Err("settings are out of order");
             }
-            settings.push(name, text);
             let first = self.search(name).map_or_else(|next| next, |same| same + 1);
+            let shift = (size - bytes.len() as u32).wrapping_sub(self.start(first) as u32);
             let mut end = first;
             while let Some(rest) = self.run(end).and_then(|run| bytes.strip_prefix(run)) {
                 (bytes, end) = (rest, end + RUN);
             }
             if end > first {
-                settings.copy(self, first..end);
+                starts.extend(
+                    self.starts[first..end]
+                        .iter()
+                        .map(|at| at.wrapping_add(shift)),
+                );
                 last = Some(self.at(self.starts[end - 1]).0);
             }
         }
-        Ok(settings.finish())
+        Ok(Settings {
+            version,
+            data_version,
+            encoded: Arc::clone(encoded),
+            starts: Arc::new(starts),
+        })
     }
 }
 
@@ -446,6 +456,7 @@ mod tests {
             for known in [&Settings::default(), &settings] {
                 let decoded = known.decode_similar(changed.encoded());
                 assert_eq!(decoded.as_ref(), Ok(&changed));
+                assert!(Arc::ptr_eq(decoded.unwrap().encoded(), changed.encoded()));
             }
             settings = changed;
         }

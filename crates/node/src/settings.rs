@@ -125,7 +125,7 @@ impl KnownSettings {
     }
 
     /// As [`Self::adopt`], for those of a map.
-    pub(crate) fn adopt_encoded(&self, settings: &meta::Settings) -> bool {
+    fn adopt_encoded(&self, settings: &meta::Settings) -> bool {
         let known = self.get();
         if settings.version <= known.version() {
             return false;

@@ -371,11 +371,7 @@ impl<D: Disk> Supervisor<D> {
                 }
             }
             Action::Settings(settings) => {
-                io.extend(
-                    self.settings
-                        .adopt_encoded(&settings)
-                        .then_some(Io::OrderSettings),
-                );
+                io.extend(self.settings.adopt(settings).then_some(Io::OrderSettings));
             }
             Action::KeepLineage(lineage) => {
                 self.identity.lineage = lineage;

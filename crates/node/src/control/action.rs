@@ -29,7 +29,7 @@ pub enum Action {
     /// To be kept on disk, as well as that goes; it comes back as [`Restored::map`](super::Restored::map).
     KeepMap(ClusterMap),
     /// Put these settings in force. [`Action::KeepMap`] follows, but may be batched with later changes.
-    Settings(meta::Settings),
+    Settings(keyspace::Settings),
     /// Peers are to be told that this node belongs to that cluster.
     SetCluster(ClusterId),
     /// To be sent to a peer as the body of a control item. It may get lost.

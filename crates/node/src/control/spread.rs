@@ -84,7 +84,7 @@ impl Control {
         let before = self.map.as_ref().filter(|_| keeps_access);
         let can_wait = before.is_some_and(|before| before.differs_only_in_settings(&map));
         if can_wait {
-            actions.push(Action::Settings(map.settings.clone()));
+            actions.push(Action::Settings(self.settings.clone()));
             self.new_settings.request();
         } else {
             actions.push(Action::KeepMap(map.clone()));

@@ -799,7 +799,7 @@ fn large_settings_are_in_force_at_once_but_stored_once_per_pause() {
         let (mut in_force, mut stored) = (Vec::new(), Vec::new());
         for action in member.actions.drain(..) {
             match action {
-                Action::Settings(settings) => in_force.push(settings.version),
+                Action::Settings(settings) => in_force.push(settings.version()),
                 Action::KeepMap(map) => stored.push(map.settings.version),
                 _ => {}
             }
