@@ -246,6 +246,7 @@ impl Keyspace {
     }
 
     /// The entry of a key for a read, unless it expires at or before `now`. It counts among the [`Lookups`].
+    #[inline]
     pub fn get(&self, db: Db, key: &[u8], now: Timestamp) -> Option<Entry<'_>> {
         let entry = self.live(db, key, now);
         Lookups::note(entry.is_some());

@@ -162,6 +162,7 @@ impl Store {
     }
 
     /// The number of shards of the cluster; 0 until the node holds data.
+    #[inline]
     pub fn shards(&self) -> usize {
         self.running().map_or(0, |_| self.known.shards() as usize)
     }

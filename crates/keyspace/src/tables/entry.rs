@@ -101,6 +101,7 @@ impl<'k> Entry<'k> {
     }
 
     /// The bytes of a string; none if the key holds something else.
+    #[inline]
     pub fn string(&self) -> Option<&'k [u8]> {
         (self.header().form >> 4 == Kind::String as u8)
             .then(|| self.run().expect("a string is a run of bytes"))
@@ -195,6 +196,7 @@ impl<'k> Entry<'k> {
         Access(self.header().accessed.load(Relaxed))
     }
 
+    #[inline]
     fn set_access(&self, access: Access) {
         // A store that changes nothing would still take the cache line from other readers.
         if access != self.access() {
@@ -250,6 +252,7 @@ impl<'k> Entry<'k> {
         self.header().flags & BOXED != 0
     }
 
+    #[inline]
     pub(crate) fn object(&self) -> Option<&'k Object> {
         // SAFETY: the entry owns the object, and the entry is borrowed for `'k`.
         self.object_ptr().map(|object| unsafe { object.as_ref() })

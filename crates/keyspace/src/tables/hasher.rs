@@ -102,10 +102,12 @@ impl Drop for Reuse<'_> {
 }
 
 impl Hasher {
+    #[inline]
     pub(crate) fn hash(self, key: &[u8]) -> u64 {
         xxh3_64_with_seed(key, self.seed)
     }
 
+    #[inline]
     pub(crate) fn place(self, key: &[u8]) -> Place {
         Place::new(Slot::of_key(key), self.hash(key))
     }

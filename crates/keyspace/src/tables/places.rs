@@ -47,6 +47,7 @@ macro_rules! tagged_word {
             self.0 = u64::from(tag) << $crate::tables::places::ADDRESS_BITS | self.0 & ADDRESS_MASK;
         }
 
+        #[inline]
         fn prefetch(&self) {
             $crate::tables::prefetch::prefetch_two_lines(self.0 & ADDRESS_MASK);
         }

@@ -27,6 +27,7 @@ pub(crate) fn prefetch<T>(address: *const T) {
 }
 
 /// Asks for what stands at that address: two cache lines, which hold something small wherever it begins.
+#[inline]
 pub(crate) fn prefetch_two_lines(address: u64) {
     let start = address as usize as *const u8;
     prefetch(start);

@@ -37,6 +37,7 @@ const COUNTED_AT_ONCE: usize = 64;
 /// A place is one word.
 const PLACE_BYTES: usize = 8;
 
+#[inline]
 fn homes(total: usize) -> usize {
     if total <= DENSE {
         1
