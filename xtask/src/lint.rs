@@ -49,20 +49,21 @@ fn javascript(workspace: &Workspace, report: &mut Report) {
 fn rust(workspace: &Workspace, report: &mut Report) {
     // The fuzz targets are not linked, so libFuzzer need not be built, which takes a C++ compiler.
     let cargo = Cargo::new(workspace).with("CUSTOM_LIBFUZZER_PATH", "/nowhere/libfuzzer.a");
+    // This is what `cargo clippy` does. Set for both, it lets `cargo doc` reuse the crates that clippy has checked.
+    let cargo = cargo
+        .with("RUSTC_WORKSPACE_WRAPPER", "clippy-driver")
+        .with("CLIPPY_ARGS", "-Dwarnings");
     report.check("formatting", || {
         cargo.succeeds(&["fmt", "--all", "--check"])
     });
     report.check("clippy", || {
         let lints = [
-            "clippy",
+            "check",
             "--workspace",
             "--all-targets",
             "--features=fuzz/libfuzzer",
             "--locked",
             "--keep-going",
-            "--",
-            "-D",
-            "warnings",
         ];
         cargo.succeeds(&lints)
     });
@@ -74,6 +75,7 @@ fn rust(workspace: &Workspace, report: &mut Report) {
             "--no-deps",
             // With the examples, features resolve as for clippy, whose dependencies are then reused.
             "--examples",
+            "--features=fuzz/libfuzzer",
             "--lib",
             // All programs but `sim`, which would collide with its library, and the fuzz targets.
             "--bin=check-history",

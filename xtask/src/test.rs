@@ -62,12 +62,30 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report, suite: Suite) {
             tests.pytest(&[&arguments, selection].concat(), &[])
         });
     };
+    let plain = |report: &mut Report| {
+        rust(report, Part::Plain);
+        report.count("doc tests", || rust::doc_tests(workspace));
+    };
+    // The end-to-end tests leave a third of the CPU time unused. Simulations and lints have no timeouts and write little.
     match suite {
-        Suite::Quick => end_to_end(report, &["-m", "quick"]),
-        Suite::Rest => {
-            // The end-to-end tests leave a third of the CPU time unused. This work has no timeouts and writes little.
+        Suite::Quick => {
             report.overlap(
-                |report| end_to_end(report, &["-m", "not quick"]),
+                |report| {
+                    end_to_end(report, &["-m", "quick"]);
+                    plain(report);
+                },
+                |report| {
+                    run::lower_priority();
+                    rust(report, Part::Seeds);
+                },
+            );
+        }
+        Suite::Rest => {
+            report.overlap(
+                |report| {
+                    rust(report, Part::WithTools);
+                    end_to_end(report, &["-m", "not quick"]);
+                },
                 |report| {
                     run::lower_priority();
                     lint::run(workspace, report);
@@ -84,15 +102,11 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report, suite: Suite) {
             report.count("chaos", || {
                 tests.pytest(&[CHAOS, "--numprocesses", "3"], &seconds)
             });
-            rust(report, Part::Simulations);
+            plain(report);
+            for part in [Part::Seeds, Part::Simulations, Part::WithTools] {
+                rust(report, part);
+            }
         }
-    }
-    if suite != Suite::Rest {
-        rust(report, Part::Plain);
-        report.count("doc tests", || rust::doc_tests(workspace));
-    }
-    if suite != Suite::Quick {
-        rust(report, Part::WithTools);
     }
 }
 

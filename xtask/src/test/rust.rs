@@ -23,7 +23,9 @@ const BUILD_ONLY: &str = "--exclude=protobuf-build";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
     Plain,
-    /// The simulator's scenarios, stored plans and planted bugs. Its generated seeds are `Plain`.
+    /// The simulator's generated plans.
+    Seeds,
+    /// Its scenarios, stored plans and planted bugs.
     Simulations,
     /// Those that need root, io_uring or a reference server.
     WithTools,
@@ -39,13 +41,14 @@ const DIVIDED: [(&str, &str, Part, Part); 4] = [
     ),
     ("platform/platform", "ring::", Part::WithTools, Part::Plain),
     ("runtime/store", "disk_full::", Part::WithTools, Part::Plain),
-    ("sim/main", "seeds::", Part::Plain, Part::Simulations),
+    ("sim/main", "seeds::", Part::Seeds, Part::Simulations),
 ];
 
 impl Part {
     pub(super) fn name(self) -> &'static str {
         match self {
             Part::Plain => "Rust tests",
+            Part::Seeds => "simulator seeds",
             Part::Simulations => "simulations",
             Part::WithTools => "Rust tests with tools",
         }

@@ -104,10 +104,10 @@ impl Release {
 
         let mut command = Cargo::new(workspace).command(&[]);
         command.current_dir(source).env("CARGO_INCREMENTAL", "0");
-        command.args(["build", "--locked", "--target-dir", "target"]);
+        command.args(["build", "--target-dir", "target"]);
         let binary = match build {
             Build::Optimized => {
-                command.arg("--release");
+                command.args(["--locked", "--release"]);
                 "target/release/piccolo"
             }
             Build::Quick => {
@@ -122,15 +122,12 @@ impl Release {
                     &source.join("target/debug"),
                 )?;
                 copy_profiles(&workspace.root, source)?;
+                share_features(&workspace.root, source, &members)?;
                 // These flags resolve features as the workspace's build did, so that cargo accepts the copies.
                 command.args(["--workspace", "--bin", "piccolo", "--examples"]);
                 let mut unoptimized = names_in(&source.join("crates"))?;
                 // They depend on the patched `protobuf-build`, which is a crate of the release.
                 unoptimized.extend(["raft", "raft-proto"].map(String::from));
-                // These had other features before format 3, so their copies do not fit.
-                if self.format < 3 {
-                    unoptimized.extend(["rustix", "rustls", "tokio"].map(String::from));
-                }
                 for name in unoptimized {
                     for setting in ["opt-level=0", "debug=false", "debug-assertions=false"] {
                         command.arg(format!("--config=profile.dev.package.{name}.{setting}"));
@@ -159,6 +156,43 @@ fn copy_profiles(from: &Path, to: &Path) -> Result<()> {
         to.join("Cargo.toml"),
         split(to)?.0 + &split(from)?.1,
     )?)
+}
+
+/// Gives a release's dependencies the features that they have today, by a member that is never built; unless their versions differ.
+fn share_features(from: &Path, to: &Path, members: &[&str]) -> Result<()> {
+    let packages = |root: &Path| {
+        let lock = fs::read_to_string(root.join("Cargo.lock"))?;
+        let foreign = lock
+            .split("[[package]]\n")
+            .filter_map(|it| it.split_once("source = "));
+        anyhow::Ok(BTreeSet::from_iter(foreign.map(|it| it.0.to_owned())))
+    };
+    // The tests must notice if a newer version of a dependency changes an encoding. `idna_adapter` has none.
+    let (own, today) = (packages(to)?, packages(from)?);
+    let is_kept = |old: &String| {
+        today
+            .iter()
+            .any(|it| it.lines().next() == old.lines().next())
+    };
+    if own
+        .difference(&today)
+        .any(|it| is_kept(it) && !it.contains("idna_adapter"))
+    {
+        return Ok(());
+    }
+    let mut manifest = "[package]\nname = 'today'\nedition = '2024'\n[dependencies]\n".to_owned();
+    for name in members.iter().filter(|name| **name != "protobuf-build") {
+        let path = from.join("crates").join(name);
+        if path.join("src/lib.rs").exists() {
+            manifest += &format!("{name}.path = {}\n", serde_json::to_string(&path)?);
+        }
+    }
+    let member = to.join("crates/today");
+    fs::create_dir_all(member.join("src"))?;
+    fs::write(member.join("src/lib.rs"), "")?;
+    fs::write(member.join("Cargo.toml"), manifest)?;
+    fs::copy(from.join("Cargo.lock"), to.join("Cargo.lock"))?;
+    Ok(())
 }
 
 fn path_in(variable: &str) -> Option<PathBuf> {
