@@ -143,3 +143,13 @@ def test_a_monitor_sees_each_call_of_a_suspended_script_once(client, kind, body)
             f"getdel key:{at}" for at in order
         ]
     assert client.info("commandstats")["cmdstat_getdel"]["calls"] == len(order)
+
+
+def test_the_scripts_of_a_transaction_draw_different_random_numbers(make_node):
+    client = make_node(cluster__shards=4).start().client()
+    # At least one of these keys is not in the shard where a script without keys begins.
+    for key in ["{a}jobs", "{b}jobs"]:
+        transaction = client.pipeline()
+        for job in range(3):
+            transaction.eval(f"return redis.call('HSET', '{key}', math.random(1e9), ARGV[1])", 0, job)
+        assert transaction.execute() == [1, 1, 1]

@@ -171,6 +171,14 @@ features! {
         /// The log of shard 0 orders all Pub/Sub messages.
         OrderedMessages,
     }
+    V4 {
+        /// A node can ask any leader for the outcome of a write that it has forwarded, and can withdraw a blocking command.
+        Inquiries,
+        /// Shards record the outcome of the requests that an arbiter commits for other nodes.
+        Receipts,
+        /// Each script of a transaction across shards draws its own random numbers.
+        ScriptSeeds,
+    }
 }
 
 impl fmt::Display for Format {

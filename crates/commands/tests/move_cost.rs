@@ -48,6 +48,7 @@ fn cost_of_lmove(length: usize) -> Cost {
     let (mut cost, mut record, mut shard) = (Cost::default(), Vec::new(), ShardId(0));
     loop {
         let step = Step {
+            position: 0,
             time: Some(NOW),
             not_before: NOW,
             seed: 1,

@@ -75,6 +75,8 @@ pub struct Step<'a> {
     pub not_before: Timestamp,
     /// The seed of the transaction.
     pub seed: u64,
+    /// The position of the command in its transaction, which varies the seed of a script. 0 before format 4.
+    pub position: u32,
     /// The transaction's commands on this shard so far, in their log encoding.
     pub ops: &'a [u8],
     /// The command to run on. If it is empty, the step returns the replies to `ops` instead.
@@ -203,7 +205,7 @@ impl Work {
 
 impl<'a> Step<'a> {
     /// The time or 0, `not_before`, the seed and flags as varints, then the other fields behind their lengths. The flags are 1
-    /// for `shows_calls`, 2 for `copies_claim_order` and 4 for `copies_parts`. The mode comes last.
+    /// for `shows_calls`, 2 for `copies_claim_order` and 4 for `copies_parts`, plus 256 times the position. The mode comes last.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         varint::put(&mut out, self.time.map_or(0, Timestamp::millis));
@@ -211,7 +213,8 @@ impl<'a> Step<'a> {
         varint::put(&mut out, self.seed);
         let flags = u64::from(self.shows_calls)
             | u64::from(self.copies_claim_order) << 1
-            | u64::from(self.copies_parts) << 2;
+            | u64::from(self.copies_parts) << 2
+            | u64::from(self.position) << 8;
         varint::put(&mut out, flags);
         for part in [self.ops, self.call, self.record, self.script, self.slots] {
             varint::put_bytes(&mut out, part);
@@ -232,6 +235,7 @@ impl<'a> Step<'a> {
             time,
             not_before,
             seed,
+            position: (flags >> 8) as u32,
             ops: part()?,
             call: part()?,
             record: part()?,
@@ -485,7 +489,7 @@ pub(crate) struct Speculation<'k> {
     /// See [`Progress::now`].
     now: Timestamp,
     pub(crate) seed: u64,
-    /// The seed for scripts, which no commit repeats. It differs from `seed` only in bulk.
+    /// The seed for scripts, which no commit repeats. Each command has its own.
     pub(crate) command_seed: u64,
     /// For reads that pick at random. Later steps take their replies from the record.
     picks: Rng,
@@ -542,7 +546,10 @@ impl<'k> Speculation<'k> {
             time: place.time,
             now: place.now,
             seed: step.seed,
-            command_seed: step.seed,
+            command_seed: match step.position {
+                0 => step.seed,
+                position => Rng::of(step.seed, position.into()).draw(),
+            },
             picks: Rng::of(step.seed, place.random),
             ahead: None,
             manner: scripts::Manner::Plain,

@@ -283,6 +283,7 @@ pub(super) async fn read<H: Host>(
             time: Some(time),
             not_before: time,
             seed: 0,
+            position: 0,
             ops: call.bytes,
             call: &[],
             record: &[],

@@ -264,6 +264,10 @@ impl Plan {
             time: self.time,
             not_before: self.until,
             seed: self.seed,
+            position: match has(context, Feature::ScriptSeeds) {
+                true => self.sources.len() as u32,
+                false => 0,
+            },
             ops: self.work_at(shard).ops(),
             call: &[],
             record: &[],
