@@ -180,7 +180,7 @@ pub struct Vote {
     pub shards: Vec<ShardId>,
     /// Recovery has begun, so the coordinator can no longer decide here.
     pub is_sealed: bool,
-    /// For a batch: which of its units each staged command belongs to.
+    /// For a batch: which of its units each staged command belongs to, and its receipts.
     pub units: Vec<u8>,
     /// For a batch: its locks.
     pub marks: Vec<KeyMark>,
@@ -664,12 +664,15 @@ mod tests {
             number: 4,
             shards: 2,
         });
+        keyspace.kept_replies.insert(id(4), b"replies".to_vec());
         let mut bytes = Vec::new();
         keyspace.begin_snapshot();
         while !keyspace.snapshot_step(1, &mut bytes) {}
         let mut loader = SnapshotLoader::new();
         loader.feed(&bytes).unwrap();
-        let loaded = loader.finish().unwrap().locks;
+        let loaded = loader.finish().unwrap();
+        assert_eq!(loaded.kept_replies, keyspace.kept_replies);
+        let loaded = loaded.locks;
         assert_eq!(loaded, keyspace.locks);
         assert_eq!(loaded.blocker(Some(b"c"), Mode::Shared), Some(id(6)));
     }

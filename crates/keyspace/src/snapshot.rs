@@ -25,8 +25,8 @@ use crate::ShardState;
 use crate::memory::size_class;
 use crate::scripts::Text;
 use crate::snapshot::encoding::{
-    END, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, SETTINGS, SHARE, SLICE_BYTES, STAGED, SliceHeader,
-    StreamHeader, TEXT, VERSION, VERSIONS, WALK, encode_entry, encode_head,
+    END, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, REPLIES, SETTINGS, SHARE, SLICE_BYTES, STAGED,
+    SliceHeader, StreamHeader, TEXT, VERSION, VERSIONS, WALK, encode_entry, encode_head,
 };
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
@@ -425,6 +425,12 @@ impl ShardState {
                 .into_iter()
                 .map(|record| (LOCKS, record)),
         );
+        for (id, replies) in &self.kept_replies {
+            let mut record = Vec::new();
+            id.encode(&mut record);
+            record.extend_from_slice(replies);
+            parts.push((REPLIES, record));
+        }
         self.keyspace.snapshot = Some(Box::new(Snapshot {
             epoch: self.epoch,
             parts,

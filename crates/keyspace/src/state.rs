@@ -38,7 +38,8 @@ pub struct ShardState {
     pub staging: Staging,
     /// Large values of slots that are moving away. Not replicated. Pages are reads, so it has a lock of its own.
     pub(crate) frozen: Mutex<Frozen>,
-    /// The encoded replies to transactions whose decisions are kept, for a coordinator that has lost them. Not replicated.
+    /// The encoded replies to transactions whose decisions are kept, for a coordinator that has lost them. Snapshots have them,
+    /// but digests do not: replicas may skip reads.
     pub kept_replies: BTreeMap<TransactionId, Vec<u8>>,
     /// Not replicated.
     pub metrics: Metrics,

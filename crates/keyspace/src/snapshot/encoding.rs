@@ -62,6 +62,8 @@ pub(crate) const STAGED: u8 = 19;
 pub(crate) const MESSAGES: u8 = 24;
 /// The least kind of a slice that may be passed over by whoever does not know it.
 pub(crate) const OPTIONAL: u8 = 64;
+/// The id of a transaction and its [kept replies](crate::ShardState::kept_replies).
+pub(crate) const REPLIES: u8 = 80;
 
 pub(crate) const MAGIC: [u8; 8] = *b"PICCOLOK";
 pub(crate) const VERSION: (u16, u16) = (1, 0);

@@ -10,8 +10,8 @@ use crate::ownership::SlotOwnership;
 use crate::settings::Settings;
 use crate::snapshot::encoding::{
     CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES, MIN_ENTRY_BYTES, OPTIONAL, PIECE,
-    SETTINGS, SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK,
-    decode_entry, decode_head,
+    REPLIES, SETTINGS, SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT, VERSION,
+    VERSIONS, WALK, decode_entry, decode_head,
 };
 use crate::tables::entry::{Head, Item};
 use crate::tables::places::Placed;
@@ -242,7 +242,7 @@ impl SnapshotLoader {
         }
         match header.kind {
             PIECE => self.load_piece(header, body)?,
-            VERSIONS | SETTINGS | SHARE | IMPORTS | MESSAGES | LOCKS | STAGED | TEXT => {
+            VERSIONS | SETTINGS | SHARE | IMPORTS | MESSAGES | LOCKS | REPLIES | STAGED | TEXT => {
                 let loaded = load_part(self.state(), header, body);
                 loaded.map_err(|what| self.malformed(what))?;
                 self.first += usize::from(is_first);
@@ -401,6 +401,11 @@ fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result
         }
         IMPORTS => state.imports = Imports::decode(body).or(Err("malformed imports"))?,
         LOCKS => state.locks.load(body).ok_or("malformed locks")?,
+        REPLIES => {
+            let mut replies = body;
+            let id = crate::TransactionId::decode(&mut replies).ok_or("malformed replies")?;
+            state.kept_replies.insert(id, replies.to_vec());
+        }
         STAGED => state.staging.push(body),
         _ => state.scripts.load(body)?,
     }
