@@ -16,8 +16,9 @@
 //!   incarnation is not.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use base::{ClusterId, Incarnation, Lineage, NodeId};
+use base::{ClusterId, Incarnation, Lineage, NodeId, Timestamp};
 
 use crate::HostAddr;
 use crate::greeting::{Greeting, Side};
@@ -452,6 +453,12 @@ impl Directory {
     /// All peers in the order of their first greetings.
     pub fn statuses(&self) -> Vec<PeerStatus> {
         self.peers.iter().map(Peer::status).collect()
+    }
+
+    /// The last reading of each connected peer's wall clock, and its age.
+    pub fn clocks(&self, now: Duration) -> Vec<(NodeId, (Timestamp, Duration))> {
+        let clock = |peer: &Peer| Some((peer.status.node_id, peer.route()?.link.clock(now)?));
+        self.peers.iter().filter_map(clock).collect()
     }
 
     /// The peers that are alive, but for one, as others would be told of them.

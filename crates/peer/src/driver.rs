@@ -72,6 +72,12 @@ impl Peers {
         self.shared.with_directory(|peers| peers.statuses())
     }
 
+    /// The last reading of each connected peer's wall clock, and its age.
+    pub fn clocks(&self) -> Vec<(NodeId, (base::Timestamp, Duration))> {
+        let now = self.shared.moment().monotonic;
+        self.shared.with_directory(|peers| peers.clocks(now))
+    }
+
     /// The time that their thread has spent on the connections.
     pub fn busy_time(&self) -> Duration {
         Duration::from_nanos(self.shared.busy_nanos.load(Ordering::Relaxed))
@@ -82,7 +88,7 @@ impl Peers {
         self.shared.with_directory(|peers| peers.hosts())
     }
 
-    /// Changes whenever [`Peers::statuses`] or [`Peers::hosts`] do, but for round trips and clock
+    /// Changes whenever [`Peers::statuses`] or [`Peers::hosts`] do, but for later round trips and clock
     /// offsets. What changed before the call counts as seen.
     pub fn changed(&self) -> watch::Receiver<u64> {
         self.shared.changed.subscribe()

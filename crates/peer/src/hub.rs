@@ -139,7 +139,7 @@ impl Hub {
         &self.directory
     }
 
-    /// How often the table or who is to be dialled has changed, but for measurements: a [`Dialling`] that
+    /// How often the table or who is to be dialled has changed, but for repeated measurements: a [`Dialling`] that
     /// waits for a change waits for another number.
     pub fn changes(&self) -> u64 {
         self.changes
@@ -240,7 +240,11 @@ impl Hub {
                     self.learn(other.node_id, other.address, effects);
                 }
             }
-            Input::Measured => self.directory.measured(id, session.link()),
+            Input::Measured => {
+                // A node that has just started must know the clocks of the others before it leads.
+                self.changes += u64::from(session.link().is_measured_once());
+                self.directory.measured(id, session.link());
+            }
         }
         Ok(())
     }

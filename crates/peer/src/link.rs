@@ -6,6 +6,8 @@ use base::Timestamp;
 
 /// How many of the latest pings the clock offset is chosen from.
 const SAMPLES: usize = 8;
+/// A slower round trip says too little about the peer's clock.
+const CLOCK_RTT_MAX: Duration = Duration::from_secs(1);
 
 /// The measurements of one connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,6 +16,8 @@ pub struct Link {
     /// The latest, as a ring: round trip and offset.
     samples: [Option<(Duration, i64)>; SAMPLES],
     count: usize,
+    /// The peer's wall clock, and the monotonic clock here at about that time.
+    clock: Option<(Timestamp, Duration)>,
 }
 
 impl Link {
@@ -29,6 +33,22 @@ impl Link {
             None => rtt,
             Some(smoothed) => (smoothed * 7 + rtt) / 8,
         });
+    }
+
+    /// The peer's wall clock showed `wall` during a round trip that has ended `now`.
+    pub fn read_clock(&mut self, wall: Timestamp, rtt: Duration, now: Duration) {
+        if rtt <= CLOCK_RTT_MAX {
+            self.clock = Some((wall, now.saturating_sub(rtt / 2)));
+        }
+    }
+
+    pub(crate) fn is_measured_once(&self) -> bool {
+        self.count == 1
+    }
+
+    /// The last reading of the peer's wall clock, and its age.
+    pub fn clock(&self, now: Duration) -> Option<(Timestamp, Duration)> {
+        self.clock.map(|(wall, at)| (wall, now.saturating_sub(at)))
     }
 
     /// The mean of the round trips, each weighing an eighth of what came before (RFC 6298).

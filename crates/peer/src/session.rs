@@ -322,6 +322,7 @@ impl Session {
                 }
                 let rtt = now.monotonic.saturating_sub(sent);
                 self.link.measured(rtt, ping.sent_at, pong.answered_at);
+                self.link.read_clock(pong.answered_at, rtt, now.monotonic);
                 return Ok(true);
             }
             if ping.sequence > pong.ping.sequence {

@@ -326,6 +326,7 @@ fn pings_are_echoed_and_measured() {
     let mut link = Link::default();
     link.measured(Duration::ZERO, at(0).wall, at(0).wall);
     link.measured(Duration::from_millis(10), at(410).wall, there.wall);
+    link.read_clock(there.wall, Duration::from_millis(10), at(420).monotonic);
     assert_eq!(*one.link(), link);
     // A second answer to the same ping measures nothing.
     assert_eq!(feed(&mut one, &answer, at(900)), Ok(vec![]));
