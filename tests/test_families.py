@@ -152,6 +152,11 @@ def test_status_names_a_spanning_prefix_and_its_command_fixes_it(make_cluster):
         (spanning,) = wait_until(advice, "another node names the prefix", 40, interval=0.01)
         assert spanning == {"prefixes": ["jobs:q0:"], "command": "piccolo family add jobs:q0:"}
         assert spanning["command"] in succeed(other, "status")
+        for pattern, is_shown in {"~jobs:*": True, "~jobs:q1:*": False, "%W~jobs:*": False, "~jobs:q0:": False}.items():
+            with other.connect() as user:
+                user.call("ACL", "SETUSER", "viewer", "reset", "on", "nopass", "+@all", pattern)
+                user.call("AUTH", "viewer", "any")
+                assert (b"jobs:q0:" in user.call("PICCOLO", "STATUS")) == is_shown, pattern
         assert "dry run" in succeed(other, "family", "add", "jobs:q0:", "--dry-run") and not families(node)
         with running_jobs(node):
             assert "jobs:q0:" in succeed(other, *spanning["command"].split()[1:])

@@ -135,10 +135,7 @@ def patient(url):
 
 
 def run_jobs(deployment, url, workers, enqueue):
-    """Enqueues all jobs and kills the leader on the way; every job that was taken must run.
-
-    A node that lacks shards may answer a worker with UNCERTAIN, and these programs then drop that job (docs/clients.md).
-    """
+    """Enqueues all jobs and kills the leader on the way; every job that was taken must run."""
     acknowledged = []
     for job in range(deployment.jobs):
         if job == deployment.jobs // 2:
@@ -157,12 +154,8 @@ def run_jobs(deployment, url, workers, enqueue):
         workers.keep_running()
         return set(acknowledged) - {job.decode() for job in client.smembers("done")}
 
-    def may_be_lost():
-        uncertain = client.info("errorstats").get("errorstat_UNCERTAIN", {"count": 0})
-        return uncertain["count"] if deployment.shards > 1 else 0
-
     try:
-        wait_until_none_left(lambda: len(missing()) - may_be_lost(), "another job runs", 120, interval=0.2)
+        wait_until_none_left(lambda: len(missing()), "another job runs", 120, interval=0.2)
     except AssertionError as error:
         raise AssertionError(f"{error}\nmissing: {sorted(missing())[:20]}\n{workers.logs()}") from None
 

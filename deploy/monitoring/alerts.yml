@@ -89,6 +89,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes until disk space is freed."
 
+      - alert: PiccoloClockWrong
+        expr: piccolo_clock_error_seconds != 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}. Check its time synchronization."
+
       - alert: PiccoloBackupStale
         expr: min by (job) (piccolo_backup_age_seconds) > 60
         for: 5m

@@ -25,6 +25,7 @@ mod outcome;
 mod overlay;
 mod owner;
 pub mod protocol;
+pub mod receipts;
 mod replies;
 mod scan;
 mod staged;

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use base::{Db, Feature, ShardId, SlotMap};
-use commands::blocking::Wait;
+use commands::blocking::{Wait, found_nothing};
 use commands::cross::{Halt, belief};
 use commands::returned::may_hold_data;
 use commands::split::{self, Route};
@@ -146,6 +146,16 @@ impl Batch {
         self.parts_mut()[0].commands.clear();
     }
 
+    /// Whether a batch that [blocks](Batch::blocks) has got data, or may have taken some.
+    pub fn is_served(&self) -> bool {
+        match &self.parts()[0].outcome {
+            Ok(replies) => replies
+                .iter()
+                .any(|it| !it.is_error() && !found_nothing(it)),
+            Err(refusal) => !refusals::is_certain(*refusal),
+        }
+    }
+
     /// If it is one command that spans shards, marks its events as that client's and returns true.
     pub fn mark_transaction(&mut self, id: u64) -> bool {
         let client = self.shared.client.as_mut();
@@ -156,6 +166,7 @@ impl Batch {
     }
 
     /// Whether a command may write, so that its reply cannot be asked for again.
+    #[inline]
     pub fn may_write(&self) -> bool {
         self.pipeline.has_writes || self.kind != Kind::Plain || self.written().next().is_some()
     }
@@ -604,6 +615,7 @@ impl Part {
         }
         let mut commands = Commands::default();
         commands.push(command, db, &resolved);
+        commands.set_hang_up(&context.client().hang_up);
         self.commands = commands;
         Ok(None)
     }

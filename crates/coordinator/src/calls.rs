@@ -303,7 +303,10 @@ impl Request {
             }
             Some(Message::Save(targets)) => save::answer(host, &targets).await,
             Some(Message::Batch(seed, client, commands)) => {
-                Batcher::arbitrate(host, seed, client, commands).await
+                Batcher::arbitrate(host, (seed, client), None, commands).await
+            }
+            Some(Message::BatchWithReceipt(seed, client, epoch, digest, commands)) => {
+                Batcher::arbitrate(host, (seed, client), Some((epoch, digest)), commands).await
             }
             Some(Message::Read(shard, argument)) => followers::serve(host, shard, argument).await,
             Some(Message::Archive(of, call)) => archive::serve(host, (from, id), of, call).await,

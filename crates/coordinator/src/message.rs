@@ -28,6 +28,7 @@ const SAVE: u8 = 33;
 const BATCH: u8 = 35;
 const READ: u8 = 36;
 const ARCHIVE: u8 = 37;
+const BATCH_WITH_RECEIPT: u8 = 38;
 const SETTINGS: u8 = 64;
 const CLIENTS: u8 = 66;
 const KEY_COUNTS: u8 = 72;
@@ -57,7 +58,10 @@ impl Pace {
                 CLIENTS | KEY_COUNTS | SETTINGS | SETTINGS_CHANGE | USAGE,
                 ..,
             ] => Pace::Blocking,
-            [POSITIONS | SAVE | BATCH | READ | ARCHIVE, ..] => Pace::Task,
+            [
+                POSITIONS | SAVE | BATCH | BATCH_WITH_RECEIPT | READ | ARCHIVE,
+                ..,
+            ] => Pace::Task,
             _ => Pace::Inline,
         }
     }
@@ -83,6 +87,8 @@ pub enum Message<'m> {
     /// Run these commands in your next batch; format 3. A seed, the traced client plus 1 or 0, and their log encoding. The module
     /// `arbiter` has the answer.
     Batch(u64, u64, &'m [u8]),
+    /// The same with a receipt, whose epoch and digest of the routing precede the commands; format 4.
+    BatchWithReceipt(u64, u64, u64, u64, &'m [u8]),
     /// Serve this argument of a batch of reads from your replica of the shard; format 3. The module `followers` has the answer.
     Read(ShardId, &'m [u8]),
     /// Do this for the archive with this id; format 3. The module `archive::upload` has the calls and their answers.
@@ -136,6 +142,7 @@ tagged!(Message<'a>, "call", {
     BATCH => Batch(seed, client, commands: Rest),
     READ => Read(shard, argument: Rest),
     ARCHIVE => Archive(id, call: Rest),
+    BATCH_WITH_RECEIPT => BatchWithReceipt(seed, client, epoch, digest, commands: Rest),
     56 => Announce(announcement),
     57 => Referral(host: Mapped),
     58 => Listing(host: Mapped),
@@ -629,6 +636,7 @@ mod tests {
             Message::SettingsVersion,
             Message::Password,
             Message::Batch(7, 8, b"commands"),
+            Message::BatchWithReceipt(7, 8, 9, 10, b"commands"),
             Message::Usage,
             Message::Spanning(usage),
             Message::Read(ShardId(3), b"argument"),

@@ -69,6 +69,7 @@
 mod action;
 mod admin;
 mod balance;
+mod clocks;
 mod comparison;
 mod conflict;
 mod consistency;
@@ -103,6 +104,7 @@ use thiserror::Error;
 
 pub use action::{Action, ClusterState, ShardOrder};
 pub use admin::AdminCommand;
+pub use clocks::ClockLimits;
 pub use conflict::ClusterSide;
 pub use input::{ControlConfig, ControlInput, HostState, HostView, PeerInfo, Restored};
 
@@ -175,6 +177,7 @@ pub struct Control {
     /// The highest term of shard 0 in which orders were heard.
     orders_term: u64,
     round_trips: BTreeMap<NodeId, Duration>,
+    clocks: clocks::Clocks,
     /// With the time at which its newest point was first heard of.
     archive: Option<(crate::ArchiveStatus, Duration)>,
     balancer: Balancer,
@@ -253,6 +256,7 @@ impl Control {
             applied_epoch: 0,
             orders_term: 0,
             round_trips: BTreeMap::new(),
+            clocks: clocks::Clocks::default(),
             archive: None,
             balancer: Balancer::default(),
             resizer: resize::Resizer::default(),

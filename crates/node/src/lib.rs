@@ -26,8 +26,8 @@ pub mod wire;
 pub use archive::{ArchiveStatus, read_committed};
 pub use calls::Calls;
 pub use control::{
-    Action, AdminCommand, ClusterSide, ClusterState, Control, ControlConfig, ControlInput,
-    HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder,
+    Action, AdminCommand, ClockLimits, ClusterSide, ClusterState, Control, ControlConfig,
+    ControlInput, HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder,
 };
 pub use interest::{Interest, SharedInterest};
 pub use lease::{Lease, ReadView};

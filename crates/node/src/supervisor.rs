@@ -219,6 +219,15 @@ impl<D: Disk> Supervisor<D> {
         &self.control
     }
 
+    /// See [`Control::compare_clocks`].
+    pub fn compare_clocks(
+        &mut self,
+        now: Moment,
+        peers: Vec<(NodeId, (base::Timestamp, Duration))>,
+    ) -> crate::ClockLimits {
+        self.control.compare_clocks(now, peers)
+    }
+
     /// The node's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity

@@ -30,6 +30,7 @@ mod inputs;
 mod long_scripts;
 mod memory;
 mod orders;
+mod outcomes;
 mod outside;
 mod requests;
 mod routes;
@@ -43,7 +44,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Format, NodeId, ReplicaId, ShardId};
+use base::{Feature, Format, NodeId, ReplicaId, ShardId};
 use commands::cross::commit::keys_in_doubt;
 use keyspace::Settings;
 use meta::{ReplicaProgress, ReplicaStatus};
@@ -52,12 +53,14 @@ use wal::WalError;
 
 use crate::control::recovery::log_end;
 use crate::transfer::Wanted;
+use crate::wire::{Inquiry, WaitNews};
 use events::{Relay, Subscribers, Subscription};
 use guests::{Guests, is_guest};
 use hand_over::HandOver;
 pub use inputs::{FromPeer, Inputs, Leave, Order};
 pub use long_scripts::BusyThreshold;
 use long_scripts::LongScripts;
+use outcomes::Outcomes;
 use outside::TurnClock;
 pub use outside::{LogNumber, Outputs, Outside};
 use routes::Routes;
@@ -123,6 +126,7 @@ pub struct Turn {
     limit_bytes: usize,
     routes: Routes,
     guests: Guests,
+    outcomes: Outcomes,
     waits: Waits,
     subscribers: Subscribers,
     subscription: Subscription,
@@ -214,6 +218,7 @@ impl Turn {
             scripts: LongScripts::default(),
             upkeep_is_due: false,
             guests: Guests::default(),
+            outcomes: Outcomes::default(),
             waits: Waits::default(),
             subscribers: Subscribers::default(),
             subscription: Subscription::default(),
@@ -243,6 +248,7 @@ impl Turn {
         shard.raise_format(self.config.format);
         self.newest_replica = self.newest_replica.max(shard.replica());
         self.shard = Some(shard);
+        self.routes.begin_log();
         self.seen = None;
         self.adjust_slice();
     }
@@ -457,11 +463,23 @@ impl Turn {
             } = inputs;
             self.serve_waits(leaves, requests, tick, &mut clock, outside, out);
         }
+        if self.routes.may_inquire() {
+            let (now, leader) = (clock.now(outside).monotonic, self.leader());
+            self.routes
+                .inquire(now, leader, &mut self.outcomes.questions, &mut out.outbox);
+        }
+        if !self.outcomes.questions.is_empty() {
+            self.answer_inquiries(clock.now(outside).monotonic, out);
+        }
         self.routes.refuse_if_removed(&mut out.responses);
         if self.routes.is_due() && !self.leads() {
             let now = clock.now(outside).monotonic;
             self.routes.drop_abandoned(now, &mut out.responses);
-            let followed = self.shard.as_ref().map(|shard| {
+            let is_following = |shard: &&Shard| {
+                self.config.format.lacks(Feature::Inquiries)
+                    || shard.applied() > 0 && shard.incoming().is_none() && !shard.is_quarantined()
+            };
+            let followed = self.shard.as_ref().filter(is_following).map(|shard| {
                 let leader = shard.leader().map(|leader| leader.node);
                 (shard.term(), leader)
             });
@@ -486,7 +504,7 @@ impl Turn {
         }
         self.worker = Worker::Done;
         outside.write_keyspace(|keyspace| shard.finish_job(done, keyspace, &mut self.effects));
-        self.routes.learn(shard.applied_term(), &mut self.effects);
+        self.routes.learn(shard, &mut self.effects);
         // The next job may begin before the end of the turn.
         self.account_memory(self.upkeep_is_due, outside);
     }
@@ -549,6 +567,7 @@ impl Turn {
         }
         self.scripts.doubted_until.take_if(|until| *until <= now);
         self.waits.expire_reservations(now);
+        self.outcomes.expire(now, 2 * self.routes.silence);
         let has_replica = self.shard.is_some();
         self.routes.tick(now, has_replica, &mut out.responses);
     }
@@ -569,6 +588,23 @@ impl Turn {
                     out.complaints.push((from, error));
                 }
             }
+            FromPeer::Forward { from, id, .. }
+            | FromPeer::Waiting {
+                from,
+                id,
+                news: WaitNews::Accepted { .. },
+            } if self.outcomes.is_fenced(Origin { node: from, id }) => {
+                let refusal = Err(Refusal::NotLeader { leader: None });
+                out.outbox
+                    .put_forwarded(from, self.config.shard, id, &refusal);
+            }
+            FromPeer::Inquiry { from, id, inquiry } => match inquiry {
+                Inquiry::Question { .. } => self
+                    .outcomes
+                    .questions
+                    .push((Origin { node: from, id }, inquiry)),
+                answer => self.routes.take_answer(id, answer, now, &mut out.responses),
+            },
             FromPeer::Forward {
                 from,
                 id,
@@ -606,7 +642,7 @@ impl Turn {
             FromPeer::Feed { from, message } => self.receive_feed(from, message, now, out),
             FromPeer::Working { from } => self.routes.working(from, now),
             FromPeer::Waiting { from, id, news } => {
-                self.hear_of_wait(from, id, news, now, leaves, out);
+                self.hear_of_wait(Origin { node: from, id }, news, now, requests, leaves, out);
             }
             FromPeer::Unsent { to, forwards } => self.routes.unsent(to, forwards),
             FromPeer::Lost(node) => {
@@ -736,7 +772,7 @@ impl Turn {
                     self.worker = Worker::Busy;
                     self.scripts.since = clock.now(outside).monotonic;
                 }
-                routes.learn(shard.applied_term(), effects);
+                routes.learn(shard, effects);
             }
         }
     }
@@ -777,6 +813,9 @@ impl Turn {
         self.hand_out_events(clock, outside, out);
         for (to, message, tail) in self.effects.messages.drain(..) {
             out.outbox.put_raft_with_tail(to, shard, message, tail);
+        }
+        for (origin, confirmed, replies) in std::mem::take(&mut self.effects.kept) {
+            self.keep_replies(origin, confirmed, &replies);
         }
         if !self.effects.responses.is_empty() {
             let mut responses = std::mem::take(&mut self.effects.responses);
@@ -851,6 +890,9 @@ impl Turn {
         let (shard, format) = (self.config.shard, self.routes.format);
         let refusal = match response.outcome {
             Ok(replies) => {
+                if let Some(confirmed) = response.commands.confirmed() {
+                    self.keep_replies(origin, confirmed, &replies);
+                }
                 // A read can be sent again, but only after a timeout.
                 let is_owed =
                     response.commands.has_writes() || base::spare::covers(QUEUED_REPLY_BYTES);

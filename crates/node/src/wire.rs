@@ -22,6 +22,7 @@
 //! | 11 waiting | shard u32, id u64, what becomes of a command that [waits](WaitNews) |
 //! | 12 forward again | as a forward: a command that has waited at another leader, and is to wait here |
 //! | 13 piece | shard u32, id u64, a [`Piece`] of an outcome; format 3 |
+//! | 14 inquiry | shard u32, id u64, an [`Inquiry`]; format 4 |
 //! | 20 feed | shard u32, a [message](Feed) about the shard's events; format 2 |
 //! | 24 capture | a request or reply about the snapshots of a backup; format 2 |
 //!
@@ -31,14 +32,16 @@
 //! The body of an item is checked where it is used; here it is only found.
 
 mod feed;
+mod inquiry;
 mod outbox;
-mod outcome;
+pub(crate) mod outcome;
 mod wait_news;
 
 use base::{NodeId, ShardId};
 use thiserror::Error;
 
 pub use feed::{Feed, Heard, Topics};
+pub use inquiry::Inquiry;
 pub use outbox::{Outbox, Parcel};
 pub(crate) use outcome::Pieces;
 pub use outcome::{Outcome, Piece};
@@ -78,6 +81,8 @@ pub enum Kind {
     ForwardAgain = 12,
     /// A part of a large outcome.
     Piece = 13,
+    /// About the outcome of a forwarded write.
+    Inquiry = 14,
     /// About the events of a shard.
     Feed = 20,
     /// About the snapshots of a backup.
@@ -103,6 +108,9 @@ pub enum WireError {
     /// What is said of a command that waits cannot be read.
     #[error("malformed message about a blocked command")]
     Waiting,
+    /// An inquiry cannot be read.
+    #[error("malformed inquiry about a forwarded write")]
+    Inquiry,
     /// A message about events cannot be read.
     #[error("malformed message about events")]
     Feed,
@@ -150,6 +158,15 @@ pub enum Item<'p> {
         /// Which forward it answers.
         id: u64,
         /// An encoded [`Piece`].
+        bytes: &'p [u8],
+    },
+    /// About the outcome of a forwarded write.
+    Inquiry {
+        /// The shard.
+        shard: ShardId,
+        /// Which forward it was.
+        id: u64,
+        /// An encoded [`Inquiry`].
         bytes: &'p [u8],
     },
     /// Of a command that was forwarded and waits for a key.
@@ -224,6 +241,10 @@ impl Item<'_> {
                 let piece = Piece::decode(bytes)?;
                 Some((shard, FromPeer::Piece { from, id, piece }))
             }
+            Item::Inquiry { shard, id, bytes } => {
+                let inquiry = Inquiry::decode(bytes).ok_or(WireError::Inquiry)?;
+                Some((shard, FromPeer::Inquiry { from, id, inquiry }))
+            }
             Item::Working { shard } => Some((shard, FromPeer::Working { from })),
             Item::Waiting { shard, id, news } => {
                 let news = WaitNews::decode(news).ok_or(WireError::Waiting)?;
@@ -297,6 +318,7 @@ impl<'p> Iterator for Items<'p> {
                 10 => Some(Item::Notices(body)),
                 11 => split_id(body).map(|(shard, id, news)| Item::Waiting { shard, id, news }),
                 13 => split_id(body).map(|(shard, id, bytes)| Item::Piece { shard, id, bytes }),
+                14 => split_id(body).map(|(shard, id, bytes)| Item::Inquiry { shard, id, bytes }),
                 20 => split_shard(body).map(|(shard, bytes)| Item::Feed { shard, bytes }),
                 24 => Some(Item::Capture(body)),
                 _ => continue,

@@ -54,6 +54,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const HAND_OVER: Duration = Duration::from_secs(2);
 /// So long clients have to take their last replies when the node stops.
 const GOODBYE: Duration = Duration::from_secs(2);
+/// Writes in flight get this many election timeouts more, which outlasts a failover.
+const GOODBYE_ELECTIONS: u32 = 6;
 
 /// Runs a node until `stop` says so, on that many threads or one for each processor.
 ///
@@ -178,10 +180,17 @@ pub(crate) fn run(
     let (end_cores, end) = watch::channel(false);
     let (admission, opened) = Admission::new(server.clone(), Arc::clone(&store));
     let history = web::History::start(server.clone()).context("cannot start sampling the load")?;
+    let http_stop = web::Stop::default();
     if let Some(listeners) = http_listeners {
         let settings = http::settings(&config, &advertised, certificates, &opened, threads.get());
-        web::start(listeners, settings, server.clone(), history)
-            .context("cannot start the HTTP server")?;
+        web::start(
+            listeners,
+            settings,
+            server.clone(),
+            history,
+            http_stop.clone(),
+        )
+        .context("cannot start the HTTP server")?;
     }
     let (first_core, cores) = start_cores(&store, &server, ports, &opened, &end)?;
 
@@ -212,12 +221,24 @@ pub(crate) fn run(
         tokio::spawn(stopping);
         let ticks = tokio::spawn(tick(Arc::clone(&store), config.cluster.heartbeat / 2));
         let steered = steering.run(peers.clone(), config.cluster.heartbeat);
+        let (mut steered, mut failed) = (pin!(steered), pin!(failure_of(failure)));
+        let cannot_write = |failure| anyhow!("cannot write the log, so no more writes can be acknowledged: {failure}");
         let outcome = tokio::select! {
             outcome = live(&config, &store, &server, &helm, &client_ports, &admission, stop) => outcome,
-            reason = steered => Err(reason.into()),
-            failure = failure_of(failure) => Err(anyhow!(
-                "cannot write the log, so no more writes can be acknowledged: {failure}"
-            )),
+            reason = &mut steered => Err(reason.into()),
+            failure = &mut failed => return Err(cannot_write(failure)),
+        };
+        // The last requests of clients still need ticks, and news of leaders.
+        end_cores.send_replace(true);
+        let answered = async {
+            serving.await?;
+            tokio::time::timeout(GOODBYE, http_stop.finish_responses()).await.ok();
+            tokio::task::spawn_blocking(|| join(cores)).await?
+        };
+        let outcome = tokio::select! {
+            answered = answered => outcome.and(answered),
+            reason = steered, if outcome.is_ok() => Err(reason.into()),
+            failure = failed => Err(cannot_write(failure)),
         };
         ticks.abort();
         outcome
@@ -228,9 +249,6 @@ pub(crate) fn run(
         runtime.shutdown_background();
         return Err(failure);
     }
-    end_cores.send_replace(true);
-    runtime.block_on(serving)?;
-    join(cores)?;
     store.stop();
     runtime.block_on(peers.shutdown());
     runtime.shutdown_background();
@@ -538,7 +556,7 @@ struct ServingCore {
 impl ServingCore {
     async fn serve(mut self) {
         let (core, server) = (Core::new(self.index, self.store), self.server);
-        tokio::task::spawn_local(std::rc::Rc::clone(&core).run());
+        server::start_turns(&core);
         let listening = self.listener.map(|listener| {
             let server = server.clone();
             tokio::task::spawn_local(async move {
@@ -559,7 +577,8 @@ impl ServingCore {
         serving.abort();
         server.hang_up();
         let answered = async { tokio::join!(server.emptied(), core.finish_batches()) };
-        if tokio::time::timeout(GOODBYE, answered).await.is_err() {
+        let timeout = GOODBYE + GOODBYE_ELECTIONS * core.store().config().election;
+        if tokio::time::timeout(timeout, answered).await.is_err() {
             warn!(
                 clients = server.connected(),
                 "some clients did not read their last replies"

@@ -1,20 +1,64 @@
 //! The system's clocks.
 
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use base::{Clock, Timestamp};
+use base::{Clock, Moment, Timestamp};
+use node::ClockLimits;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-/// Wall-clock time from the system, and a monotonic clock that counts suspension.
+/// The [`ClockLimits`] of the process.
+static LOW: AtomicI64 = AtomicI64::new(ClockLimits::NONE.low);
+static HIGH: AtomicI64 = AtomicI64::new(ClockLimits::NONE.high);
+
+/// Wall-clock time from the system unless a majority of the nodes contradict it, and a monotonic clock that counts suspension.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
+impl SystemClock {
+    /// Corrects a time since 1970 that was just read from the system.
+    #[inline]
+    pub fn correct(&self, time: Duration) -> Duration {
+        let limits = ClockLimits {
+            low: LOW.load(Relaxed),
+            high: HIGH.load(Relaxed),
+        };
+        if limits == ClockLimits::NONE {
+            return time;
+        }
+        let (wall, monotonic) = (timestamp(time), platform::monotonic());
+        match limits.correct(Moment { wall, monotonic }).wall {
+            corrected if corrected == wall => time,
+            corrected => Duration::from_millis(corrected.millis()),
+        }
+    }
+}
+
+fn system_time() -> Duration {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or(Duration::ZERO)
+}
+
+fn timestamp(time: Duration) -> Timestamp {
+    Timestamp::from_millis(time.as_millis() as u64)
+}
+
+pub(crate) fn uncorrected() -> Moment {
+    Moment {
+        wall: timestamp(system_time()),
+        monotonic: platform::monotonic(),
+    }
+}
+
+pub(crate) fn set_limits(limits: ClockLimits) {
+    LOW.store(limits.low, Relaxed);
+    HIGH.store(limits.high, Relaxed);
+}
+
 impl Clock for SystemClock {
     fn now(&self) -> Timestamp {
-        let since = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or(Duration::ZERO);
-        Timestamp::from_millis(since.as_millis() as u64)
+        timestamp(self.correct(system_time()))
     }
 
     fn monotonic(&self) -> Duration {

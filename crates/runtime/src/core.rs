@@ -100,7 +100,7 @@ impl Core {
 
     /// As [`Core::submit`], for one command that waits for a key. It waits no longer once `over` resolves; unless
     /// something was taken for it by then, the response has no reply. Nothing is taken for it after the future was
-    /// dropped, but what is on its way.
+    /// dropped or the command was [withdrawn](shard::HangUp::set_withdrawn), but what is in flight.
     pub async fn wait(
         &self,
         shard: usize,
@@ -111,7 +111,10 @@ impl Core {
         let number = (self.waits.get() + 1) % NUMBERS;
         self.waits.set(number);
         let ticket = (self.index as u64) << CORE_SHIFT | slot as u64;
-        let ticket = Ticket(number << NUMBER_SHIFT | ticket);
+        let (ticket, mut hang_up) = (
+            Ticket(number << NUMBER_SHIFT | ticket),
+            commands.hang_up().cloned(),
+        );
         self.store.cell(shard).queue(Request { ticket, commands });
         self.request_turn(shard);
         let guard = WaiterGuard { core: self, slot };
@@ -125,6 +128,9 @@ impl Core {
         let response = poll_fn(|context| {
             if let Some(response) = self.waiters.borrow_mut().poll(guard.slot, context.waker()) {
                 return Poll::Ready(response);
+            }
+            if hang_up.take_if(|it| it.is_withdrawn()).is_some() {
+                leaver.leave(true);
             }
             if !is_over && over.as_mut().poll(context).is_ready() {
                 is_over = true;

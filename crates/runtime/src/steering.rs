@@ -214,11 +214,19 @@ impl Steering {
     }
 
     fn look_at_hosts(&mut self, peers: &Peers) {
+        self.compare_clocks(peers);
         let hosts = peers.hosts().into_iter().map(host_view);
         self.hear(ControlInput::Hosts(hosts.collect()));
     }
 
+    fn compare_clocks(&mut self, peers: &Peers) {
+        // In this order, control notices a pause in between.
+        let (clocks, own) = (peers.clocks(), crate::clock::uncorrected());
+        crate::clock::set_limits(self.supervisor.compare_clocks(own, clocks));
+    }
+
     fn tick(&mut self, peers: &Peers) {
+        self.compare_clocks(peers);
         let now = now();
         let shards = self.store.statuses().into_iter();
         let summaries = shards.map(|shard| {

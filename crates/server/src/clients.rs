@@ -2,6 +2,7 @@
 
 pub(crate) mod blocked;
 pub(crate) mod blocking_keys;
+pub(crate) mod half_closed;
 pub(crate) mod logins;
 pub(crate) mod memory;
 pub(crate) mod pause;
@@ -76,6 +77,8 @@ pub(crate) struct Flags {
     pub(crate) on_sentinel_port: Flag,
     /// [`Client::kill`] was called.
     pub(crate) killed: Flag,
+    /// It was killed for its memory, so it gets no further reply.
+    pub(crate) evicted: Flag,
     /// It has lost its access: the commands that it has already sent do not run.
     pub(crate) revoked: Flag,
     /// It waits for the reply to a read of keys that it tracks.
@@ -305,6 +308,7 @@ impl Client {
 
     /// Ends the connection, and frees its pending messages at once.
     pub(crate) fn evict(&self) {
+        self.flags.evicted.set(true);
         self.kill();
         let mut pushes = lock(&self.pushes);
         (pushes.bytes, pushes.over) = (Vec::new(), true);
@@ -424,10 +428,11 @@ impl Client {
         }
     }
 
-    /// Ends the connection as soon as it has nothing to wait for but its socket.
+    /// Ends the connection as soon as it has nothing to wait for but its socket. A write in flight still gets its reply.
     pub(crate) fn kill(&self) {
         self.flags.killed.set(true);
         self.kill.notify_one();
+        self.blocked_call.withdraw();
     }
 
     pub(crate) fn killed(&self) -> Notified<'_> {

@@ -10,6 +10,7 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use base::Clock;
 use commands::Reply;
@@ -45,6 +46,9 @@ const TURN_BYTES: usize = 64 << 10;
 
 /// So much of the commands that wait for their replies is copied, if their input buffer cannot be kept instead.
 const TAKEN_KEPT_BYTES: usize = 64 << 10;
+
+/// A killed client that reads nothing for this long loses its last replies.
+const LAST_REPLIES: Duration = Duration::from_secs(1);
 
 const CUT_OFF: &str = "the node is cut off, and its client uses Sentinel discovery";
 
@@ -96,6 +100,7 @@ impl Connection {
                 stream,
                 client: &client,
                 killed,
+                half_closed: None,
                 input,
                 taken: 0,
                 number,
@@ -145,6 +150,8 @@ struct Serving<'k, 'c, 's> {
     stream: Stream,
     client: &'c Client,
     killed: Pin<&'k mut Notified<'c>>,
+    /// See [`crate::clients::half_closed`].
+    half_closed: Option<Arc<u64>>,
     /// What was read; the first `taken` bytes of it are done with.
     input: Vec<u8>,
     taken: usize,
@@ -249,12 +256,14 @@ impl Serving<'_, '_, '_> {
                         let mut submitted = server.core.submit_now(shard.0 as usize, commands);
                         let response = match self.before_input(&mut submitted).await {
                             Some(response) => response,
-                            None => Box::pin(self.watching(submitted, session)).await,
+                            None => {
+                                Box::pin(self.watching(submitted, session, &taken[from..])).await
+                            }
                         };
                         must_submit = !batch.note_response(response);
                     }
                     if must_submit {
-                        self.submit(&mut batch, session).await;
+                        self.submit(&mut batch, session, &taken[from..]).await;
                     }
                     while let Some(mut rest) =
                         session.answer(batch, &taken[from..], &mut output, server)
@@ -265,8 +274,11 @@ impl Serving<'_, '_, '_> {
                         }
                         output.clear();
                         output.shrink_to(KEPT_BYTES);
+                        if self.client.flags.killed.get() {
+                            return self.close_after(&[], "closed by the server").await;
+                        }
                         if !rest.may_write() || Box::pin(self.hold_back(&mut rest)).await {
-                            self.submit(&mut rest, session).await;
+                            self.submit(&mut rest, session, &taken[from..]).await;
                         }
                         batch = rest;
                     }
@@ -363,6 +375,9 @@ impl Serving<'_, '_, '_> {
                 }
             };
             buffers.give(taken);
+            if self.is_owed_last_replies() {
+                return self.close_after(&output, "closed by the server").await;
+            }
             let is_leaving = !more && session.must_rediscover();
             if is_leaving {
                 session.state.fence.raise_to_close();
@@ -383,6 +398,9 @@ impl Serving<'_, '_, '_> {
                 let read_ahead = self.read_ahead(session);
                 if !output.is_empty() && !self.send_reading(&output, read_ahead).await? {
                     return Ok(End::Closed("closed by the server"));
+                }
+                if self.is_owed_last_replies() {
+                    return self.close_after(&[], "closed by the server").await;
                 }
                 self.client.account.set_awaits_write(false);
                 more |= self.input.len() - self.taken > unread;
@@ -649,6 +667,20 @@ impl Serving<'_, '_, '_> {
         self.client.counters.output_bytes.add(bytes);
     }
 
+    /// Whether it was killed while replies to its writes were unsent.
+    #[inline]
+    fn is_owed_last_replies(&self) -> bool {
+        let Client { flags, account, .. } = self.client;
+        flags.killed.get() && account.awaits_write() && !flags.evicted.get()
+    }
+
+    /// Whether it is owed such replies, and has made room for more of them in time.
+    async fn takes_last_replies(&mut self) -> bool {
+        let is_owed = self.is_owed_last_replies();
+        let writable = poll_fn(|context| self.stream.poll_write_ready(context));
+        is_owed && tokio::time::timeout(LAST_REPLIES, writable).await.is_ok()
+    }
+
     /// As [`Serving::send_reading`], for bytes that are counted already.
     async fn write_all(&mut self, mut bytes: &[u8], mut read_ahead: usize) -> io::Result<bool> {
         let size = bytes.len();
@@ -695,7 +727,7 @@ impl Serving<'_, '_, '_> {
                         }
                         stream.poll_write_ready(context).map_ok(|()| true)
                     });
-                    if !writable.await? {
+                    if !writable.await? && !Box::pin(self.takes_last_replies()).await {
                         return Ok(false);
                     }
                     // Who takes long to read is not idle.

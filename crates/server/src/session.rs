@@ -156,12 +156,15 @@ impl Session {
         )
     }
 
+    /// Whether its batch has been in flight for longer than a client takes to send and close.
+    pub(crate) fn has_waited(&self) -> bool {
+        self.calls.began.elapsed() >= Duration::from_millis(100)
+    }
+
     /// The client has closed its connection while a batch is in flight.
     pub(crate) fn note_hang_up(&self) {
-        /// A client that sends and closes does so sooner.
-        const WAITED: Duration = Duration::from_millis(100);
         let hang_up = &self.state.hang_up;
-        match self.calls.began.elapsed() >= WAITED && !hang_up.is_set() {
+        match self.has_waited() && !hang_up.is_set() {
             true => hang_up.give_up(),
             false => hang_up.set(),
         }

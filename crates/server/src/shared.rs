@@ -19,6 +19,7 @@ use crate::access::audit::Audit;
 use crate::access::log::AclLog;
 use crate::access::revoke::revoke;
 use crate::clients::blocked::Departures;
+use crate::clients::half_closed::HalfClosed;
 use crate::clients::logins::Confirmations;
 use crate::clients::memory::Class;
 use crate::clients::pause::Pause;
@@ -84,6 +85,7 @@ pub(crate) struct Shared {
     max_clients: AtomicUsize,
     pub(crate) pause: Pause,
     pub(crate) departures: Departures,
+    pub(crate) half_closed: HalfClosed,
     pub(crate) confirmations: Confirmations,
     pub(crate) metrics: Metrics,
     pub(crate) slowlog: SlowLog,
@@ -136,6 +138,7 @@ impl Shared {
             max_clients: AtomicUsize::new(config.max_clients),
             pause: Pause::default(),
             departures: Departures::default(),
+            half_closed: HalfClosed::default(),
             confirmations: Confirmations::default(),
             metrics: Metrics::new(&store, &clients.memory, facts.started),
             slowlog: SlowLog::default(),
@@ -200,7 +203,7 @@ impl Shared {
 
     /// The time to within some milliseconds, for little.
     pub(crate) fn about_now(&self) -> Timestamp {
-        let now = platform::coarse_unix_time();
+        let now = SystemClock.correct(platform::coarse_unix_time());
         Timestamp::from_millis(now.as_secs() * 1000 + u64::from(now.subsec_millis()))
     }
 

@@ -24,6 +24,7 @@ use raft::eraftpb::Entry;
 
 use crate::applying::{self, Applying};
 use crate::effects::Effects;
+use crate::origins::Forwarded;
 use crate::recovery::SlowEntries;
 use crate::request::{Access, Commands, Request, Response};
 
@@ -249,12 +250,11 @@ impl Batch {
 
     /// Runs the remaining commands, with which `payload` ends; `None` if `allowance` runs out first.
     ///
-    /// `forwarded` lists the requests that this node forwarded into the entry, in order: the number of commands before
-    /// each, its id and its commands. Their replies go to [`Effects::learnt`].
+    /// `forwarded` lists requests of the entry in order. Their replies go to [`Effects::kept`] or [`Effects::learnt`].
     pub(crate) fn run<'c>(
         &mut self,
         payload: &[u8],
-        forwarded: impl Iterator<Item = (u32, u64, &'c Commands)>,
+        forwarded: impl Iterator<Item = Forwarded<&'c Commands>>,
         allowance: &mut usize,
         keyspace: &mut ShardState,
         effects: &mut Effects,
@@ -280,7 +280,7 @@ impl Batch {
     pub(crate) fn run_commands<'c>(
         &mut self,
         payload: &[u8],
-        forwarded: impl Iterator<Item = (u32, u64, &'c Commands)>,
+        forwarded: impl Iterator<Item = Forwarded<&'c Commands>>,
         allowance: &mut usize,
         keyspace: &mut ShardState,
         effects: &mut Effects,
@@ -306,12 +306,15 @@ impl Batch {
                 commands: request.commands,
             });
         }
-        for (before, id, commands) in forwarded.skip(self.learnt) {
+        for (before, origin, commands) in forwarded.skip(self.learnt) {
             while self.position < u64::from(before) {
                 self.apply_next(decoder, allowance, keyspace, None, effects)?;
             }
             let replies = self.answer(commands, decoder, allowance, keyspace, effects)?;
-            effects.learnt.push((id, replies));
+            match commands.confirmed {
+                Some(confirmed) => effects.kept.push((origin, confirmed, replies)),
+                None => effects.learnt.push((origin.id, replies)),
+            }
             self.learnt += 1;
         }
         while self.left_bytes > 0 {

@@ -6,6 +6,7 @@ use commands::Reply;
 use keyspace::{Discarded, Notice, ShardState};
 use meta::{Outcome, Rejected};
 
+use crate::origins::Origin;
 use crate::request::{Refusal, Response, Ticket};
 
 /// A point in the sequence of what a shard wants persisted; later ones are greater.
@@ -29,6 +30,8 @@ pub struct Effects {
     /// What became of requests that this node had forwarded to another leader, by their ids: the entries that hold them
     /// were applied here.
     pub learnt: Vec<(u64, Vec<Reply<'static>>)>,
+    /// The replies to [keep](crate::Commands::keep_replies), each with the id that its request confirms; without those in `responses`.
+    pub kept: Vec<(Origin, u64, Vec<Reply<'static>>)>,
     /// A snapshot took the place of entries, or the replica is gone: what was in those entries is not learnt.
     pub passed_over: bool,
     /// What a flush left behind. Dropping it can take long, so it is best dropped elsewhere.

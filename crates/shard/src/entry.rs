@@ -6,7 +6,7 @@
 //! | byte | then |
 //! | --- | --- |
 //! | 1, 2 | a batch of commands: [`commands::log::BatchHeader`], whose format the byte is, and commands |
-//! | 0xB1 | a batch of which other nodes forwarded a part: whose ([`Origins`]), then as above |
+//! | 0xB1, 0xB2 | a batch of which other nodes forwarded a part: whose ([`Origins`]), then as above |
 //! | 0xC1 | a [`MemberChange`]: kind u8 (1 add learner, 2 promote, 3 remove), replica u64, node u64, little-endian |
 //! | 0xD1 | a [`meta::Change`], encoded; in the log of shard 0 alone |
 //! | 0xE1 | a [`CheckEntry`] |
@@ -22,7 +22,6 @@ use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 use crate::check::CheckEntry;
 use crate::origins::Origins;
 
-pub(crate) const FORWARDED: u8 = 0xB1;
 const MEMBERS: u8 = 0xC1;
 const META: u8 = 0xD1;
 pub(crate) const CHECK: u8 = 0xE1;
@@ -142,22 +141,10 @@ pub(crate) fn content(entry: &Entry) -> Content<'_> {
             panic!("log entry {} is a consistency check of an unsupported kind: was it written by a newer version?", entry.index)
         })),
         Some(_) => {
-            let (origins, batch) = split_batch(payload)
+            let (origins, batch) = Origins::split(payload)
                 .unwrap_or_else(|| panic!("log entry {} has a malformed origin", entry.index));
             Content::Batch(origins, batch)
         }
-    }
-}
-
-/// Whose commands a batch holds, and the batch.
-fn split_batch(payload: &[u8]) -> Option<(Origins<'_>, &[u8])> {
-    match payload {
-        [FORWARDED, batch @ ..] => {
-            let mut batch = batch;
-            let origins = Origins::take(&mut batch)?;
-            Some((origins, batch))
-        }
-        batch => Some((Origins::default(), batch)),
     }
 }
 
@@ -222,7 +209,7 @@ pub(crate) fn from_payload(term: u64, index: u64, payload: Vec<u8>) -> Entry {
 pub fn batch_of(payload: &[u8]) -> Option<&[u8]> {
     match payload {
         [] | [MEMBERS | META | CHECK, ..] => None,
-        payload => split_batch(payload).map(|(_, batch)| batch),
+        payload => Origins::split(payload).map(|(_, batch)| batch),
     }
 }
 

@@ -9,6 +9,7 @@ use raft::eraftpb::Entry;
 use crate::apply::{Batch, UNLIMITED, read_all};
 use crate::applying::Applying;
 use crate::effects::Effects;
+use crate::origins::Forwarded;
 use crate::request::{Commands, Request};
 use crate::trial::Trial;
 
@@ -56,7 +57,7 @@ pub struct LongApply {
     pub(crate) entry: Entry,
     pub(crate) batch: Batch,
     /// See [`Batch::run`].
-    pub(crate) forwarded: Vec<(u32, u64, Commands)>,
+    pub(crate) forwarded: Vec<Forwarded<Commands>>,
     /// Held back until the entry is complete, so that no reply overtakes its notifications.
     pub(crate) effects: Effects,
     /// The data size when the job began.

@@ -1,11 +1,22 @@
-//! Whose commands an entry holds, where those came from other nodes: so each node can find in its own log what
-//! became of what it forwarded, should the leader that took it never say.
+//! The origins of the forwarded requests in an entry. They let a node learn the outcome of a write whose reply is lost (ADR 18).
 //!
 //! # Layout
-//! How many, u32, and for each request the number of commands before it in the entry, u32, and its [`Origin`]: node
-//! u64, id u64. All little-endian.
+//! Up to two lists precede the batch, in this order:
+//!
+//! | byte | requests | then |
+//! | --- | --- | --- |
+//! | 0xB2 | whose replies all replicas [keep](Commands::keep_replies); format 4 | the list's length in bytes as a varint, and a [`Kept`] for each |
+//! | 0xB1 | the others | their number, u32, and for each the number of commands before it, u32, its node, u64, and its id, u64; little-endian |
 
-use base::NodeId;
+use base::layout::{Layout, Plain, Repeated};
+use base::{NodeId, layout, varint};
+use commands::log::decode;
+
+use crate::request::{Access, Commands};
+
+const FORWARDED: u8 = 0xB1;
+const KEPT: u8 = 0xB2;
+const ONE_BYTES: usize = 20;
 
 /// Where a request came from: what its node forwarded under that id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,75 +27,223 @@ pub struct Origin {
     pub id: u64,
 }
 
-const ONE_BYTES: usize = 20;
+/// A request of an entry, with the number of commands before it.
+pub(crate) type Forwarded<C> = (u32, Origin, C);
+
+/// What a replica needs besides the writes to compute the replies to a request, up to its last write.
+struct Kept<'e> {
+    before: u32,
+    node: NodeId,
+    id: u64,
+    confirmed: u64,
+    no_touch: bool,
+    /// 1 for each write, 0 for each read.
+    order: &'e [u8],
+    reads: &'e [u8],
+}
+
+layout!(Kept<'a> { before, node, id, confirmed, no_touch, order, reads });
 
 /// Reads the origins of an entry; none if it has none.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Origins<'e>(&'e [[u8; ONE_BYTES]]);
+pub(crate) struct Origins<'e> {
+    kept: &'e [u8],
+    others: &'e [[u8; ONE_BYTES]],
+}
 
 impl<'e> Origins<'e> {
-    /// The bytes of so many.
-    pub(crate) fn size_bytes(count: usize) -> usize {
-        4 + ONE_BYTES * count
-    }
-
-    /// Appends them. With each goes the number of commands before it.
-    pub(crate) fn encode(origins: &[(u32, Origin)], out: &mut Vec<u8>) {
-        out.extend_from_slice(&(origins.len() as u32).to_le_bytes());
-        for (before, Origin { node, id }) in origins {
-            out.extend_from_slice(&before.to_le_bytes());
-            out.extend_from_slice(&node.0.to_le_bytes());
-            out.extend_from_slice(&id.to_le_bytes());
+    /// Encodes those of an entry with these requests.
+    pub(crate) fn encode<'c>(
+        requests: impl Iterator<Item = (Option<Origin>, &'c Commands)>,
+    ) -> Vec<u8> {
+        let (mut kept, mut others, mut before) = (Vec::new(), Vec::new(), 0);
+        for (origin, commands) in requests {
+            match (origin, commands.confirmed) {
+                (Some(Origin { node, id }), Some(confirmed)) => {
+                    let (order, reads) = up_to_last_write(commands);
+                    Plain::put(
+                        &Kept {
+                            before,
+                            node,
+                            id,
+                            confirmed,
+                            no_touch: commands.no_touch,
+                            order: &order,
+                            reads,
+                        },
+                        &mut kept,
+                    );
+                }
+                (Some(Origin { node, id }), None) => {
+                    others.extend(before.to_le_bytes());
+                    others.extend(node.0.to_le_bytes());
+                    others.extend(id.to_le_bytes());
+                }
+                (None, _) => {}
+            }
+            before += commands.count_writes();
         }
+        let mut out = Vec::new();
+        if !kept.is_empty() {
+            out.push(KEPT);
+            varint::put_bytes(&mut out, &kept);
+        }
+        if !others.is_empty() {
+            out.push(FORWARDED);
+            out.extend(((others.len() / ONE_BYTES) as u32).to_le_bytes());
+            out.append(&mut others);
+        }
+        out
     }
 
-    /// Takes them from the front of `bytes`.
-    pub(crate) fn take(bytes: &mut &'e [u8]) -> Option<Origins<'e>> {
-        let (count, rest) = bytes.split_first_chunk()?;
-        let size = (u32::from_le_bytes(*count) as usize).checked_mul(ONE_BYTES)?;
-        let (all, rest) = rest.split_at_checked(size)?;
-        *bytes = rest;
-        Some(Origins(all.as_chunks().0))
+    /// Splits a payload into its origins and its batch.
+    pub(crate) fn split(mut bytes: &'e [u8]) -> Option<(Origins<'e>, &'e [u8])> {
+        let mut origins = Origins::default();
+        if let [KEPT, rest @ ..] = bytes {
+            bytes = rest;
+            origins.kept = varint::take_bytes(&mut bytes).ok()?;
+        }
+        if let [FORWARDED, rest @ ..] = bytes {
+            let (count, rest) = rest.split_first_chunk()?;
+            let size = (u32::from_le_bytes(*count) as usize).checked_mul(ONE_BYTES)?;
+            let (all, rest) = rest.split_at_checked(size)?;
+            (origins.others, bytes) = (all.as_chunks().0, rest);
+        }
+        Some((origins, bytes))
     }
 
-    /// The ids of what that node forwarded, each with the number of commands before it.
-    pub(crate) fn of_node(self, node: NodeId) -> impl Iterator<Item = (u32, u64)> + 'e {
-        let all = self.0.iter().map(|one| {
+    /// The requests whose replies all replicas keep, without their writes.
+    ///
+    /// # Panics
+    /// If they are malformed.
+    pub(crate) fn kept(self) -> Vec<Forwarded<Commands>> {
+        let all: Vec<Kept<'_>> =
+            <Repeated>::decode(self.kept, "origin").expect("a log entry has a malformed origin");
+        let request = |Kept {
+                           before,
+                           node,
+                           id,
+                           confirmed,
+                           no_touch,
+                           order,
+                           reads,
+                       }: Kept<'_>| {
+            let mut commands = Commands::default();
+            let access = |it: &u8| {
+                if *it == 0 {
+                    Access::Read
+                } else {
+                    Access::Write
+                }
+            };
+            commands.no_touch = no_touch;
+            commands.order = order.iter().map(access).collect();
+            (commands.reads, commands.confirmed) = (reads.to_vec(), Some(confirmed));
+            (before, Origin { node, id }, commands)
+        };
+        all.into_iter().map(request).collect()
+    }
+
+    /// The requests whose replies a follower on `node` computes, in order: the `kept` ones, and its own for which `own` has the commands.
+    pub(crate) fn awaited<'k, 'c: 'k>(
+        self,
+        kept: &'k [Forwarded<Commands>],
+        node: NodeId,
+        own: impl Fn(u64) -> Option<&'c Commands>,
+    ) -> Vec<Forwarded<&'k Commands>> {
+        let (mut all, mut kept) = (
+            Vec::new(),
+            kept.iter().map(|it| (it.0, it.1, &it.2)).peekable(),
+        );
+        for one in self.others {
             let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|byte| one[at + byte]));
-            let before = u32::from_le_bytes(std::array::from_fn(|byte| one[byte]));
-            (before, NodeId(number(4)), number(12))
-        });
-        all.filter(move |(_, of, _)| *of == node)
-            .map(|(before, _, id)| (before, id))
+            let (before, id) = (number(0) as u32, number(12));
+            if NodeId(number(4)) == node
+                && let Some(commands) = own(id)
+            {
+                all.extend(std::iter::from_fn(|| kept.next_if(|it| it.0 < before)));
+                all.push((before, Origin { node, id }, commands));
+            }
+        }
+        all.extend(kept);
+        all
     }
+}
+
+/// The order and the reads of a [`Kept`]. Later reads can be sent again.
+fn up_to_last_write(commands: &Commands) -> (Vec<u8>, &[u8]) {
+    let last = commands.order.iter().rposition(|it| *it == Access::Write);
+    let order = &commands.order[..last.map_or(0, |at| at + 1)];
+    let (mut rest, mut args) = (&commands.reads[..], Vec::new());
+    for _ in order.iter().filter(|it| **it == Access::Read) {
+        decode(&mut rest, &mut args).expect("it was checked when it came");
+    }
+    let order = order.iter().map(|it| u8::from(*it == Access::Write));
+    (
+        order.collect(),
+        &commands.reads[..commands.reads.len() - rest.len()],
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn request(names: &[&str], confirmed: Option<u64>) -> Commands {
+        let mut commands = Commands::default();
+        for name in names.iter().map(|it| it.as_bytes()) {
+            commands.push(
+                commands::by_name(name).unwrap(),
+                base::Db::default(),
+                &[name, b"k"],
+            );
+        }
+        commands.keep_replies(confirmed);
+        commands
+    }
+
     #[test]
     fn each_node_finds_its_own() {
-        let of = |node, id| Origin {
-            node: NodeId(node),
-            id,
+        let of = |node, id| {
+            Some(Origin {
+                node: NodeId(node),
+                id,
+            })
         };
-        let mut bytes = Vec::new();
-        Origins::encode(
-            &[(0, of(7, 1 << 40)), (1, of(8, 5)), (9, of(7, 3))],
-            &mut bytes,
+        let (plain, mixed) = (
+            request(&["incr"], None),
+            request(&["incr", "get", "del", "ttl"], Some(2)),
         );
-        assert_eq!(bytes.len(), Origins::size_bytes(3));
-        bytes.extend_from_slice(b"batch");
-        let mut rest = &bytes[..];
-        let origins = Origins::take(&mut rest).unwrap();
+        let requests = [
+            (of(7, 1 << 40), &plain),
+            (of(8, 5), &plain),
+            (None, &plain),
+            (of(6, 4), &mixed),
+            (of(7, 3), &plain),
+        ];
+        let bytes = [&Origins::encode(requests.into_iter()), &b"batch"[..]].concat();
+        let (origins, rest) = Origins::split(&bytes).unwrap();
         assert_eq!(rest, b"batch");
-        let found = |node| origins.of_node(NodeId(node)).collect::<Vec<_>>();
-        assert_eq!(found(7), [(0, 1 << 40), (9, 3)]);
-        assert_eq!(found(8), [(1, 5)]);
-        assert_eq!(found(9), []);
-        for cut in 0..Origins::size_bytes(3) {
-            assert!(Origins::take(&mut &bytes[..cut]).is_none());
+        let kept = origins.kept();
+        let found = |node| {
+            Vec::from_iter(
+                origins
+                    .awaited(&kept, NodeId(node), |_| Some(&plain))
+                    .iter()
+                    .map(|it| (it.0, it.1.id)),
+            )
+        };
+        assert_eq!(found(7), [(0, 1 << 40), (3, 4), (5, 3)]);
+        assert_eq!(found(8), [(1, 5), (3, 4)]);
+        assert_eq!(found(9), [(3, 4)]);
+        let (read, expected) = (&kept[0].2, request(&["incr", "get", "del"], None));
+        assert_eq!(
+            (&read.order, &read.reads, read.confirmed),
+            (&expected.order, &expected.reads, Some(2))
+        );
+        for request in requests {
+            let bytes = Origins::encode([request].into_iter());
+            assert!((1..bytes.len()).all(|cut| Origins::split(&bytes[..cut]).is_none()));
         }
     }
 }

@@ -95,6 +95,29 @@ impl HangUp {
         self.0.fetch_or(2, Ordering::Relaxed);
     }
 
+    /// The client has closed its connection after waiting for a reply, but may still be reading.
+    pub fn set_late(&self) {
+        self.0.fetch_or(8, Ordering::Relaxed);
+    }
+
+    /// See [`HangUp::set_late`].
+    pub fn is_late(&self) -> bool {
+        self.0.load(Ordering::Relaxed) & 8 != 0
+    }
+
+    /// The server ends the client's blocking command, which is to take nothing more. Until that is reset, the client counts as having given up.
+    pub fn set_withdrawn(&self, is_withdrawn: bool) {
+        match is_withdrawn {
+            true => self.0.fetch_or(4, Ordering::Relaxed),
+            false => self.0.fetch_and(!4, Ordering::Relaxed),
+        };
+    }
+
+    /// See [`HangUp::set_withdrawn`].
+    pub fn is_withdrawn(&self) -> bool {
+        self.0.load(Ordering::Relaxed) & 4 != 0
+    }
+
     /// Whether it has closed its connection.
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed) != 0
@@ -102,7 +125,7 @@ impl HangUp {
 
     /// Whether it has [given up](HangUp::give_up).
     pub fn has_given_up(&self) -> bool {
-        self.0.load(Ordering::Relaxed) & 2 != 0
+        self.0.load(Ordering::Relaxed) & (2 | 4) != 0
     }
 }
 
@@ -127,6 +150,8 @@ const CALLER: u8 = 3;
 const AT_ONCE: u8 = 4;
 /// In encoded commands, this byte follows if they are for a trial.
 const TRIAL: u8 = 5;
+/// In encoded commands, this byte comes before [`Commands::confirmed`].
+const KEPT: u8 = 6;
 
 /// A run of commands.
 ///
@@ -160,6 +185,8 @@ pub struct Fields {
     pub(crate) no_touch: bool,
     /// See [`Commands::allow_stale`].
     pub(crate) stale: bool,
+    /// See [`Commands::keep_replies`].
+    pub(crate) confirmed: Option<u64>,
     hang_up: Option<HangUp>,
     pub(crate) caller: Caller,
 }
@@ -177,6 +204,7 @@ impl Fields {
         may_serve: false,
         no_touch: false,
         stale: false,
+        confirmed: None,
         hang_up: None,
         caller: Caller {
             scripts: None,
@@ -439,6 +467,24 @@ impl Commands {
         commands
     }
 
+    /// The same as an attempt of this blocking command.
+    pub fn attempt(&self, command: &Command, db: Db, args: &[&[u8]]) -> Commands {
+        let mut commands = Commands::at_once(command, db, args);
+        commands.confirmed = self.confirmed;
+        commands
+    }
+
+    /// With an id, all replicas keep the replies for the node that forwards the commands. That node no longer needs the replies
+    /// to its requests below this id. Needs format 4.
+    pub fn keep_replies(&mut self, confirmed: Option<u64>) {
+        self.confirmed = confirmed;
+    }
+
+    /// See [`Commands::keep_replies`].
+    pub fn confirmed(&self) -> Option<u64> {
+        self.confirmed
+    }
+
     /// Their claim to the last space of a full log. `keyspace` is the leader's.
     pub fn priority(&self, keyspace: &ShardState) -> Priority {
         if self.grows {
@@ -466,6 +512,11 @@ impl Commands {
     /// Ties the commands to their client's connection.
     pub fn set_hang_up(&mut self, hang_up: &HangUp) {
         self.hang_up = Some(hang_up.clone());
+    }
+
+    /// See [`Commands::set_hang_up`].
+    pub fn hang_up(&self) -> Option<&HangUp> {
+        self.hang_up.as_ref()
     }
 
     /// Says what their client wants to learn about them.
@@ -544,7 +595,8 @@ impl Commands {
         self.encode_calls(out);
     }
 
-    /// The same for format 2. A 4 follows if a blocking command must not block, and a 5 for a trial. If the caller wants to learn anything, there follow a 3, [`Caller::tracks`] as a byte, and
+    /// The same for format 2. A 4 follows if a blocking command must not block, a 5 for a trial, and a 6 with
+    /// [`Commands::confirmed`] as 8 bytes if there is one. If the caller wants to learn anything, there follow a 3, [`Caller::tracks`] as a byte, and
     /// [`Caller::marks_writes`] or 0 as 8 bytes.
     pub fn encode_with_caller(&self, out: &mut Vec<u8>) {
         let caller = &self.caller;
@@ -558,6 +610,10 @@ impl Commands {
         }
         if self.is_trial {
             out.push(TRIAL);
+        }
+        if let Some(confirmed) = self.confirmed {
+            out.push(KEPT);
+            out.extend(confirmed.to_le_bytes());
         }
         if observer.is_some() || caller.marks_writes.is_some() {
             out.extend([CALLER, observer.is_some().into()]);
@@ -588,12 +644,19 @@ impl Commands {
         let writes = take_part(&mut bytes)?;
         let reads = take_part(&mut bytes)?;
         let mut caller = Caller::default();
-        if let Some(at) = bytes.iter().position(|byte| *byte == CALLER) {
-            let [tracks, id @ ..] =
-                <[u8; 9]>::try_from(&bytes[at + 1..]).map_err(|_| CommandsError::Order)?;
+        let at = bytes.iter().position(|it| matches!(*it, KEPT | CALLER));
+        let (mut bytes, mut tail) = bytes.split_at(at.unwrap_or(bytes.len()));
+        let mut confirmed = None;
+        if let [KEPT, rest @ ..] = tail {
+            let (id, rest) = rest.split_first_chunk().ok_or(CommandsError::Order)?;
+            (confirmed, tail) = (Some(u64::from_le_bytes(*id)), rest);
+        }
+        if !tail.is_empty() {
+            let Ok([CALLER, tracks, id @ ..]) = <[u8; 10]>::try_from(tail) else {
+                return Err(CommandsError::Order);
+            };
             caller.tracks = tracks != 0;
             caller.marks_writes = Some(u64::from_le_bytes(id)).filter(|id| *id != 0);
-            bytes = &bytes[..at];
         }
         let is_trial = bytes.ends_with(&[TRIAL]);
         bytes = &bytes[..bytes.len() - usize::from(is_trial)];
@@ -642,6 +705,7 @@ impl Commands {
             may_serve: serves,
             no_touch: bytes.contains(&2),
             stale: false,
+            confirmed,
             hang_up: None,
             caller,
         }))
@@ -719,6 +783,7 @@ impl Commands {
         it.may_serve = false;
         it.no_touch = false;
         it.stale = false;
+        it.confirmed = None;
         it.hang_up = None;
         it.caller = Caller::default();
     }
@@ -771,9 +836,13 @@ mod tests {
         ] {
             for marks_writes in [None, Some(4 << 56)] {
                 commands.caller.marks_writes = marks_writes;
+                commands.keep_replies(waits.then_some(0x0306));
                 let mut bytes = Vec::new();
                 commands.encode_with_caller(&mut bytes);
-                assert_eq!(Commands::decode(&bytes).unwrap().waits(), waits);
+                let decoded = Commands::decode(&bytes).unwrap();
+                assert_eq!(decoded.waits(), waits);
+                assert_eq!(decoded.confirmed, commands.confirmed);
+                assert_eq!(decoded.caller.marks_writes, marks_writes);
             }
         }
     }

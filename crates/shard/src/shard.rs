@@ -69,6 +69,8 @@ pub struct Shard {
     applied: u64,
     /// See [`Shard::applied_term`]; reads need it to be the present one.
     applied_term: u64,
+    /// See [`Shard::skipped`].
+    skipped: (u64, u64),
     term_starts: meta::TermStarts,
     in_flight: InFlight,
     reads: Reads,
@@ -187,6 +189,10 @@ impl Shard {
             raft.campaign().expect("a voter may campaign");
         }
         Shard {
+            skipped: (
+                raft.raft.raft_log.term(applied).unwrap_or(u64::MAX),
+                applied,
+            ),
             raft,
             committed: ApplyQueue::new(if found > applied { found } else { 0 }),
             applied,
@@ -265,6 +271,11 @@ impl Shard {
     /// follow it.
     pub fn applied_term(&self) -> u64 {
         self.applied_term
+    }
+
+    /// The term and index of the last entry that had no [`Effects`] here, because it came with a snapshot or a restart.
+    pub fn skipped(&self) -> (u64, u64) {
+        self.skipped
     }
 
     /// The index of the last entry that is known to be committed.
@@ -461,11 +472,7 @@ impl Shard {
         if self.membership().members().len() > 1 && self.thrift.note_entry(now.monotonic, overlap) {
             self.now = now.monotonic;
         }
-        let (mut origins, mut before) = (Vec::new(), 0);
-        for request in &requests {
-            origins.extend(origin(request.ticket).map(|origin| (before, origin)));
-            before += request.commands.count_writes();
-        }
+        let origins = Origins::encode(requests.iter().map(|it| (origin(it.ticket), &it.commands)));
         let writes = requests.iter().map(|request| &request.commands.writes[..]);
         let data = batch(&origins, self.header(stamp, seed, budget), writes);
         if self.propose_data(data, Waiting::Requests(requests), effects) {
@@ -694,10 +701,13 @@ impl Shard {
                         Some(Waiting::Requests(requests)) => requests,
                         _ => Vec::new(),
                     };
-                    let own = || {
-                        let own = origins.of_node(self.config.node);
-                        own.filter_map(|(before, id)| Some((before, id, forwarded(id)?)))
+                    let kept = if requests.is_empty() {
+                        origins.kept()
+                    } else {
+                        Vec::new()
                     };
+                    let awaited = origins.awaited(&kept, self.config.node, &forwarded);
+                    let own = || awaited.iter().copied();
                     let answered = effects.responses.len();
                     let mut batch = Batch::begin(entry.index, bytes, requests, keyspace);
                     let finished = batch.run(bytes, own(), &mut allowance, keyspace, effects);
@@ -769,6 +779,7 @@ impl Shard {
         }
         effects.responses.append(&mut job.effects.responses);
         effects.learnt.append(&mut job.effects.learnt);
+        effects.kept.append(&mut job.effects.kept);
         effects.discarded.append(&mut job.effects.discarded);
         effects.notices.append(&mut job.effects.notices);
         self.map_changed |= follow_settings(self.map.as_mut(), keyspace);
@@ -966,17 +977,13 @@ fn share_writes(requests: &mut [Request], data: &Bytes) {
 
 /// The payload of a batch.
 fn batch<'w>(
-    origins: &[(u32, Origin)],
+    origins: &[u8],
     header: BatchHeader,
     writes: impl Iterator<Item = &'w [u8]> + Clone,
 ) -> Vec<u8> {
     let size: usize = writes.clone().map(<[u8]>::len).sum();
-    let head = 1 + Origins::size_bytes(origins.len()) + BatchHeader::MAX_BYTES;
-    let mut data = Vec::with_capacity(head + size);
-    if !origins.is_empty() {
-        data.push(entry::FORWARDED);
-        Origins::encode(origins, &mut data);
-    }
+    let mut data = Vec::with_capacity(origins.len() + BatchHeader::MAX_BYTES + size);
+    data.extend_from_slice(origins);
     header.encode(&mut data);
     writes.for_each(|writes| data.extend_from_slice(writes));
     data

@@ -11,6 +11,7 @@ mod expiry;
 mod leader_completeness;
 mod leases;
 mod log_matching;
+pub mod minority;
 mod monotonic;
 mod one_cluster;
 pub mod oracle;
@@ -82,6 +83,8 @@ pub enum Invariant {
     Acknowledged,
     /// What was pushed to a queue goes to one who waits for it, once, and nobody waits while it lies there.
     Queues,
+    /// A client learns the outcome of its write while it, its node and a majority live.
+    Delivery,
     /// Pipelines have no holes and no ghost writes, and their transactions, scripts and reads are consistent.
     Pipelines,
     /// No key expires early, and what was gone is not seen again.

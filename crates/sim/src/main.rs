@@ -21,7 +21,7 @@ use sim::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -35,6 +35,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --calls       gives every seed exports, saves, waits and broadcasts, instead of one in ten
   --archive     gives every seed those and a continuous backup, instead of one in twenty
   --pubsub      gives every seed publishers and subscribers, instead of one in five
+  --failovers   lets one node at a time fail under load, which no client of another node may notice
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
   --save FILE   writes the shortest failing plan to FILE
@@ -57,6 +58,7 @@ struct Options {
     calls: bool,
     archive: bool,
     pubsub: bool,
+    failovers: bool,
     planted: Option<Planted>,
     trace: bool,
     keep_going: bool,
@@ -69,6 +71,7 @@ impl Options {
     fn plan_of(&self, seed: u64) -> Plan {
         match self.transactions {
             _ if self.table => Plan::with_table(seed),
+            _ if self.failovers => Plan::with_failovers(seed),
             _ if self.pubsub => Plan::with_pubsub(seed),
             _ if self.archive => Plan::with_archive(seed),
             _ if self.calls => Plan::with_calls(seed),
@@ -91,6 +94,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         calls: false,
         archive: false,
         pubsub: false,
+        failovers: false,
         planted: None,
         trace: false,
         keep_going: false,
@@ -124,6 +128,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--resizes" => options.resizes = true,
             "--table" => options.table = true,
             "--calls" => options.calls = true,
+            "--failovers" => options.failovers = true,
             "--pubsub" => options.pubsub = true,
             "--archive" => options.archive = true,
             "--trace" => options.trace = true,

@@ -15,6 +15,7 @@ use crate::table;
 use crate::workload::{self, PlannedWork, Work};
 
 mod calls;
+mod failovers;
 mod faults;
 pub mod file;
 mod lagging;
@@ -58,6 +59,9 @@ pub struct Plan {
     /// Whether nodes have a continuous backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub archive: bool,
+    /// Whether a majority is well at all times, so that the [faults must not show](crate::invariants::minority).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spares_majority: bool,
     /// Whether each node has publishers and subscribers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pubsub: bool,
@@ -240,6 +244,7 @@ impl Plan {
             apply_allowance: apply_allowance(seed).filter(|_| !long_reads),
             slice_steps: slice_steps(seed).filter(|_| apply_allowance(seed).is_none()),
             archive: false,
+            spares_majority: false,
             pubsub: false,
             events: true,
             newer,

@@ -59,6 +59,12 @@ pub enum Planted {
     RetriedTake,
     /// Values go to a client that waited for them and has hung up.
     HangUpUnnoticed,
+    /// A node without a replica never learns the outcome of a write whose leader has died.
+    LostInquiries,
+    /// Nor does any node that of a write whose arbiter has died.
+    NoReceipts,
+    /// A leader stamps entries with a clock that the other nodes contradict.
+    OwnClockTrusted,
     /// A pipeline continues behind a refused command.
     PipelineHole,
     /// A write waits on for a leader after its client has hung up.
@@ -121,7 +127,7 @@ pub enum Planted {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 51] = [
+    pub const ALL: [Planted; 54] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -173,6 +179,9 @@ impl Planted {
         Planted::GapIgnored,
         Planted::SubscribedWhileBehind,
         Planted::ArchiverHangs,
+        Planted::LostInquiries,
+        Planted::NoReceipts,
+        Planted::OwnClockTrusted,
     ];
 
     /// The format that has this bug, if it is one of a release or of its protocol.
@@ -182,6 +191,7 @@ impl Planted {
             Planted::GroupChangesUnseen | Planted::TimeNotTakenOver | Planted::DecisionDroppedEarly
         )
         .then_some(Format::V2)
+        .or((self == Planted::NoReceipts).then_some(Format::V3))
     }
 
     /// Whether a run of that plan could show the bug at all; others need not be tried.
@@ -211,6 +221,7 @@ impl Planted {
         let is_link = |fault: &Fault| matches!(fault, Fault::SlowLink { .. });
         let is_pause = |fault: &Fault| matches!(fault, Fault::Pause { .. });
         let is_partition = |fault: &Fault| matches!(fault, Fault::Partition { .. });
+        let is_cut = |fault: &Fault| matches!(fault, Fault::Cut { .. });
         let several = plan.founders > 2;
         match self {
             Planted::DurableTooSoon | Planted::TornRecord | Planted::UnsyncedIdentity => {
@@ -259,6 +270,12 @@ impl Planted {
             Planted::RetriedAfterForgotten => {
                 has(|it| matches!(it, Fault::SlowStep(slow) if slow.is_answer_lost))
             }
+            Planted::LostInquiries => plan.spares_majority && plan.machines > 3 && !has(is_cut),
+            // With a replica of each shard on each node and no other fault, only the arbiter can lose an outcome in format 3.
+            Planted::NoReceipts => {
+                plan.spares_majority && plan.machines == 3 && plan.shards > 1 && !has(is_cut)
+            }
+            Planted::OwnClockTrusted => plan.spares_majority,
             Planted::FoundsAlone => plan.founders > 1,
             Planted::LostCall | Planted::RetriedTake => several && plan.has_queues(),
             Planted::PipelineHole | Planted::GhostWrite => several && !plan.pipelines.is_empty(),

@@ -44,6 +44,7 @@ use self::snapshots::Tasks;
 use crate::clock::MachineClock;
 use crate::fault::{Death, Effect};
 use crate::invariants::Home;
+use crate::planted::Planted;
 use crate::scene::{CrashAt, Event, Scene};
 
 pub use self::requests::{Caller, FrontEnd};
@@ -78,6 +79,8 @@ pub struct Settings {
     pub has_calls: bool,
     /// Whether nodes have a continuous backup.
     pub has_archive: bool,
+    /// See [`Plan::spares_majority`](crate::plan::Plan::spares_majority).
+    pub spares_majority: bool,
     /// See [`Plan::pubsub`](crate::plan::Plan::pubsub).
     pub has_pubsub: bool,
     /// See [`Plan::events`](crate::plan::Plan::events).
@@ -146,6 +149,7 @@ pub struct Process {
     started: Option<(u64, Arc<node::NodeMemory>)>,
     resize: resize::ResizeDriver,
     control_inputs: VecDeque<ControlInput>,
+    clock_limits: node::ClockLimits,
     /// The number of the hub's last change that control was told of.
     changes_told: Option<u64>,
     next_tick: Duration,
@@ -462,7 +466,10 @@ impl Process {
         self.pass_time(now);
         loop {
             self.peers.run(now, scene);
-            self.tell_hosts();
+            self.tell_hosts(now);
+            if scene.has(Planted::OwnClockTrusted) {
+                self.clock_limits = node::ClockLimits::NONE;
+            }
             let mut is_busy = false;
             while let Some(event) = self.peers.events.pop_front() {
                 self.hear_peer(event, clock, scene);
@@ -527,7 +534,7 @@ impl Process {
             self.due = self.shards.keys().copied().collect();
             self.ticks += 1;
             if self.ticks % 2 == 1 {
-                self.tick_control(now.monotonic);
+                self.tick_control(now);
             }
         }
         if now.monotonic >= self.next_second {

@@ -191,6 +191,7 @@ impl World {
             has_transactions: !plan.work.is_empty(),
             has_calls: plan.has_calls() || plan.archive,
             has_archive: plan.archive,
+            spares_majority: plan.spares_majority,
             has_pubsub: plan.pubsub,
             has_events: plan.events,
             oldest_format: (planted.and_then(Planted::format)).unwrap_or(plan.oldest_format()),

@@ -2,6 +2,7 @@
 
 mod archive;
 mod calls;
+mod failovers;
 mod moves;
 mod placement;
 mod planted;

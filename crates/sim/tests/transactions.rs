@@ -28,6 +28,7 @@ fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duratio
         apply_allowance: None,
         slice_steps: None,
         archive: false,
+        spares_majority: false,
         pubsub: false,
         events: true,
         newer: Machines(if format == Format::LATEST { 0 } else { 2 }),

@@ -44,6 +44,21 @@ impl Status {
     }
 }
 
+/// A status without the advice that names a key prefix which is not `visible`.
+pub fn hide_prefixes(status: &str, visible: &dyn Fn(&str) -> bool) -> String {
+    let mut json: serde_json::Value = serde_json::from_str(status).expect("the status is JSON");
+    if let Some(all) = json["spanning"].as_array_mut() {
+        all.retain(|advice| {
+            advice["prefixes"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .all(|it| it.as_str().is_some_and(visible))
+        });
+    }
+    json.to_string()
+}
+
 /// The reply to `PICCOLO EVENTS`.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Events {
@@ -144,6 +159,8 @@ pub struct Node {
     pub alive: Option<bool>,
     pub down_since_unix_ms: Option<u64>,
     pub round_trip_us: Option<u64>,
+    /// How far its clock is ahead of the majority's; 0 within a second.
+    pub clock_error_ms: Option<i64>,
     pub replicas: Option<usize>,
     pub data_bytes: Option<u64>,
     pub shards_led: Option<usize>,

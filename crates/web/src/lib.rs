@@ -64,6 +64,19 @@ struct App {
     reply_bytes: Arc<AtomicUsize>,
     responses: metrics::Responses,
     history: History,
+    stop: Stop,
+}
+
+/// Ends the connections of a server. Each of them holds a receiver.
+#[derive(Clone, Default)]
+pub struct Stop(tokio::sync::watch::Sender<bool>);
+
+impl Stop {
+    /// Closes each connection after its response in flight, and waits for that.
+    pub async fn finish_responses(&self) {
+        self.0.send_replace(true);
+        self.0.closed().await;
+    }
 }
 
 /// Serves bound, non-blocking listeners until the process ends.
@@ -78,6 +91,7 @@ pub fn start(
     config: Config,
     server: Server,
     history: History,
+    stop: Stop,
 ) -> io::Result<()> {
     assert!(
         !config.tls || config.certificates.is_some(),
@@ -99,6 +113,7 @@ pub fn start(
         reply_bytes: Arc::default(),
         responses: metrics::Responses::default(),
         history,
+        stop,
         config,
         server,
     });

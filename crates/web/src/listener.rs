@@ -95,7 +95,7 @@ async fn serve(
         request.extensions_mut().insert(addresses);
         routes.call(request)
     });
-    http1::Builder::new()
+    let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .keep_alive(!is_crowded)
         .header_read_timeout(if is_crowded {
@@ -106,7 +106,11 @@ async fn serve(
         // Bodies are then queued rather than copied, so they count as unsent until they are written.
         .writev(true)
         .max_buf_size(HEAD_BYTES)
-        .serve_connection(TokioIo::new(stream), service)
-        .await?;
-    Ok(())
+        .serve_connection(TokioIo::new(stream), service);
+    let (mut connection, mut stop) = (std::pin::pin!(connection), app.stop.0.subscribe());
+    tokio::select! {
+        served = &mut connection => return Ok(served?),
+        _ = stop.wait_for(|is_stopping| *is_stopping) => connection.as_mut().graceful_shutdown(),
+    }
+    Ok(connection.await?)
 }

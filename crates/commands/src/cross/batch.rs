@@ -19,7 +19,7 @@ pub use read::{READ, Reading, Token};
 
 use super::commit::Ballot;
 use super::protocol::{self, MALFORMED, number, time};
-use super::{Halt, Outcome, decode, runs_script, spans_keyspace};
+use super::{Halt, Outcome, decode, receipts, runs_script, spans_keyspace};
 use crate::spec::Growth;
 use crate::split::Split;
 use crate::table::internal;
@@ -154,7 +154,8 @@ impl Units {
     }
 
     /// What the arguments are expected to add; the id; the timeout; `until`; the number of participants and these; the table and
-    /// the watched keys, each behind its length; then the commands. `until` is the latest time that the coordinator has seen.
+    /// the watched keys, each behind its length; then the commands. [`receipts`] may be appended.
+    /// `until` is the latest time that the coordinator has seen.
     pub fn stage_argument(
         &self,
         id: TransactionId,
@@ -409,7 +410,7 @@ fn stage(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
     }
     let Staging {
         ops,
-        units,
+        mut units,
         marks,
         growth_bytes,
         expires_at,
@@ -427,6 +428,7 @@ fn stage(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
     {
         return Some(Outcome::Refused(eviction::OOM));
     }
+    receipts::stage(bytes, state.locks.epoch, &mut units, &mut refused);
     let vote = Vote {
         shards,
         is_sealed: false,

@@ -17,13 +17,13 @@ use keyspace::{Decision, Holder, ShardState, TransactionId, Vote};
 
 use super::batch::{self, Verdict};
 use super::protocol::{self, MALFORMED, number, time};
-use super::{Outcome, keys_of, spans_keyspace, staged, work};
+use super::{Outcome, keys_of, receipts, spans_keyspace, staged, work};
 use crate::argument::owned;
 use crate::table::internal;
 use crate::{Applied, Command, Handler, Reply, wire};
 
 /// A replica keeps the replies to a transaction up to this size, for a coordinator that asks again.
-const KEPT_REPLY_BYTES: usize = 256 << 10;
+pub(super) const KEPT_REPLY_BYTES: usize = 256 << 10;
 /// The limits of [`keys_in_doubt`].
 const SHOWN_KEYS_MAX: usize = 100;
 const SHOWN_KEY_BYTES: usize = 128;
@@ -227,6 +227,7 @@ fn seal(state: &mut ShardState, id: TransactionId) -> Standing {
             state.locks.seal(id, horizon);
             return Standing::Sealed;
         }
+        None if receipts::is_staged(state, id) => return Standing::Sealed,
         None => {}
     }
     // Now it never gets a vote. If it has queued here, the loss of its locks ensures that, and other transactions are not affected.
@@ -287,7 +288,15 @@ pub fn ops_of<'h>(holder: &'h Holder, run: &Run) -> std::borrow::Cow<'h, [u8]> {
     }
 }
 
-/// Without `reads`, their replies are [`NOT_KEPT`].
+pub(super) fn keep_replies(state: &mut ShardState, id: TransactionId, replies: &Reply<'_>) {
+    if replies.size_bytes() <= KEPT_REPLY_BYTES {
+        let mut bytes = Vec::new();
+        wire::encode(replies, &mut bytes);
+        state.kept_replies.insert(id, bytes);
+    }
+}
+
+/// Without `reads` or receipts, the replies to reads are [`NOT_KEPT`].
 pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Applied {
     let Some((run, is_decided)) = Run::decode(&mut bytes) else {
         return MALFORMED.into();
@@ -307,7 +316,8 @@ pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Appl
     let holder = state.unlock(run.id).expect("it holds the transaction");
     let vote = holder.vote.as_ref().expect("it has voted");
     state.catch_up(run.time);
-    let unread = (!reads).then_some(NOT_KEPT);
+    let receipts = receipts::of(vote);
+    let unread = (!reads && receipts.is_empty()).then_some(NOT_KEPT);
     let ops = ops_of(&holder, &run);
     let applied = staged::run(
         state,
@@ -316,10 +326,9 @@ pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Appl
         unread.as_ref(),
         Reply::Array,
     );
-    if applied.reply.size_bytes() <= KEPT_REPLY_BYTES {
-        let mut bytes = Vec::new();
-        wire::encode(&applied.reply, &mut bytes);
-        state.kept_replies.insert(run.id, bytes);
+    keep_replies(state, run.id, &applied.reply);
+    if !receipts.is_empty() {
+        receipts::record(state, receipts, vote, &run, &applied.reply);
     }
     let decision = Decision {
         time: run.time,

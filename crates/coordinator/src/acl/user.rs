@@ -198,6 +198,17 @@ impl User {
         own.contains(&&b"*"[..]) || other.read_patterns().iter().all(|it| own.contains(it))
     }
 
+    /// Whether it may read all keys that begin like this. The answer errs towards no.
+    pub fn reads_prefix(&self, prefix: &[u8]) -> bool {
+        let is_literal = |start: &&[u8]| !start.iter().any(|it| b"?[\\".contains(it));
+        let mut starts = self
+            .read_patterns()
+            .into_iter()
+            .filter_map(|it| it.strip_suffix(b"*"))
+            .filter(is_literal);
+        starts.any(|start| prefix.starts_with(start))
+    }
+
     fn read_patterns(&self) -> Vec<&[u8]> {
         let mut patterns: Vec<&[u8]> = Vec::new();
         for permission in self.permissions() {

@@ -11,6 +11,7 @@ mod lane;
 pub(super) mod member;
 pub(super) mod queued;
 mod reads;
+mod receipt;
 mod writes;
 
 use std::cell::{Cell, RefCell};
@@ -48,6 +49,7 @@ pub struct Batcher {
     pub(super) reads: Lane,
     pub(super) contention: Contention,
     followers: Followers,
+    generations: receipt::Generations,
     /// The highest epoch that a shard has asked any transaction of this thread for.
     pub(super) epoch: Cell<u64>,
     /// The time of the last batch of writes.
@@ -125,15 +127,20 @@ impl Batcher {
         .await
     }
 
-    /// Answers [`Message::Batch`](crate::message::Message::Batch).
-    pub async fn arbitrate(host: &impl Host, seed: u64, client: u64, commands: &[u8]) -> Vec<u8> {
+    /// Answers [`Message::Batch`](crate::message::Message::Batch). A receipt is its epoch and the digest of its routing.
+    pub async fn arbitrate(
+        host: &impl Host,
+        terms: (u64, u64),
+        receipt: Option<(u64, u64)>,
+        commands: &[u8],
+    ) -> Vec<u8> {
         let (batcher, shards) = (host.batcher(), (0..host.routing().shards()).map(ShardId));
         // This thread may have no client of its own that would notice when they are back.
         for shard in shards.filter(|it| batcher.writes.silence.is_silent(*it)) {
             batcher.probes.borrow_mut().entry(shard).or_default();
             batcher.wake();
         }
-        arbiter::serve(host, seed, client, commands).await
+        arbiter::serve(host, terms, receipt, commands).await
     }
 
     /// For a node that stops: refuses further requests to the arbiter, and waits until the others are answered and hold no locks.

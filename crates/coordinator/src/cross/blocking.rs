@@ -101,7 +101,12 @@ async fn wait_at_owners<H: Host>(
         let (args, mut last) = (borrowed(args), None);
         let found = match contenders {
             // What it took would reach nobody.
-            Some(_) if context.client().hang_up.has_given_up() => Some(Reply::NullArray),
+            Some(_)
+                if context.client().hang_up.has_given_up()
+                    || context.client().hang_up.is_late() =>
+            {
+                Some(Reply::NullArray)
+            }
             Some(contenders) => {
                 // Only the first attempt is made whatever the timeout.
                 let ended = async {
@@ -115,7 +120,12 @@ async fn wait_at_owners<H: Host>(
             }
             None => attempt(context, command, db, &args).await?,
         };
-        if let Some(reply) = found.or(last) {
+        let withdrawn = context
+            .client()
+            .hang_up
+            .is_withdrawn()
+            .then_some(Reply::NullArray);
+        if let Some(reply) = found.or(last).or(withdrawn) {
             return Ok(Some(reply));
         }
         if keys != by_owner(named, &context.slots) {

@@ -158,7 +158,12 @@ pub(super) fn with_ids(step: &Command, ids: impl IntoIterator<Item = Transaction
     request(step, &protocol::ids_argument(ids))
 }
 
-async fn repeat(host: &impl Host, shard: ShardId, step: impl Fn() -> Commands) -> Option<Standing> {
+/// Sends a step that can be repeated; `None` without an answer.
+pub(super) async fn repeat(
+    host: &impl Host,
+    shard: ShardId,
+    step: impl Fn() -> Commands,
+) -> Option<Standing> {
     for _ in 0..SENDS_MAX {
         match send(host, shard, step()).await {
             Err(Refusal::Uncertain) => {}

@@ -5,7 +5,7 @@
 //! ends it by hanging up.
 //!
 //! An attempt *takes* its members once it has its locks. Until then they can leave. After that, a member that times out waits for
-//! the result, and one that hangs up ends the attempt unless it is decided.
+//! the result, and one that hangs up or is withdrawn ends the attempt unless it is decided.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -140,8 +140,9 @@ impl Contenders {
         }
         let (mut over, mut is_over) = (pin!(over), false);
         let answered = poll_fn(|task| {
-            is_over = is_over || over.as_mut().poll(task).is_ready();
-            place.poll(task.waker(), is_over)
+            let is_withdrawn = context.client().hang_up.is_withdrawn();
+            is_over = is_over || is_withdrawn || over.as_mut().poll(task).is_ready();
+            place.poll(task.waker(), is_over, is_withdrawn)
         });
         let (answer, written) = answered.await?;
         context.written.extend(written);
@@ -216,7 +217,12 @@ impl Contenders {
 }
 
 impl Place<'_> {
-    fn poll(&self, waker: &Waker, is_over: bool) -> Poll<Option<(Answer, Vec<ShardId>)>> {
+    fn poll(
+        &self,
+        waker: &Waker,
+        is_over: bool,
+        is_withdrawn: bool,
+    ) -> Poll<Option<(Answer, Vec<ShardId>)>> {
         let state = &mut *lock(&self.contenders.0);
         if let Some(answer) = state.answers.remove(&self.ticket) {
             return Poll::Ready(Some(answer));
@@ -226,6 +232,9 @@ impl Place<'_> {
         if is_over && member.taken_by.is_none() {
             queue.remove(&self.ticket);
             return Poll::Ready(None);
+        }
+        if let Some(attempt) = member.taken_by.as_ref().filter(|_| is_withdrawn) {
+            attempt.give_up();
         }
         (member.is_over, member.waker) = (is_over, Some(waker.clone()));
         Poll::Pending

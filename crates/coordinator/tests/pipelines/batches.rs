@@ -341,7 +341,7 @@ fn an_arbiter_without_clients_notices_that_a_silent_shard_is_back() {
         &[b"a", b"1", b"b", b"1"],
     );
     let forward = |cluster: &Cluster| {
-        support::finish(cluster, Batcher::arbitrate(cluster, 1, 0, &mset));
+        support::finish(cluster, Batcher::arbitrate(cluster, (1, 0), None, &mset));
         let mut turns = 0..2;
         let idle = poll_fn(|_| turns.next().map_or(Poll::Ready(()), |_| Poll::Pending));
         support::finish(cluster, idle);

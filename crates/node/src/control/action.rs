@@ -154,6 +154,8 @@ pub enum ShardOrder {
         /// The node.
         leader: Option<NodeId>,
     },
+    /// A replica reports this term, which has a leader, and this commit index.
+    Progress(u64, u64),
     /// Whether the leader reports a script that has run for longer than `busy-reply-threshold`.
     Busy(bool),
     /// The nodes that have replicas, as far as the map knows: one of them can tell who leads.

@@ -134,7 +134,7 @@ tagged!(ShardOrder, "order", {
     3 => Remove { replica, voters },
     4 => Lead { to },
     5 => Check(request),
-}, local: Create | Found | Shards | Destroy | Change | Hint | Busy | Quarantine | Format | Placed | Recover | Compare);
+}, local: Create | Found | Shards | Destroy | Change | Hint | Progress | Busy | Quarantine | Format | Placed | Recover | Compare);
 
 tagged!(AdminCommand, "command", {
     1 => NodeRemove(node: Name),

@@ -32,6 +32,8 @@ impl Control {
             .map(|(it, since)| it.report(self.wall, self.now.saturating_sub(*since)));
         let (backup, warning) = backup.unzip();
         warnings.extend(warning.flatten());
+        let nodes = self.report_nodes();
+        warnings.extend(nodes.iter().filter_map(super::clocks::warning));
         Status {
             backup,
             cluster: Cluster {
@@ -48,7 +50,7 @@ impl Control {
             ready: self.readiness.is_ready,
             warnings,
             conflicts: self.conflicts.report(),
-            nodes: self.report_nodes(),
+            nodes,
             shards,
             resize: map.and_then(|map| self.report_resize(map)),
             spanning: map.map_or_else(Vec::new, |map| {
@@ -86,6 +88,7 @@ impl Control {
                     alive: Some(self.is_up(node)),
                     down_since_unix_ms: self.down_since(node).map(base::Timestamp::millis),
                     round_trip_us: self.round_trip_us(node),
+                    clock_error_ms: self.is_up(node).then(|| self.clocks.error_ms(node)),
                     replicas: Some(placed.count()),
                     data_bytes: status.filter(|_| entry.formats > 1).map(|status| {
                         let sizes = status.replicas.iter().map(|replica| replica.data_bytes);

@@ -32,6 +32,7 @@ pub(super) struct Leader {
     pub(super) replica: ReplicaId,
     /// See [`ReplicaStatus::busy`].
     pub(super) is_busy: bool,
+    commit: u64,
 }
 
 /// A member, as it was last handed on.
@@ -446,6 +447,10 @@ impl Control {
             let order = ShardOrder::Busy(is_busy(leader));
             actions.push(Action::Shard { shard, order });
         }
+        if let Some(leader) = leader.filter(|it| self.leaders.get(&shard) != Some(it)) {
+            let order = ShardOrder::Progress(leader.term, leader.commit);
+            actions.push(Action::Shard { shard, order });
+        }
         let leader = leader.map(|leader| leader.node);
         if self.leaders.get(&shard).map(|before| before.node) != leader {
             let order = ShardOrder::Hint { leader };
@@ -590,6 +595,7 @@ fn reported_leader(map: &ClusterMap, node: NodeId, status: &ReplicaStatus) -> Op
         term: status.term,
         is_certain: status.leads,
         is_busy: status.busy,
+        commit: status.commit,
         node,
         replica,
     })

@@ -126,6 +126,11 @@ impl Guests {
         self.by_ticket.is_empty()
     }
 
+    /// The origins of all.
+    pub(super) fn origins(&self) -> BTreeSet<Origin> {
+        self.by_ticket.values().map(|guest| guest.origin).collect()
+    }
+
     /// The nodes on which somebody waits for an answer from here.
     pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
         let guests = self.by_ticket.values();

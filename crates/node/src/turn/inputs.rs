@@ -12,7 +12,7 @@ use shard::{
 use wal::StoredEntry;
 
 use crate::control::ShardOrder;
-use crate::wire::{Feed, Outbox, Outcome, Parcel, WaitNews};
+use crate::wire::{Feed, Inquiry, Outbox, Outcome, Parcel, WaitNews};
 
 /// What has come in for a shard since its last turn. The turn takes out what it deals with.
 #[derive(Default)]
@@ -129,6 +129,15 @@ pub enum FromPeer {
         /// The part.
         piece: crate::wire::Piece,
     },
+    /// A question for the outcome of a forwarded write, or its answer.
+    Inquiry {
+        /// The node.
+        from: NodeId,
+        /// Which forward it was.
+        id: u64,
+        /// The message.
+        inquiry: Inquiry,
+    },
     /// What was forwarded to that node and is not answered takes long there, and is not lost.
     Working {
         /// The node.
@@ -184,6 +193,8 @@ pub enum Order {
         /// The node.
         leader: Option<NodeId>,
     },
+    /// See [`ShardOrder::Progress`].
+    Progress(u64, u64),
     /// Whether the leader reports a script that has run for longer than the threshold.
     Busy(bool),
     /// `busy-reply-threshold` is this now.
@@ -325,6 +336,7 @@ impl From<ShardOrder> for Order {
             ShardOrder::Lead { to } => Order::Lead(to),
             ShardOrder::Change { ticket, change } => Order::Change { ticket, change },
             ShardOrder::Hint { leader } => Order::Hint { leader },
+            ShardOrder::Progress(term, commit) => Order::Progress(term, commit),
             ShardOrder::Busy(is_busy) => Order::Busy(is_busy),
             ShardOrder::Placed(nodes) => Order::Placed(nodes),
             ShardOrder::Format(format) => Order::Format(format),

@@ -10,6 +10,7 @@ use wal::{Body, Record};
 use crate::startup::empty_keyspace;
 use crate::transfer::InitialSnapshot;
 use crate::turn::events::Subscribers;
+use crate::turn::outcomes::Outcomes;
 use crate::turn::outside::TurnClock;
 use crate::turn::{Order, Outputs, Outside, Turn};
 
@@ -47,6 +48,7 @@ impl Turn {
                     self.routes.believe(leader);
                 }
             }
+            Order::Progress(term, commit) => self.routes.reported = Some((term, commit)),
             Order::Relayed(taken) => (self.relay).end_request(taken, now + self.config.heartbeat),
             Order::Busy(is_busy) => self.scripts.is_leader_busy = is_busy,
             Order::BusyThreshold(threshold) => {
@@ -295,6 +297,7 @@ impl Turn {
         shard.close(&mut self.effects);
         self.hand_over.end();
         self.subscribers = Subscribers::default();
+        self.outcomes = Outcomes::default();
         self.seen = None;
         self.sweeping = false;
         // What comes next to the log is of another replica.

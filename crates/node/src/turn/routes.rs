@@ -5,7 +5,8 @@
 //! - What writes is sent a second time only where it is certain that the first was not taken: the node
 //!   said so, or the payload never left, or the log says so.
 //! - If this node has a replica, its log tells what became of a write whose leader was deposed: see `learning`.
-//! - Where that is not certain (the connection was lost, or no answer comes, and no log tells) the session is told so.
+//! - Otherwise, or if the leader stays, the leader is asked: see `inquiries`.
+//! - If neither shows the outcome in time, it is uncertain.
 //! - What only reads is sent again as often as need be.
 //! - A leader that is kept busy for long says so; then neither of these is in a hurry.
 //! - Once its patience is over a request that is certainly not taken is refused as unreachable.
@@ -19,6 +20,7 @@
 //!   others wait for what comes of it. A request is passed on a few times at once, then at the next tick:
 //!   so two nodes that think of each other as leader do not keep each other busy.
 
+mod inquiries;
 mod learning;
 mod parked;
 
@@ -30,6 +32,7 @@ use base::{Feature, Format, NodeId, ShardId};
 use commands::{Reply, ScriptObserver};
 use shard::{Commands, Refusal, Request, Response, Ticket};
 
+use self::inquiries::Asking;
 pub(super) use self::parked::Leaving;
 use crate::turn::TurnConfig;
 use crate::turn::guests::is_guest;
@@ -50,7 +53,7 @@ pub(super) struct Routes {
     heartbeat: Duration,
     /// What writes is given up as uncertain after so long without an answer: more than a leader takes to
     /// find out that it no longer leads, and to say so.
-    silence: Duration,
+    pub(super) silence: Duration,
     /// What reads is sent again after so long.
     read_silence: Duration,
     waiting: VecDeque<Waiting>,
@@ -81,6 +84,11 @@ pub(super) struct Routes {
     is_due: bool,
     /// The term of the last entry that the replica here has applied.
     applied_term: u64,
+    applied: u64,
+    /// See [`Order::Progress`](crate::Order::Progress).
+    pub(super) reported: Option<(u64, u64)>,
+    /// There was a tick, or the leader has changed.
+    is_inquiry_due: bool,
     /// Until when those have patience that the replica here has taken and may lose.
     taken_here: BTreeMap<u64, Duration>,
     /// A resize has removed the shard.
@@ -107,12 +115,15 @@ struct Outstanding {
     sent: Duration,
     /// Whether something may be written for it there: then it is sent again only if it is certain that nothing was.
     may_write: bool,
-    /// In a later term nobody takes what it writes, and the log here tells what was taken before. None if no log does.
+    /// In a later term nobody takes what it writes. None if its outcome cannot be learnt.
     last_term: Option<u64>,
+    asking: Asking,
     /// What came of it, as the log here tells.
     learnt: Option<Vec<Reply<'static>>>,
     /// The connection was lost meanwhile: no answer will come over it.
     is_cut_off: bool,
+    /// [`WaitNews::Withdrawn`](crate::wire::WaitNews::Withdrawn) was sent.
+    is_withdrawn: bool,
     /// The pieces of its answer that have come.
     pieces: Pieces,
     /// Whether `learnt` can stand for them, once that was looked at.
@@ -146,6 +157,9 @@ impl Routes {
             last_answer: None,
             is_due: false,
             applied_term: 0,
+            applied: 0,
+            reported: None,
+            is_inquiry_due: false,
             taken_here: BTreeMap::new(),
             is_removed: false,
         }
@@ -232,8 +246,9 @@ impl Routes {
     pub(super) fn set_removed(&mut self, is_removed: bool) {
         self.is_removed = is_removed;
         if is_removed {
-            self.leader = None;
+            (self.leader, self.reported) = (None, None);
             self.placed.clear();
+            self.stop_inquiries();
         }
     }
 
@@ -294,7 +309,7 @@ impl Routes {
         }
         self.leader = leader;
         if let Some(leader) = leader {
-            self.is_due = true;
+            (self.is_due, self.is_inquiry_due) = (true, true);
             let left_behind = |_: &u64, outstanding: &mut Outstanding| {
                 outstanding.to != leader && !outstanding.may_write
             };
@@ -341,7 +356,7 @@ impl Routes {
         let there = |_: &u64, outstanding: &mut Outstanding| {
             let is_there = outstanding.to == node;
             outstanding.is_cut_off |= is_there;
-            is_there && (!outstanding.is_told_by_log() || outstanding.is_void(applied_term))
+            is_there && (!outstanding.can_be_learnt() || outstanding.is_void(applied_term))
         };
         let decided: Vec<_> = self.outstanding.extract_if(.., there).collect();
         for (_, outstanding) in decided {
@@ -415,12 +430,13 @@ impl Routes {
         outcome: Outcome,
         responses: &mut Vec<Response>,
     ) {
-        let is_told_by_log = |id| {
-            self.outstanding
-                .get(id)
-                .is_some_and(Outstanding::is_told_by_log)
-        };
-        if outcome == Err(Refusal::Uncertain) && is_told_by_log(&id) {
+        if outcome == Err(Refusal::Uncertain)
+            && let Some(outstanding) = self
+                .outstanding
+                .get_mut(&id)
+                .filter(|it| it.can_be_learnt())
+        {
+            outstanding.is_cut_off = true;
             return;
         }
         // One that was given up is answered already; its answer comes too late.
@@ -481,7 +497,8 @@ impl Routes {
         if self.waiting.is_empty() && self.outstanding.is_empty() {
             return;
         }
-        self.is_due = true;
+        (self.is_due, self.is_inquiry_due) = (true, true);
+        self.conclude_from_log(responses);
         let (silence, read_silence) = (self.silence, self.read_silence);
         let answering = self
             .last_answer
@@ -508,7 +525,7 @@ impl Routes {
     }
 
     /// Sends what waits to the leader, if one is known; otherwise a probe to somebody who may know. `followed` has the term
-    /// of the replica here, if there is one, and the node whose replica leads in it.
+    /// of the replica here, if that follows the log, and the node whose replica leads in it.
     /// `first_id` is drawn at random: so an answer to another process that this node was is none to this.
     pub(super) fn send(
         &mut self,
@@ -535,9 +552,11 @@ impl Routes {
             }
             return;
         }
-        let is_probing = self
-            .probe
-            .is_some_and(|probe| self.outstanding.contains_key(&probe));
+        let is_probing = self.probe.is_some_and(|probe| {
+            self.outstanding
+                .get(&probe)
+                .is_some_and(|it| !it.is_cut_off)
+        });
         if is_probing || self.guesses_left == 0 || self.placed.is_empty() {
             return;
         }
@@ -560,8 +579,7 @@ impl Routes {
     ) {
         let Some(id) = self.next_id else { return };
         self.next_id = Some(id + 1);
-        let commands = &waiting.request.commands;
-        let writes = commands.has_writes();
+        let writes = waiting.request.commands.has_writes();
         let kind = match writes && waiting.has_waited() {
             true => Kind::ForwardAgain,
             false => Kind::Forward,
@@ -577,6 +595,17 @@ impl Routes {
             // Beyond its own term the log here might not tell.
             (first <= last && last <= term).then_some(last)
         });
+        // Where the log here will not show the outcome, the replicas keep it.
+        let is_kept = followed.is_none() || may_write && last_term.is_none();
+        let reported = self.position().filter(|_| writes && is_kept);
+        let last_term = last_term.or(reported
+            .filter(|_| may_write)
+            .map(|(term, _)| term.max(first)));
+        let (commands, oldest) = (
+            &mut waiting.request.commands,
+            self.outstanding.keys().next(),
+        );
+        commands.keep_replies(reported.map(|_| *oldest.unwrap_or(&id)));
         let until = last_term.unwrap_or(u64::MAX);
         outbox.put_forward(to, kind, self.shard, id, until, |out| {
             match self.format.lacks(Feature::RemoteEvents) {
@@ -592,8 +621,10 @@ impl Routes {
             sent: now,
             may_write,
             last_term,
+            asking: self.asking(now),
             learnt: None,
             is_cut_off: false,
+            is_withdrawn: false,
             pieces: Pieces::default(),
             is_learnt_whole: None,
         };

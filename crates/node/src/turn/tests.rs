@@ -6,6 +6,7 @@ mod forwarding;
 mod full_disk;
 mod gathering;
 mod groups;
+mod inquiries;
 mod leadership;
 mod learning;
 mod leaving;

@@ -137,10 +137,10 @@ impl Turn {
     /// What another node says of a command that waits here or there.
     pub(super) fn hear_of_wait(
         &mut self,
-        from: NodeId,
-        id: u64,
+        origin @ Origin { node: from, id }: Origin,
         news: WaitNews,
         now: Duration,
+        requests: &mut Vec<Request>,
         leaves: &[Leave],
         out: &mut Outputs,
     ) {
@@ -161,8 +161,8 @@ impl Turn {
                     self.routes.leave(ticket, true, now, outbox, responses);
                     return;
                 }
-                let term = self.shard.as_ref().map(|_| term);
-                self.routes.called(from, id, now, term, outbox);
+                self.routes
+                    .called(from, id, now, (term, self.shard.is_some()), outbox);
             }
             WaitNews::Accepted { of, last_term } => match self.waits.accepted(from, of, id) {
                 Some(ticket) => self.guests.rename(ticket, id, last_term),
@@ -173,6 +173,18 @@ impl Turn {
                     outbox.put_forwarded(from, shard, id, &refusal);
                 }
             },
+            WaitNews::Withdrawn => {
+                let at = requests
+                    .iter()
+                    .position(|it| self.guests.origin(it.ticket) == Some(origin));
+                let unproposed = at.map(|at| requests.remove(at).ticket);
+                if let Some(ticket) = unproposed {
+                    self.waits.remove(ticket);
+                }
+                if let Some(ticket) = unproposed.or(self.waits.ticket_of(from, id)) {
+                    self.lose_wait(ticket, out);
+                }
+            }
             WaitNews::Over => {
                 if let Some(ticket) = self.waits.ticket_of(from, id)
                     && self.waits.leave(ticket, true).is_some()
@@ -205,7 +217,7 @@ impl Turn {
     }
 
     /// That goes for one of them. If it is being tried, it stays for as long as that takes.
-    fn lose_wait(&mut self, ticket: Ticket, out: &mut Outputs) {
+    pub(super) fn lose_wait(&mut self, ticket: Ticket, out: &mut Outputs) {
         if self.waits.has(ticket) && self.waits.leave(ticket, true).is_none() {
             self.waits.note_lost(ticket);
         } else if let Some(Origin { node, id }) = self.guests.leave(ticket) {

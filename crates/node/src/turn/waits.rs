@@ -140,8 +140,10 @@ impl Waiter {
         let (command, db, args) = self.commands.call();
         let wait = Wait::of(command, &args).expect("it waits");
         let commands = match command.handler.is_write() && command.id != READY_IN_GROUP.id {
-            true => Commands::at_once(&TAKE, db, &wait.take(&args, &key.1)),
-            false => Commands::at_once(command, db, &wait.narrowed(&args, &key.1)),
+            true => self.commands.attempt(&TAKE, db, &wait.take(&args, &key.1)),
+            false => self
+                .commands
+                .attempt(command, db, &wait.narrowed(&args, &key.1)),
         };
         self.state = State::Tried { key: Some(key) };
         let ticket = Ticket(ticket);
@@ -198,7 +200,7 @@ impl Waits {
                 || group.is_some()
                     && token.is_none()
                     && Wait::runs_first(keyspace, db, &args, now));
-        let once = is_first.then(|| Commands::at_once(command, db, &args));
+        let once = is_first.then(|| commands.attempt(command, db, &args));
         self.last_place += 1;
         let former = token.and_then(|token| self.release(token));
         let place = former.unwrap_or(self.last_place);
@@ -250,7 +252,7 @@ impl Waits {
         let waiter = self.by_ticket.get_mut(&ticket.0)?;
         waiter.state = State::Tried { key: None };
         let (command, db, args) = waiter.commands.call();
-        let commands = Commands::at_once(command, db, &args);
+        let commands = waiter.commands.attempt(command, db, &args);
         Some(Request { ticket, commands })
     }
 

@@ -9,7 +9,7 @@ use commands::wire::{CUT_BYTES, encode_pieces};
 use shard::Origin;
 
 use crate::wire::outcome;
-use crate::wire::{Feed, Kind, Outcome, VERSION, WaitNews};
+use crate::wire::{Feed, Inquiry, Kind, Outcome, VERSION, WaitNews};
 
 /// A payload is begun anew once it is this large, so that replies that are large one by one do not
 /// grow over what a connection takes at once.
@@ -158,6 +158,15 @@ impl Outbox {
         if let WaitNews::Accepted { .. } = news {
             parcel.note_forward(id);
         }
+    }
+
+    /// Adds a question for the outcome of a forward, or its answer.
+    pub(crate) fn put_inquiry(&mut self, to: NodeId, shard: ShardId, id: u64, inquiry: &Inquiry) {
+        self.put(to, Kind::Inquiry, |out| {
+            out.extend_from_slice(&shard.0.to_le_bytes());
+            out.extend_from_slice(&id.to_le_bytes());
+            inquiry.encode(out);
+        });
     }
 
     /// Adds a message about the events of a shard.

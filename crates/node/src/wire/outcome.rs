@@ -80,15 +80,17 @@ impl Piece {
 
 pub(crate) fn encode(outcome: &Outcome, out: &mut Vec<u8>) {
     match outcome {
-        Ok(replies) => {
-            out.push(0);
-            // No request has so many commands: each takes some bytes.
-            out.extend_from_slice(&(replies.len() as u32).to_le_bytes());
-            for reply in replies {
-                commands::wire::encode(reply, out);
-            }
-        }
+        Ok(replies) => encode_replies(replies, out),
         Err(refusal) => Plain::put(refusal, out),
+    }
+}
+
+pub(crate) fn encode_replies(replies: &[Reply<'_>], out: &mut Vec<u8>) {
+    out.push(0);
+    // No request has so many commands: each takes some bytes.
+    out.extend_from_slice(&(replies.len() as u32).to_le_bytes());
+    for reply in replies {
+        commands::wire::encode(reply, out);
     }
 }
 

@@ -285,9 +285,28 @@ fn refusals_and_news_of_blocked_commands_keep_their_bytes() {
         WaitNews::Over,
         WaitNews::Queued,
         WaitNews::Dropped,
+        WaitNews::Withdrawn,
     ];
     let encode = |news: WaitNews| written(|out| news.encode(out));
     check("waits", news.map(encode), |bytes| {
         WaitNews::decode(bytes).map(encode)
+    });
+
+    let inquiries = [
+        Inquiry::Question {
+            last_term: 7,
+            after_term: 6,
+            after_index: 9,
+            final_at: 11,
+        },
+        Inquiry::Pending,
+        Inquiry::Final {
+            index: 8,
+            outcome: vec![5],
+        },
+    ];
+    let encode = |it: Inquiry| written(|out| it.encode(out));
+    check("inquiries", inquiries.map(encode), |bytes| {
+        Inquiry::decode(bytes).map(encode)
     });
 }

@@ -29,6 +29,8 @@ pub enum WaitNews {
     Dropped,
     /// The session's node: it no longer waits.
     Over,
+    /// The session's node: nothing is to be taken for it, though that may have begun. The answer is `Dropped` or the outcome. Format 4.
+    Withdrawn,
 }
 
 base::tagged!(WaitNews, "message about a blocked command", {
@@ -38,6 +40,7 @@ base::tagged!(WaitNews, "message about a blocked command", {
     4 => Over,
     5 => Queued,
     6 => Dropped,
+    7 => Withdrawn,
 });
 
 impl WaitNews {

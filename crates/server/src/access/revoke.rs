@@ -41,6 +41,7 @@ pub(crate) fn revoke(
         }
         if *old != user && client.blocked_call.check(&user) {
             client.blocked_call.depart(departures);
+            client.blocked_call.withdraw();
             client.unblock(true);
         }
         if client.subscriptions() != [0; 3] {

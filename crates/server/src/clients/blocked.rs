@@ -6,12 +6,14 @@ use std::time::{Duration, Instant};
 use base::lock;
 use commands::{Reply, Spec};
 use coordinator::acl::{Denial, Refused, User};
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 use super::{Client, Clients};
 
 /// Empty while the client is not blocked.
 #[derive(Debug, Default)]
-pub(crate) struct BlockedCall(Mutex<Option<Box<Call>>>);
+pub(crate) struct BlockedCall(Mutex<Option<Box<Call>>>, Notify);
 
 #[derive(Debug)]
 struct Call {
@@ -52,6 +54,16 @@ impl BlockedCall {
     /// The error, if [`BlockedCall::check`] has refused the call.
     pub(crate) fn refusal(&self) -> Option<Reply<'static>> {
         Some(lock(&self.0).as_ref()?.refused.as_ref()?.reply.clone())
+    }
+
+    /// Ends the call after it was refused or its client was killed, wherever it waits.
+    pub(crate) fn withdraw(&self) {
+        self.1.notify_waiters();
+    }
+
+    /// Resolves at the next [`BlockedCall::withdraw`].
+    pub(crate) fn withdrawn(&self) -> Notified<'_> {
+        self.1.notified()
     }
 
     /// Counts the call among `departures` until it ends.

@@ -44,11 +44,11 @@ enum Event {
 impl Serving<'_, '_, '_> {
     /// Submits a batch, and reports a hang-up to the coordinator meanwhile. The replies are awaited even then: the client may
     /// have closed only its sending side.
-    pub(super) async fn submit(&mut self, batch: &mut Batch, session: &Session) {
+    pub(super) async fn submit(&mut self, batch: &mut Batch, session: &Session, request: &[u8]) {
         let _invalidations = session.batch_invalidations(batch);
         let mut submitted = pin!(self.server.core.run_batch(batch));
         if self.before_input(&mut submitted).await.is_none() {
-            Box::pin(self.watching(submitted, session)).await;
+            Box::pin(self.watching(submitted, session, request)).await;
         }
     }
 
@@ -69,13 +69,26 @@ impl Serving<'_, '_, '_> {
         &mut self,
         mut awaited: impl Future<Output = T> + Unpin,
         session: &Session,
+        request: &[u8],
     ) -> T {
         tokio::select! {
             biased;
             result = &mut awaited => return result,
-            () = self.hung_up() => session.note_hang_up(),
+            () = self.hung_up() => self.note_hang_up(session, request),
         }
         awaited.await
+    }
+
+    /// A client that closes after a wait has given up, or has closed only its sending side.
+    fn note_hang_up(&mut self, session: &Session, request: &[u8]) {
+        let hang_up = &session.state.hang_up;
+        if session.has_waited() && !hang_up.is_set() {
+            self.half_closed = self.server.shared.half_closed.admit(request);
+            if self.half_closed.is_some() {
+                hang_up.set_late();
+            }
+        }
+        session.note_hang_up();
     }
 
     /// Whether a batch with writes must wait: the process lacks the memory for its copies in the log and in the keyspace, or its replies
@@ -148,18 +161,34 @@ impl Serving<'_, '_, '_> {
             }
         };
         let _keys = client.blocking_keys.note(batch);
-        let waiting = pin!(session.wait_for_keys(batch, &self.server.core, ended));
-        Ok(self.block_on(waiting, session).await?.is_some())
+        let _blocked = client.block();
+        let mut waiting = pin!(session.wait_for_keys(batch, &self.server.core, ended));
+        Ok(match self.while_blocked(&mut waiting, session).await? {
+            Some(has_reply) => has_reply,
+            None => {
+                // A pop may be in flight, and the client may still be reading.
+                client.kill();
+                waiting.await
+            }
+        })
     }
 
     /// Blocks the client until `waiting` resolves; `None` if the connection ended before.
     pub(super) async fn block_on<T>(
         &mut self,
+        waiting: impl Future<Output = T> + Unpin,
+        session: &Session,
+    ) -> io::Result<Option<T>> {
+        let _blocked = self.client.block();
+        self.while_blocked(waiting, session).await
+    }
+
+    async fn while_blocked<T>(
+        &mut self,
         mut waiting: impl Future<Output = T> + Unpin,
         session: &Session,
     ) -> io::Result<Option<T>> {
         let client = session.client();
-        let _blocked = client.block();
         client.account.hold(Buffer::Input, self.input.len());
         let listens = session.gets_pushes();
         let mut outcome = None;
@@ -197,7 +226,8 @@ impl Serving<'_, '_, '_> {
                     let mut output = Vec::new();
                     client.take_pushes(&mut output);
                     if !self.send(&output).await? {
-                        return Ok(None);
+                        // No reply can follow half a message.
+                        return Err(io::ErrorKind::ConnectionAborted.into());
                     }
                 }
                 Event::Killed | Event::Pushes => return Ok(None),

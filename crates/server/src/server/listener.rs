@@ -118,6 +118,11 @@ impl Listener {
     }
 }
 
+/// Starts [`Core::run`] on this thread. A future is compiled in the crate that polls it, and this one has the transactions' code already.
+pub fn start_turns(core: &Rc<Core>) {
+    tokio::task::spawn_local(Rc::clone(core).run());
+}
+
 /// Serves the connections of one core, for ever. Runs on that core's thread.
 pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
     let Arrivals {

@@ -245,6 +245,8 @@ fn log_in(session: &mut Session, credentials: &Credentials) -> bool {
     authenticate(session, name, password, &[b"AUTH"])
 }
 
+const KILLED: &str = "TRYAGAIN not executed: the node is stopping, or has disconnected this client";
+
 /// What a socket is to a connection.
 struct Link<'c> {
     client: &'c Client,
@@ -318,6 +320,8 @@ async fn run(
                 loop {
                     if replies.len() + output.len() > limits.reply_bytes && is_rest {
                         batch.refuse(Reply::error(too_large()));
+                    } else if link.client.flags.killed.get() && is_rest {
+                        batch.refuse(Reply::error(KILLED));
                     } else {
                         let mut submitted = pin!(core.core.run_batch(&mut batch));
                         if link.unless_closed(&mut submitted).await.is_err() {
@@ -339,8 +343,14 @@ async fn run(
                 let _keys = link.client.blocking_keys.note(&batch);
                 let _blocked = link.client.block();
                 let over = link.client.wait_over(Some(timeout));
-                link.unless_closed(session.wait_for_keys(&mut batch, &core.core, over))
-                    .await?;
+                let has_reply = tokio::select! {
+                    biased;
+                    has_reply = session.wait_for_keys(&mut batch, &core.core, over) => has_reply,
+                    () = link.outbox.closed() => return Err(CallError::Closed),
+                };
+                if !has_reply {
+                    batch.refuse_wait(Reply::error(KILLED));
+                }
                 session.calls.has_waited();
                 session.answer(batch, taken, &mut output, core);
             }
@@ -375,11 +385,20 @@ async fn run(
         if session.replies.closing.is_some() {
             return Err(CallError::Closed);
         }
-        if replies.len() + output.len() > limits.reply_bytes {
-            if !session.replies.are_kept {
-                return Err(CallError::TooLarge(limits.reply_bytes));
-            }
-            let (mut parser, mut args, refusal) = (Parser::new(), Vec::new(), too_large());
+        // Lets other clients run, and stops the pipeline of one that has gone.
+        let is_closed =
+            !input.is_empty() && link.unless_closed(tokio::task::yield_now()).await.is_err();
+        let is_too_large = replies.len() + output.len() > limits.reply_bytes;
+        if is_too_large && !session.replies.are_kept {
+            return Err(CallError::TooLarge(limits.reply_bytes));
+        }
+        if is_too_large || is_closed {
+            let refusal = if is_closed {
+                KILLED.to_owned()
+            } else {
+                too_large()
+            };
+            let (mut parser, mut args) = (Parser::new(), Vec::new());
             while let Ok(Some(length)) = parser.parse(input, &Limits::default(), &mut args) {
                 resp::encode::error(&mut output, &refusal);
                 input = &input[length..];
@@ -390,7 +409,5 @@ async fn run(
             session.state.fence.lower();
             return Ok(replies);
         }
-        // Lets other clients run, and stops the pipeline of one that has gone.
-        link.unless_closed(tokio::task::yield_now()).await?;
     }
 }

@@ -85,6 +85,7 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
         | Message::Save(_)
         | Message::ReadIndex(_)
         | Message::Batch(..)
+        | Message::BatchWithReceipt(..)
         | Message::Archive(..)
         | Message::Read(..) => {}
         Message::Monitor => shared.monitors.renew_remote(),

@@ -1,5 +1,6 @@
 //! The access of a session beyond the check of each command; see [`crate::access`].
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use commands::{Reply, Spec};
@@ -82,16 +83,20 @@ impl Session {
     }
 
     /// Runs [`Batch::wait`], unless the user has lost the permission since the command arrived. The client must already count as
-    /// blocked, so that a later change can unblock it.
+    /// blocked, so that a later change can unblock it. Returns false if the client was killed, and nothing was taken for it.
     pub(crate) async fn wait_for_keys(
         &self,
         batch: &mut Batch,
         core: &Core,
         over: impl Future<Output = Reply<'static>>,
-    ) {
-        let _blocked = {
+    ) -> bool {
+        let withdrawn = self.client.blocked_call.withdrawn();
+        let (_blocked, pops) = {
             let (command, _, args) = batch.blocking_call();
-            self.block_in(&command.spec, &args)
+            (
+                self.block_in(&command.spec, &args),
+                command.handler.is_write(),
+            )
         };
         let call = &self.client.blocked_call;
         let refusal = match self.shared.users.get(self.state.access.user().name()) {
@@ -101,10 +106,30 @@ impl Session {
             }
             _ => Some(Reply::error("NOPERM this connection has lost its access")),
         };
-        match refusal {
-            Some(refusal) => batch.refuse_wait(refusal),
-            None => batch.wait(core, over).await,
+        let (killed, hang_up) = (&self.client.flags.killed, &self.state.hang_up);
+        if refusal.is_some() || killed.get() {
+            batch.refuse_wait(refusal.unwrap_or(Reply::NullArray));
+            return !killed.get();
         }
+        {
+            let mut waiting = pin!(batch.wait(core, over));
+            tokio::select! {
+                biased;
+                () = withdrawn => {
+                    hang_up.set_withdrawn(true);
+                    self.client.unblock(true);
+                    waiting.await;
+                    hang_up.set_withdrawn(false);
+                }
+                () = &mut waiting => {}
+            }
+        }
+        // An element that was popped before must not be lost.
+        let is_owed = pops && batch.is_served();
+        if let Some(refusal) = call.refusal().filter(|_| !is_owed) {
+            batch.refuse_wait(refusal);
+        }
+        is_owed || !killed.get()
     }
 
     /// For `WAIT` and `WAITAOF`, whose arguments name no keys.

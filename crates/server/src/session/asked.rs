@@ -21,6 +21,8 @@ use crate::shared::CoreServer;
 pub(crate) enum Asked {
     /// The owner of the node.
     Admin(AdminCommand),
+    /// `PICCOLO STATUS` for a user who may not read all keys.
+    StatusFor(Box<coordinator::acl::User>),
     /// The other nodes.
     PubSub(Query),
     /// The node that has the client.
@@ -73,6 +75,14 @@ impl Asked {
         match self {
             Asked::Admin(request) => match administer(server, request).await {
                 Ok(text) => Reply::Bulk(text.into_bytes().into()),
+                Err(text) => Reply::error(text),
+            },
+            Asked::StatusFor(user) => match (shared.links.admin)(AdminCommand::Status).await {
+                Ok(text) => Reply::Bulk(
+                    status::hide_prefixes(&text, &|it| user.reads_prefix(it.as_bytes()))
+                        .into_bytes()
+                        .into(),
+                ),
                 Err(text) => Reply::error(text),
             },
             Asked::Export(_) => Reply::error("ERR SYNC needs a connection of its own"),

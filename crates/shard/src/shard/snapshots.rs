@@ -223,7 +223,7 @@ impl Shard {
         let meta = installing.meta;
         self.in_flight.skip(meta.index, effects);
         effects.passed_over = true;
-        self.applied = meta.index;
+        (self.applied, self.skipped) = (meta.index, (meta.term, meta.index));
         self.check = Check::default();
         self.applied_term = meta.term;
         self.term_starts = meta.term_starts;

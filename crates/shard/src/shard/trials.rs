@@ -12,7 +12,7 @@ use super::{Shard, batch};
 use crate::effects::Effects;
 use crate::in_flight::Waiting;
 use crate::job::{Done, Job, JobDone, LongApply};
-use crate::origins::Origin;
+use crate::origins::{Origin, Origins};
 use crate::request::{Refusal, Request, Response};
 use crate::trial::Trial;
 
@@ -63,7 +63,7 @@ impl Shard {
     ) {
         let mut header = self.header(self.time.at(now), seed, budget);
         header.slice_steps = 0;
-        let (origins, commands) = (origin.map(|origin| (0, origin)), &request.commands);
+        let commands = &request.commands;
         let mut is_script = true;
         commands.for_each_write(|command, _, _| is_script &= command.id != EXEC.id);
         let mut copy = commands.without_writes();
@@ -73,7 +73,7 @@ impl Shard {
         }
         let trial = Trial {
             payload: batch(
-                origins.as_slice(),
+                &Origins::encode([(origin, commands)].into_iter()),
                 header,
                 [&commands.writes[..]].into_iter(),
             ),

@@ -51,6 +51,7 @@ impl Link for Wire {
                     Message::Listening(_)
                         | Message::ReadIndex(_)
                         | Message::Batch(..)
+                        | Message::BatchWithReceipt(..)
                         | Message::Read(..)
                 )
             );

@@ -16,12 +16,13 @@ const UNDERSTOOD: &str = "nodes of one version understand each other";
 
 impl Process {
     /// Tells control how dialling the hosts goes, if that has changed.
-    pub(super) fn tell_hosts(&mut self) {
+    pub(super) fn tell_hosts(&mut self, now: base::Moment) {
         let changes = self.peers.hub().changes();
         if self.changes_told == Some(changes) {
             return;
         }
         self.changes_told = Some(changes);
+        self.compare_clocks(now);
         let known = self.peers.hub().directory().hosts();
         let views = known.iter().map(orders::host_view).collect();
         self.control_inputs.push_back(ControlInput::Hosts(views));
@@ -71,7 +72,8 @@ impl Process {
                     self.receive_call(from, item, clock, scene);
                     0
                 }
-                (Item::Chunk(_), Some(Planted::LostPieces)) => 0,
+                (Item::Inquiry { .. }, Some(Planted::LostInquiries))
+                | (Item::Chunk(_), Some(Planted::LostPieces)) => 0,
                 (Item::Forward { .. }, Some(Planted::RetriedForward)) => 2,
                 (Item::Waiting { news, .. }, Some(bug)) => match (WaitNews::decode(news), bug) {
                     (Some(WaitNews::Accepted { .. }), Planted::RetriedTake) => 2,

@@ -86,8 +86,15 @@ impl Process {
         Ok(())
     }
 
+    pub(super) fn compare_clocks(&mut self, now: base::Moment) {
+        let clocks = self.peers.hub().directory().clocks(now.monotonic);
+        self.clock_limits = self.supervisor.compare_clocks(now, clocks);
+    }
+
     /// Queues a tick for control, after a status if one is due.
-    pub(super) fn tick_control(&mut self, now: std::time::Duration) {
+    pub(super) fn tick_control(&mut self, moment: base::Moment) {
+        let now = moment.monotonic;
+        self.compare_clocks(moment);
         let summaries = self.shards.values().map(|host| {
             let turn = &host.turn;
             let voters = turn.shard().map_or(0, shard::Shard::settled_voters);

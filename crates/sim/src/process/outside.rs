@@ -14,6 +14,7 @@ use crate::clock::MachineClock;
 /// A turn of one shard of one process.
 pub(super) struct SimOutside<'t> {
     pub(super) clock: &'t MachineClock,
+    pub(super) clock_limits: node::ClockLimits,
     /// The true time at which the turn began.
     pub(super) now: Duration,
     /// How long the process was stopped in the middle of the turn.
@@ -32,7 +33,8 @@ pub(super) struct SimOutside<'t> {
 
 impl Outside for SimOutside<'_> {
     fn now(&mut self) -> Moment {
-        self.clock.moment(self.now + self.paused)
+        self.clock_limits
+            .correct(self.clock.moment(self.now + self.paused))
     }
 
     fn draw(&mut self) -> u64 {

@@ -103,7 +103,7 @@ impl Replicas for Local<'_> {
 
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>> {
         let Local { process, scene, .. } = self;
-        let moment = self.clock.moment(scene.now());
+        let moment = process.clock_limits.correct(self.clock.moment(scene.now()));
         let pause = scene
             .pause_in_read(process.home.machine)
             .unwrap_or_default();

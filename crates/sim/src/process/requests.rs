@@ -25,6 +25,7 @@ use super::reads::Local;
 use crate::clock::MachineClock;
 use crate::fault::ProtocolStep;
 use crate::history::Outcome;
+use crate::invariants::minority;
 use crate::op::{Answer, Failure, Op, Words, key_name};
 use crate::pipeline::find_tag;
 use crate::planted::Planted;
@@ -379,6 +380,13 @@ impl Process {
             self.end_read(shard, scene);
         }
         self.set_positions(&positions);
+        if self.settings.spares_majority && hold.is_some() {
+            scene.judge(minority::check_delivery(
+                self.home.machine,
+                &connection.input,
+                &connection.output,
+            ));
+        }
         match (caller, hold) {
             (Caller::Call(call), Some(_)) => {
                 self.answer(call, &connection.output[0], scene);

@@ -226,6 +226,7 @@ impl Process {
             started: None,
             resize: super::resize::ResizeDriver::default(),
             control_inputs: VecDeque::new(),
+            clock_limits: node::ClockLimits::NONE,
             changes_told: None,
             next_tick: now.monotonic + chance.between(Duration::ZERO, settings.heartbeat / 2),
             next_second: now.monotonic,

@@ -9,7 +9,7 @@ use node::Outputs;
 use super::Process;
 use super::outside::SimOutside;
 use crate::clock::MachineClock;
-use crate::invariants::stable_leader;
+use crate::invariants::{minority, stable_leader};
 use crate::planted::Planted;
 use crate::scene::Scene;
 
@@ -45,6 +45,7 @@ impl Process {
         }
         let mut outside = SimOutside {
             clock,
+            clock_limits: self.clock_limits,
             now: scene.now(),
             paused: Duration::ZERO,
             pause_in_read,
@@ -90,6 +91,9 @@ impl Process {
             }
             let judged = scene.witness.turned(replica, &host.keyspace, self.home);
             scene.judge(judged);
+            if self.settings.spares_majority {
+                scene.judge(minority::check_time(shard, &host.keyspace, scene.now()));
+            }
             let stall = &self.settings.apply_stall;
             if led.0 && !stall.is_empty() && scene.now() >= stall.start {
                 scene.judge(stable_leader::check(replica, term));

@@ -18,6 +18,7 @@ const OWN_NODE: &[Gauge<Node>] = &[
     ("piccolo_disk_free_bytes", "Free space on the disk of the data directory.", |node| Some(node.disk_free_bytes? as f64)),
     ("piccolo_disk_size_bytes", "The size of that disk.", |node| Some(node.disk_total_bytes? as f64)),
     ("piccolo_disk_full", "1 while writes are refused for lack of space.", |node| node.refuses_writes.map(f64::from)),
+    ("piccolo_clock_error_seconds", "How far this node's clock is ahead of the majority's; 0 within a second.", |node| Some(node.clock_error_ms? as f64 / 1e3)),
     ("piccolo_draining", "1 while this node is drained.", |node| Some((node.state.as_deref() == Some("draining")).into())),
 ];
 

@@ -9,8 +9,9 @@ use std::task::{Poll, Waker};
 
 use base::{Db, ShardId};
 use commands::cross::batch::{Units, Verdict};
+use commands::cross::receipts::Receipt;
 use commands::{Command, Reply};
-use keyspace::Version;
+use keyspace::{TransactionId, Version};
 
 /// A draft with so many commands and watched keys, or so many bytes of them, takes no further unit.
 const ITEMS_MAX: usize = 8192;
@@ -62,6 +63,8 @@ pub(super) struct Member {
     /// Random.
     pub(super) seed: u64,
     pub(super) trace: Option<Trace>,
+    /// The id of its [`Receipt`].
+    pub(super) receipt: Option<TransactionId>,
 }
 
 /// See [`Host::traced_client`](crate::Host::traced_client): the client, and each unit's commands with whether they write.
@@ -148,6 +151,7 @@ impl Draft {
             awaited: 0,
             mailbox: Some(Rc::clone(&mailbox)),
             seed,
+            receipt: None,
             trace: client.map(|client| (client, Vec::new())),
         });
         mailbox
@@ -188,6 +192,23 @@ impl Draft {
         part.units.watch(unit, db, version, key);
         part.items.push((unit, None));
         self.items += 1;
+    }
+
+    /// Appends the receipts of the members that have a part for that shard.
+    pub(super) fn put_receipts(&self, shard: ShardId, out: &mut Vec<u8>) {
+        let items = &self.parts[&shard].items;
+        for Member { receipt, units, .. } in &self.members {
+            let first = || items.get(items.partition_point(|it| it.0 < units.start));
+            if let Some(id) = *receipt
+                && first().is_some_and(|it| it.0 < units.end)
+            {
+                Receipt {
+                    id,
+                    units: units.clone(),
+                }
+                .encode(out);
+            }
+        }
     }
 
     /// Refuses a unit, and with it the later ones of its member.

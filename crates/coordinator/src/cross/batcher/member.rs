@@ -1,14 +1,17 @@
 //! Turns the next commands of a connection into units of a batch, and the shards' replies into theirs.
 
+use std::rc::Rc;
+
 use base::{ShardId, SlotMap};
 use commands::cross::batch::{self, Verdict};
 use commands::messages::QUEUED;
 use commands::split::{Gather, Route};
 use commands::transaction::{self, EXEC};
 use commands::{Reply, Traits, cross};
+use keyspace::TransactionId;
 
 use super::Lane;
-use super::draft::Draft;
+use super::draft::{Answer, Draft, Mailbox};
 use crate::Host;
 use crate::cross::Call;
 use crate::cross::pipeline::Scope;
@@ -79,6 +82,7 @@ pub(crate) async fn run<'c>(
     calls: impl ExactSizeIterator<Item = (&'c Call<'c>, Option<ShardId>)>,
     writes: bool,
     (seed, client): (u64, Option<usize>),
+    receipt: Option<TransactionId>,
 ) -> Progress {
     let batcher = host.batcher();
     let lane = if writes {
@@ -86,8 +90,6 @@ pub(crate) async fn run<'c>(
     } else {
         &batcher.reads
     };
-    // Only the units that are not whole have a shape here, with their number.
-    let (mut units, mut shapes, mut shards) = (0, Vec::new(), Vec::new());
     let (count, mut calls) = (calls.len(), calls.peekable());
     let is_silent =
         |(call, shard): &(&Call<'_>, Option<ShardId>)| uses_silent(lane, call, *shard, slots);
@@ -97,52 +99,87 @@ pub(crate) async fn run<'c>(
             ..Progress::default()
         };
     }
-    let mailbox = {
+    let joined = {
         let mut drafts = lane.drafts.borrow_mut();
         if drafts.back().is_none_or(Draft::is_full) {
             drafts.push_back(Draft::default());
         }
         let draft = drafts.back_mut().expect("there is one");
         let mailbox = draft.add_member(count, seed, client);
-        while let Some((call, shard)) = calls.next_if(|it| !draft.is_full() && !is_silent(it)) {
-            let mut uses = |shard| {
-                if !shards.iter().any(|(other, _)| *other == shard) {
-                    shards.push((shard, units));
-                }
-            };
-            match add_unit(draft, call, shard, slots, &mut uses) {
-                Shape::Whole => {}
-                shape => shapes.push((units, shape)),
-            }
-            units += 1;
-        }
-        mailbox
+        draft.last_member().receipt = receipt;
+        Joined::new(draft, mailbox, calls.take_while(|it| !is_silent(it)), slots)
     };
     if lane.is_due() {
         batcher.wake();
     }
-    let answer = mailbox.answer().await;
-    shapes.retain(|(unit, _)| *unit < answer.units);
-    shards.retain(|(_, first_unit)| *first_unit < answer.units);
-    let commands =
-        answer.units - shapes.len() + shapes.iter().map(|it| it.1.commands()).sum::<usize>();
-    let mut replies = answer.replies;
-    if !shapes.is_empty() {
-        let (mut parts, mut shapes) = (replies.into_iter(), shapes.into_iter().peekable());
-        let reply = |unit| {
-            let shape = shapes
-                .next_if(|it| it.0 == unit)
-                .map_or(Shape::Whole, |it| it.1);
-            shape.reply(&mut parts, seed)
-        };
-        replies = (0..answer.units).map(reply).collect();
+    joined.progress(seed).await
+}
+
+/// A member whose units are in a draft.
+pub(super) struct Joined {
+    mailbox: Rc<Mailbox<Answer>>,
+    /// Only the units that are not whole have a shape here, with their number.
+    shapes: Vec<(usize, Shape)>,
+    /// Each with the first unit that has a command there.
+    pub(super) shards: Vec<(ShardId, usize)>,
+}
+
+impl Joined {
+    /// Adds commands to the last member until the draft is full.
+    #[inline]
+    pub(super) fn new<'c>(
+        draft: &mut Draft,
+        mailbox: Rc<Mailbox<Answer>>,
+        calls: impl Iterator<Item = (&'c Call<'c>, Option<ShardId>)>,
+        slots: &SlotMap,
+    ) -> Joined {
+        let (mut shapes, mut shards) = (Vec::new(), Vec::new());
+        for (unit, (call, shard)) in calls.enumerate() {
+            let mut uses = |shard| {
+                if !shards.iter().any(|(other, _)| *other == shard) {
+                    shards.push((shard, unit));
+                }
+            };
+            match add_unit(draft, call, shard, slots, &mut uses) {
+                Shape::Whole => {}
+                shape => shapes.push((unit, shape)),
+            }
+            if draft.is_full() {
+                break;
+            }
+        }
+        Joined {
+            mailbox,
+            shapes,
+            shards,
+        }
     }
-    replies.truncate(answer.units);
-    Progress {
-        replies,
-        verdict: answer.verdict,
-        commands,
-        shards: shards.into_iter().map(|(shard, _)| shard).collect(),
+
+    pub(super) async fn progress(self, seed: u64) -> Progress {
+        let (answer, mut shapes, mut shards) =
+            (self.mailbox.answer().await, self.shapes, self.shards);
+        shapes.retain(|(unit, _)| *unit < answer.units);
+        shards.retain(|(_, first_unit)| *first_unit < answer.units);
+        let commands =
+            answer.units - shapes.len() + shapes.iter().map(|it| it.1.commands()).sum::<usize>();
+        let mut replies = answer.replies;
+        if !shapes.is_empty() {
+            let (mut parts, mut shapes) = (replies.into_iter(), shapes.into_iter().peekable());
+            let reply = |unit| {
+                let shape = shapes
+                    .next_if(|it| it.0 == unit)
+                    .map_or(Shape::Whole, |it| it.1);
+                shape.reply(&mut parts, seed)
+            };
+            replies = (0..answer.units).map(reply).collect();
+        }
+        replies.truncate(answer.units);
+        Progress {
+            replies,
+            verdict: answer.verdict,
+            commands,
+            shards: shards.into_iter().map(|(shard, _)| shard).collect(),
+        }
     }
 }
 

@@ -44,7 +44,8 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
     };
     let stage = |shard: &ShardId| {
         let terms = (TIMEOUT_MS, batcher.time.get());
-        let argument = draft.parts[shard].units.stage_argument(id, terms, &shards);
+        let mut argument = draft.parts[shard].units.stage_argument(id, terms, &shards);
+        draft.put_receipts(*shard, &mut argument);
         let mut commands = request(&STAGE, &argument);
         impatient(&mut commands);
         lane.silence.ask(host, *shard, commands)
@@ -101,6 +102,9 @@ impl Tally {
         let verdict = match vote.map(|reply| Ballot::of(Outcome::of(&STAGE, reply))) {
             Ok(Ok(ballot)) => {
                 self.voters.push((shard, ballot.generation));
+                host.batcher()
+                    .generations
+                    .note(shard, ballot.generation, host.monotonic());
                 self.time = self.time.max(ballot.time);
                 self.expires_at = self.expires_at.into_iter().chain(ballot.expires_at).min();
                 return (ballot.refused.into_iter())

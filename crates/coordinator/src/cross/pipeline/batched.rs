@@ -14,7 +14,6 @@ use crate::cross::batcher::member::{self, Progress};
 use crate::cross::batcher::{arbiter, queued};
 use crate::cross::transaction::{SHARED_WAITS, SLOW};
 use crate::cross::{Context, WAIT, WAITS_MAX};
-use crate::host::META;
 use crate::{Event, Host};
 
 /// The bounds of [`Batching::window`].
@@ -180,13 +179,17 @@ impl Run<'_> {
         let has_lost = (self.batching.hot.as_ref())
             .is_some_and(|it| it.position == next && it.tries.is_some());
         let is_hot = has_lost || writes && host.batcher().contention.is_heavy(start);
+        let forwarded = match is_hot {
+            true => Box::pin(arbiter::forward(context, calls, writes, terms)).await,
+            false => None,
+        };
         let Progress {
             replies,
             verdict,
             commands,
             shards,
-        } = match is_hot.then(|| host.leader_link(META)).flatten() {
-            Some(arbiter) => Box::pin(arbiter::forward(arbiter, calls, terms)).await,
+        } = match forwarded {
+            Some(progress) => progress,
             None => {
                 let shards = self.scopes[next..next + count].iter().map(|it| it.shard());
                 member::run(
@@ -195,6 +198,7 @@ impl Run<'_> {
                     calls.iter().zip(shards),
                     writes,
                     terms,
+                    None,
                 )
                 .await
             }

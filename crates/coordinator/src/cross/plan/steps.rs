@@ -21,7 +21,7 @@ use crate::Host;
 use crate::cross::{Call, Context, send, send_all};
 use crate::refusals::text;
 
-/// In format 2, how often one command may move on to another shard.
+/// In format 2, how often one command may move on to another shard. The same holds for a client that may be gone.
 const STEPS_MAX: u64 = 4096;
 /// After so many steps of a transaction, shards keep its state.
 const KEEP_AFTER: u64 = 8;
@@ -321,7 +321,8 @@ impl Plan {
 
     /// Ends a long speculation whose client has given up, and otherwise renews its locks. The votes show whether it has lost them.
     async fn keep_alive<H: Host>(&mut self, context: &Context<'_, H>) -> Result<(), Refusal> {
-        if context.client().hang_up.has_given_up() {
+        let hang_up = &context.client().hang_up;
+        if hang_up.has_given_up() || hang_up.is_late() && self.chain.steps > STEPS_MAX {
             return Err(Refusal::Unreachable);
         }
         let host = context.host;

@@ -20,8 +20,17 @@ impl Spanning {
     pub(in crate::control) fn note(&mut self, usage: &Usage, now: Duration) {
         self.until.retain(|_, until| now < *until);
         for (shape, _) in usage.shapes() {
-            if self.until.len() < SPANNING_MAX || self.until.contains_key(&shape.stems) {
-                self.until.insert(shape.stems.clone(), now + SHOWN_FOR);
+            // `family add` would take a final `*` for a pattern, and refuse it.
+            let trimmed = |it: &Prefix| {
+                it.truncated(
+                    it.iter()
+                        .rposition(|byte| *byte != b'*')
+                        .map_or(0, |at| at + 1),
+                )
+            };
+            let stems: Vec<Prefix> = shape.stems.iter().map(trimmed).collect();
+            if self.until.len() < SPANNING_MAX || self.until.contains_key(&stems) {
+                self.until.insert(stems, now + SHOWN_FOR);
             }
         }
     }
@@ -73,7 +82,7 @@ mod tests {
                 .collect()
         };
         let (mut usage, mut spanning) = (Usage::default(), Spanning::default());
-        for stems in [&["a:", "a:x:"][..], &["a:", "j|'"], &["z:"]] {
+        for stems in [&["a:", "a:x:"][..], &["a:", "j|'"], &["z:**"], &["*"]] {
             let (stems, is_entangled) = (prefixes(stems), true);
             usage.add(
                 Shape {

@@ -437,6 +437,7 @@ impl Network {
             }
             ShardOrder::Check(_)
             | ShardOrder::Busy(_)
+            | ShardOrder::Progress(..)
             | ShardOrder::Compare(..)
             | ShardOrder::Quarantine(_)
             | ShardOrder::Recover(_)

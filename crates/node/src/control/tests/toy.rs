@@ -131,6 +131,7 @@ impl Toy {
             | ShardOrder::Change { .. }
             | ShardOrder::Hint { .. }
             | ShardOrder::Busy(_)
+            | ShardOrder::Progress(..)
             | ShardOrder::Check(_)
             | ShardOrder::Compare(..)
             | ShardOrder::Quarantine(_)

@@ -7,10 +7,11 @@
 
 use std::time::Duration;
 
+use commands::Reply;
 use commands::blocking::found_nothing;
-use shard::{Commands, Effects};
+use shard::{Commands, Effects, Response, Shard};
 
-use super::{Outstanding, Routes, answered, give_back};
+use super::{Outstanding, Routes, answered};
 
 impl Routes {
     /// The commands of a write that is outstanding under that id, and of which the log here may tell.
@@ -30,54 +31,82 @@ impl Routes {
         }
     }
 
-    /// The replica here has applied entries, the last one of that term.
-    pub(in crate::turn) fn learn(&mut self, applied_term: u64, effects: &mut Effects) {
+    /// Another replica is here. Its terms are lower if a resize has removed the shard and added it again.
+    pub(in crate::turn) fn begin_log(&mut self) {
+        (self.applied_term, self.applied) = (0, 0);
+    }
+
+    /// The replica here has applied entries.
+    pub(in crate::turn) fn learn(&mut self, shard: &Shard, effects: &mut Effects) {
         for (id, replies) in effects.learnt.drain(..) {
             self.unapplied.remove(&id);
             if let Some(outstanding) = self.outstanding.get_mut(&id) {
-                let waits = outstanding.waiting.request.commands.waits();
-                // One that found nothing waits on, for the next leader if this one is lost.
-                let has_effect = !(waits && replies.first().is_some_and(found_nothing));
-                outstanding.learnt = has_effect.then_some(replies);
+                outstanding.learnt = outstanding.is_ended_by(&replies).then_some(replies);
             }
         }
         if std::mem::take(&mut effects.passed_over) {
             let all = self.outstanding.values_mut();
-            for outstanding in all.filter(|outstanding| outstanding.learnt.is_none()) {
+            for outstanding in all.filter(|it| it.learnt.is_none() && !it.is_kept()) {
                 outstanding.last_term = None;
             }
         }
-        if self.applied_term >= applied_term {
-            return;
+        self.applied = shard.applied();
+        if self.applied_term != shard.applied_term() {
+            self.applied_term = shard.applied_term();
+            self.conclude_from_log(&mut effects.responses);
         }
-        self.applied_term = applied_term;
-        let is_decided = |_: &u64, outstanding: &mut Outstanding| {
-            let last_term = outstanding.last_term;
-            outstanding.may_write && last_term.is_some_and(|last| last < applied_term)
+    }
+
+    /// Ends the writes that cannot be in any later entry than those that are applied here.
+    pub(super) fn conclude_from_log(&mut self, responses: &mut Vec<Response>) {
+        let (term, index) = (self.applied_term, self.applied);
+        let is_decided = |_: &u64, it: &mut Outstanding| {
+            it.is_void(term) || it.is_told_by_log() && it.asking.final_at <= index
         };
-        for (_, decided) in self.outstanding.extract_if(.., is_decided) {
-            let mut waiting = decided.waiting;
-            if let Some(replies) = decided.learnt {
-                self.bytes -= waiting.request.commands.size_bytes();
-                let response = answered(waiting.request, Ok(replies));
-                effects.responses.push(response);
-            } else {
-                waiting.hops = 0;
-                give_back(&mut self.waiting, waiting);
-                self.is_due = true;
-            }
+        for (_, mut decided) in Vec::from_iter(self.outstanding.extract_if(.., is_decided)) {
+            let replies = decided.learnt.take();
+            self.conclude(decided, replies, responses);
         }
+    }
+
+    /// Answers a write. Without replies it has had no effect, and is sent again.
+    pub(super) fn conclude(
+        &mut self,
+        write: Outstanding,
+        replies: Option<Vec<Reply<'static>>>,
+        responses: &mut Vec<Response>,
+    ) {
+        let Some(replies) = replies else {
+            return self.ask_anew(write.waiting);
+        };
+        self.bytes -= write.waiting.request.commands.size_bytes();
+        responses.push(answered(write.waiting.request, Ok(replies)));
     }
 }
 
 impl Outstanding {
-    /// Whether the log here tells, sooner or later, what became of what it writes.
-    pub(super) fn is_told_by_log(&self) -> bool {
+    /// Whether the log here or a leader will show what became of its writes.
+    pub(super) fn can_be_learnt(&self) -> bool {
         self.may_write && self.last_term.is_some()
     }
 
-    /// Whether it is certain that nobody has taken what it writes, nor ever will: the log here was in a later term when it was sent.
+    /// Whether the replicas keep its replies.
+    pub(super) fn is_kept(&self) -> bool {
+        self.waiting.request.commands.confirmed().is_some()
+    }
+
+    /// Whether the log here tells, sooner or later, what became of what it writes.
+    pub(super) fn is_told_by_log(&self) -> bool {
+        self.can_be_learnt() && !self.is_kept()
+    }
+
+    /// Whether it is certain that nobody will take what it writes: the log here is in a later term.
     pub(super) fn is_void(&self, applied_term: u64) -> bool {
-        self.last_term.is_some_and(|last| last < applied_term)
+        self.is_told_by_log() && self.last_term.is_some_and(|last| last < applied_term)
+    }
+
+    /// A blocking command that has found nothing waits on, for the next leader if this one is lost.
+    pub(super) fn is_ended_by(&self, replies: &[Reply<'_>]) -> bool {
+        !(self.waiting.request.commands.waits() && replies.first().is_some_and(found_nothing))
     }
 }

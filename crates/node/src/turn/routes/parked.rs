@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::NodeId;
+use base::{Feature, NodeId};
 use shard::{Response, Ticket};
 
 use super::{Outstanding, Routes, Waiting, answered, give_back, take};
@@ -64,7 +64,7 @@ impl Routes {
         }
     }
 
-    fn ask_anew(&mut self, mut waiting: Waiting) {
+    pub(super) fn ask_anew(&mut self, mut waiting: Waiting) {
         waiting.hops = 0;
         give_back(&mut self.waiting, waiting);
         self.is_due = true;
@@ -98,19 +98,29 @@ impl Routes {
         from: NodeId,
         of: u64,
         now: Duration,
-        term: Option<u64>,
+        (term, has_replica): (u64, bool),
         outbox: &mut Outbox,
     ) {
         let (Some(mut waiting), Some(id)) = (self.take_parked(of, from), self.next_id) else {
             outbox.put_waiting(from, self.shard, of, WaitNews::Over);
             return;
         };
+        if !has_replica
+            && !waiting.is_kept()
+            && self.position().is_some()
+            && waiting.waiting.request.commands.has_writes()
+        {
+            // Since it began to wait, the replica here has left or the format has risen. Now its reply must be kept.
+            outbox.put_waiting(from, self.shard, of, WaitNews::Over);
+            return self.ask_anew(waiting.waiting);
+        }
         self.next_id = Some(id + 1);
         waiting.sent = now;
         // If nobody takes it there now, another leader must look before its session is told that there is nothing.
         waiting.waiting.until = now + self.patience;
         waiting.may_write = waiting.waiting.request.commands.has_writes();
-        waiting.last_term = term;
+        let term = (has_replica || waiting.is_kept()).then_some(term);
+        (waiting.last_term, waiting.asking) = (term, self.asking(now));
         self.outstanding.insert(id, waiting);
         let last_term = term.unwrap_or(u64::MAX);
         outbox.put_waiting(from, self.shard, id, WaitNews::Accepted { of, last_term });
@@ -182,11 +192,17 @@ impl Routes {
             }
             return Leaving::Done;
         }
-        let mut outstanding = self.outstanding.values();
-        match outstanding.any(|outstanding| outstanding.waiting.request.ticket == ticket) {
-            true => Leaving::Later,
-            false => Leaving::Unknown,
+        let mut all = self.outstanding.iter_mut();
+        let Some((id, sent)) = all.find(|(_, it)| it.waiting.request.ticket == ticket) else {
+            return Leaving::Unknown;
+        };
+        if is_gone
+            && self.format.has(Feature::Inquiries)
+            && !std::mem::replace(&mut sent.is_withdrawn, true)
+        {
+            outbox.put_waiting(sent.to, self.shard, *id, WaitNews::Withdrawn);
         }
+        Leaving::Later
     }
 
     fn end(&mut self, request: shard::Request, responses: &mut Vec<Response>) {

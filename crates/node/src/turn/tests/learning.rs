@@ -154,7 +154,7 @@ fn an_element_that_was_popped_for_somebody_reaches_him_though_the_leader_is_gone
 }
 
 #[test]
-fn what_takes_long_there_keeps_nobody_waiting_whose_connection_was_lost() {
+fn a_reply_that_was_lost_with_the_connection_comes_from_the_log() {
     let (mut world, leader, follower, write) = taken_in_silence();
     world.settle();
     world.disconnect(leader, follower);
@@ -168,7 +168,7 @@ fn what_takes_long_there_keeps_nobody_waiting_whose_connection_was_lost() {
         inputs.from_peers.push(FromPeer::Working { from });
         world.tick();
     }
-    assert_eq!(world.refusal(write), Refusal::Uncertain);
+    assert_incremented_once(&world, write);
 }
 
 #[test]

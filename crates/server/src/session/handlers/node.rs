@@ -69,6 +69,7 @@ fn time(_: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or(Duration::ZERO);
+    let since = runtime::SystemClock.correct(since);
     let parts = [
         since.as_secs().to_string(),
         since.subsec_micros().to_string(),

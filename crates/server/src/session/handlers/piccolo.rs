@@ -171,7 +171,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
-        run: |session, _| session.ask(Asked::Admin(AdminCommand::Status)),
+        run: status,
     },
     SessionCommand {
         spec: Spec {
@@ -232,6 +232,14 @@ fn shard(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         Ok(request) => session.ask(Asked::Admin(request)),
         Err(refusal) => refusal,
     }
+}
+
+fn status(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
+    let asked = match session.state.access.user() {
+        user if user.reads_prefix(b"") => Asked::Admin(AdminCommand::Status),
+        user => Asked::StatusFor(Box::new(user.clone())),
+    };
+    session.ask(asked)
 }
 
 fn recover(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
