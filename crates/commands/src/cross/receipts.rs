@@ -6,7 +6,7 @@
 //!
 //! # Layout
 //! For each receipt its id, its first unit and the end of its units, as varints. Receipts follow the commands in the argument of
-//! [`STAGE`](super::batch::STAGE). In [`Vote::units`] they follow a last command of the length [`END`].
+//! [`STAGE`](super::batch::STAGE). In [`Vote::units`] they follow a last command of the length `u32::MAX`.
 
 use std::ops::Range;
 
