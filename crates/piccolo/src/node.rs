@@ -56,6 +56,8 @@ const HAND_OVER: Duration = Duration::from_secs(2);
 const GOODBYE: Duration = Duration::from_secs(2);
 /// Writes in flight get this many election timeouts more, which outlasts a failover.
 const GOODBYE_ELECTIONS: u32 = 6;
+/// Both together, at most. Docker kills a container after 10 s.
+const GOODBYE_MAX: Duration = Duration::from_secs(8);
 
 /// Runs a node until `stop` says so, on that many threads or one for each processor.
 ///
@@ -578,7 +580,10 @@ impl ServingCore {
         server.hang_up();
         let answered = async { tokio::join!(server.emptied(), core.finish_batches()) };
         let timeout = GOODBYE + GOODBYE_ELECTIONS * core.store().config().election;
-        if tokio::time::timeout(timeout, answered).await.is_err() {
+        if tokio::time::timeout(timeout.min(GOODBYE_MAX), answered)
+            .await
+            .is_err()
+        {
             warn!(
                 clients = server.connected(),
                 "some clients did not read their last replies"
