@@ -477,8 +477,8 @@ impl Survey {
 fn last_written(bytes: &[u8]) -> Option<usize> {
     const STEP: usize = 4096;
     for (number, step) in bytes.chunks(STEP).enumerate().rev() {
-        // A fold over all of them is what the compiler makes fast.
-        if step.iter().fold(0, |all, &byte| all | byte) != 0 {
+        // `memcmp` is fast at any level of optimization.
+        if step != &[0; STEP][..step.len()] {
             let last = step.iter().rposition(|&byte| byte != 0)?;
             return Some(number * STEP + last);
         }
