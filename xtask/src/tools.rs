@@ -77,7 +77,8 @@ impl Tools {
                 Err(error) => println!("{name}: not available: {error:#}"),
             }
         }
-        let browser = ["chromium", "google-chrome"]
+        // The first has no user interface, and takes half the CPU time.
+        let browser = ["chromium-headless-shell", "chromium", "google-chrome"]
             .into_iter()
             .find_map(redis::in_path);
         others.extend(browser.map(|path| ("PICCOLO_CHROMIUM", path)));
