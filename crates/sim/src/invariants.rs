@@ -113,6 +113,8 @@ pub enum Invariant {
     StableLeader,
     /// A node starts on any disk that it left, unless what was on it rotted.
     Startup,
+    /// Data stays within its limit, `OOM` means no effect, and only eviction removes keys.
+    Memory,
     /// Nothing panics.
     Panic,
 }

@@ -19,11 +19,13 @@ mod failovers;
 mod faults;
 pub mod file;
 mod lagging;
+mod memory;
 mod queues;
 mod resizes;
 mod storage;
 mod versions;
 
+pub use memory::MemoryLimit;
 pub use storage::{Storage, SyncMode};
 
 /// Everything about a run that is decided beforehand.
@@ -62,6 +64,9 @@ pub struct Plan {
     /// Whether a majority is well at all times, so that the [faults must not show](crate::invariants::minority).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spares_majority: bool,
+    /// If set, clients write only to exceed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemoryLimit>,
     /// Whether each node has publishers and subscribers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pubsub: bool,
@@ -245,6 +250,7 @@ impl Plan {
             slice_steps: slice_steps(seed).filter(|_| apply_allowance(seed).is_none()),
             archive: false,
             spares_majority: false,
+            memory: None,
             pubsub: false,
             events: true,
             newer,

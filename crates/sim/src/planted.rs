@@ -65,6 +65,8 @@ pub enum Planted {
     NoReceipts,
     /// A leader stamps entries with a clock that the other nodes contradict.
     OwnClockTrusted,
+    /// Nodes do not know the memory limit of their processes.
+    NoMemoryGuard,
     /// A pipeline continues behind a refused command.
     PipelineHole,
     /// A write waits on for a leader after its client has hung up.
@@ -127,7 +129,7 @@ pub enum Planted {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 54] = [
+    pub const ALL: [Planted; 55] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -182,6 +184,7 @@ impl Planted {
         Planted::LostInquiries,
         Planted::NoReceipts,
         Planted::OwnClockTrusted,
+        Planted::NoMemoryGuard,
     ];
 
     /// The format that has this bug, if it is one of a release or of its protocol.
@@ -276,6 +279,7 @@ impl Planted {
                 plan.spares_majority && plan.machines == 3 && plan.shards > 1 && !has(is_cut)
             }
             Planted::OwnClockTrusted => plan.spares_majority,
+            Planted::NoMemoryGuard => plan.memory.as_ref().is_some_and(|it| it.policy.is_none()),
             Planted::FoundsAlone => plan.founders > 1,
             Planted::LostCall | Planted::RetriedTake => several && plan.has_queues(),
             Planted::PipelineHole | Planted::GhostWrite => several && !plan.pipelines.is_empty(),

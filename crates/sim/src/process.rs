@@ -10,6 +10,7 @@ mod host;
 mod jobs;
 pub mod log;
 mod mail;
+mod memory;
 mod node_host;
 mod operator;
 mod orders;
@@ -81,6 +82,8 @@ pub struct Settings {
     pub has_archive: bool,
     /// See [`Plan::spares_majority`](crate::plan::Plan::spares_majority).
     pub spares_majority: bool,
+    /// See [`Plan::memory`](crate::plan::Plan::memory).
+    pub memory: Option<crate::plan::MemoryLimit>,
     /// See [`Plan::pubsub`](crate::plan::Plan::pubsub).
     pub has_pubsub: bool,
     /// See [`Plan::events`](crate::plan::Plan::events).

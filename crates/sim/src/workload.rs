@@ -3,6 +3,7 @@
 //! A [`Work`] is one connection's dialog. It makes the commands, and [`observe`] turns their replies into transactions.
 //! `tests/support/transactions.py` sends the same commands to real nodes.
 
+pub mod fill;
 mod generate;
 pub mod observe;
 
@@ -88,6 +89,8 @@ pub enum Work {
     Follow,
     /// A session of the [other workload](crate::table).
     Table(Session),
+    /// Adds keys, against a memory limit.
+    Fill(fill::Fill),
 }
 
 /// How the operations on lists are sent.
@@ -325,6 +328,7 @@ impl Work {
             Work::Union => format!("sunion{}", all(Pool::Sets, bare)),
             Work::Publish(job) => format!("set|{PREFIX}job:{job}|1;set|{PREFIX}latest|{job}"),
             Work::Follow => format!("get|{PREFIX}latest"),
+            Work::Fill(fill) => fill.commands(),
             Work::Table(_) => unreachable!("a session makes its own commands"),
         }
     }

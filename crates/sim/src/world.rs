@@ -9,6 +9,7 @@ mod clients;
 mod faults;
 mod health;
 mod lives;
+mod memory;
 mod pipelines;
 pub mod scale;
 mod space;
@@ -39,6 +40,7 @@ use crate::scene::{Event, NoiseLevel, Scene};
 
 use self::clients::Clients;
 use self::health::Health;
+pub use self::memory::Pressure;
 use self::transactions::Transactions;
 
 /// A place for a node: clocks, a disk, and maybe a process.
@@ -94,6 +96,7 @@ pub struct World {
     history: History,
     transactions: Transactions,
     sessions: table::Sessions,
+    fills: memory::Fills,
     health: Health,
     shortages: space::Shortages,
     /// The greatest and the least error of any wall clock at any time, in milliseconds.
@@ -126,6 +129,8 @@ pub struct Report {
     pub finished: Finished,
     /// How many states were restored from the archive, and how many of its bases compared with a replay.
     pub restored: (u64, u64),
+    /// The effects of the plan's memory limit.
+    pub pressure: Pressure,
     /// See [`Witness::may_have_lost_writes`].
     pub lost_writes: bool,
     /// A number that two equal runs share.
@@ -192,6 +197,10 @@ impl World {
             has_calls: plan.has_calls() || plan.archive,
             has_archive: plan.archive,
             spares_majority: plan.spares_majority,
+            memory: plan
+                .memory
+                .clone()
+                .filter(|_| planted != Some(Planted::NoMemoryGuard)),
             has_pubsub: plan.pubsub,
             has_events: plan.events,
             oldest_format: (planted.and_then(Planted::format)).unwrap_or(plan.oldest_format()),
@@ -234,6 +243,7 @@ impl World {
             history: History::default(),
             transactions: Transactions::default(),
             sessions: table::Sessions::default(),
+            fills: memory::Fills::default(),
             health: Health::default(),
             shortages: space::Shortages::default(),
             clock_errors: (i64::MIN, i64::MAX),
@@ -290,7 +300,15 @@ impl World {
         };
         self.check_archive()?;
         let transactions = self.check_transactions()?;
+        let pressure = self
+            .plan
+            .memory
+            .as_ref()
+            .map(|it| self.check_memory(it))
+            .transpose()?;
         let finished = match self.plan.has_table() {
+            // The replay of the logs knows no budgets.
+            _ if pressure.is_some() => Finished::default(),
             true => self.check_table()?,
             false => self.scene.witness.finished(
                 &self.history,
@@ -319,6 +337,7 @@ impl World {
             transactions,
             crashed_at: self.scene.crashed_at.clone(),
             finished,
+            pressure: pressure.unwrap_or_default(),
             restored: self.scene.store.checked,
             lost_writes: self.scene.witness.may_have_lost_writes(),
             fingerprint: self.scene.chance.draw() ^ self.events,

@@ -3,6 +3,7 @@
 mod archive;
 mod calls;
 mod failovers;
+mod memory;
 mod moves;
 mod placement;
 mod planted;

@@ -67,6 +67,7 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::RetriedAfterForgotten => &[3],
         Planted::LateVoteAccepted => &[4],
         Planted::GapIgnored | Planted::SubscribedWhileBehind => &[6, 4],
+        Planted::NoMemoryGuard => &[6, 7],
         Planted::ArchiverHangs => &[19, 39],
         Planted::LostInquiries | Planted::NoReceipts | Planted::OwnClockTrusted => &[2, 4, 5],
     }
@@ -83,6 +84,7 @@ fn plan_for(bug: Planted, seed: u64) -> Plan {
         Planted::LostInquiries | Planted::NoReceipts | Planted::OwnClockTrusted => {
             return Plan::with_failovers(seed);
         }
+        Planted::NoMemoryGuard => return Plan::with_memory_limit(seed),
         _ => {
             return Plan {
                 pubsub: false,
@@ -144,6 +146,7 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 Planted::TimeNotTakenOver | Planted::ReadAfterOwnTime => Invariant::Time,
                 Planted::LostInquiries | Planted::NoReceipts => Invariant::Delivery,
                 Planted::OwnClockTrusted => Invariant::Expiry,
+                Planted::NoMemoryGuard => Invariant::Memory,
                 Planted::ScanPastPrepared => Invariant::Scan,
                 Planted::SkippedCutValidation => Invariant::Cut,
                 Planted::StaleReadIndex => Invariant::Barrier,

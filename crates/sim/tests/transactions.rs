@@ -29,6 +29,7 @@ fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duratio
         slice_steps: None,
         archive: false,
         spares_majority: false,
+        memory: None,
         pubsub: false,
         events: true,
         newer: Machines(if format == Format::LATEST { 0 } else { 2 }),

@@ -95,6 +95,7 @@ impl Process {
     pub(super) fn tick_control(&mut self, moment: base::Moment) {
         let now = moment.monotonic;
         self.compare_clocks(moment);
+        self.limit_memory();
         let summaries = self.shards.values().map(|host| {
             let turn = &host.turn;
             let voters = turn.shard().map_or(0, shard::Shard::settled_voters);

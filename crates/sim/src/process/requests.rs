@@ -52,7 +52,7 @@ pub struct FrontEnd {
     pool: Pool,
     pub(super) listeners: super::pubsub::Listeners,
     batcher: Task<Infallible>,
-    changes: Vec<Task<Reply<'static>>>,
+    pub(super) changes: Vec<Task<Reply<'static>>>,
     repair: Option<Task<()>>,
     next_repair: Duration,
     recovery: Recovery,
@@ -233,38 +233,36 @@ impl Process {
 
     /// A client changes a setting.
     pub fn configure(&mut self, number: u64, clock: &MachineClock, scene: &mut Scene) {
-        let (shards, port) = (
-            Local::new(self, clock, scene).shards(),
-            self.front.port.clone(),
-        );
+        let shards = Local::new(self, clock, scene).shards();
         if shards > 0 {
-            let changes = vec![(
-                "set-max-intset-entries".into(),
-                Some(number.to_string().into()),
-            )];
-            let known = self.known.get();
-            let change =
-                async move { coordinator::settings::change(&port, shards, &known, &changes).await };
-            self.front.changes.push(Box::pin(change));
-            self.front.is_due = true;
+            self.change_settings(shards, &[("set-max-intset-entries", number.to_string())]);
             self.wake(clock, scene);
         }
     }
 
+    pub(super) fn change_settings(&mut self, shards: u32, changes: &[(&str, String)]) {
+        let (port, known) = (self.front.port.clone(), self.known.get());
+        let changes = Vec::from_iter(
+            changes
+                .iter()
+                .map(|(name, value)| (name.to_string(), Some(value.clone().into()))),
+        );
+        let change =
+            async move { coordinator::settings::change(&port, shards, &known, &changes).await };
+        self.front.changes.push(Box::pin(change));
+        self.front.is_due = true;
+    }
+
     /// An operator lowers `busy-reply-threshold`, and kills the scripts that exceed it.
     pub(super) fn kill_script(&mut self) {
-        let (port, other) = (self.front.port.clone(), self.front.port.clone());
-        let changes = vec![("busy-reply-threshold".into(), Some(b"50".to_vec()))];
-        let known = self.known.get();
-        let change = async move { coordinator::settings::change(&port, 1, &known, &changes).await };
+        self.change_settings(1, &[("busy-reply-threshold", "50".into())]);
+        let port = self.front.port.clone();
         let (of_function, force) = (false, true);
         let kill = async move {
-            let reply = coordinator::scripts::ask(&other, Question::Kill { of_function, force });
+            let reply = coordinator::scripts::ask(&port, Question::Kill { of_function, force });
             reply.await.expect("a kill has a reply")
         };
-        self.front.changes.push(Box::pin(change));
         self.front.changes.push(Box::pin(kill));
-        self.front.is_due = true;
     }
 
     pub(super) fn spawn(&mut self, task: impl Future<Output = ()> + 'static) {

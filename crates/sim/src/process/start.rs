@@ -304,6 +304,9 @@ impl Process {
         let every_bytes = Settings::LOG_BYTES - Settings::SEGMENT_BYTES;
         let mut policy = SnapshotPolicy::new(Some(every_bytes), Settings::SEGMENT_BYTES);
         let memory = Arc::new(NodeMemory::new(map.shards as usize));
+        if let (_, limit @ 1..) = self.memory_bytes() {
+            memory.note_limit(self.identity().node, limit);
+        }
         let config = |shard| self.turn_config(shard, map.hash_seed);
         let shards = recovered.take_shards(&map, &memory, &mut policy, config)?;
         let log_chance = Rng::new(self.chance.draw());

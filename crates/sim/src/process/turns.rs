@@ -17,13 +17,14 @@ impl Process {
     /// What this node tells of itself.
     pub(super) fn status(&self) -> meta::NodeStatus {
         let replicas = self.shards.values().filter_map(|host| host.turn.status());
+        let (resident, limit) = self.memory_bytes();
         meta::NodeStatus {
             epoch: 0,
             incarnation: self.identity().incarnation,
             disk_free_bytes: 1 << 30,
             disk_total_bytes: 1 << 31,
-            memory_bytes: 1 << 20,
-            memory_limit_bytes: 0,
+            memory_bytes: resident as u64,
+            memory_limit_bytes: limit as u64,
             refuses_writes: self.log.as_ref().is_some_and(|log| log.is_full()),
             set_aside: String::new(),
             replicas: replicas.collect(),

@@ -37,7 +37,7 @@ impl Dialog {
     pub fn transactions(&self, work: &Work) -> Option<Vec<Transaction>> {
         let (outcome, reply) = self.result(self.sent - 1);
         let op = match (work, reply) {
-            (Work::Table(_), _) => return Some(Vec::new()),
+            (Work::Table(_) | Work::Fill(_), _) => return Some(Vec::new()),
             (Work::Lists(via, ops), _) => return self.lists(*via, ops),
             (Work::Rename(..), Some(Reply::Error(text))) if text == "ERR no such key" => None,
             _ if self.replies.iter().any(is_command_error) => return None,

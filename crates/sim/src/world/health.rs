@@ -96,7 +96,7 @@ impl World {
             self.health.had_leaders && self.clients.are_done() && self.transactions.are_done();
         self.relieve_resize(EVERY);
         let limit = EQUAL_WITHIN + self.shortages.resize_waited;
-        match self.differs() {
+        match self.differs().or_else(|| self.excess()) {
             None if is_done => return true,
             Some(what) if now >= quiet_since + limit => {
                 self.scene.judge(violated(

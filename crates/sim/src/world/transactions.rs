@@ -13,6 +13,7 @@ use crate::plan::Plan;
 use crate::process::Caller;
 use crate::scene::{Event, Scene};
 use crate::serializability::{self, Op, Outcome, Transaction};
+use crate::workload::Work;
 use crate::workload::observe::Dialog;
 
 /// Work is named by its position in the plan.
@@ -59,7 +60,7 @@ impl World {
         let Some(machine) = machine.filter(|_| now < planned.at + Duration::from_secs(1)) else {
             return self.schedule_work(client);
         };
-        if !self.sessions.begin(number, &planned.work) {
+        if !self.sessions.begin(number, &planned.work) || self.awaits_maxmemory() {
             return self.schedule_work(client);
         }
         let dialog = Dialog {
@@ -136,7 +137,8 @@ impl World {
                 self.scene.judge(violated(Invariant::Serializability, text));
             }
         }
-        if dialog.has_failed() {
+        let is_oom = matches!(work, Work::Fill(fill) if self.fills.end(*fill, &dialog));
+        if dialog.has_failed() && !is_oom {
             self.scene.note(shown);
             // A stalled apply keeps locks for longer than a transaction waits.
             let is_stalled = dialog.called < self.settings.apply_stall.end;

@@ -1,0 +1,17 @@
+//! `maxmemory` with each kind of policy, and the memory guard, under the usual faults.
+
+use sim::plan::Plan;
+use sim::run::run;
+
+#[test]
+fn data_stays_within_its_limit_and_only_eviction_removes_keys() {
+    for seed in 1..=if crate::is_full() { 200 } else { 8 } {
+        let report = run(&Plan::with_memory_limit(seed), None, false).result;
+        let report = report.unwrap_or_else(|it| panic!("seed {seed} with --memory: {it}"));
+        let met_limit = report.pressure.refused + report.pressure.evicted > 0;
+        assert!(
+            met_limit || report.lost_writes || seed > 8,
+            "seed {seed}: {report:?}"
+        );
+    }
+}
