@@ -16,7 +16,7 @@
 //! The first slice is of kind [`VERSIONS`] and has what [`crate::versions`] keeps, the second of kind [`SETTINGS`] and has
 //! what [`crate::settings`] writes; its count is 1 if the shard is full, else 0. Those of kind [`TEXT`] have a text of
 //! [`crate::scripts`] each, and one of kind [`SHARE`] tells which shard this is, where there are several. Those of kind
-//! [`LOCKS`] have a record of [`crate::locks`] each.
+//! [`LOCKS`] have a record of [`crate::locks`] each. Those of kind [`REPLIES`] can differ between replicas.
 //!
 //! Slices of other kinds from [`OPTIONAL`] on are of later minor versions and are passed over; so is none
 //! below, which takes another major version.
