@@ -30,12 +30,12 @@ def pop_from_two_shards(connection):
 
 
 def pop_and_count(connection):
-    calls = [("MULTI",), ("LINDEX", QUEUE, 0), ("LPOP", QUEUE), ("INCR", COUNTER), ("EXEC",)]
+    calls = [("MULTI",), ("LLEN", QUEUE), ("LPOP", QUEUE), ("INCR", COUNTER), ("EXEC",)]
     connection.send(b"".join(command(*words) for words in calls))
     reply = [connection.reply() for _ in calls][-1]
     if isinstance(reply, ReplyError):
         raise reply
-    assert reply[0] == reply[1]
+    assert reply[0] == JOBS - int(reply[1])
     return reply[1]
 
 
