@@ -152,12 +152,16 @@ def test_a_client_that_closes_its_sending_side_gets_all_results(node):
 
 def test_a_pop_behind_a_long_script_takes_nothing_once_its_permission_is_gone(make_cluster):
     cluster = make_cluster(3, cluster__shards=2, **TIMEOUTS).start().wait_until_balanced()
-    leader, queue = configure(cluster.leader(1), threshold=0), SECOND + "jobs"
+    leader, queue = configure(cluster.leader(1), threshold=50), SECOND + "jobs"
     call(leader, "ACL", "SETUSER", "worker", "on", "nopass", "~*", "+@all")
     call(leader, "RPUSH", queue, *range(10))
     with leader.connect(60) as blocker:
         blocker.send(command("EVAL", ENDLESS, 1, queue))
-        wait_until(leader.busy_workers, "the script runs")
+        # Between its slice and its trial, pops would rightly run. Only the trial is reported as busy.
+        cluster.wait_for(lambda status: status["shards"][1]["busy"], "the script runs as a trial")
+        configure(leader, threshold=0)
+        for node in cluster.nodes:
+            cluster.wait_for(lambda status: not status["shards"][1]["busy"], "commands wait again", node=node)
         blocked = []
         for node, keys in itertools.product(cluster.nodes, [[queue], [FIRST, queue]]):
             blocked.append(node.connect(60))
