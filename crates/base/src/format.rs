@@ -178,6 +178,8 @@ features! {
         Receipts,
         /// Each script of a transaction across shards draws its own random numbers.
         ScriptSeeds,
+        /// The time of a shard is set back after wrong clocks, and so is that of restore points.
+        TimeCorrections,
     }
 }
 

@@ -26,6 +26,12 @@ impl Timestamp {
         self.0 / 1000
     }
 
+    /// The latest time that can still wait for a clock which shows this one. A later one is set back (ADR 49).
+    #[must_use]
+    pub const fn with_lead(self) -> Timestamp {
+        Timestamp(self.0.saturating_add(5000))
+    }
+
     /// How long after `earlier` this is; zero if it is not after it.
     pub const fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))

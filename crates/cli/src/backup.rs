@@ -122,10 +122,12 @@ pub(crate) fn no_points(archive: &ArchiveArgs) -> String {
 }
 
 fn list(points: &[RestorePoint], as_json: bool, out: &mut dyn Write) -> Result<()> {
-    let periods = points.chunk_by(|one, next| next.time.since(one.time) <= SPACING_MAX);
+    let periods = points
+        .chunk_by(|one, next| one.time <= next.time && next.time.since(one.time) <= SPACING_MAX);
     let periods = periods.map(|it| (it[0].time, it[it.len() - 1].time, it.len()));
     let periods = Vec::from_iter(periods);
     let gaps = periods.windows(2).map(|pair| (pair[0].1, pair[1].0));
+    let gaps = gaps.filter(|(from, to)| from < to);
     let flushes = points.iter().filter_map(|it| it.flush);
     let flushes = flushes.map(|(at, dbs)| (at, dbs.iter().map(Db::number)));
     if as_json {

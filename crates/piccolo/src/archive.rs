@@ -44,7 +44,7 @@ impl Archive for Reader {
     fn points(&self) -> Result<Vec<RestorePoint>> {
         let points = self.store.block_on(read::points(&self.store))?;
         let points = points.into_iter().map(|it| RestorePoint {
-            time: it.name.time,
+            time: it.name.date(),
             flush: it.name.flush,
         });
         Ok(points.collect())
@@ -59,7 +59,7 @@ impl Archive for Reader {
         let sizes = point.shards.iter().map(|it| it.base.bytes + it.log_bytes);
         let bytes = sizes.sum();
         self.selected = Some((time, point));
-        Ok(Some((time, bytes)))
+        Ok(Some((listed.name.date(), bytes)))
     }
 
     fn export(

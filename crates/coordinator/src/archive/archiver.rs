@@ -61,10 +61,12 @@ struct Moment {
 struct Chain {
     id: u64,
     opened_at: Duration,
-    /// The time and the shards of the newest point.
-    newest: Option<(Timestamp, Vec<ShardPoint>)>,
+    /// The name and the shards of the newest point.
+    newest: Option<(PointName, Vec<ShardPoint>)>,
     /// The time in the newest name.
     clock: Timestamp,
+    /// See [`PointName::ahead_ms`].
+    ahead_ms: u64,
     tracks: BTreeMap<ShardId, Track>,
 }
 
@@ -302,7 +304,8 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             id,
             opened_at: now,
             tracks: shards.iter().flatten().map(track).collect(),
-            newest: shards.map(|shards| (clock, shards)),
+            newest: last.map(|it| it.name).zip(shards),
+            ahead_ms: last.map_or(0, |it| it.name.ahead_ms),
             clock,
         }));
         Ok(())
@@ -368,9 +371,11 @@ impl<H: ArchiveHost> Archiver<'_, H> {
                 return Err(unavailable("the archive was emptied or replaced"));
             }
         }
+        let may_correct =
+            (self.host.cluster()).is_some_and(|it| it.1.has(Feature::TimeCorrections));
         let time = self.with_chain(|chain| {
             let times = cut.marks.iter().map(|(_, _, mark)| mark.now);
-            chain.clock = times.fold(Timestamp::from_millis(chain.clock.millis() + 1), Ord::max);
+            chain.advance(times.max().unwrap_or_default(), may_correct);
             // A resize may use the id of a removed shard again.
             let is_kept = |shard: &ShardId| cut.marks.iter().any(|it| it.0 == *shard);
             chain.tracks.retain(|shard, _| is_kept(shard));
@@ -396,7 +401,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         }
         let (name, shards) = self.with_chain(|chain| chain.point(cut, time));
         let format = (self.host.cluster()).map_or(0, |(_, format)| format.number().into());
-        let previous = self.with_chain(|chain| chain.newest.as_ref().map(|it| it.0));
+        let previous = self.with_chain(|chain| chain.newest.as_ref().map(|it| it.0.time));
         let point = Point {
             cluster,
             format,
@@ -405,7 +410,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         };
         let directory = format::directory_of(POINTS, self.period_of(time));
         (objects.put(format!("{directory}/{name}"), Plain::encode(&point))).await?;
-        self.with_chain(|chain| chain.newest = Some((time, point.shards)));
+        self.with_chain(|chain| chain.newest = Some((name, point.shards)));
         Ok(())
     }
 
@@ -550,9 +555,9 @@ impl<H: ArchiveHost> Archiver<'_, H> {
     /// Once in each period.
     async fn prune(&self, pruned_in: &mut Option<Timestamp>) -> Result<()> {
         let due = self.chain.borrow().as_ref().and_then(|chain| {
-            let (time, shards) = chain.newest.as_ref()?;
+            let (name, shards) = chain.newest.as_ref()?;
             let oldest = shards.iter().map(|it| it.base.time).min()?;
-            Some((self.period_of(*time), oldest))
+            Some((self.period_of(name.time), oldest))
         });
         if let Some((period, oldest)) = due.filter(|it| Some(it.0) != *pruned_in) {
             let (objects, schedule) = (&self.archive.objects, &self.archive.schedule);
@@ -618,7 +623,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             // A successor continues from the newest point, whatever else has been uploaded.
             let shards = chain.newest.iter().flat_map(|(_, shards)| shards);
             report.archived = shards.map(|it| (it.shard, it.position.index)).collect();
-            report.newest = chain.newest.as_ref().map(|(time, _)| *time);
+            report.newest = chain.newest.as_ref().map(|(name, _)| name.date());
         }
         (chain.as_ref().map_or(0, |it| it.id), Call::Report(report))
     }
@@ -645,6 +650,15 @@ impl<H: ArchiveHost> Archiver<'_, H> {
 }
 
 impl Chain {
+    /// Sets the clock for a cut of that date. It keeps running after the nodes' clocks are set back, since periods and bases follow it.
+    fn advance(&mut self, date: Timestamp, may_correct: bool) {
+        let least = self.clock.millis() + 1;
+        if may_correct && least > date.with_lead().millis() + self.ahead_ms {
+            self.ahead_ms = least - date.millis();
+        }
+        self.clock = Timestamp::from_millis(least.max(date.millis() + self.ahead_ms));
+    }
+
     /// The point of a cut that all tracks have reached.
     fn point(&self, cut: &Moment, time: Timestamp) -> (PointName, Vec<ShardPoint>) {
         let shards = cut.marks.iter().map(|(shard, position, mark)| ShardPoint {
@@ -656,11 +670,13 @@ impl Chain {
             flushed: mark.flushed.clone(),
         });
         let shards = Vec::from_iter(shards);
-        let name = PointName {
+        let mut name = PointName {
             time,
+            ahead_ms: self.ahead_ms,
             oldest: shards.iter().map(|it| it.base.time).fold(time, Ord::min),
-            flush: self.flush(cut, time),
+            flush: None,
         };
+        name.flush = self.flush(cut, name.date());
         (name, shards)
     }
 
@@ -677,7 +693,7 @@ impl Chain {
             (!databases.is_empty()).then_some((mark.flushed_at, databases))
         });
         let (at, databases) = flushes.reduce(|one, other| (one.0.min(other.0), one.1 | other.1))?;
-        let earliest = Timestamp::from_millis(before.millis() + 1);
+        let earliest = Timestamp::from_millis(before.date().millis() + 1);
         Some((at.max(earliest).min(time), databases))
     }
 }

@@ -113,11 +113,14 @@ impl Base {
     }
 }
 
-/// `TIME-OLDEST`, and after a flush `-flush-TIME-DATABASES`. Listing points and deleting old ones need nothing else.
+/// `TIME-OLDEST`, after a flush `-flush-DATE-DATABASES`, and then `-ahead-MS` unless that is 0.
+/// Listing points and deleting old ones need nothing else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PointName {
-    /// The point has no write of a later time.
+    /// It orders the points, and so never goes back.
     pub time: Timestamp,
+    /// How far that is ahead of the clocks, after they were set back (format 4).
+    pub ahead_ms: u64,
     /// The time of its oldest base.
     pub oldest: Timestamp,
     /// When keys were flushed since the point before, and their databases.
@@ -125,9 +128,15 @@ pub struct PointName {
 }
 
 impl PointName {
+    /// The time by the clocks. The point has no later write.
+    pub fn date(&self) -> Timestamp {
+        Timestamp::from_millis(self.time.millis().saturating_sub(self.ahead_ms))
+    }
+
     /// `None` for any other name.
     pub fn parse(name: &str) -> Option<PointName> {
-        let (time, oldest, flush) = match name.split('-').collect::<Vec<_>>()[..] {
+        let (start, ahead_ms) = name.split_once("-ahead-").unwrap_or((name, "0"));
+        let (time, oldest, flush) = match start.split('-').collect::<Vec<_>>()[..] {
             [time, oldest] => (time, oldest, None),
             [time, oldest, "flush", at, databases] => {
                 let databases = DbSet::parse(databases.as_bytes())?;
@@ -137,6 +146,7 @@ impl PointName {
         };
         let parsed = PointName {
             time: parse_time(time)?,
+            ahead_ms: ahead_ms.parse().ok()?,
             oldest: parse_time(oldest)?,
             flush,
         };
@@ -147,9 +157,12 @@ impl PointName {
 impl fmt::Display for PointName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", digits(self.time), digits(self.oldest))?;
-        match self.flush {
-            Some((at, databases)) => write!(f, "-flush-{}-{databases}", digits(at)),
-            None => Ok(()),
+        if let Some((at, databases)) = self.flush {
+            write!(f, "-flush-{}-{databases}", digits(at))?;
+        }
+        match self.ahead_ms {
+            0 => Ok(()),
+            millis => write!(f, "-ahead-{millis}"),
         }
     }
 }
@@ -290,6 +303,7 @@ mod tests {
             previous: time(14),
         };
         let name = |flush| PointName {
+            ahead_ms: 0,
             time: time(1_750_000_005_000),
             oldest: time(7),
             flush,

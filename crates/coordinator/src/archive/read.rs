@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
+use std::time::Duration;
 
 use base::{Format, ShardId, Timestamp};
 use commands::cross::mark::Mark;
@@ -15,6 +16,9 @@ use super::{ArchiveError, Objects, Result};
 
 /// So many objects are fetched ahead.
 const PREFETCHED: usize = 8;
+
+/// See [`last_dated_before`].
+const AS_CLOSE: Duration = Duration::from_secs(30);
 
 /// A point that exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +88,7 @@ pub async fn last_before(
     Ok(None)
 }
 
-/// The point that a restore takes: as [`last_before`].
+/// The point that a restore takes: the last one with an earlier [date](PointName::date), or the newest.
 ///
 /// # Errors
 /// Also if the next point shows that a later one before that time is missing.
@@ -92,14 +96,20 @@ pub async fn select(
     objects: &impl Objects,
     time: Option<Timestamp>,
 ) -> Result<Option<ListedPoint>> {
-    let found = last_before(objects, time).await?;
-    let (Some(point), Some(time)) = (found, time) else {
-        return Ok(found);
+    let newest = last_before(objects, None).await?;
+    let (Some(last), Some(date)) = (newest, time) else {
+        return Ok(newest);
     };
+    let found = match last.name.ahead_ms {
+        0 => last_before(objects, time).await?,
+        _ => last_dated_before(&points(objects).await?, date),
+    };
+    let Some(point) = found else { return Ok(None) };
+    let time = Timestamp::from_millis(date.millis().saturating_add(point.name.ahead_ms));
     let periods = format::periods(objects, POINTS).await?;
     for period in periods.into_iter().filter(|it| *it >= point.period) {
         let mut points = points_in(objects, period).await?.into_iter();
-        if let Some(next) = points.find(|it| it.name.time >= time) {
+        if let Some(next) = points.find(|it| it.name.time > point.name.time) {
             // This restore does not need it intact.
             let previous = next.fetch(objects).await.ok().map(|it| it.previous);
             let lost = previous.filter(|it| point.name.time < *it && *it < time);
@@ -107,6 +117,15 @@ pub async fn select(
         }
     }
     Ok(found)
+}
+
+/// Clocks that are set back repeat dates. So of the points that are about as close before that one, the last written counts.
+fn last_dated_before(points: &[ListedPoint], date: Timestamp) -> Option<ListedPoint> {
+    let mut earlier = points.iter().filter(|it| it.name.date() < date);
+    let closest = earlier.clone().map(|it| it.name.date()).max()?;
+    earlier
+        .rfind(|it| closest.since(it.name.date()) <= AS_CLOSE)
+        .copied()
 }
 
 fn missing_point(time: Timestamp) -> ArchiveError {
@@ -197,6 +216,15 @@ pub async fn verify(
         }
     }
     verified.faults.sort_by_key(|(time, _)| *time);
+    for (time, _) in &mut verified.faults {
+        if let Some(point) = listed.iter().rfind(|it| it.name.time <= *time) {
+            *time = PointName {
+                time: *time,
+                ..point.name
+            }
+            .date();
+        }
+    }
     Ok(verified)
 }
 
@@ -436,4 +464,41 @@ fn digest(state: &mut ShardState) -> u64 {
         digest.step(state, usize::MAX);
     }
     digest.value()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_of_a_wrong_clock_hides_no_other() {
+        // The clock is ahead for the second point, and behind for the fifth.
+        let dates = [1000, 2004, 1010, 2000, 7, 2010];
+        let at = |seconds: u64| Timestamp::from_millis(1000 * seconds);
+        let points = Vec::from_iter((5000..).zip(dates).map(|(time, date)| ListedPoint {
+            period: Timestamp::ZERO,
+            name: PointName {
+                time: at(time),
+                ahead_ms: 1000 * (time - date),
+                oldest: at(1),
+                flush: None,
+            },
+        }));
+        for (wanted, date) in [
+            (1001, 1000),
+            (1500, 1010),
+            (2005, 2000),
+            (9000, 2010),
+            (8, 7),
+        ] {
+            assert_eq!(
+                last_dated_before(&points, at(wanted)).unwrap().name.date(),
+                at(date)
+            );
+        }
+        assert_eq!(
+            PointName::parse("0000005000000-0000000001000-ahead-4000000"),
+            Some(points[0].name)
+        );
+    }
 }
