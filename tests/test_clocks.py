@@ -3,10 +3,12 @@
 import struct
 import subprocess
 import time
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
+from support.archive import Archive, backup_status, seconds_of, wait_for_point
 from support.waiting import wait_until
 from support.web import metrics
 from test_placement import ask
@@ -79,3 +81,65 @@ def test_one_wrong_clock_of_three_expires_nothing_and_is_named(make_cluster, clo
     ask(second, "shard", "lead", "0", cluster.name(second))
     wait_until(lambda: cluster.leader() is second, "it leads")
     assert_right_time(second)
+
+
+@pytest.mark.parametrize(("size", "shards", "restarts"), [(1, 1, False), (1, 1, True), (1, 4, False), (3, 4, False)])
+def test_the_time_follows_clocks_that_are_corrected(make_cluster, clock_of, size, shards, restarts):
+    cluster = make_cluster(size, cluster__shards=shards)
+    clocks = [clock_of(node) for node in cluster.nodes]
+    node = cluster.start().wait_until_led().nodes[0]
+    client, expired = node.client(), [f"short:{number}" for number in range(20_000)]
+    for keys, ttl in (SESSIONS, 3 * HOUR), (expired, HOUR):
+        pipeline = client.pipeline(transaction=False)
+        for key in keys:
+            pipeline.set(key, 1, ex=ttl)
+        pipeline.execute()
+
+    def set_clocks(offset):
+        for clock in clocks:
+            clock(offset)
+        for each in cluster.running():
+            wait_until(lambda it=each: abs(it.client().time()[0] - time.time() - offset) < 60, "the nodes agree")
+
+    set_clocks(2 * HOUR)
+    client.mset({f"written:{number}": 1 for number in range(20)})
+    if restarts:
+        node.kill()
+    set_clocks(0)
+    client = (node.start() if restarts else node).client()
+
+    # The very next writes have the right time, also across shards.
+    pipeline, later = client.pipeline(), [f"later:{number}" for number in range(20)]
+    for key in later:
+        pipeline.set(key, 1, exat=int(time.time()) + HOUR)
+    pipeline.execute()
+    assert_right_time(node)
+    client.save()
+    cluster.stop(node)
+    cluster.restart(node)
+    client = node.client()
+    assert (client.exists(*later), client.exists(*expired)) == (20, 0)
+    assert abs(client.ttl(SESSIONS[0]) - 3 * HOUR) < 60
+    assert ask(node, "verify").returncode == 0
+
+
+def test_restore_points_have_the_right_dates_after_one_in_the_future(make_node, clock_of, tmp_path):
+    archive = Archive(tmp_path / "archive")
+    node, target = make_node(**archive.settings), make_node().start()
+    clock = clock_of(node)
+    clock(30 * 24 * HOUR)
+    node.start().client().set("state", "old")
+    wait_until(lambda: backup_status(node)["newest_point_unix_ms"], "there is a point", 60, interval=0.1)
+    clock(0)
+    node.client().set("state", "new")
+    wait_until(lambda: backup_status(node)["newest_point_unix_ms"] < time.time() * 1000, "it is dated now", 30, interval=0.1)
+    mistake = datetime.now(UTC).isoformat()
+    node.client().flushall()
+    node.client().set("state", "newest")
+    wait_for_point(node)
+    [flush] = archive.list()["flushes"]
+    assert abs(seconds_of(flush["time"]) - seconds_of(mistake)) < 5
+    for words, state in (["--at", mistake], "new"), (["--at", "0s ago"], "newest"), ([], "newest"):
+        archive.restore(target, "--flush", *words)
+        assert target.client().get("state") == state
+    assert archive.run("backup", "verify", "--json")["faults"] == []

@@ -15,7 +15,7 @@
 
 use base::varint::{self, VarintError};
 use base::{Db, Feature, Format, Timestamp};
-use keyspace::Budget;
+use keyspace::{Budget, ShardState};
 
 use crate::scripts::guarded;
 use crate::{
@@ -64,13 +64,15 @@ impl From<VarintError> for LogError {
 
 /// What the commands of an entry have in common: the format as one byte, then stamp and seed as
 /// little-endian 64-bit numbers. From format 2 on, the four fields of the budget follow as varints, each plus one, so that
-/// 0 means unlimited. From format 3 on, so does the slice, as it is.
+/// 0 means unlimited. From format 3 on, so does the slice, as it is, and from format 4 on `corrects_time`, as 0 or 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// The format whose semantics apply to the commands.
     pub format: Format,
-    /// The leader's wall clock, never going back within a shard.
+    /// The leader's wall clock. The shard's time stays if it is later.
     pub stamp: Timestamp,
+    /// Whether the stamp [replaces](ShardState::correct_time) a much later time.
+    pub corrects_time: bool,
     /// What picks where a command picks at random; see [`WriteContext`](crate::WriteContext).
     pub seed: u64,
     /// The memory limits for the commands; unlimited in format 1.
@@ -83,7 +85,7 @@ impl BatchHeader {
     /// The size of format, stamp and seed.
     const FIXED_BYTES: usize = 17;
     /// The greatest encoded size.
-    pub const MAX_BYTES: usize = BatchHeader::FIXED_BYTES + 5 * 10;
+    pub const MAX_BYTES: usize = BatchHeader::FIXED_BYTES + 5 * 10 + 1;
 
     /// A header of the latest format, without memory limits or a slice.
     pub const fn new(stamp: Timestamp, seed: u64) -> BatchHeader {
@@ -93,6 +95,17 @@ impl BatchHeader {
             seed,
             budget: Budget::UNLIMITED,
             slice_steps: 0,
+            corrects_time: false,
+        }
+    }
+
+    /// Begins its entry: sets the time and the format.
+    #[inline]
+    pub fn begin(&self, state: &mut ShardState) {
+        state.set_stamp(self.stamp);
+        state.set_format(self.format);
+        if self.corrects_time {
+            state.correct_time(self.stamp);
         }
     }
 
@@ -121,6 +134,9 @@ impl BatchHeader {
         }
         if self.format.has(Feature::LongScripts) {
             varint::put(out, self.slice_steps);
+        }
+        if self.format.has(Feature::TimeCorrections) {
+            out.push(self.corrects_time.into());
         }
     }
 
@@ -168,6 +184,11 @@ impl BatchHeader {
                 true => varint::take(bytes)?,
                 false => 0,
             },
+            corrects_time: format.has(Feature::TimeCorrections)
+                && match varint::take(bytes)? {
+                    flag @ 0..=1 => flag == 1,
+                    _ => return Err(LogError::Malformed),
+                },
         })
     }
 }
@@ -346,7 +367,7 @@ mod tests {
     fn a_header_reads_back_and_another_version_is_refused() {
         let mut header = BatchHeader::new(Timestamp::from_millis(0x0102_0304), u64::MAX);
         (header.budget.refuse_bytes, header.budget.hard_bytes) = (0, 127);
-        header.slice_steps = 9;
+        (header.slice_steps, header.corrects_time) = (9, true);
         let mut old = Vec::new();
         BatchHeader {
             format: Format::V1,
@@ -360,7 +381,7 @@ mod tests {
         );
         let mut bytes = Vec::new();
         header.encode(&mut bytes);
-        assert_eq!(bytes[17..], [1, 0, 0x80, 1, 0, 9]);
+        assert_eq!(bytes[17..], [1, 0, 0x80, 1, 0, 9, 1]);
         bytes.push(7);
         let mut rest = bytes.as_slice();
         assert_eq!(BatchHeader::decode(&mut rest), Ok(header));

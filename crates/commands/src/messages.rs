@@ -136,7 +136,7 @@ pub fn end_entry(state: &mut ShardState, index: u64, notices: &mut Vec<Notice>) 
     if !notices.iter().any(is_ordered) {
         return;
     }
-    let stamp = state.stamp();
+    let stamp = state.steady_stamp();
     let entry = EntryId { index, stamp };
     let after = std::mem::replace(&mut state.messages.last, entry);
     if state.slots.shard() == ShardId(0) {

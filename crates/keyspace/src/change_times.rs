@@ -42,6 +42,16 @@ impl ChangeTimes {
         self.marks.push((old, changes));
     }
 
+    /// The stamp falls to `now`, which counts as a change of all keys.
+    pub(crate) fn set_back(&mut self, now: Timestamp) {
+        *self = ChangeTimes {
+            now,
+            all_changed_at: now,
+            flushed_at: self.flushed_at.min(now),
+            ..ChangeTimes::default()
+        };
+    }
+
     pub(crate) fn note_removal(&mut self, bucket: usize) {
         if self.removed_at.is_empty() {
             self.removed_at.resize(BUCKETS, Timestamp::ZERO);

@@ -134,6 +134,13 @@ impl Imports {
         holds.max().unwrap_or(Timestamp::ZERO)
     }
 
+    /// The shard's time is set back by that much.
+    pub(crate) fn set_back(&mut self, millis: u64) {
+        for Import { held_until, .. } in self.0.values_mut() {
+            *held_until = Timestamp::from_millis(held_until.millis().saturating_sub(millis));
+        }
+    }
+
     /// The number of commands that the most recently active import has left out.
     pub fn refused(&self) -> u64 {
         let last = self.0.values().max_by_key(|import| import.held_until);

@@ -20,6 +20,8 @@ use crate::versions::Versions;
 pub struct Keyspace {
     pub(crate) hasher: Hasher,
     pub(crate) stamp: Timestamp,
+    /// See [`Keyspace::time_limit`]. Not part of the state: each entry sets it.
+    pub(crate) time_limit: Option<Timestamp>,
     /// Not part of the state: each entry sets it.
     pub(crate) format: Format,
     /// That of the last entry, also between entries. Not part of the state.
@@ -117,6 +119,7 @@ impl Keyspace {
         Keyspace {
             hasher: Hasher { seed: hash_seed },
             stamp: Timestamp::ZERO,
+            time_limit: None,
             format: Format::LATEST,
             logged_format: Format::LATEST,
             is_applying: false,
@@ -162,10 +165,20 @@ impl Keyspace {
         self.loaded_at
     }
 
+    /// During a [correction](crate::ShardState::correct_time): a later time stems from a wrong clock.
+    pub fn time_limit(&self) -> Option<Timestamp> {
+        self.time_limit
+    }
+
+    /// Whether that time is after the [limit](Keyspace::time_limit).
+    pub fn is_ahead(&self, time: Timestamp) -> bool {
+        self.time_limit.is_some_and(|limit| time > limit)
+    }
+
     /// Takes over the time of another shard if that is later, so that no later command runs at an earlier time than a write
     /// that it can see. Format 2 keeps the clocks of shards apart.
     pub fn catch_up(&mut self, time: Timestamp) {
-        if self.format.has(Feature::SharedTime) {
+        if self.format.has(Feature::SharedTime) && !self.is_ahead(time) {
             self.raise_stamp(time);
         }
     }

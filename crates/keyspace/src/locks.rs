@@ -491,6 +491,13 @@ impl Locks {
         Some(holder)
     }
 
+    /// The shard's time falls to `now`. The times of the holders that are not sealed must stay in ascending order.
+    pub(crate) fn set_back(&mut self, now: Timestamp) {
+        for holder in self.holders.values_mut().filter(|it| !it.is_sealed()) {
+            holder.since = holder.since.min(now);
+        }
+    }
+
     /// Keys that expire after this time must stay: a transaction may still run at a time before their expiry.
     pub(crate) fn sweep_horizon(&self) -> Option<Timestamp> {
         let sealed = self.holders.values().take_while(|it| it.is_sealed());

@@ -10,7 +10,7 @@ use base::{ShardId, Timestamp, layout};
 pub struct EntryId {
     /// Its index.
     pub index: u64,
-    /// Its time.
+    /// Its [time](crate::ShardState::steady_stamp).
     pub stamp: Timestamp,
 }
 

@@ -25,8 +25,8 @@ use crate::ShardState;
 use crate::memory::size_class;
 use crate::scripts::Text;
 use crate::snapshot::encoding::{
-    END, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, REPLIES, SETTINGS, SHARE, SLICE_BYTES, STAGED,
-    SliceHeader, StreamHeader, TEXT, VERSION, VERSIONS, WALK, encode_entry, encode_head,
+    END, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, REPLIES, SET_BACK, SETTINGS, SHARE, SLICE_BYTES,
+    STAGED, SliceHeader, StreamHeader, TEXT, VERSION, VERSIONS, WALK, encode_entry, encode_head,
 };
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
@@ -417,6 +417,7 @@ impl ShardState {
             (SHARE, self.slots.encode()),
             (IMPORTS, self.imports.encode()),
             (MESSAGES, self.messages.encode()),
+            (SET_BACK, self.encode_set_back()),
         ];
         parts.retain(|(_, part)| !part.is_empty());
         parts.extend(

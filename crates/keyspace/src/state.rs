@@ -17,6 +17,9 @@ use crate::{
     Metrics, Scripts, Settings, SettingsFull, SlotOwnership, Speculations, Staging, TransactionId,
 };
 
+/// An entry that corrects the time sweeps at most this many keys first.
+const CORRECTION_SWEEP: usize = 4096;
+
 /// All that the entries of a shard's log are applied to.
 ///
 /// It dereferences to its [`Keyspace`], so that code which needs only keys and values takes only those.
@@ -36,6 +39,8 @@ pub struct ShardState {
     pub slots: SlotOwnership,
     /// The keys of slots that are moving here.
     pub staging: Staging,
+    /// The sum of all [corrections](ShardState::correct_time) of the stamp.
+    pub set_back_ms: u64,
     /// Large values of slots that are moving away. Not replicated. Pages are reads, so it has a lock of its own.
     pub(crate) frozen: Mutex<Frozen>,
     /// The encoded replies to transactions whose decisions are kept, for a coordinator that has lost them. Snapshots have them,
@@ -89,6 +94,7 @@ impl ShardState {
             messages: MessageMarks::default(),
             slots: SlotOwnership::default(),
             staging: Staging::default(),
+            set_back_ms: 0,
             frozen: Mutex::default(),
             metrics: Metrics::default(),
             speculations: Speculations::default(),
@@ -106,13 +112,13 @@ impl ShardState {
 
     /// An entry of that format begins.
     pub fn set_format(&mut self, format: Format) {
-        (self.logged_format, self.is_applying) = (format, true);
+        (self.logged_format, self.is_applying, self.time_limit) = (format, true, None);
         self.follow_format(format);
     }
 
     /// The entry has ended.
     pub fn reset_format(&mut self) {
-        self.is_applying = false;
+        (self.is_applying, self.time_limit) = (false, None);
         self.follow_format(Format::LATEST);
     }
 
@@ -130,6 +136,44 @@ impl ShardState {
         let result = act(self);
         self.stamp = stamp;
         result
+    }
+
+    /// An entry has begun whose stamp `now` is the time of most clocks. If the shard's time is far ahead of that, it is set back (ADR 49).
+    ///
+    /// Expired keys must not reappear, so it [stays ahead](Keyspace::is_ahead) until all of them are swept.
+    pub fn correct_time(&mut self, now: Timestamp) {
+        self.time_limit = Some(now.with_lead());
+        if !self.is_ahead(self.stamp) {
+            return;
+        }
+        self.sweep(CORRECTION_SWEEP);
+        if self.may_set_back() {
+            let millis = self.stamp.millis() - now.millis();
+            self.set_back_ms += millis;
+            self.imports.set_back(millis);
+            self.locks.set_back(now);
+            self.versions.times.set_back(now);
+            (self.stamp, self.loaded_at) = (now, self.loaded_at.min(now));
+        }
+    }
+
+    /// Whether no expired key is left, or the source of an import decides on expiry.
+    pub fn may_set_back(&self) -> bool {
+        self.next_expiry().is_none_or(|at| at > self.stamp)
+            || self.imports.expiry_held_until() > self.stamp
+    }
+
+    /// The stamp without its corrections. It never decreases.
+    pub fn steady_stamp(&self) -> Timestamp {
+        Timestamp::from_millis(self.stamp.millis().saturating_add(self.set_back_ms))
+    }
+
+    /// `set_back_ms` as a little-endian u64; empty while it is 0.
+    pub(crate) fn encode_set_back(&self) -> Vec<u8> {
+        match self.set_back_ms {
+            0 => Vec::new(),
+            millis => millis.to_le_bytes().to_vec(),
+        }
     }
 
     /// The settings as of the last entry.

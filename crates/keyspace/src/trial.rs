@@ -35,6 +35,7 @@ impl ShardState {
             imports: _,
             slots: _,
             staging: _,
+            set_back_ms: _,
             // Only these, and the end of a committed entry.
             messages: _,
             // These are not part of the state.
@@ -61,6 +62,7 @@ impl ShardState {
             reserved_bytes: _,
             // These last for one entry.
             format: _,
+            time_limit: _,
             is_applying: _,
             budget: _,
             is_over_budget: _,

@@ -371,6 +371,7 @@ impl Turn {
                 Priority::Recovery
             };
             shard.note_disk(is_full, lowest);
+            shard.set_majority_clock(outside.majority_clock());
             if shard.holds_back_until().is_some() {
                 shard.release(clock.now(outside).monotonic);
             }

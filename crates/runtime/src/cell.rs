@@ -626,6 +626,10 @@ impl Outside for Surroundings<'_> {
         }
     }
 
+    fn majority_clock(&self) -> i64 {
+        crate::clock::majority()
+    }
+
     fn draw(&mut self) -> u64 {
         self.random.draw()
     }

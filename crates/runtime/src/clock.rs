@@ -10,6 +10,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 /// The [`ClockLimits`] of the process.
 static LOW: AtomicI64 = AtomicI64::new(ClockLimits::NONE.low);
 static HIGH: AtomicI64 = AtomicI64::new(ClockLimits::NONE.high);
+static MAJORITY: AtomicI64 = AtomicI64::new(ClockLimits::NONE.majority);
 
 /// Wall-clock time from the system unless a majority of the nodes contradict it, and a monotonic clock that counts suspension.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,6 +23,7 @@ impl SystemClock {
         let limits = ClockLimits {
             low: LOW.load(Relaxed),
             high: HIGH.load(Relaxed),
+            ..ClockLimits::NONE
         };
         if limits == ClockLimits::NONE {
             return time;
@@ -54,6 +56,11 @@ pub(crate) fn uncorrected() -> Moment {
 pub(crate) fn set_limits(limits: ClockLimits) {
     LOW.store(limits.low, Relaxed);
     HIGH.store(limits.high, Relaxed);
+    MAJORITY.store(limits.majority, Relaxed);
+}
+
+pub(crate) fn majority() -> i64 {
+    MAJORITY.load(Relaxed)
 }
 
 impl Clock for SystemClock {

@@ -177,8 +177,8 @@ pub(crate) struct Batch {
     guard: Guard,
     /// See [`WRITTEN_REPLY_BYTES`].
     written_reply_bytes: usize,
-    /// A script has halted for its trial. The later writes of clients halt too: one may be of its pipeline.
-    has_slow_script: bool,
+    /// The writes of clients halt: the shard's time is wrong, or a script has halted for its trial and they may be of its pipeline.
+    is_halted: bool,
     /// The memory of the replies to the reads of earlier requests. They all exist at once.
     read_reply_bytes: usize,
 }
@@ -228,8 +228,7 @@ impl Batch {
     ) -> Batch {
         let header = BatchHeader::decode(&mut bytes)
             .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
-        keyspace.set_stamp(header.stamp);
-        keyspace.set_format(header.format);
+        header.begin(keyspace);
         keyspace.set_budget(header.budget);
         Batch {
             header,
@@ -243,7 +242,7 @@ impl Batch {
             flushed_to: None,
             guard: Guard::default(),
             written_reply_bytes: 0,
-            has_slow_script: false,
+            is_halted: keyspace.is_ahead(keyspace.stamp()),
             read_reply_bytes: 0,
         }
     }
@@ -430,7 +429,7 @@ impl Batch {
     }
 
     fn halts_writes(&self) -> bool {
-        self.has_slow_script
+        self.is_halted
             || self.written_reply_bytes > 0
                 && self.written_reply_bytes
                     > WRITTEN_REPLY_BYTES.min(self.header.budget.string_bytes / 8)
@@ -536,7 +535,7 @@ impl Batch {
     }
 
     fn note_halt(&mut self, applied: &Applied) {
-        self.has_slow_script |= Halt::of(&applied.reply) == Some(Halt::Slow);
+        self.is_halted |= Halt::of(&applied.reply) == Some(Halt::Slow);
     }
 }
 

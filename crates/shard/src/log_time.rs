@@ -3,8 +3,14 @@
 use std::time::Duration;
 
 use base::{Moment, Timestamp};
+use keyspace::ShardState;
 
-/// The time of the log: that of the leader's wall clock, and it never goes back.
+/// Entries go on correcting the time for so long, because other shards and transactions in flight may still have the wrong one.
+const GUARD: Duration = Duration::from_mins(1);
+/// The most by which a right clock is behind that of the majority.
+const SKEW: Duration = Duration::from_secs(2);
+
+/// The time of the log: that of the leader's wall clock. It goes back only if it is far ahead of most clocks (ADR 49).
 ///
 /// A wall clock may be set back, or the leader before had one that was ahead. Then the log's time goes on at half the speed until
 /// the wall clock has caught up. So what has a lifetime never expires early, and late by no more than as long again: with a time
@@ -16,12 +22,23 @@ pub(crate) struct LogTime {
     /// The first reading of the clock since then. An earlier one would let the time run ahead, and shards that take over each
     /// other's time would add that up.
     since: Option<Duration>,
+    /// See [`Shard::set_majority_clock`](crate::Shard::set_majority_clock).
+    pub(crate) majority: i64,
+    /// The last known [`ShardState::set_back_ms`].
+    set_back_ms: u64,
+    guarded_until: Duration,
 }
 
 impl LogTime {
     pub(crate) fn new(stamp: Timestamp, now: Duration) -> LogTime {
         let since = Some(now);
-        LogTime { stamp, since }
+        LogTime {
+            stamp,
+            since,
+            majority: i64::MAX,
+            set_back_ms: 0,
+            guarded_until: Duration::ZERO,
+        }
     }
 
     /// The last stamp.
@@ -29,8 +46,54 @@ impl LogTime {
         self.stamp
     }
 
-    /// The stamp of an entry that is made now.
-    pub(crate) fn at(&self, now: Moment) -> Timestamp {
+    /// The stamp of an entry that is made now, and whether it [corrects the time](ShardState::correct_time).
+    pub(crate) fn next(&self, now: Moment) -> (Timestamp, bool) {
+        let majority = self
+            .majority
+            .saturating_add(now.monotonic.as_millis() as i64);
+        let majority = now
+            .wall
+            .max(Timestamp::from_millis(majority.try_into().unwrap_or(0)));
+        match self.at(now) {
+            stamp if stamp > majority.with_lead() => (majority, true),
+            stamp => (
+                stamp,
+                now.monotonic < self.guarded_until && majority.since(stamp) <= SKEW,
+            ),
+        }
+    }
+
+    /// An entry with the [next](LogTime::next) stamp was made.
+    pub(crate) fn advance(&mut self, now: Moment) {
+        let (stamp, _) = self.next(now);
+        if stamp < self.stamp {
+            self.guarded_until = now.monotonic + GUARD;
+        }
+        if stamp != self.stamp {
+            (self.stamp, self.since) = (stamp, None);
+        }
+        self.tick(now.monotonic);
+    }
+
+    /// Entries or a snapshot have led to that state.
+    pub(crate) fn follow(&mut self, state: &ShardState, now: Duration) {
+        if std::mem::replace(&mut self.set_back_ms, state.set_back_ms) != state.set_back_ms {
+            (self.stamp, self.guarded_until) = (Timestamp::ZERO, now + GUARD);
+        }
+        self.note(state.stamp());
+    }
+
+    /// Whether an entry without commands would sweep keys, or correct the time.
+    pub(crate) fn wants_entry(&self, state: &ShardState, now: Moment) -> bool {
+        match self.next(now) {
+            (stamp, true) if state.stamp() > stamp.with_lead() => {
+                state.may_set_back() || state.can_sweep(state.stamp())
+            }
+            (stamp, _) => state.can_sweep(stamp),
+        }
+    }
+
+    fn at(&self, now: Moment) -> Timestamp {
         let since = self.since.unwrap_or(now.monotonic);
         let passed = now.monotonic.saturating_sub(since) / 2;
         let least = self
@@ -43,7 +106,7 @@ impl LogTime {
     /// The log or the keyspace has reached that stamp.
     pub(crate) fn note(&mut self, stamp: Timestamp) {
         if stamp > self.stamp {
-            *self = LogTime { stamp, since: None };
+            (self.stamp, self.since) = (stamp, None);
         }
     }
 

@@ -413,10 +413,19 @@ impl Shard {
         self.format = self.format.max(format);
     }
 
-    fn header(&self, stamp: Timestamp, seed: u64, budget: Budget) -> BatchHeader {
+    /// No clock of some majority is ahead of both this node's and this one, given in ms at zero of the monotonic clock.
+    pub fn set_majority_clock(&mut self, base_ms: i64) {
+        if self.format.has(Feature::TimeCorrections) {
+            self.time.majority = base_ms;
+        }
+    }
+
+    fn header(&self, now: Moment, seed: u64, budget: Budget) -> BatchHeader {
+        let (stamp, corrects_time) = self.time.next(now);
         BatchHeader {
             format: self.format,
             stamp,
+            corrects_time,
             seed,
             budget,
             slice_steps: self.slice_steps,
@@ -467,17 +476,15 @@ impl Shard {
         origin: impl Fn(Ticket) -> Option<Origin>,
         effects: &mut Effects,
     ) {
-        let stamp = self.time.at(now);
         let overlap = requests.len() > 1 || !self.in_flight.is_empty();
         if self.membership().members().len() > 1 && self.thrift.note_entry(now.monotonic, overlap) {
             self.now = now.monotonic;
         }
         let origins = Origins::encode(requests.iter().map(|it| (origin(it.ticket), &it.commands)));
         let writes = requests.iter().map(|request| &request.commands.writes[..]);
-        let data = batch(&origins, self.header(stamp, seed, budget), writes);
+        let data = batch(&origins, self.header(now, seed, budget), writes);
         if self.propose_data(data, Waiting::Requests(requests), effects) {
-            self.time.note(stamp);
-            self.time.tick(now.monotonic);
+            self.time.advance(now);
         }
     }
 
@@ -489,15 +496,13 @@ impl Shard {
         commands: &Commands,
         effects: &mut Effects,
     ) {
-        let stamp = self.time.at(now);
         let data = batch(
             &[],
-            self.header(stamp, seed, Budget::UNLIMITED),
+            self.header(now, seed, Budget::UNLIMITED),
             [&commands.writes[..]].into_iter(),
         );
         if self.propose_data(data, Waiting::Requests(Vec::new()), effects) {
-            self.time.note(stamp);
-            self.time.tick(now.monotonic);
+            self.time.advance(now);
         }
     }
 
@@ -809,7 +814,7 @@ impl Shard {
         }
         effects.touched.append(&mut keyspace.events.take_touched());
         effects.swapped |= keyspace.events.take_swapped();
-        self.time.note(keyspace.stamp());
+        self.time.follow(keyspace, self.now);
         keyspace.position = self.readable_position();
         self.raft.advance_apply_to(self.applied);
         self.compact();
@@ -860,7 +865,7 @@ impl Shard {
 
     /// Whether an entry should be proposed only to sweep expired keys.
     pub fn wants_sweep(&self, keyspace: &ShardState, now: Moment) -> bool {
-        self.is_leader() && self.in_flight.is_empty() && keyspace.can_sweep(self.time.at(now))
+        self.is_leader() && self.in_flight.is_empty() && self.time.wants_entry(keyspace, now)
     }
 
     /// The state of the keyspace right now is that after this entry. None from when Raft has gone on from a

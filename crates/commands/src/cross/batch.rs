@@ -380,7 +380,7 @@ fn stage(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
         reply_limit: SHARD_REPLY_BYTES.min(REPLY_BYTES / shards.len()),
         before: Totals::default(),
         horizon: Timestamp::from_millis(since.max(until).millis().saturating_add(EXPIRY_MARGIN_MS)),
-        expires_at: None,
+        expires_at: state.time_limit(),
         is_misrouted: false,
     };
     let (mut refused, mut args, mut current) = (Vec::new(), Vec::new(), None);

@@ -176,7 +176,8 @@ pub struct Terms {
     pub time: Option<Timestamp>,
     /// The latest time that a participant has reported. No key that was read may expire by then.
     pub until: Timestamp,
-    /// The first expiry among the keys that have only a shared lock on the prepared shards. The transaction's time must be earlier.
+    /// The first expiry among the keys that have only a shared lock on the prepared shards, or their [limit](keyspace::Keyspace::time_limit).
+    /// The transaction's time must be earlier.
     ///
     /// A commit removes the keys that have expired by its time, so that a shard whose clock is behind does not show them again.
     /// Another reader may have an earlier time, so that needs an exclusive lock.
@@ -278,7 +279,7 @@ impl Proposal {
     /// This shard's part of [`Terms::expires_at`].
     fn first_expiry(&self, state: &ShardState, claim: &Claim) -> Option<Timestamp> {
         let held = state.locks.holder(self.terms.id);
-        let mut first = None;
+        let mut first = state.time_limit();
         let mut note = |db, key: &[u8]| {
             let is_exclusive = |claim: &Claim| claim.covers(Some(key), Mode::Exclusive);
             if !is_exclusive(claim) && !held.is_some_and(|held| is_exclusive(&held.claim)) {
@@ -546,9 +547,9 @@ fn commit(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Applied {
     }
 }
 
-/// In format 2, the shard's time may be behind. The keys that a transaction sees expired must not come back, and it holds them
+/// In format 2, and after a correction, the shard's time may be behind. The keys that a transaction sees expired must not come back, and it holds them
 /// exclusively.
-fn remove_expiring(state: &mut ShardState, ops: &[u8], claim: &Claim, time: Timestamp) {
+pub(super) fn remove_expiring(state: &mut ShardState, ops: &[u8], claim: &Claim, time: Timestamp) {
     if time <= state.stamp() {
         return;
     }

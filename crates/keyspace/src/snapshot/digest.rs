@@ -69,7 +69,11 @@ impl StateDigest {
         sum.add(&[u8::from(state.full)]);
         sum.add_encoded(|out| state.versions.encode(out));
         sum.add_encoded(|out| state.settings.encode(out));
-        for part in [state.imports.encode(), state.messages.encode()] {
+        for part in [
+            state.imports.encode(),
+            state.messages.encode(),
+            state.encode_set_back(),
+        ] {
             if !part.is_empty() {
                 sum.add(&part);
             }

@@ -60,6 +60,8 @@ pub(crate) const LOCKS: u8 = 17;
 pub(crate) const STAGED: u8 = 19;
 /// The [`crate::MessageMarks`], if there are any; format 3.
 pub(crate) const MESSAGES: u8 = 24;
+/// The [corrections of the time](crate::ShardState::set_back_ms), if there were any; format 4.
+pub(crate) const SET_BACK: u8 = 25;
 /// The least kind of a slice that may be passed over by whoever does not know it.
 pub(crate) const OPTIONAL: u8 = 64;
 /// The id of a transaction and its [kept replies](crate::ShardState::kept_replies).

@@ -10,8 +10,8 @@ use crate::ownership::SlotOwnership;
 use crate::settings::Settings;
 use crate::snapshot::encoding::{
     CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES, MIN_ENTRY_BYTES, OPTIONAL, PIECE,
-    REPLIES, SETTINGS, SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT, VERSION,
-    VERSIONS, WALK, decode_entry, decode_head,
+    REPLIES, SET_BACK, SETTINGS, SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT,
+    VERSION, VERSIONS, WALK, decode_entry, decode_head,
 };
 use crate::tables::entry::{Head, Item};
 use crate::tables::places::Placed;
@@ -242,7 +242,8 @@ impl SnapshotLoader {
         }
         match header.kind {
             PIECE => self.load_piece(header, body)?,
-            VERSIONS | SETTINGS | SHARE | IMPORTS | MESSAGES | LOCKS | REPLIES | STAGED | TEXT => {
+            VERSIONS | SETTINGS | SHARE | IMPORTS | MESSAGES | SET_BACK | LOCKS | REPLIES
+            | STAGED | TEXT => {
                 let loaded = load_part(self.state(), header, body);
                 loaded.map_err(|what| self.malformed(what))?;
                 self.first += usize::from(is_first);
@@ -398,6 +399,9 @@ fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result
         SHARE => state.slots = SlotOwnership::decode(body)?,
         MESSAGES => {
             state.messages = MessageMarks::decode(body).or(Err("malformed message marks"))?;
+        }
+        SET_BACK => {
+            state.set_back_ms = u64::from_le_bytes(body.try_into().or(Err("malformed time"))?)
         }
         IMPORTS => state.imports = Imports::decode(body).or(Err("malformed imports"))?,
         LOCKS => state.locks.load(body).ok_or("malformed locks")?,

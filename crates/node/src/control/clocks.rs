@@ -29,6 +29,8 @@ pub struct ClockLimits {
     pub low: Base,
     /// The fastest one, likewise.
     pub high: Base,
+    /// See [`Shard::set_majority_clock`](shard::Shard::set_majority_clock).
+    pub majority: Base,
 }
 
 impl ClockLimits {
@@ -36,6 +38,7 @@ impl ClockLimits {
     pub const NONE: ClockLimits = ClockLimits {
         low: Base::MIN,
         high: Base::MAX,
+        majority: Base::MAX,
     };
 
     /// Those for one of so many `members`, by the clocks of the `others` that are known.
@@ -52,7 +55,11 @@ impl ClockLimits {
         } else {
             Base::MIN
         };
-        ClockLimits { low, high }
+        ClockLimits {
+            low,
+            high,
+            ..ClockLimits::NONE
+        }
     }
 
     /// How far a wrong clock is ahead of the limits; 0 for any other.
@@ -112,11 +119,24 @@ impl Control {
         }
         clocks.bases.retain(|node, _| map.nodes.contains_key(node));
         clocks.members = map.nodes.len();
-        clocks.limits_of(own)
+        ClockLimits {
+            majority: clocks.majority(),
+            ..clocks.limits_of(own)
+        }
     }
 }
 
 impl Clocks {
+    /// The fastest clock of the slowest majority. A sole node needs none beside its own.
+    fn majority(&self) -> Base {
+        let mut bases = Vec::from_iter(self.bases.values().copied());
+        bases.sort_unstable();
+        match self.members {
+            1 => Base::MIN,
+            members => bases.get(members / 2).copied().unwrap_or(Base::MAX),
+        }
+    }
+
     fn limits_of(&self, node: NodeId) -> ClockLimits {
         let others = self.bases.iter().filter(|(other, _)| **other != node);
         ClockLimits::new(others.map(|(_, base)| *base).collect(), self.members)
@@ -128,6 +148,7 @@ impl Clocks {
             Some((_, &other)) if self.bases.len() == 2 => ClockLimits {
                 low: other,
                 high: other,
+                ..ClockLimits::NONE
             },
             _ => self.limits_of(node),
         };

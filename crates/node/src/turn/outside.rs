@@ -72,6 +72,10 @@ pub struct Outputs {
 pub trait Outside {
     /// The time now.
     fn now(&mut self) -> Moment;
+    /// See [`ClockLimits::majority`](crate::ClockLimits::majority).
+    fn majority_clock(&self) -> i64 {
+        i64::MAX
+    }
     /// Chance.
     fn draw(&mut self) -> u64;
     /// Takes the records, in order, and leaves the buffer empty. Tells their number and whether they

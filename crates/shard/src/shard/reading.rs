@@ -91,6 +91,10 @@ impl Shard {
         let wall = now.wall.max(keyspace.stamp());
         let is_settled = keyspace.next_expiry().is_none_or(|next| next > wall);
         self.wake_parked(keyspace, wall, effects);
+        // After a clock was set back, no entry would reach their time.
+        for (_, time) in &mut self.reads.long {
+            *time = wall.min(*time);
+        }
         // All that is read in one turn is to be short.
         let mut short_bytes = short_bytes;
         let is_stopped = self.is_stopped;

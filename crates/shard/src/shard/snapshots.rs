@@ -227,7 +227,7 @@ impl Shard {
         self.check = Check::default();
         self.applied_term = meta.term;
         self.term_starts = meta.term_starts;
-        self.time.note(keyspace.stamp());
+        self.time.follow(keyspace, self.now);
         let map: Option<ClusterMap> = meta.map;
         if map.is_some() {
             self.map = map;

@@ -61,8 +61,9 @@ impl Shard {
         request: Request,
         origin: Option<Origin>,
     ) {
-        let mut header = self.header(self.time.at(now), seed, budget);
-        header.slice_steps = 0;
+        let mut header = self.header(now, seed, budget);
+        // No undo log covers a correction.
+        (header.slice_steps, header.corrects_time) = (0, false);
         let commands = &request.commands;
         let mut is_script = true;
         commands.for_each_write(|command, _, _| is_script &= command.id != EXEC.id);
@@ -89,8 +90,7 @@ impl Shard {
             had_no_effect: false,
             effects: Effects::default(),
         };
-        self.time.note(header.stamp);
-        self.time.tick(now.monotonic);
+        self.time.advance(now);
         self.trial = Stage::Ready(request, Box::new(trial));
     }
 

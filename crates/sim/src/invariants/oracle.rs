@@ -6,7 +6,8 @@
 //! 3. Any other request must get its reply from the model, without changing it, at one point between its start and its end, in
 //!    the order of its pipeline, and at one time that some clock may have shown.
 //! 4. SCAN, DBSIZE and RANDOMKEY promise less: they see the keys that exist throughout, and no key that never exists meanwhile.
-//! 5. A write runs at a time that some clock showed, and not before the last write of its keys. EXEC fails if and only if a watched key has changed.
+//! 5. A write runs at a time that some clock showed, and not before the last write of its keys, unless their time was set back in between.
+//!    EXEC fails if and only if a watched key has changed.
 
 mod model;
 mod order;
@@ -66,6 +67,8 @@ struct Oracle<'o> {
     states: Vec<BTreeMap<Key, KeyState>>,
     /// The time and the session of each key's last change.
     changed_at: BTreeMap<Key, (Timestamp, usize)>,
+    /// The latest time that a shard was set back from. Values and transactions in flight may still have it.
+    corrected_from: Timestamp,
     /// The first write that went back in time. Wrong replies are reported before it.
     wrong_time: Option<Violation>,
     /// The position of the first SWAPDB.
@@ -88,12 +91,14 @@ pub(super) fn check(
     for step in &steps {
         cursors[step.session].steps[step.request].0 += 1;
     }
+    let steps = order::with_corrections(steps, &replayed.corrections);
     let mut oracle = Oracle {
         model: Model::new(hash_seed),
         steps: &steps,
         observed,
         states: vec![BTreeMap::new()],
         changed_at: BTreeMap::new(),
+        corrected_from: Timestamp::ZERO,
         wrong_time: None,
         first_swap: None,
         whole_reads: Vec::new(),
@@ -102,8 +107,10 @@ pub(super) fn check(
         for (session, cursor) in cursors.iter_mut().enumerate() {
             oracle.explain_reads(session, cursor)?;
         }
-        if let Some(step) = step {
-            oracle.run(step, &mut cursors[step.session])?;
+        match step.map(|step| (step, &step.corrected)) {
+            Some((step, Some(slots))) => oracle.correct_time(slots, step.time),
+            Some((step, None)) => oracle.run(step, &mut cursors[step.session])?,
+            None => {}
         }
     }
     for &(session, request, first) in &oracle.whole_reads {
@@ -199,6 +206,16 @@ impl Oracle<'_> {
             ..=time(round + 1, self.observed.clock_errors.end())
     }
 
+    /// The time of the shard with these keys is set back from that one.
+    fn correct_time(&mut self, slots: &keyspace::SlotOwnership, from: Timestamp) {
+        for key in self.model.keys().keys().filter(|it| slots.is_for(&it.1)) {
+            self.model.sweep(key, from);
+        }
+        self.changed_at.retain(|key, _| !slots.is_for(&key.1));
+        self.corrected_from = self.corrected_from.max(from);
+        self.states.push(self.model.keys());
+    }
+
     /// Items 2 and 5.
     fn run(&mut self, step: &Step, cursor: &mut Cursor<'_>) -> Result<(), Violation> {
         let (number, position) = (step.request, self.states.len() - 1);
@@ -260,7 +277,7 @@ impl Oracle<'_> {
         keys: &BTreeMap<Key, KeyState>,
     ) -> Result<(), Violation> {
         let fails = |what: &str| cursor.fails(Invariant::Time, step.request, what);
-        if reply.has_error(TIME_WENT_BACK) {
+        if reply.has_error(TIME_WENT_BACK) && step.time >= self.corrected_from {
             return fails("it read a later time from its key");
         }
         for (key, state) in keys {
@@ -268,7 +285,13 @@ impl Oracle<'_> {
             if former.map(|it| it.version) == Some(state.version) {
                 continue;
             }
-            if let Some((time, session)) = self.changed_at.get(key).filter(|it| it.0 > step.time) {
+            let was_in_flight =
+                |time| step.time < self.corrected_from && time > step.time.with_lead();
+            if let Some((time, session)) = self
+                .changed_at
+                .get(key)
+                .filter(|it| it.0 > step.time && !was_in_flight(it.0))
+            {
                 let (name, own) = (key.1.escape_ascii(), step.time);
                 return fails(&format!(
                     "it changed {name} at {own:?}, and session {session} before it at {time:?}"

@@ -14,7 +14,7 @@ use commands::log::{BatchHeader, decode};
 use commands::transaction::{EXEC, ReadBudget, run_sliced};
 use commands::watch::with_slice;
 use commands::{Reply, WriteContext, apply};
-use keyspace::{Class, Classes, ShardState, TransactionId};
+use keyspace::{Class, Classes, ShardState, SlotOwnership, TransactionId};
 use node::startup::empty_keyspace;
 use shard::batch_of;
 
@@ -60,11 +60,21 @@ pub(super) struct Executed {
     pub(super) progress: usize,
 }
 
+/// The time of a shard was set back.
+pub(super) struct Correction {
+    /// See [`Executed::progress`].
+    pub(super) progress: usize,
+    /// Its time before.
+    pub(super) from: Timestamp,
+    pub(super) slots: SlotOwnership,
+}
+
 /// What the logs lead to.
 #[derive(Default)]
 pub(super) struct Replayed {
     /// The writes of all shards, in the order in which they were first applied.
     pub(super) executed: Vec<Executed>,
+    pub(super) corrections: Vec<Correction>,
     pub(super) keyspaces: Vec<ShardState>,
     pub(super) streams: pubsub::Streams,
 }
@@ -88,11 +98,19 @@ pub(super) fn replay(
             last = index;
             let progress = machine.progress_at(shard, index);
             (keyspace.events).want(Classes::default().with(Class::String));
+            let (from, slots) = (keyspace.stamp(), keyspace.slots.clone());
             if let Some(batch) = batch_of(&entry.payload)
                 && apply_batch(&mut keyspace, batch, (index, progress), &mut all.executed).is_none()
             {
                 let text = format!("entry {index} of shard {} cannot be read", shard.0);
                 return violated(Invariant::Acknowledged, text);
+            }
+            if keyspace.stamp() < from {
+                all.corrections.push(Correction {
+                    progress,
+                    from,
+                    slots,
+                });
             }
             let mut notices = keyspace.events.take();
             commands::messages::end_entry(&mut keyspace, index, &mut notices);
@@ -122,10 +140,9 @@ fn apply_batch(
     all: &mut Vec<Executed>,
 ) -> Option<()> {
     let header = BatchHeader::decode(&mut batch).ok()?;
-    keyspace.set_stamp(header.stamp);
-    keyspace.set_format(header.format);
+    header.begin(keyspace);
     let (mut guard, mut args) = (Guard::default(), Vec::new());
-    let (shard, mut has_slow_script) = (keyspace.slots.shard(), false);
+    let (shard, mut is_halted) = (keyspace.slots.shard(), keyspace.is_ahead(keyspace.stamp()));
     let mut note = |db, args: &[&[u8]], reply, transaction, time| {
         if args[0].starts_with(b"slots-") {
             return;
@@ -147,8 +164,7 @@ fn apply_batch(
             break;
         }
         let (command, db) = decode(&mut batch, &mut args).ok()?;
-        let again =
-            (has_slow_script && cross::is_batched(command, &args)).then(|| Halt::Again.reply());
+        let again = (is_halted && cross::is_batched(command, &args)).then(|| Halt::Again.reply());
         if let Some(halt) = guard.check(keyspace, command, &args).or(again) {
             guard.note(command, &args, &halt);
             continue;
@@ -172,7 +188,7 @@ fn apply_batch(
         } else {
             with_slice(slice, || apply(keyspace, command, &args, context)).reply
         };
-        has_slow_script |= Halt::of(&reply) == Some(Halt::Slow);
+        is_halted |= Halt::of(&reply) == Some(Halt::Slow);
         guard.note(command, &args, &reply);
         let (mut ops, replies) = match reply {
             reply if command.id == DECIDE.id => match Outcome::of(&DECIDE, reply) {

@@ -37,6 +37,10 @@ impl Outside for SimOutside<'_> {
             .correct(self.clock.moment(self.now + self.paused))
     }
 
+    fn majority_clock(&self) -> i64 {
+        self.clock_limits.majority
+    }
+
     fn draw(&mut self) -> u64 {
         self.chance.draw()
     }

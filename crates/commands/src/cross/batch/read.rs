@@ -29,6 +29,7 @@ pub struct Token {
     term: u64,
     index: u64,
     changes: u64,
+    /// See [`ShardState::steady_stamp`].
     stamp: Timestamp,
     /// The time by which the shard judged expiry.
     pub now: Timestamp,
@@ -42,7 +43,7 @@ impl Token {
             term,
             index,
             changes: state.changes(),
-            stamp: state.stamp(),
+            stamp: state.steady_stamp(),
             now,
         }
     }
@@ -129,11 +130,12 @@ impl Reader<'_> {
         if !state.is_key_settled(db, key, own.now.max(since.now)) {
             return Err(Verdict::Alone);
         }
+        let stamp = Timestamp::from_millis(since.stamp.millis().saturating_sub(state.set_back_ms));
         // Equal terms rule out a log that has forked or was replaced.
         Ok(own.term == 0
             || own.term != since.term
             || own.index != since.index
-                && state.may_have_changed_since(db, key, since.changes, since.stamp))
+                && state.may_have_changed_since(db, key, since.changes, stamp))
     }
 
     /// Appends the reply, unless the verdict is worse than [`Verdict::Changed`].

@@ -143,6 +143,21 @@ impl Model {
         })
     }
 
+    /// Removes what has expired of a key by that time.
+    pub(super) fn sweep(&mut self, (db, key): &Key, time: Timestamp) {
+        let fields = fields(&self.0, *db, key, Timestamp::ZERO).unwrap_or_default();
+        self.0.at_time(time, |state| state.remove_expired(*db, key));
+        for (name, ..) in fields.iter().filter(|it| it.2.is_some_and(|at| at <= time)) {
+            if let Value::Text(name) = name {
+                self.call(
+                    *db,
+                    &vec![b"hdel".to_vec(), key.clone(), name.clone()],
+                    Timestamp::ZERO,
+                );
+            }
+        }
+    }
+
     pub(crate) fn content(&self, now: Timestamp) -> Content {
         content(&self.0, now)
     }

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use base::Timestamp;
 use commands::blocking::Wait;
 use commands::{Reply, by_name, log};
-use keyspace::TransactionId;
+use keyspace::{SlotOwnership, TransactionId};
 
-use super::super::replay::{DECISION, Executed};
+use super::super::replay::{Correction, DECISION, Executed};
 use crate::op::Words;
 use crate::table::{Record, Request};
 
 /// For each transaction that was proposed with writes: its sessions in order, each with the commands that its client had sent.
 pub type Proposals = BTreeMap<TransactionId, Vec<(usize, Vec<Words>)>>;
 
-/// A request takes effect.
+/// A request takes effect, or the time of a shard is set back.
 pub(super) struct Step {
     /// The positions of its session among the records, and of itself in that.
     pub(super) session: usize,
@@ -24,6 +24,23 @@ pub(super) struct Step {
     pub(super) time: Timestamp,
     /// The form in which a blocked command is served.
     pub(super) take: Option<Words>,
+    /// The keys of that shard. There is no session then, and `time` is the shard's before the correction.
+    pub(super) corrected: Option<SlotOwnership>,
+}
+
+/// Adds the corrections to the steps, each before the writes of its entry.
+pub(super) fn with_corrections(steps: Vec<Step>, corrections: &[Correction]) -> Vec<Step> {
+    let step = |it: &Correction| Step {
+        session: 0,
+        request: 0,
+        progress: it.progress,
+        time: it.from,
+        take: None,
+        corrected: Some(it.slots.clone()),
+    };
+    let mut all = Vec::from_iter(corrections.iter().map(step).chain(steps));
+    all.sort_by_key(|step| step.progress);
+    all
 }
 
 /// The records are in the order of their start. The error names a write that nobody sent.
@@ -52,6 +69,7 @@ pub(super) fn steps(
             progress: write.progress,
             time: write.time,
             take: (name == "take").then(|| write.words.clone()),
+            corrected: None,
         };
         match (&name[..], write.transaction) {
             (DECISION, Some(id)) => {
