@@ -137,6 +137,20 @@ def test_the_leader_of_a_node_without_a_replica_dies(make_cluster, pop):
         wait_for_progress()
 
 
+def test_the_flushes_of_scripts_are_audited_once_through_a_failover(make_cluster):
+    script = "local job = redis.call('LPOP', KEYS[1]) redis.call('SELECT', 1) redis.call('FLUSHDB') return job"
+    cluster = make_cluster(4).start().wait_until_balanced()
+    leader = cluster.leader()
+    # Two of them have a replica.
+    nodes = cluster.others(leader)
+    with workers(cluster, nodes, lambda connection: connection.call("EVAL", script, 1, QUEUE)) as wait_for_progress:
+        leader.kill()
+        wait_for_progress()
+    # The audit log has a rate limit, but these calls are counted as they are passed to it.
+    calls = sum(node.client().info("commandstats")["cmdstat_flushdb"]["calls"] for node in nodes)
+    assert calls == JOBS - nodes[0].client().llen(QUEUE)
+
+
 def test_a_client_that_closes_its_sending_side_gets_all_results(node):
     with configure(node, threshold=0).connect(60) as blocker, node.connect(0.2) as connection:
         blocker.send(command("EVAL", ENDLESS, 0))

@@ -77,6 +77,8 @@ pub struct Metrics {
     pub script_keys: Arc<base::usage::ShapeSampler>,
     /// Whether this replica answers the clients of the entries that it applies. Their reads count only there.
     pub answers_clients: bool,
+    /// In an entry that another replica has proposed: the traces of its audited scripts, in case that replica's report is lost.
+    pub audited: Option<Vec<u8>>,
     /// How many keys were evicted since the state was made or loaded.
     pub evicted_keys: u64,
 }

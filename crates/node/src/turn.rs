@@ -815,8 +815,8 @@ impl Turn {
         for (to, message, tail) in self.effects.messages.drain(..) {
             out.outbox.put_raft_with_tail(to, shard, message, tail);
         }
-        for (origin, confirmed, replies) in std::mem::take(&mut self.effects.kept) {
-            self.keep_replies(origin, confirmed, &replies);
+        for (origin, confirmed, replies, trace) in std::mem::take(&mut self.effects.kept) {
+            self.keep_replies(origin, confirmed, &replies, &trace);
         }
         if !self.effects.responses.is_empty() {
             let mut responses = std::mem::take(&mut self.effects.responses);
@@ -880,9 +880,13 @@ impl Turn {
 
     /// The replica is done with a request of another node.
     fn answer_guest(&mut self, response: Response, out: &mut Outputs) {
+        let mut traces = Vec::new();
         if let Some((Origin { node, id }, scripts)) = self.guests.scripts(response.ticket) {
             for message in scripts.take(id) {
                 out.outbox.put_feed(node, self.config.shard, &message);
+                if let crate::wire::Feed::Counts { trace, .. } = message {
+                    traces = trace;
+                }
             }
         }
         let Some(origin) = self.guests.leave(response.ticket) else {
@@ -892,7 +896,7 @@ impl Turn {
         let refusal = match response.outcome {
             Ok(replies) => {
                 if let Some(confirmed) = response.commands.confirmed() {
-                    self.keep_replies(origin, confirmed, &replies);
+                    self.keep_replies(origin, confirmed, &replies, &traces);
                 }
                 // A read can be sent again, but only after a timeout.
                 let is_owed =

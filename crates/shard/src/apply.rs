@@ -230,6 +230,7 @@ impl Batch {
             .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
         header.begin(keyspace);
         keyspace.set_budget(header.budget);
+        keyspace.metrics.audited = requests.is_empty().then(Vec::new);
         Batch {
             header,
             index,
@@ -309,10 +310,18 @@ impl Batch {
             while self.position < u64::from(before) {
                 self.apply_next(decoder, allowance, keyspace, None, effects)?;
             }
+            if self.answer.is_none() {
+                keyspace.metrics.audited = Some(Vec::new());
+            }
             let replies = self.answer(commands, decoder, allowance, keyspace, effects)?;
+            let trace = keyspace
+                .metrics
+                .audited
+                .replace(Vec::new())
+                .unwrap_or_default();
             match commands.confirmed {
-                Some(confirmed) => effects.kept.push((origin, confirmed, replies)),
-                None => effects.learnt.push((origin.id, replies)),
+                Some(confirmed) => effects.kept.push((origin, confirmed, replies, trace)),
+                None => effects.learnt.push((origin.id, replies, trace)),
             }
             self.learnt += 1;
         }

@@ -28,10 +28,10 @@ pub struct Effects {
     /// Answers for those who wait.
     pub responses: Vec<Response>,
     /// What became of requests that this node had forwarded to another leader, by their ids: the entries that hold them
-    /// were applied here.
-    pub learnt: Vec<(u64, Vec<Reply<'static>>)>,
-    /// The replies to [keep](crate::Commands::keep_replies), each with the id that its request confirms; without those in `responses`.
-    pub kept: Vec<(Origin, u64, Vec<Reply<'static>>)>,
+    /// were applied here. The [trace](commands::Traced) of their audited scripts follows the replies.
+    pub learnt: Vec<(u64, Vec<Reply<'static>>, Vec<u8>)>,
+    /// The replies to [keep](crate::Commands::keep_replies), each with the id that its request confirms, and such a trace; without those in `responses`.
+    pub kept: Vec<(Origin, u64, Vec<Reply<'static>>, Vec<u8>)>,
     /// A snapshot took the place of entries, or the replica is gone: what was in those entries is not learnt.
     pub passed_over: bool,
     /// What a flush left behind. Dropping it can take long, so it is best dropped elsewhere.

@@ -95,13 +95,18 @@ pub(super) fn called(args: &[&[u8]]) {
     });
 }
 
+/// The bytes of [`ScriptEvent::Committed`].
+pub(super) fn trace_of(counts: Counts, reply: &Reply<'_>) -> Vec<u8> {
+    let trace = Trace::new(false);
+    counts.report(reply, &trace.counts);
+    trace.encode()
+}
+
 /// Counts the calls of a script that has ended with `reply`: in the keyspace, or on its client's node.
 pub(super) fn finished(counts: Counts, reply: &Reply<'_>, state: &ShardState) {
     CURRENT.with_borrow(|observer| match observer {
         Some(observer) if observer.is_remote || counts.has_audited => {
-            let trace = Trace::new(false);
-            counts.report(reply, &trace.counts);
-            observer.report(ScriptEvent::Committed(&trace.encode()));
+            observer.report(ScriptEvent::Committed(&trace_of(counts, reply)));
         }
         _ => {
             if let Some(observer) = observer {

@@ -357,7 +357,15 @@ impl<'k> Running<'k> {
         }
         if let Some(speculated) = self.speculated {
             counts.report(reply, &speculated.trace.counts);
-        } else if matches!(self.access, Access::Read(_)) || self.state().metrics.answers_clients {
+        } else if counts.has_audited
+            && let Access::Write(state) = &mut self.access
+            && let Some(audited) = &mut state.metrics.audited
+        {
+            audited.extend(super::observer::trace_of(counts, reply));
+        } else if counts.has_audited
+            || matches!(self.access, Access::Read(_))
+            || self.state().metrics.answers_clients
+        {
             super::observer::finished(counts, reply, self.state());
         }
     }

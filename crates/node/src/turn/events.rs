@@ -18,7 +18,6 @@ mod subscription;
 use std::time::Duration;
 
 use base::{Feature, NodeId, ShardId};
-use commands::ScriptEvent;
 use keyspace::ShardState;
 use shard::{Priority, Shard};
 
@@ -113,11 +112,7 @@ impl Turn {
                     script_report::report_reads(keys.as_deref(), observer);
                 }
             }
-            Feed::Counts { id, trace } => {
-                if let Some(observer) = self.routes.observer_of(id) {
-                    observer.report(ScriptEvent::Committed(&trace));
-                }
-            }
+            Feed::Counts { id, trace } => self.routes.take_trace(id, &trace),
         }
     }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::NodeId;
+use base::{NodeId, varint};
 use commands::Reply;
 use shard::{Origin, Refusal};
 
@@ -57,7 +57,13 @@ pub(super) struct Outcomes {
 }
 
 impl Outcomes {
-    fn keep(&mut self, origin: Origin, confirmed: u64, replies: &[Reply<'_>], limit_bytes: usize) {
+    fn keep(
+        &mut self,
+        origin: Origin,
+        confirmed: u64,
+        (replies, trace): (&[Reply<'_>], &[u8]),
+        limit_bytes: usize,
+    ) {
         let first = origin.id >> COUNT_BITS << COUNT_BITS;
         let [first, end] =
             [first, confirmed.clamp(first, origin.id)].map(|id| Origin { id, ..origin });
@@ -71,11 +77,12 @@ impl Outcomes {
         {
             self.bytes -= OVERHEAD_BYTES + bytes.len();
         }
-        let size: usize = replies.iter().map(Reply::size_bytes).sum();
+        let size = trace.len() + replies.iter().map(Reply::size_bytes).sum::<usize>();
         if self.bytes + size > limit_bytes || !base::spare::covers(2 * size) {
             return self.dropped.raise(origin);
         }
         let mut bytes = Vec::new();
+        varint::put_bytes(&mut bytes, trace);
         outcome::encode_replies(replies, &mut bytes);
         self.bytes += OVERHEAD_BYTES + bytes.len();
         self.kept.insert(origin, (bytes, None));
@@ -106,17 +113,24 @@ impl Outcomes {
             None => Refusal::NotLeader { leader: None },
         };
         let mut bytes = Vec::new();
+        varint::put_bytes(&mut bytes, &[]);
         outcome::encode(&Err(refusal), &mut bytes);
         bytes
     }
 }
 
 impl Turn {
-    pub(super) fn keep_replies(&mut self, origin: Origin, confirmed: u64, replies: &[Reply<'_>]) {
+    pub(super) fn keep_replies(
+        &mut self,
+        origin: Origin,
+        confirmed: u64,
+        replies: &[Reply<'_>],
+        trace: &[u8],
+    ) {
         self.outcomes.keep(
             origin,
             confirmed,
-            replies,
+            (replies, trace),
             self.memory.buffer_bytes(KEPT_BYTES),
         );
     }
@@ -184,15 +198,15 @@ mod tests {
             id,
         };
         let ask = |outcomes: &mut Outcomes, id| {
-            outcome::decode(&outcomes.conclude(of(id), true)).unwrap()
+            outcome::decode(&outcomes.conclude(of(id), true)[1..]).unwrap()
         };
         let mut outcomes = Outcomes::default();
         for id in 10..1000 {
-            outcomes.keep(of(id), id - 1, &[Reply::ONE], 1000);
+            outcomes.keep(of(id), id - 1, (&[Reply::ONE], &[]), 1000);
         }
         assert_eq!(outcomes.kept.len(), 2);
-        outcomes.keep(of(1001), 999, &[Reply::bulk(&[0; 1000])], 1000);
-        outcomes.keep(of(1003), 999, &[Reply::Ok], 1000);
+        outcomes.keep(of(1001), 999, (&[Reply::bulk(&[0; 1000])], &[]), 1000);
+        outcomes.keep(of(1003), 999, (&[Reply::Ok], &[]), 1000);
         assert_eq!(ask(&mut outcomes, 999), Ok(vec![Reply::ONE]));
         assert_eq!(ask(&mut outcomes, 1001), Err(Refusal::Uncertain));
         assert_eq!(
@@ -200,7 +214,7 @@ mod tests {
             Err(Refusal::NotLeader { leader: None })
         );
         assert_eq!(
-            outcome::decode(&outcomes.conclude(of(1002), false)),
+            outcome::decode(&outcomes.conclude(of(1002), false)[1..]),
             Ok(Err(Refusal::Uncertain))
         );
         outcomes.expire(Duration::ZERO, Duration::ZERO);

@@ -120,6 +120,8 @@ struct Outstanding {
     asking: Asking,
     /// What came of it, as the log here tells.
     learnt: Option<Vec<Reply<'static>>>,
+    /// The trace of its audited scripts, from the log or an inquiry; `None` once the leader's own report has arrived.
+    trace: Option<Vec<u8>>,
     /// The connection was lost meanwhile: no answer will come over it.
     is_cut_off: bool,
     /// [`WaitNews::Withdrawn`](crate::wire::WaitNews::Withdrawn) was sent.
@@ -623,6 +625,7 @@ impl Routes {
             last_term,
             asking: self.asking(now),
             learnt: None,
+            trace: Some(Vec::new()),
             is_cut_off: false,
             is_withdrawn: false,
             pieces: Pieces::default(),

@@ -22,7 +22,8 @@ pub enum Inquiry {
     Final {
         /// The last applied entry.
         index: u64,
-        /// An encoded [`Outcome`](super::Outcome), valid only if replicas were to keep the replies. `NotLeader` stands for no effect.
+        /// The [trace](commands::Traced) of its scripts behind its length, and an encoded [`Outcome`](super::Outcome).
+        /// They are valid only if replicas were to keep the replies. `NotLeader` stands for no effect.
         outcome: Vec<u8>,
     },
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use base::{Feature, NodeId};
+use base::{Feature, NodeId, varint};
 use commands::ScriptEvent;
 use commands::cross::Halt;
 use shard::{Origin, Refusal, Response};
@@ -127,19 +127,19 @@ impl Routes {
         };
         write.asking.final_at = write.asking.final_at.min(index);
         let commands = &write.waiting.request.commands;
-        let replies = match outcome::decode(&outcome) {
+        let mut outcome = &outcome[..];
+        let trace = varint::take_bytes(&mut outcome).unwrap_or_default();
+        let replies = match outcome::decode(outcome) {
             _ if !write.is_kept() => return write.asking.next = Duration::MAX,
             Ok(Ok(mut replies)) if write.is_ended_by(&replies) => {
                 // The reads after the last write have not run.
                 replies.resize(commands.len(), Halt::Again.reply());
-                if let Some(observer) = commands
-                    .caller()
-                    .scripts
-                    .as_ref()
-                    .filter(|_| commands.caller().tracks)
+                if let Some(observer) = &commands.caller().scripts
+                    && commands.caller().tracks
                 {
                     observer.report(ScriptEvent::Read(None));
                 }
+                write.note_trace(trace.to_vec());
                 Some(replies)
             }
             Ok(Ok(_) | Err(Refusal::NotLeader { .. })) => None,

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use commands::Reply;
 use commands::blocking::found_nothing;
+use commands::{Reply, ScriptEvent};
 use shard::{Commands, Effects, Response, Shard};
 
 use super::{Outstanding, Routes, answered};
@@ -38,10 +38,11 @@ impl Routes {
 
     /// The replica here has applied entries.
     pub(in crate::turn) fn learn(&mut self, shard: &Shard, effects: &mut Effects) {
-        for (id, replies) in effects.learnt.drain(..) {
+        for (id, replies, trace) in effects.learnt.drain(..) {
             self.unapplied.remove(&id);
             if let Some(outstanding) = self.outstanding.get_mut(&id) {
                 outstanding.learnt = outstanding.is_ended_by(&replies).then_some(replies);
+                outstanding.note_trace(trace);
             }
         }
         if std::mem::take(&mut effects.passed_over) {
@@ -69,6 +70,14 @@ impl Routes {
         }
     }
 
+    /// The leader has sent the trace of a request's scripts.
+    pub(in crate::turn) fn take_trace(&mut self, id: u64, trace: &[u8]) {
+        if let Some(outstanding) = self.outstanding.get_mut(&id) {
+            outstanding.trace = None;
+            outstanding.report(trace);
+        }
+    }
+
     /// Answers a write. Without replies it has had no effect, and is sent again.
     pub(super) fn conclude(
         &mut self,
@@ -79,12 +88,25 @@ impl Routes {
         let Some(replies) = replies else {
             return self.ask_anew(write.waiting);
         };
+        if let Some(trace) = write.trace.as_ref().filter(|it| !it.is_empty()) {
+            write.report(trace);
+        }
         self.bytes -= write.waiting.request.commands.size_bytes();
         responses.push(answered(write.waiting.request, Ok(replies)));
     }
 }
 
 impl Outstanding {
+    pub(super) fn note_trace(&mut self, trace: Vec<u8>) {
+        self.trace = self.trace.take().and(Some(trace));
+    }
+
+    fn report(&self, trace: &[u8]) {
+        if let Some(observer) = &self.waiting.request.commands.caller().scripts {
+            observer.report(ScriptEvent::Committed(trace));
+        }
+    }
+
     /// Whether the log here or a leader will show what became of its writes.
     pub(super) fn can_be_learnt(&self) -> bool {
         self.may_write && self.last_term.is_some()
