@@ -48,7 +48,9 @@ use base::{Feature, Format, NodeId, ReplicaId, ShardId};
 use commands::cross::commit::keys_in_doubt;
 use keyspace::Settings;
 use meta::{ReplicaProgress, ReplicaStatus};
-use shard::{Effects, Job, JobDone, Mark, Origin, Priority, Refusal, Request, Response, Shard};
+use shard::{
+    Commands, Effects, Job, JobDone, Mark, Origin, Priority, Refusal, Request, Response, Shard,
+};
 use wal::WalError;
 
 use crate::control::recovery::log_end;
@@ -568,7 +570,8 @@ impl Turn {
         }
         self.scripts.doubted_until.take_if(|until| *until <= now);
         self.waits.expire_reservations(now);
-        self.outcomes.expire(now, 2 * self.routes.silence);
+        self.outcomes
+            .expire(now, 2 * self.routes.silence + Commands::OUTAGE);
         let has_replica = self.shard.is_some();
         self.routes.tick(now, has_replica, &mut out.responses);
     }
@@ -613,6 +616,9 @@ impl Turn {
                 commands,
                 has_waited,
             } => {
+                if let Some(shard) = self.shard.as_mut().filter(|_| commands.has_writes()) {
+                    shard.note_forward(from, now);
+                }
                 let limit = self.limit_bytes;
                 let origin = Origin { node: from, id };
                 match self

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::effects::Effects;
-use crate::request::{Refusal, Request, Response, Ticket};
+use crate::request::{Commands, Refusal, Request, Response, Ticket};
 
 /// Who waits for an entry.
 #[derive(Debug)]
@@ -100,8 +100,12 @@ impl InFlight {
 
     /// A snapshot has passed that entry: what became of those up to it cannot be told.
     pub(crate) fn skip(&mut self, index: u64, effects: &mut Effects) {
+        self.give_up(|proposed| proposed.index <= index, effects);
+    }
+
+    fn give_up(&mut self, is_over: impl Fn(&Proposed) -> bool, effects: &mut Effects) {
         for proposed in std::mem::take(&mut self.proposed) {
-            if proposed.index <= index {
+            if is_over(&proposed) {
                 self.bytes -= proposed.bytes;
                 proposed.waiting.refuse(Refusal::Uncertain, effects);
             } else {
@@ -111,7 +115,7 @@ impl InFlight {
     }
 
     /// Time has passed. Where this replica does not lead and has not learnt within `patience` what
-    /// became of its entries, those who wait are told that it is uncertain.
+    /// became of its entries, those who wait are told that it is uncertain. An entry with a pop [waits longer](Commands::outlast_outage).
     pub(crate) fn tick(
         &mut self,
         now: Duration,
@@ -125,8 +129,14 @@ impl InFlight {
         }
         let since = *self.leaderless_since.get_or_insert(now);
         if now.saturating_sub(since) >= patience {
-            self.skip(u64::MAX, effects);
-            self.leaderless_since = None;
+            let is_over = |proposed: &Proposed| match &proposed.waiting {
+                Waiting::Requests(all) if now < since + Commands::OUTAGE => {
+                    !all.iter().any(|it| it.commands.outlast_outage())
+                }
+                _ => true,
+            };
+            self.give_up(is_over, effects);
+            self.leaderless_since.take_if(|_| self.proposed.is_empty());
         }
     }
 }
@@ -134,7 +144,6 @@ impl InFlight {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Commands;
 
     /// Who waits for which entry; the ticket is 100 times the term and the index.
     fn in_flight(entries: &[(u64, u64)]) -> InFlight {

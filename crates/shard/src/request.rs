@@ -142,6 +142,8 @@ pub struct Caller {
     pub shows_calls: bool,
     /// Set by [`Commands::decode`] if one of the commands may run a script.
     pub may_run_scripts: bool,
+    /// It has found this node by Sentinel discovery, and must be sent to another one soon after this one is cut off.
+    pub rediscovers: bool,
 }
 
 /// In encoded commands, this byte comes before the caller.
@@ -212,6 +214,7 @@ impl Fields {
             tracks: false,
             shows_calls: false,
             may_run_scripts: false,
+            rediscovers: false,
         },
     };
 }
@@ -532,6 +535,24 @@ impl Commands {
     /// Whether their client has closed its connection.
     pub fn is_abandoned(&self) -> bool {
         self.hang_up.as_ref().is_some_and(HangUp::is_set)
+    }
+
+    /// How long a node without a majority waits for an outcome, if the commands [outlast an outage](Commands::outlast_outage).
+    pub const OUTAGE: std::time::Duration = std::time::Duration::from_secs(30);
+
+    /// Whether a client still waits for a reply that may be the only copy of what a write has removed.
+    pub fn outlast_outage(&self) -> bool {
+        let is_awaited = self
+            .hang_up()
+            .is_some_and(|it| !it.is_set() && !it.is_withdrawn());
+        let mut returns_data = false;
+        if is_awaited && !self.caller.rediscovers {
+            returns_data = self.waits;
+            self.for_each_write(|command, _, args| {
+                returns_data |= returned::may_hold_data(command, args)
+            });
+        }
+        returns_data
     }
 
     /// Lets this node's replica answer even as a follower, unless a command writes, blocks or watches.

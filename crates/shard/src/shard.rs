@@ -7,6 +7,7 @@ mod lost_tail;
 mod lost_voters;
 mod members;
 mod messages;
+mod purge_delay;
 mod reading;
 mod snapshots;
 mod standby;
@@ -120,6 +121,7 @@ pub struct Shard {
     elections: BTreeMap<u64, Duration>,
     snapshots: snapshots::Snapshots,
     filling: filling::Filling,
+    purge_delay: purge_delay::PurgeDelay,
     /// What may be kept of the log on the disk for those that are being filled.
     catch_up_bytes: usize,
     disks: disks::Disks,
@@ -229,6 +231,7 @@ impl Shard {
             elections: BTreeMap::new(),
             snapshots: snapshots::Snapshots::default(),
             filling: filling::Filling::default(),
+            purge_delay: purge_delay::PurgeDelay::default(),
             catch_up_bytes: Shard::CATCH_UP_BYTES,
             disks: disks::Disks::default(),
             takes_entries: true,
@@ -400,6 +403,7 @@ impl Shard {
             self.election.deposed(self.now);
         }
         if role.1 {
+            self.purge_delay.elected_at = self.now;
             self.next_beat = self.config.beat_after(self.now);
         }
         self.forget_offers();

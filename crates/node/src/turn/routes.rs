@@ -509,7 +509,10 @@ impl Routes {
         let is_silent = |_: &u64, outstanding: &mut Outstanding| {
             let since = now.saturating_sub(outstanding.sent);
             match outstanding.may_write {
-                true => since >= silence,
+                true => {
+                    since >= silence
+                        && (since >= Commands::OUTAGE || !outstanding.outlasts_outage())
+                }
                 false => {
                     since >= read_silence && Some(outstanding.to) != answering
                         || outstanding.waiting.until <= now

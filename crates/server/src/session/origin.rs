@@ -47,6 +47,7 @@ impl Session {
         {
             self.origin = Origin::Referred;
             self.client.flags.referred.set(true);
+            self.state.caller.rediscovers = true;
         } else {
             self.origin = Origin::Direct;
         }
@@ -69,6 +70,7 @@ impl Session {
         {
             self.origin = Origin::Referred;
             self.client.flags.referred.set(true);
+            self.state.caller.rediscovers = true;
         }
     }
 

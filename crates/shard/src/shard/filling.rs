@@ -198,6 +198,7 @@ impl Shard {
         if snapshot <= log.purged() || self.is_installing() {
             return;
         }
+        let (snapshot, log) = (self.purgeable(snapshot), self.raft.store());
         let archived = self.archived.filter(|_| !self.disks.is_full);
         let needed = [self.filling.unneeded(), self.least_read_back(), archived];
         let index = needed.into_iter().flatten().fold(snapshot, u64::min);
@@ -274,7 +275,7 @@ impl Shard {
         self.raft.store().bytes()
     }
 
-    fn matched(&self, replica: u64) -> u64 {
+    pub(super) fn matched(&self, replica: u64) -> u64 {
         let progress = self.raft.raft.prs().get(replica);
         progress.map_or(0, |progress| progress.matched)
     }

@@ -20,7 +20,7 @@ use crate::host::{META, join_all};
 
 /// An older generation is likely to have changed, which would leave an outcome unknown.
 const GENERATION_TTL: Duration = Duration::from_secs(2);
-/// How long to ask. It outlasts an election and the recovery of the arbiter's batch.
+/// How long to ask, without the wait for a leader that then answers. It outlasts the recovery of the arbiter's batch.
 const TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -99,8 +99,7 @@ impl Stub {
         calls: &[Call<'_>],
         slots: &SlotMap,
     ) -> Option<Progress> {
-        let deadline = host.monotonic() + TIMEOUT;
-        let run: Run = match self.settled(host, self.first.0, deadline).await? {
+        let run: Run = match self.settled(host, self.first.0).await? {
             Standing::Decided(run) => run,
             Standing::Absent(generation) if generation == Some(self.first.1) => {
                 return Some(Progress {
@@ -121,7 +120,7 @@ impl Stub {
             .map(|it| (it, Scope::of(it.command, &it.args, slots).shard()));
         let joined = Joined::new(&mut draft, mailbox, calls, slots);
         let fetch = async |shard| {
-            self.settled(host, shard, deadline).await?;
+            self.settled(host, shard).await?;
             Some((
                 shard,
                 repeat(host, shard, || request(&RUN, &run.encode(true, &[]))).await?,
@@ -137,14 +136,14 @@ impl Stub {
     }
 
     /// Its standing at a shard, once no batch with it is staged there.
-    async fn settled(
-        &self,
-        host: &impl Host,
-        shard: ShardId,
-        deadline: Duration,
-    ) -> Option<Standing> {
+    async fn settled(&self, host: &impl Host, shard: ShardId) -> Option<Standing> {
+        let mut deadline = host.monotonic() + TIMEOUT;
         loop {
-            match seal(host, shard, self.id).await {
+            let (start, standing) = (host.monotonic(), seal(host, shard, self.id).await);
+            if standing.is_some() {
+                deadline += host.monotonic().saturating_sub(start);
+            }
+            match standing {
                 None | Some(Standing::Sealed) if host.monotonic() >= deadline => return None,
                 None | Some(Standing::Sealed) => host.sleep(RETRY).await,
                 standing => return standing,

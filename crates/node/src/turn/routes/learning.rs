@@ -112,6 +112,11 @@ impl Outstanding {
         self.may_write && self.last_term.is_some()
     }
 
+    /// Whether it is worth waiting for a majority that is slow to return.
+    pub(super) fn outlasts_outage(&self) -> bool {
+        self.can_be_learnt() && self.waiting.request.commands.outlast_outage()
+    }
+
     /// Whether the replicas keep its replies.
     pub(super) fn is_kept(&self) -> bool {
         self.waiting.request.commands.confirmed().is_some()

@@ -4,7 +4,7 @@ use commands::Reply;
 use commands::cross::Halt;
 use shard::Refusal;
 
-use super::world::{At, HEARTBEAT, PATIENCE, World, node_id};
+use super::world::{At, HEARTBEAT, PATIENCE, World, commands_of, node_id};
 use crate::Order;
 
 /// The node without a replica.
@@ -126,4 +126,28 @@ fn a_leader_that_may_have_skipped_the_entry_leaves_it_uncertain() {
         (world.refusal(write), world.number(next, "n")),
         (Refusal::Uncertain, 0)
     );
+}
+
+#[test]
+fn a_pop_outlasts_a_partition_of_its_node() {
+    for role in 0..3 {
+        let (mut world, leader) = four();
+        let origin = [leader, world.follower(), GUEST][role];
+        world.ask(leader, &[&["rpush", "q", "1", "2"]]);
+        world.pass(HEARTBEAT);
+        let mut commands = commands_of(&[&["lpop", "q"]]);
+        commands.set_hang_up(&shard::HangUp::default());
+        let others = (0..4).filter(|it| *it != origin);
+        world
+            .swallowed
+            .extend(others.clone().map(|from| (from, origin)));
+        let pop = world.submit(origin, commands);
+        world.pass(HEARTBEAT);
+        world.isolate(origin);
+        world.pass(10 * PATIENCE);
+        world.swallowed.clear();
+        others.for_each(|other| world.connect(origin, other));
+        world.until("an answer", |world| world.answer(pop).is_some());
+        assert_eq!(world.replies(pop), [Reply::bulk(b"1")], "{role}");
+    }
 }
