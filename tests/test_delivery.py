@@ -87,6 +87,18 @@ def test_a_rolling_restart_delivers_all_pops(make_cluster, size, shards, pop):
                 wait_for_progress()
 
 
+def test_a_worker_can_acknowledge_its_last_job_at_a_shutdown(make_cluster):
+    def pop_and_acknowledge(connection):
+        job = blocking_pop(connection)
+        call(node, "SADD", "acknowledged", job)
+        return job
+
+    cluster = make_cluster(1).start()
+    [node] = cluster.nodes
+    with workers(cluster, [node], pop_and_acknowledge):
+        assert node.stop() == 0
+
+
 def test_a_killed_client_gets_the_element_that_was_popped_for_it(make_cluster):
     cluster = make_cluster(1).start()
     with workers(cluster, cluster.nodes, blocking_pop) as wait_for_progress:

@@ -322,10 +322,8 @@ async fn live(
         }
     }
     systemd::notify(State::Stopping);
-    if tokio::time::timeout(HAND_OVER, store.hand_over())
-        .await
-        .is_err()
-    {
+    let hand_over = tokio::time::timeout(HAND_OVER, store.hand_over());
+    if tokio::join!(hand_over, server.drain()).0.is_err() {
         warn!("leadership transfer timed out; the remaining shards will elect new leaders");
     }
     Ok(())

@@ -2,6 +2,7 @@
 
 pub(crate) mod blocked;
 pub(crate) mod blocking_keys;
+mod draining;
 pub(crate) mod half_closed;
 pub(crate) mod logins;
 pub(crate) mod memory;
@@ -448,6 +449,7 @@ pub(crate) struct Clients {
     connected: Mutex<BTreeMap<u64, Arc<Client>>>,
     last_id: AtomicU64,
     emptied: Notify,
+    pub(crate) draining: draining::Draining,
     pub(crate) memory: Arc<ClientMemory>,
 }
 

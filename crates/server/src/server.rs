@@ -41,6 +41,11 @@ impl Server {
         self.shared.loading.set(is_loading);
     }
 
+    /// Stops serving blocking pops, and gives their clients time for the commands that follow one.
+    pub async fn drain(&self) {
+        self.shared.clients.drain().await;
+    }
+
     /// Ends all connections as soon as they wait for nothing but their sockets.
     pub fn hang_up(&self) {
         for client in self.shared.clients.list() {

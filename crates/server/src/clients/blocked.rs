@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use base::lock;
-use commands::{Reply, Spec};
+use commands::{Flags, Reply, Spec};
 use coordinator::acl::{Denial, Refused, User};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -31,6 +31,12 @@ impl BlockedCall {
             refused: None,
             departure: None,
         }));
+    }
+
+    pub(super) fn pops(&self) -> bool {
+        lock(&self.0)
+            .as_ref()
+            .is_some_and(|it| it.spec.flags.contains(Flags::WRITE))
     }
 
     /// Returns the entry for `ACL LOG` if the call was refused.

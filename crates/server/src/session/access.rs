@@ -91,7 +91,7 @@ impl Session {
         over: impl Future<Output = Reply<'static>>,
     ) -> bool {
         let withdrawn = self.client.blocked_call.withdrawn();
-        let (_blocked, pops) = {
+        let (blocked, pops) = {
             let (command, _, args) = batch.blocking_call();
             (
                 self.block_in(&command.spec, &args),
@@ -111,7 +111,11 @@ impl Session {
             batch.refuse_wait(refusal.unwrap_or(Reply::NullArray));
             return !killed.get();
         }
-        {
+        let draining = &self.shared.clients.draining;
+        let is_draining = || pops && draining.has_begun();
+        if is_draining() {
+            batch.refuse_wait(Reply::NullArray);
+        } else {
             let mut waiting = pin!(batch.wait(core, over));
             tokio::select! {
                 biased;
@@ -126,8 +130,16 @@ impl Session {
         }
         // An element that was popped before must not be lost.
         let is_owed = pops && batch.is_served();
-        if let Some(refusal) = call.refusal().filter(|_| !is_owed) {
+        if is_owed {
+            draining.note_pop();
+        } else if let Some(refusal) = call.refusal() {
             batch.refuse_wait(refusal);
+        } else if is_draining() {
+            // A null reply would claim that the keys are empty.
+            drop(blocked);
+            while let (withdrawn, false) = (call.withdrawn(), killed.get()) {
+                withdrawn.await;
+            }
         }
         is_owed || !killed.get()
     }

@@ -1,0 +1,55 @@
+//! The first step of a shutdown: blocking pops get no further elements, and all other commands still run.
+//!
+//! A worker records or acknowledges a job with further commands after its pop, and may drop the job if these fail.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use base::Clock;
+use runtime::SystemClock;
+
+use super::Clients;
+use super::blocked::Departures;
+
+/// Connections stay open for so long after the last pop.
+const GRACE: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(crate) struct Draining {
+    has_begun: AtomicBool,
+    /// The end of the grace period, on the monotonic clock.
+    until_ms: AtomicU64,
+}
+
+impl Draining {
+    pub(crate) fn has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::SeqCst)
+    }
+
+    /// A blocking pop has returned an element.
+    pub(crate) fn note_pop(&self) {
+        let until = SystemClock.monotonic() + GRACE;
+        self.until_ms
+            .store(until.as_millis() as u64, Ordering::SeqCst);
+    }
+}
+
+impl Clients {
+    /// Withdraws all blocking pops, and waits for the end of the grace period.
+    pub(crate) async fn drain(&self) {
+        self.draining.has_begun.store(true, Ordering::SeqCst);
+        let departures = Departures::default();
+        for client in self.list().iter().filter(|it| it.blocked_call.pops()) {
+            client.blocked_call.depart(&departures);
+            client.blocked_call.withdraw();
+        }
+        departures.wait().await;
+        let until = Duration::from_millis(self.draining.until_ms.load(Ordering::SeqCst));
+        tokio::time::timeout(
+            until.saturating_sub(SystemClock.monotonic()),
+            self.emptied(),
+        )
+        .await
+        .ok();
+    }
+}
