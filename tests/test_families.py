@@ -280,3 +280,17 @@ def test_bad_rules_are_refused(node):
         assert "at most 256 families" in str(connection.reply())
     ended = ask(node, "family", "remove", "unknown")
     assert ended.returncode != 0 and "no rule has the prefix unknown" in ended.stderr
+
+
+def test_removed_families_leave_room_for_others(make_node):
+    node = make_node(cluster__shards=2).start()
+    fill(node, 300)
+    succeed(node, "family", "add", "key:1", "key:2")
+    succeed(node, "family", "remove", "key:1", "key:2")
+    succeed(node, "family", "add", "--dry-run", *(f"p{number}:" for number in range(256)))
+    # Keys still move, also to a shard that has never seen the earlier map.
+    succeed(node, "family", "add", "key:1")
+    succeed(node, "shard", "resize", 3)
+    node.client().save()
+    node.kill()
+    check_keys(node.start(), 300)

@@ -180,6 +180,8 @@ features! {
         ScriptSeeds,
         /// The time of a shard is set back after wrong clocks, and so is that of restore points.
         TimeCorrections,
+        /// The slot map drops the planes of removed families.
+        PrunedFamilies,
     }
 }
 

@@ -6,6 +6,8 @@
 //! Each slot of a plane has an epoch, the number of times that it has moved. Two maps merge slot by slot, and the higher epoch wins,
 //! so knowledge about owners can arrive from any source in any order. A map that lacks a family's plane answers with the plane
 //! that the family's keys use there, which is what was true before the two parted.
+//!
+//! [Dropping planes](SlotMap::pruned) begins a new *generation*, whose epochs count from 0. It replaces all maps of earlier ones.
 
 mod plane;
 
@@ -97,6 +99,8 @@ const _: () = assert!(END as usize == Slot::COUNT);
 /// The first number of an encoded map in which slots have moved, without and with families.
 const MOVED: u16 = 1;
 const WITH_FAMILIES: u16 = 3;
+/// The same after planes were dropped.
+const PRUNED: u16 = 5;
 
 /// The owner of each key. Clones share their memory.
 #[derive(Clone, PartialEq, Eq)]
@@ -105,6 +109,8 @@ pub struct SlotMap(Arc<Planes>);
 #[derive(PartialEq, Eq)]
 struct Planes {
     shards: u32,
+    /// The map's epoch when planes were last dropped.
+    generation: u64,
     epoch: u64,
     default: Plane,
     /// Ascending by prefix.
@@ -147,11 +153,15 @@ impl SlotMap {
     /// If there are no shards, or more than slots.
     pub fn even(shards: u32) -> SlotMap {
         assert!((1..=END.into()).contains(&shards), "{shards} shards");
-        SlotMap::of_planes(Plane::even(shards), [])
+        SlotMap::of_planes(0, Plane::even(shards), [])
     }
 
     /// The prefixes must ascend.
-    fn of_planes(default: Plane, planes: impl IntoIterator<Item = (Prefix, Plane)>) -> SlotMap {
+    fn of_planes(
+        generation: u64,
+        default: Plane,
+        planes: impl IntoIterator<Item = (Prefix, Plane)>,
+    ) -> SlotMap {
         let (mut shards, mut epoch, mut families) = (default.shards, default.epoch, Vec::new());
         let mut initials = [false; 256];
         for (prefix, plane) in planes {
@@ -166,7 +176,8 @@ impl SlotMap {
         }
         SlotMap(Arc::new(Planes {
             shards,
-            epoch,
+            generation,
+            epoch: generation.saturating_add(epoch),
             default,
             families,
             initials,
@@ -182,6 +193,7 @@ impl SlotMap {
         let all: BTreeSet<Prefix> = self.families().chain(more).collect();
         let planes = all.into_iter().filter(|prefix| !prefix.is_empty());
         SlotMap::of_planes(
+            self.generation(),
             change(&Prefix::EMPTY, &self.0.default),
             planes.map(|prefix| (prefix, change(&prefix, self.plane(&prefix)))),
         )
@@ -238,10 +250,31 @@ impl SlotMap {
         self.0.shards
     }
 
-    /// The sum of all epochs: 0 until a slot has moved, and higher after each move.
+    /// The sum of the generation and all epochs: 0 until a slot has moved, and higher after each move.
     #[inline]
     pub fn epoch(&self) -> u64 {
         self.0.epoch
+    }
+
+    /// Higher after each call of [`SlotMap::pruned`]; 0 before the first.
+    pub fn generation(&self) -> u64 {
+        self.0.generation
+    }
+
+    /// Whether the keys of that family would have the same owners without its plane.
+    pub fn is_redundant(&self, family: &Prefix) -> bool {
+        let parent = self.plane(&family[..family.len().saturating_sub(1)]);
+        self.plane(family).ranges().eq(parent.ranges())
+    }
+
+    /// The next generation, without those of these families that are redundant. The map must be exact, and no move in progress.
+    #[must_use]
+    pub fn pruned(&self, families: &[Prefix]) -> SlotMap {
+        let all = self.0.families.iter();
+        let kept =
+            all.filter(|it| !families.contains(&it.prefix) || !self.is_redundant(&it.prefix));
+        let planes = kept.map(|it| (it.prefix, it.plane.without_epochs()));
+        SlotMap::of_planes(self.epoch() + 1, self.0.default.without_epochs(), planes)
     }
 
     /// All ranges of the default plane with their owners, ascending. Neighbours have different owners.
@@ -336,6 +369,9 @@ impl SlotMap {
     /// For each family and slot the owner with the higher epoch; this map's if they are equal.
     #[must_use]
     pub fn merged(&self, other: &SlotMap) -> SlotMap {
+        if self.generation() != other.generation() {
+            return std::cmp::max_by_key(self, other, |map| map.generation()).clone();
+        }
         self.changed(other.families(), |family, plane| {
             plane.merged(other.plane(family))
         })
@@ -343,21 +379,26 @@ impl SlotMap {
 
     /// Appends varints: twice the number of shards for an [even](SlotMap::even) map; otherwise 1, and for each run of slots
     /// with the same owner and epoch its length, owner and epoch. With families (format 3): 3, the runs of the default plane, the
-    /// number of families, and for each its prefix behind its length, and its runs.
+    /// number of families, and for each its prefix behind its length, and its runs. With a generation (format 4): 5, that, and the same.
     pub fn encode(&self, out: &mut Vec<u8>) {
         // Only `even` makes maps in which nothing has moved.
         if self.epoch() == 0 {
             return varint::put(out, 2 * u64::from(self.shards()));
         }
         let families = &self.0.families;
-        let form = if families.is_empty() {
+        let form = if self.generation() > 0 {
+            PRUNED
+        } else if families.is_empty() {
             MOVED
         } else {
             WITH_FAMILIES
         };
         varint::put(out, form.into());
+        if form == PRUNED {
+            varint::put(out, self.generation());
+        }
         self.0.default.encode(out);
-        if form == WITH_FAMILIES {
+        if form != MOVED {
             varint::put(out, families.len() as u64);
         }
         for family in families {
@@ -369,13 +410,18 @@ impl SlotMap {
     /// Takes one from the front.
     pub fn decode(bytes: &mut &[u8]) -> Option<SlotMap> {
         let form: u16 = number(bytes)?;
-        if form != MOVED && form != WITH_FAMILIES {
+        if ![MOVED, WITH_FAMILIES, PRUNED].contains(&form) {
             let is_valid = form.is_multiple_of(2) && (1..=END).contains(&(form / 2));
             return is_valid.then(|| SlotMap::even((form / 2).into()));
         }
+        let generation = match form {
+            PRUNED => number(bytes).filter(|it| *it > 0)?,
+            _ => 0,
+        };
         let default = Plane::decode(bytes)?;
         let count = match form {
             MOVED => 0,
+            PRUNED => number(bytes).filter(|count| *count <= FAMILIES_MAX)?,
             _ => number(bytes).filter(|count| (1..=FAMILIES_MAX).contains(count))?,
         };
         let (mut planes, mut last) = (Vec::new(), Prefix::EMPTY);
@@ -383,7 +429,7 @@ impl SlotMap {
             last = Prefix::take(bytes).filter(|prefix| *prefix > last)?;
             planes.push((last, Plane::decode(bytes)?));
         }
-        Some(SlotMap::of_planes(default, planes)).filter(|map| map.epoch() > 0)
+        Some(SlotMap::of_planes(generation, default, planes)).filter(|map| map.epoch() > 0)
     }
 }
 
@@ -415,6 +461,36 @@ mod tests {
         map.encode(&mut bytes);
         assert!((0..bytes.len()).all(|len| SlotMap::decode(&mut &bytes[..len]).is_none()));
         SlotMap::decode(&mut &bytes[..]).unwrap()
+    }
+
+    #[test]
+    fn a_pruned_map_has_the_same_owners_and_replaces_earlier_ones() {
+        let [back, away] = [&b"a"[..], b"ab"].map(Prefix::start_of);
+        let moved = |map: &SlotMap, family, shard| {
+            map.with_owner_of(
+                SlotRange::ALL,
+                &KeyFilter::new(family, [back, away]),
+                ShardId(shard),
+            )
+        };
+        let stale = moved(&moved(&SlotMap::even(1), back, 1), away, 2);
+        let exact = moved(&stale, back, 0);
+        let pruned = exact.pruned(&[back, away]);
+        assert!(pruned.families().eq([away]) && pruned.epoch() > exact.epoch());
+        assert_eq!([b"a1", b"ab"].map(|key| pruned.owner_of_key(key).0), [0, 2]);
+        for map in [
+            moved(&pruned, back, 3),
+            moved(&pruned, away, 0).pruned(&[back, away]),
+        ] {
+            assert!(
+                stale.merged(&map) == map
+                    && map.merged(&stale) == map
+                    && pruned.merged(&map) == map
+            );
+            let mut bytes = Vec::new();
+            map.encode(&mut bytes);
+            assert_eq!(SlotMap::decode(&mut &bytes[..]), Some(map));
+        }
     }
 
     #[test]

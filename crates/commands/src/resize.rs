@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base::layout::{Layout, List, Plain};
 use base::usage::StemSizes;
-use base::{Feature, Prefix, SlotRange, varint};
+use base::{Feature, Prefix, SlotMap, SlotRange, varint};
 use keyspace::{Holder, ShardLimit, ShardState};
 
 use crate::argument::{Outcome, SYNTAX, owned};
@@ -16,6 +16,8 @@ const VISITS: usize = 8192;
 
 /// Takes the fields of a [`ShardLimit`] and sets it, unless a later one is in force. Returns 1 if the shard has nothing that
 /// concerns the shards beyond the limit, and otherwise 0.
+///
+/// From format 4 on, a slot map may follow for the shard to [adopt](keyspace::SlotOwnership::adopt). It returns 0 until it has.
 pub static LIMIT: Command = internal(480, "shard-limit", -1, writes!(limit));
 /// Takes a slot. Returns the memory in use, and then the sizes of some slots from that one on, at least one.
 ///
@@ -30,18 +32,24 @@ pub static SIZES: Command = internal(
 
 fn limit(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let decode = |mut bytes: &[u8]| {
-        Some(ShardLimit {
+        let limit = ShardLimit {
             number: varint::take(&mut bytes).ok()?,
             shards: varint::take(&mut bytes).ok()?.try_into().ok()?,
-        })
+        };
+        Some((limit, SlotMap::decode(&mut bytes)))
     };
-    let limit = args.get(1).and_then(|bytes| decode(bytes)).ok_or(SYNTAX)?;
+    let (limit, map) = args.get(1).and_then(|bytes| decode(bytes)).ok_or(SYNTAX)?;
     if state.format().lacks(Feature::Resize) {
         return Err(Reply::refusal("TRYAGAIN the shard still uses format 1"));
     }
     let present = &mut state.locks.limit;
     if present.is_none_or(|present| present.number <= limit.number) {
         *present = Some(limit);
+    }
+    if map
+        .is_some_and(|map| state.format().lacks(Feature::PrunedFamilies) || !state.slots.adopt(map))
+    {
+        return Ok(Reply::Integer(0));
     }
     let (own, locks) = (state.slots.shard(), &state.locks);
     let mut involved = locks

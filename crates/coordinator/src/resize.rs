@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base::layout::{Layout, List, Plain};
 use base::usage::StemSizes;
-use base::{KeyFilter, Prefix, ShardId, Slot, varint};
+use base::{KeyFilter, Prefix, ShardId, Slot, SlotMap, varint};
 use commands::libraries::ADVANCE;
 use commands::resize::{LIMIT, SIZES};
 use commands::{Command, Reply};
@@ -21,13 +21,13 @@ use crate::moves::{Move, move_slots};
 /// The pause after a task has failed.
 pub const RETRY: Duration = Duration::from_millis(200);
 
-/// A move takes `keys`. `settings` are the newest that this node knows, and `seed` is random. Slots move in batches of `batch_bytes`.
+/// A move takes `keys`, and `slots` are those of the cluster map. `settings` are the newest that this node knows, and `seed` is random. Slots move in batches of `batch_bytes`.
 ///
 /// # Errors
 /// Why the task has to be tried again.
 pub async fn run_task(
     host: &impl Host,
-    (task, keys): (ResizeTask, &KeyFilter),
+    (task, keys, slots): (ResizeTask, &KeyFilter, &SlotMap),
     settings: &Settings,
     seed: u64,
     batch_bytes: usize,
@@ -35,7 +35,7 @@ pub async fn run_task(
     let ResizeTask { number, shards, .. } = task;
     match task.work {
         ResizeWork::Equip => {
-            limit(host, 0..shards, number, shards).await?;
+            limit(host, 0..shards, number, shards, slots).await?;
             copy_shared_state(host, shards, settings).await
         }
         ResizeWork::Move(slots) => {
@@ -52,24 +52,29 @@ pub async fn run_task(
         }
         ResizeWork::Retire { keep } => {
             // In this order: while a leaving shard holds a transaction, its home may yet record a decision about it.
-            limit(host, keep..shards, number, keep).await?;
-            limit(host, 0..keep, number, keep).await
+            limit(host, keep..shards, number, keep, slots).await?;
+            limit(host, 0..keep, number, keep, slots).await
         }
     }
 }
 
 /// Keeps new transactions away from the shards from `count` on, and fails while these `shards` have old ones.
+/// They also get the generation of `slots`, in which later moves must count.
 async fn limit(
     host: &impl Host,
     shards: Range<u32>,
     number: u64,
     count: u32,
+    slots: &SlotMap,
 ) -> Result<(), String> {
-    let argument = varints([number, count.into()]);
+    let mut argument = varints([number, count.into()]);
+    if slots.generation() > 0 {
+        slots.encode(&mut argument);
+    }
     let replies = ask_all(host, shards, &LIMIT, &argument).await?;
     match replies.iter().all(|reply| *reply == Reply::Integer(1)) {
         true => Ok(()),
-        false => Err("transactions on the emptied shards have not ended yet".to_owned()),
+        false => Err("earlier transactions have not ended yet".to_owned()),
     }
 }
 

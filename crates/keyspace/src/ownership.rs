@@ -98,6 +98,20 @@ impl SlotOwnership {
         self.is_whole || self.map.owner_of_key(key) == self.shard
     }
 
+    /// Takes the map of a later generation. Returns false if that gives the shard other keys, as before the end of its last move.
+    pub fn adopt(&mut self, map: SlotMap) -> bool {
+        if map.generation() > self.map.generation() {
+            let (mut own, mut other) = (Vec::new(), Vec::new());
+            self.map.encode_share(self.shard, &mut own);
+            map.encode_share(self.shard, &mut other);
+            if own != other {
+                return false;
+            }
+            self.set_map(map);
+        }
+        true
+    }
+
     pub(crate) fn set_map(&mut self, map: SlotMap) {
         *self = SlotOwnership {
             last_move: self.last_move,

@@ -10,6 +10,7 @@ use base::layout::List;
 use base::usage::{StemSizes, Usage};
 use base::{Prefix, layout, tagged};
 
+pub(crate) use libraries::covers_library;
 pub use libraries::library_sign;
 pub use observed::Choice;
 

@@ -27,6 +27,7 @@ use base::{
     FAMILIES_MAX, Feature, KeyFilter, NodeId, Prefix, ReplicaId, ShardId, Slot, SlotMap, SlotRange,
 };
 
+use crate::families::covers_library;
 use crate::{
     ClusterMap, Member, Membership, NodeState, Placement, Rejected, Role, Rules, SHARDS_MAX,
 };
@@ -165,6 +166,8 @@ pub enum ResizeChange {
     },
     /// Ends the resize.
     Finish,
+    /// Drops the planes of these families, while no move is left; format 4. The shards follow at the next [`Work::Equip`].
+    Prune(Vec<Prefix>),
 }
 
 impl SlotMove {
@@ -256,6 +259,26 @@ impl ClusterMap {
         )
     }
 
+    fn may_prune(&self) -> bool {
+        self.format().has(Feature::PrunedFamilies)
+            && self
+                .resize()
+                .is_none_or(|it| it.task.is_none() && it.remaining.is_empty())
+    }
+
+    /// The change that drops the planes of removed families, if one is due.
+    ///
+    /// That of a job library stays: it shows that the cluster must not place the library again by itself.
+    pub fn pruning(&self) -> Option<ResizeChange> {
+        require(self.may_prune())?;
+        let placed = BTreeSet::from_iter(self.resizing.rules.placed_apart());
+        let is_unused = |it: &Prefix| {
+            !placed.contains(it) && !covers_library(it) && self.slots.is_redundant(it)
+        };
+        let unused = Vec::from_iter(self.slots.families().filter(is_unused));
+        (!unused.is_empty()).then_some(ResizeChange::Prune(unused))
+    }
+
     /// Applies a change that was made for that version of [`Resizing`]. A late or repeated one has no effect.
     pub(crate) fn apply_resize(
         &mut self,
@@ -283,6 +306,10 @@ impl ClusterMap {
         } = change
         {
             return self.start_resize(*shards, moves, rules);
+        }
+        if let ResizeChange::Prune(families) = change {
+            self.slots = self.slots.pruned(families);
+            return require(self.may_prune());
         }
         let mut resize = self.resizing.current.take()?;
         let is_idle = resize.task.is_none();

@@ -62,6 +62,8 @@ pub struct ClusterView {
     pub resize_task: Option<Task>,
     /// The keys that it takes, if it is a move.
     pub moving_keys: base::KeyFilter,
+    /// The slot map of the cluster map that has this task.
+    pub task_slots: base::SlotMap,
     /// The driver is to measure the data, and to answer with [`ControlInput::Measured`].
     pub wants_sizes: bool,
     /// The rules of key families.
@@ -193,6 +195,7 @@ impl<D: Disk> Supervisor<D> {
                 members: 0,
                 resize_task: None,
                 moving_keys: base::KeyFilter::ALL,
+                task_slots: base::SlotMap::default(),
                 wants_sizes: false,
                 rules: meta::Rules::default(),
             },
@@ -306,7 +309,10 @@ impl<D: Disk> Supervisor<D> {
         {
             self.view.rules = map.resizing.rules.clone();
         }
-        if let Some(resize) = self.control.map().and_then(|map| map.resize()) {
+        if let Some(map) = self.control.map()
+            && let Some(resize) = map.resize()
+        {
+            self.view.task_slots.clone_from(&map.slots);
             self.view.moving_keys.clone_from(&resize.moving_keys);
         }
         self.actions.extend(actions);

@@ -25,10 +25,13 @@ pub async fn run_resizes(core: Rc<Core>) {
         let is_due = |task: &Task| Some(*task) != done;
         let due =
             view.wait_for(|view| view.wants_sizes || view.resize_task.as_ref().is_some_and(is_due));
-        let Ok((task, keys)) = due
-            .await
-            .map(|it| (it.resize_task.filter(is_due), it.moving_keys.clone()))
-        else {
+        let Ok((task, keys, slots)) = due.await.map(|it| {
+            (
+                it.resize_task.filter(is_due),
+                it.moving_keys.clone(),
+                it.task_slots.clone(),
+            )
+        }) else {
             return;
         };
         let Some(task) = task else {
@@ -38,7 +41,7 @@ pub async fn run_resizes(core: Rc<Core>) {
             continue;
         };
         let (settings, seed) = (core.store().settings(), core.random());
-        let outcome = run_task(&*core, (task, &keys), &settings, seed, BATCH_BYTES).await;
+        let outcome = run_task(&*core, (task, &keys, &slots), &settings, seed, BATCH_BYTES).await;
         done = outcome.is_ok().then_some(task);
         let number = task.number;
         helm.tell(ControlInput::TaskDone { number, outcome });

@@ -124,6 +124,11 @@ impl Plane {
         )
     }
 
+    /// The same owners, with all epochs at 0.
+    pub(super) fn without_epochs(&self) -> Plane {
+        Plane::of_runs(self.runs.iter().map(|run| Run { epoch: 0, ..*run }))
+    }
+
     /// The runs, split where `range` starts and ends, each with whether it lies inside.
     fn split_at(&self, range: SlotRange) -> impl Iterator<Item = (Run, bool)> {
         let (first, end) = (range.first.number(), range.last.number() + 1);

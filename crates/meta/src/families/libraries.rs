@@ -43,6 +43,14 @@ pub(super) fn prefixes(texts: &[&str]) -> impl Iterator<Item = Prefix> {
     texts.iter().filter_map(|text| Prefix::new(text.as_bytes()))
 }
 
+/// Whether the namespace of a library begins with that prefix.
+pub(crate) fn covers_library(prefix: &Prefix) -> bool {
+    LIBRARIES
+        .iter()
+        .flat_map(|it| it.signs)
+        .any(|sign| sign.as_bytes().starts_with(prefix))
+}
+
 /// The library whose namespace holds that stem, and the namespace.
 pub(super) fn library_of(stem: &Prefix) -> Option<(&'static Library, Prefix)> {
     LIBRARIES.iter().find_map(|library| {

@@ -30,4 +30,5 @@ tagged!(ResizeChange, "step of a resize", {
     5 => End,
     6 => RemoveShards { keep, reached: Pair },
     7 => Finish,
+    8 => Prune(families: List),
 });

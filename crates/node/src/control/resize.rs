@@ -114,7 +114,10 @@ impl Control {
     pub(super) fn is_resizing(&self) -> bool {
         self.resizer.request.is_some()
             || self.resizer.awaits_statuses
-            || self.map.as_ref().is_some_and(|map| map.resize().is_some())
+            || self
+                .map
+                .as_ref()
+                .is_some_and(|map| map.resize().is_some() || map.pruning().is_some())
     }
 
     pub(super) fn task_done(&mut self, number: u64, outcome: Result<(), String>) {
@@ -175,6 +178,9 @@ impl Control {
                 moves,
                 rules,
             });
+        }
+        if let Some(change) = map.pruning() {
+            return Some(change);
         }
         let resize = map.resize()?;
         match map.next_resize_step(observed, config)? {

@@ -30,10 +30,13 @@ impl Process {
         };
         let (port, settings) = (self.front.port.clone(), self.known.get());
         let keys = self.supervisor.view().moving_keys.clone();
+        let slots = self.supervisor.view().task_slots.clone();
         let seed = self.chance.draw();
         // Simulated data is small. Batches that are smaller still make slots take several pages, and an early copy.
         let batch_bytes = *self.chance.pick(&[24, 24, 100, 400, BATCH_BYTES]);
-        let run = async move { run_task(&port, (task, &keys), &settings, seed, batch_bytes).await };
+        let run = async move {
+            run_task(&port, (task, &keys, &slots), &settings, seed, batch_bytes).await
+        };
         driver.running = Some((task, Box::pin(run)));
         true
     }

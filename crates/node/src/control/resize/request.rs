@@ -78,7 +78,7 @@ impl Control {
         ) = goal.choose(map, &workload);
         if !fits(map, &rules) {
             return Err(format!(
-                "ERR a cluster has at most {FAMILIES_MAX} families, including removed ones that it has placed; \
+                "ERR a cluster has at most {FAMILIES_MAX} families, including removed ones whose keys still move; \
                  use shorter prefixes; nothing was changed"
             ));
         }
