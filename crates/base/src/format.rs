@@ -182,6 +182,8 @@ features! {
         TimeCorrections,
         /// The slot map drops the planes of removed families.
         PrunedFamilies,
+        /// A node can ask for the events that it has missed.
+        ResumedEvents,
     }
 }
 

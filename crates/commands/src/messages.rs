@@ -98,13 +98,17 @@ pub static RELAY: Command = internal(
 );
 
 /// Returns the index of the last applied entry, or null if that is not known. The caller's node holds the reply back until it has
-/// delivered the events up to there.
+/// delivered the events up to there. The index is negated if a resize has retired the shard.
 pub static BARRIER: Command = internal(
     703,
     "barrier",
     1,
     Handler::Read(|state, _, _| {
-        (state.position).map_or(Reply::Null, |it| Reply::Integer(it.index.cast_signed()))
+        let is_retired = !state.locks.admits(state.slots.shard());
+        let sign = if is_retired { -1 } else { 1 };
+        (state.position).map_or(Reply::Null, |it| {
+            Reply::Integer(sign * it.index.cast_signed())
+        })
     }),
 );
 

@@ -310,6 +310,10 @@ impl Request {
             }
             Some(Message::Read(shard, argument)) => followers::serve(host, shard, argument).await,
             Some(Message::Archive(of, call)) => archive::serve(host, (from, id), of, call).await,
+            Some(Message::CatchUp) => {
+                crate::pubsub::catch_up_subscribers(host).await;
+                Vec::new()
+            }
             _ => REFUSED.to_vec(),
         };
         // The caller has no deadline, so a full send queue must not lose the answer.

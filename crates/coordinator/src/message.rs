@@ -29,6 +29,7 @@ const BATCH: u8 = 35;
 const READ: u8 = 36;
 const ARCHIVE: u8 = 37;
 const BATCH_WITH_RECEIPT: u8 = 38;
+const CATCH_UP: u8 = 39;
 const SETTINGS: u8 = 64;
 const CLIENTS: u8 = 66;
 const KEY_COUNTS: u8 = 72;
@@ -59,7 +60,7 @@ impl Pace {
                 ..,
             ] => Pace::Blocking,
             [
-                POSITIONS | SAVE | BATCH | BATCH_WITH_RECEIPT | READ | ARCHIVE,
+                POSITIONS | SAVE | BATCH | BATCH_WITH_RECEIPT | READ | ARCHIVE | CATCH_UP,
                 ..,
             ] => Pace::Task,
             _ => Pace::Inline,
@@ -93,6 +94,8 @@ pub enum Message<'m> {
     Read(ShardId, &'m [u8]),
     /// Do this for the archive with this id; format 3. The module `archive::upload` has the calls and their answers.
     Archive(u64, &'m [u8]),
+    /// Answer once you have delivered the events of all shards; format 4. See [`crate::pubsub::catch_up_all`].
+    CatchUp,
     /// Adopt these settings, as [`keyspace::Settings::encode`] writes them.
     Settings(&'m [u8]),
     /// If your settings have this version, make these changes; format 3. Answer: 1 if the node has the result, or 0.
@@ -143,6 +146,7 @@ tagged!(Message<'a>, "call", {
     READ => Read(shard, argument: Rest),
     ARCHIVE => Archive(id, call: Rest),
     BATCH_WITH_RECEIPT => BatchWithReceipt(seed, client, epoch, digest, commands: Rest),
+    CATCH_UP => CatchUp,
     56 => Announce(announcement),
     57 => Referral(host: Mapped),
     58 => Listing(host: Mapped),

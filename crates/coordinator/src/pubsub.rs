@@ -19,7 +19,7 @@ use node::wire::Kind;
 use shard::{Commands, Refusal};
 
 use crate::calls::{CallError, Endpoint};
-use crate::host::{META, join_all, until, within};
+use crate::host::{META, join, join_all, until, within};
 use crate::message::{Message, add_counts, encode_counts};
 use crate::{Host, NodeHost, Timers};
 
@@ -150,6 +150,22 @@ pub async fn catch_up(host: &impl NodeHost, with_events: bool) -> bool {
     let shards = if with_events { host.shard_count() } else { 1 };
     let passed = within(host, CATCH_UP_TIMEOUT, join_all((0..shards).map(&pass))).await;
     passed.is_some_and(|all| !all.contains(&false))
+}
+
+/// Has all nodes with subscribers [catch up](catch_up), before new shards get keys or emptied ones are removed. A node that does not
+/// answer in time may have to disconnect them.
+pub async fn catch_up_all(host: &impl NodeHost) {
+    join(
+        host.broadcast(&Message::CatchUp.encode()),
+        catch_up_subscribers(host),
+    )
+    .await;
+}
+
+pub(crate) async fn catch_up_subscribers(host: &impl NodeHost) {
+    if host.calls().wants_messages() {
+        catch_up(host, true).await;
+    }
 }
 
 /// Publishes a batch of so many messages, and returns the number of receivers of each.

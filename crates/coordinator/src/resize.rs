@@ -14,9 +14,10 @@ use commands::{Command, Reply};
 use keyspace::Settings;
 use node::{ResizeTask, ResizeWork};
 
-use crate::Host;
 use crate::host::{META, call, join_all};
 use crate::moves::{Move, move_slots};
+use crate::pubsub::catch_up_all;
+use crate::{Host, NodeHost};
 
 /// The pause after a task has failed.
 pub const RETRY: Duration = Duration::from_millis(200);
@@ -26,7 +27,7 @@ pub const RETRY: Duration = Duration::from_millis(200);
 /// # Errors
 /// Why the task has to be tried again.
 pub async fn run_task(
-    host: &impl Host,
+    host: &impl NodeHost,
     (task, keys, slots): (ResizeTask, &KeyFilter, &SlotMap),
     settings: &Settings,
     seed: u64,
@@ -36,6 +37,7 @@ pub async fn run_task(
     match task.work {
         ResizeWork::Equip => {
             limit(host, 0..shards, number, shards, slots).await?;
+            catch_up_all(host).await;
             copy_shared_state(host, shards, settings).await
         }
         ResizeWork::Move(slots) => {
@@ -53,6 +55,7 @@ pub async fn run_task(
         ResizeWork::Retire { keep } => {
             // In this order: while a leaving shard holds a transaction, its home may yet record a decision about it.
             limit(host, keep..shards, number, keep, slots).await?;
+            catch_up_all(host).await;
             limit(host, 0..keep, number, keep, slots).await
         }
     }

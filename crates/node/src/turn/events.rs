@@ -2,7 +2,7 @@
 //!
 //! A node with a replica takes them from the entries that it applies. In format 2, a node without one subscribes at every
 //! replica while its clients listen (`subscription`). All replicas collect the events, and the leader sends them
-//! (`subscribers`), so the stream goes on after a change of leader.
+//! (`subscribers`), so the stream goes on after a change of leader. From format 4 on, the leader fills a gap from its `backlog`.
 //!
 //! Invariants:
 //! - The events of an entry are delivered at most once, in log order.
@@ -10,6 +10,7 @@
 //! - The same holds for keyspace events and messages from format 3 on: [`keyspace::LOST`] then precedes all later ones.
 //! - The events of a forwarded write are delivered before its reply, unless the replica here lags by more than a heartbeat.
 
+mod backlog;
 mod relay;
 mod script_report;
 mod subscribers;
@@ -68,7 +69,11 @@ impl Turn {
     }
 
     fn source(&self) -> Source {
-        match self.shard.as_ref().filter(|shard| shard.applied() > 0) {
+        match self
+            .shard
+            .as_ref()
+            .filter(|shard| shard.applied() > 0 && !self.subscription.is_bridging())
+        {
             Some(shard) => Source::Replica {
                 is_current: (shard.is_leader() || shard.leader().is_some())
                     && shard.incoming().is_none()
@@ -100,13 +105,19 @@ impl Turn {
                 events,
             } if self.source() == Source::Remote => {
                 let subscription = &mut self.subscription;
-                if subscription.receive(from, version, ([after, last_message], index), now)
-                    && !events.is_empty()
+                if subscription.receive(
+                    from,
+                    version,
+                    ([after, last_message], index),
+                    now,
+                    &self.config,
+                ) && !events.is_empty()
                 {
                     out.events.push(events);
                 }
             }
             Feed::Events { .. } => {}
+            Feed::Resume(position) => self.subscribers.resume(from, position),
             Feed::Reads { id, keys } => {
                 if let Some(observer) = self.routes.observer_of(id) {
                     script_report::report_reads(keys.as_deref(), observer);
@@ -153,6 +164,20 @@ impl Turn {
             self.relay_messages(clock.now(outside).monotonic, out);
         }
         let skipped = std::mem::take(&mut self.effects.skipped);
+        self.subscribers.backlog.skip(skipped);
+        match self.effects.notices.last() {
+            None => {}
+            Some((last, _)) if self.routes.placed().is_empty() && self.subscribers.is_empty() => {
+                self.subscribers.backlog.skip(*last)
+            }
+            Some(_) => {
+                let until = clock.now(outside).monotonic
+                    + subscription::LOST_ELECTIONS * self.config.election;
+                let limit_bytes = self.memory.buffer_bytes(backlog::BACKLOG_BYTES);
+                self.subscribers
+                    .record(&self.effects.notices, until, limit_bytes);
+            }
+        }
         if !self.subscribers.is_empty() || !self.subscription.is_idle() {
             self.exchange_events(skipped, clock.now(outside).monotonic, outside, out);
         }
@@ -193,7 +218,7 @@ impl Turn {
         outside: &mut impl Outside,
         out: &mut Outputs,
     ) {
-        let (source, config) = (self.source(), &self.config);
+        let config = &self.config;
         let (notices, subscription) = (&mut self.effects.notices, &mut self.subscription);
         if let Some(shard) = &self.shard
             && (skipped > 0 || !self.subscribers.is_empty())
@@ -202,7 +227,7 @@ impl Turn {
                 true => LastEvents::UNKNOWN,
                 false => outside.read_keyspace(LastEvents::in_state),
             };
-            subscription.skip(skipped, last);
+            subscription.skip(skipped, last, config);
             self.subscribers.skip(skipped, last);
             self.subscribers
                 .send(shard, notices, now, config, &mut out.outbox);
@@ -212,6 +237,7 @@ impl Turn {
         }
         let applied = self.shard.as_ref().map(Shard::applied);
         subscription.filter_local(notices, applied.unwrap_or(0), config.format);
+        let (source, subscription) = (self.source(), &mut self.subscription);
         subscription.maintain(source, self.routes.placed(), now, config, out);
         // A follower without log space still hears its leader.
         let is_stuck = self.shard.as_ref().is_some_and(|it| !it.is_leader())

@@ -73,6 +73,8 @@ pub enum Feed {
         /// For [`commands::Traced::all`].
         trace: Vec<u8>,
     },
+    /// 7: the subscriber has found a gap, and asks for the keyspace events and messages after this entry; format 4.
+    Resume(u64),
 }
 
 impl Feed {
@@ -95,6 +97,7 @@ impl Feed {
             } => (3, &[*id], keys),
             Feed::Reads { id, keys: None } => (4, &[*id], &[]),
             Feed::Counts { id, trace } => (5, &[*id], trace),
+            Feed::Resume(position) => (7, &[*position], &[]),
         };
         out.push(kind);
         numbers.iter().for_each(|number| varint::put(out, *number));
@@ -131,6 +134,7 @@ impl Feed {
                 id: first,
                 trace: bytes.to_vec(),
             },
+            7 => Feed::Resume(first),
             _ => return None,
         })
     }
@@ -231,7 +235,7 @@ mod tests {
             events: b"events".to_vec(),
         };
         let reads = [None, Some(vec![1, b'k'])].map(|keys| Feed::Reads { id: 9, keys });
-        let others = [Feed::Subscribe { version, topics }, events];
+        let others = [Feed::Subscribe { version, topics }, Feed::Resume(3), events];
         for message in others.into_iter().chain(reads) {
             let mut bytes = Vec::new();
             message.encode(&mut bytes);

@@ -86,6 +86,7 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
         | Message::ReadIndex(_)
         | Message::Batch(..)
         | Message::BatchWithReceipt(..)
+        | Message::CatchUp
         | Message::Archive(..)
         | Message::Read(..) => {}
         Message::Monitor => shared.monitors.renew_remote(),

@@ -9,6 +9,7 @@ use keyspace::{CLIENT_EVENT, Class, Classes, LOST, Notice};
 use shard::Shard;
 
 use super::LastEvents;
+use super::backlog::Backlog;
 use crate::TurnConfig;
 use crate::wire::{Feed, Heard, Outbox, Topics};
 
@@ -25,6 +26,7 @@ pub(in crate::turn) struct Subscribers {
     by_node: BTreeMap<NodeId, Subscriber>,
     /// A former leader sends until then: its successor may have applied the last entries as a follower.
     sends_until: Duration,
+    pub(in crate::turn) backlog: Backlog,
 }
 
 struct Subscriber {
@@ -39,6 +41,8 @@ struct Subscriber {
     sent: Option<(u64, Duration)>,
     /// After topics were added: the version, `after` and index of a heartbeat that shows no gap in the earlier ones.
     previous: Option<(u64, u64, u64)>,
+    /// See [`Feed::Resume`].
+    resumes_at: Option<u64>,
 }
 
 impl Subscriber {
@@ -117,8 +121,38 @@ impl Subscribers {
             last_message,
             sent: None,
             previous,
+            resumes_at: None,
         };
         self.by_node.insert(node, subscriber);
+    }
+
+    /// Takes a [`Feed::Resume`].
+    pub(super) fn resume(&mut self, node: NodeId, position: u64) {
+        self.by_node
+            .entry(node)
+            .and_modify(|it| it.resumes_at = Some(position));
+    }
+
+    /// Adds the events of the entries that were just applied to the backlog, until that time.
+    pub(super) fn record(
+        &mut self,
+        notices: &[(u64, Vec<Notice>)],
+        until: Duration,
+        limit_bytes: usize,
+    ) {
+        let topics = Topics::EVENTS.and_if(true, Topics::MESSAGES);
+        for (index, notices) in notices {
+            let wanted = || notices.iter().filter(|notice| is_for(notice, topics));
+            match wanted().map(size_bytes).sum() {
+                0 => {}
+                bytes if bytes > limit_bytes => self.backlog.skip(*index),
+                bytes => {
+                    let mut events = Vec::with_capacity(bytes);
+                    wanted().for_each(|notice| Heard::of(notice).encode(&mut events));
+                    self.backlog.push(*index, events, until, limit_bytes);
+                }
+            }
+        }
     }
 
     /// The events up to entry `skipped` were not collected. That is a gap only as far as there can have been any.
@@ -150,6 +184,30 @@ impl Subscribers {
         let sends = now < self.sends_until && !shard.is_quarantined();
         let term = shard.term();
         for (node, subscriber) in &mut self.by_node {
+            let end = notices
+                .first()
+                .map_or(shard.applied(), |(first, _)| first.saturating_sub(1));
+            if let Some(mut after) = subscriber.resumes_at.take()
+                && sends
+                && (shard.skipped().1..end).contains(&after)
+                && let Some(missed) = self.backlog.after(after)
+            {
+                for (index, events) in missed.filter(|it| it.0 <= end).chain([(end, Vec::new())]) {
+                    let (version, after) =
+                        (subscriber.version, std::mem::replace(&mut after, index));
+                    outbox.put_feed(
+                        *node,
+                        config.shard,
+                        &Feed::Events {
+                            version,
+                            after,
+                            last_message: after,
+                            index,
+                            events,
+                        },
+                    );
+                }
+            }
             if let Some(previous @ (.., index)) = subscriber.previous.take()
                 && sends
                 && notices.first().is_none_or(|(first, _)| *first > index)
@@ -203,12 +261,16 @@ fn is_for(notice: &Notice, topics: Topics) -> bool {
     }
 }
 
+fn size_bytes(notice: &Notice) -> usize {
+    HEADER_BYTES + notice.event.len() + notice.key.len() + notice.text.len()
+}
+
 fn encode<'n>(notices: impl Iterator<Item = &'n Notice>, subscriber: NodeId) -> Vec<u8> {
     let (mut out, mut event_bytes) = (Vec::new(), 0);
     for notice in notices {
         if notice.class != Class::Published {
             let had_room = event_bytes <= ENTRY_BYTES;
-            event_bytes += HEADER_BYTES + notice.event.len() + notice.key.len() + notice.text.len();
+            event_bytes += size_bytes(notice);
             if event_bytes > ENTRY_BYTES {
                 if had_room {
                     out.extend(Heard::signal(Class::Flushed, LOST));

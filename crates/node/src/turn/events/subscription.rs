@@ -18,7 +18,9 @@ const RENEWAL_ELECTIONS: u32 = 2;
 /// Caches are flushed whenever the shard has been silent for this many election timeouts.
 const SILENCE_ELECTIONS: u32 = 3;
 /// The same for disconnecting subscribers. It outlasts a slow election.
-const LOST_ELECTIONS: u32 = 6;
+pub(super) const LOST_ELECTIONS: u32 = 6;
+/// How long the events of a gap are asked for.
+const RESUME_ELECTIONS: u32 = 2;
 /// The topics whose subscribers are disconnected at a gap, each with the class of its [`LOST`].
 const GAPLESS: [(Topics, Class); 2] = [
     (Topics::EVENTS, Class::Flushed),
@@ -60,6 +62,12 @@ pub(in crate::turn) struct Subscription {
     silent_since: Option<Duration>,
     trust: Trust,
     is_removed: bool,
+    /// The last barrier has shown that the shard is about to be removed, and has no further events.
+    is_retired: bool,
+    /// Since when a gap after `position` is known. Later events are dropped meanwhile: they come again with the missing ones.
+    gap_since: Option<Duration>,
+    /// The events of a new replica here count only once the subscription has reached this entry.
+    bridge: u64,
     /// The replies to barriers, each with the version and the entry that it waits for.
     barriers: Vec<(u64, u64, Response)>,
     /// The last entry whose events were delivered or given up.
@@ -93,6 +101,7 @@ impl Subscription {
             }
             if !self.is_wanted() {
                 (self.position, self.silent_since, self.trust) = (0, None, Trust::Doubtful);
+                (self.gap_since, self.bridge, self.is_retired) = (None, 0, false);
             }
             if !self.is_tracking() || !interest.topics.has(Topics::CHANGES) {
                 (self.changes_since, self.is_covered) = (interest.version, false);
@@ -146,6 +155,7 @@ impl Subscription {
         version: u64,
         (after, index): ([u64; 2], u64),
         now: Duration,
+        config: &TurnConfig,
     ) -> bool {
         // A higher version is that of an earlier process.
         if !self.is_wanted() || version > self.interest.version {
@@ -160,7 +170,18 @@ impl Subscription {
             (self.is_covered, self.heard_at) = (true, Some(now));
         }
         (self.confirmed, self.sender) = (self.confirmed.max(version), Some(from));
+        let is_missed =
+            |(after, (topic, _))| after > self.position && self.interest.topics.has(topic);
+        if self.may_resume(config) && after.into_iter().zip(GAPLESS).any(is_missed) {
+            self.asked_at.take_if(|_| self.gap_since.is_none());
+            if now < *self.gap_since.get_or_insert(now) + RESUME_ELECTIONS * config.election {
+                self.must_flush = true;
+                return false;
+            }
+        }
         let is_new = index > self.position;
+        // A backlog does not have all changes.
+        self.must_flush |= self.gap_since.take_if(|_| is_new).is_some();
         for ((since, after), (topic, _)) in self.since.into_iter().zip(after).zip(GAPLESS) {
             let has_gap = after > self.position || is_new && version < since;
             self.lost = self.lost.and_if(has_gap, topic);
@@ -168,6 +189,17 @@ impl Subscription {
         self.note_alive();
         self.position = self.position.max(index);
         is_new
+    }
+
+    fn may_resume(&self, config: &TurnConfig) -> bool {
+        self.position > 0
+            && self.trust == Trust::Confirmed
+            && config.format.has(Feature::ResumedEvents)
+    }
+
+    /// Whether the subscription goes on although there is a replica here.
+    pub(super) fn is_bridging(&self) -> bool {
+        self.position < self.bridge && self.is_wanted()
     }
 
     pub(super) fn note_alive(&mut self) {
@@ -186,7 +218,12 @@ impl Subscription {
     }
 
     /// The replica here has no events for the entries up to that one.
-    pub(super) fn skip(&mut self, index: u64, last: LastEvents) {
+    pub(super) fn skip(&mut self, index: u64, last: LastEvents, config: &TurnConfig) {
+        if index > self.position && !self.asked.is_empty() && self.may_resume(config) {
+            // The answer to a renewal moves the position.
+            (self.bridge, self.asked_at) = (index, None);
+            return;
+        }
         if (1..self.position).contains(&index) {
             self.change_trust(Trust::Doubtful, Trust::Broken);
         }
@@ -205,12 +242,12 @@ impl Subscription {
         config: &TurnConfig,
         out: &mut Outputs,
     ) {
-        // The last events of a removed shard may never arrive.
+        // The last events of a removed shard may never arrive, unless they have passed a barrier.
         let is_over = match (
             std::mem::replace(&mut self.is_removed, is_removed),
             is_removed,
         ) {
-            (was_removed, true) => !was_removed && self.position > 0,
+            (was_removed, true) => !was_removed && self.position > 0 && !self.is_retired,
             _ if self.trust == Trust::Broken => true,
             _ => now >= *self.silent_since.get_or_insert(now) + LOST_ELECTIONS * config.election,
         };
@@ -225,8 +262,8 @@ impl Subscription {
         if config.format.lacks(Feature::OrderedMessages) {
             return;
         }
-        if is_over {
-            self.position = 0;
+        if is_over || is_removed && self.is_retired {
+            (self.position, self.bridge, self.gap_since, self.is_retired) = (0, 0, None, false);
         }
         for (topic, class) in GAPLESS {
             if self.interest.topics.has(topic) && (is_over || lost.has(topic)) {
@@ -256,6 +293,9 @@ impl Subscription {
         self.asked_at.take_if(|_| has_new);
         let passed = self.barriers.extract_if(.., |it| is_passed(it.0, it.1));
         responses.extend(passed.map(|(.., response)| response));
+        for response in responses.iter().filter(|it| index_of(it).is_some()) {
+            self.is_retired = matches!(response.outcome.as_deref(), Ok([Reply::Integer(..0)]));
+        }
         has_new
     }
 
@@ -267,6 +307,13 @@ impl Subscription {
         format: Format,
     ) {
         if format.lacks(Feature::RemoteEvents) {
+            return;
+        }
+        if self.is_bridging() {
+            // The subscription brings them.
+            if let Some((index, _)) = notices.drain(..).next_back() {
+                (self.bridge, self.must_flush) = (self.bridge.max(index), true);
+            }
             return;
         }
         notices.retain_mut(|(index, notices)| {
@@ -296,7 +343,7 @@ impl Subscription {
     ) {
         let subscribes = source == Source::Remote && self.is_wanted();
         if !subscribes {
-            (self.is_covered, self.sender) = (false, None);
+            (self.is_covered, self.sender, self.gap_since) = (false, None, None);
         }
         self.ask(if subscribes { replicas } else { &[] }, now, config, out);
         let heard_at = self.heard_at.get_or_insert(now);
@@ -314,7 +361,11 @@ impl Subscription {
         let Interest {
             version, topics, ..
         } = self.interest;
-        let period = match self.sender.is_some() && self.confirmed == version {
+        let period = match self.sender.is_some()
+            && self.confirmed == version
+            && self.gap_since.is_none()
+            && !self.is_bridging()
+        {
             true => RENEWAL_ELECTIONS * config.election,
             false => config.heartbeat,
         };
@@ -326,6 +377,10 @@ impl Subscription {
         for (node, topics) in former.chain(nodes.iter().map(|node| (node, topics))) {
             let message = Feed::Subscribe { version, topics };
             out.outbox.put_feed(*node, config.shard, &message);
+            if self.gap_since.is_some() {
+                out.outbox
+                    .put_feed(*node, config.shard, &Feed::Resume(self.position));
+            }
         }
         nodes.clone_into(&mut self.asked);
         self.asked_at = Some(now);
