@@ -401,7 +401,7 @@ fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result
             state.messages = MessageMarks::decode(body).or(Err("malformed message marks"))?;
         }
         SET_BACK => {
-            state.set_back_ms = u64::from_le_bytes(body.try_into().or(Err("malformed time"))?)
+            state.set_back_ms = u64::from_le_bytes(body.try_into().or(Err("malformed time"))?);
         }
         IMPORTS => state.imports = Imports::decode(body).or(Err("malformed imports"))?,
         LOCKS => state.locks.load(body).ok_or("malformed locks")?,

@@ -114,10 +114,7 @@ impl Control {
     pub(super) fn is_resizing(&self) -> bool {
         self.resizer.request.is_some()
             || self.resizer.awaits_statuses
-            || self
-                .map
-                .as_ref()
-                .is_some_and(|map| map.resize().is_some() || map.pruning().is_some())
+            || self.map.as_ref().is_some_and(|map| map.resize().is_some())
     }
 
     pub(super) fn task_done(&mut self, number: u64, outcome: Result<(), String>) {

@@ -168,7 +168,7 @@ impl Turn {
         match self.effects.notices.last() {
             None => {}
             Some((last, _)) if self.routes.placed().is_empty() && self.subscribers.is_empty() => {
-                self.subscribers.backlog.skip(*last)
+                self.subscribers.backlog.skip(*last);
             }
             Some(_) => {
                 let until = clock.now(outside).monotonic
