@@ -8,7 +8,8 @@ use commands::transaction::EXEC;
 use commands::watch::{KILLED, KILLED_TRANSACTION, Watch};
 use keyspace::Budget;
 
-use super::{Shard, batch};
+use super::Shard;
+use super::proposals::batch;
 use crate::effects::Effects;
 use crate::in_flight::Waiting;
 use crate::job::{Done, Job, JobDone, LongApply};
