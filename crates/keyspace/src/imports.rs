@@ -134,10 +134,11 @@ impl Imports {
         holds.max().unwrap_or(Timestamp::ZERO)
     }
 
-    /// The shard's time is set back by that much.
-    pub(crate) fn set_back(&mut self, millis: u64) {
-        for Import { held_until, .. } in self.0.values_mut() {
-            *held_until = Timestamp::from_millis(held_until.millis().saturating_sub(millis));
+    /// The shard's time is about to be set back to `now`. Keys that have expired by the wrong time still exist at the source.
+    pub(crate) fn end_holds(&mut self, keyspace: &Keyspace, now: Timestamp) {
+        for import in self.0.values_mut() {
+            import.is_stale |= import.next_expiry.is_some_and(|at| at <= keyspace.stamp);
+            import.held_until = import.held_until.min(now);
         }
     }
 

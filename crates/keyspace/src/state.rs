@@ -146,21 +146,23 @@ impl ShardState {
         if !self.is_ahead(self.stamp) {
             return;
         }
+        self.imports.end_holds(&self.keyspace, now);
         self.sweep(CORRECTION_SWEEP);
-        if self.may_set_back() {
-            let millis = self.stamp.millis() - now.millis();
-            self.set_back_ms += millis;
-            self.imports.set_back(millis);
+        if self.next_expiry().is_none_or(|at| at > self.stamp) {
+            self.set_back_ms += self.stamp.millis() - now.millis();
             self.locks.set_back(now);
             self.versions.times.set_back(now);
             (self.stamp, self.loaded_at) = (now, self.loaded_at.min(now));
         }
     }
 
-    /// Whether no expired key is left, or the source of an import decides on expiry.
-    pub fn may_set_back(&self) -> bool {
-        self.next_expiry().is_none_or(|at| at > self.stamp)
-            || self.imports.expiry_held_until() > self.stamp
+    /// The transaction that may still need an expired key, and so delays a correction.
+    pub fn correction_blocker(&self) -> Option<TransactionId> {
+        let expiry = self.next_expiry().filter(|at| *at <= self.stamp)?;
+        self.locks
+            .holders()
+            .find(|it| it.since < expiry)
+            .map(|it| it.id)
     }
 
     /// The stamp without its corrections. It never decreases.

@@ -473,8 +473,11 @@ impl Batch {
         let args = &decoder.args[args.clone()];
         if self.script.is_none() {
             let again = || {
-                (self.halts_writes() && cross::is_batched(command, args))
-                    .then(|| Halt::Again.reply())
+                (self.halts_writes() && cross::is_batched(command, args)).then(|| {
+                    let is_ahead = keyspace.is_ahead(keyspace.stamp());
+                    let blocker = keyspace.correction_blocker().filter(|_| is_ahead);
+                    blocker.map_or(Halt::Again, Halt::Locked).reply()
+                })
             };
             if let Some(reply) = self.guard.check(keyspace, command, args).or_else(again) {
                 self.guard.note(command, args, &reply);

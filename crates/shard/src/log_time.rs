@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::{Moment, Timestamp};
-use keyspace::ShardState;
+use keyspace::{Holder, ShardState};
 
 /// Entries go on correcting the time for so long, because other shards and transactions in flight may still have the wrong one.
 const GUARD: Duration = Duration::from_mins(1);
@@ -26,7 +26,9 @@ pub(crate) struct LogTime {
     pub(crate) majority: i64,
     /// The last known [`ShardState::set_back_ms`].
     set_back_ms: u64,
+    /// It also lasts while a transaction is in doubt, whose time may be wrong.
     guarded_until: Duration,
+    has_sealed: bool,
 }
 
 impl LogTime {
@@ -38,6 +40,7 @@ impl LogTime {
             majority: i64::MAX,
             set_back_ms: 0,
             guarded_until: Duration::ZERO,
+            has_sealed: false,
         }
     }
 
@@ -58,7 +61,7 @@ impl LogTime {
             stamp if stamp > majority.with_lead() => (majority, true),
             stamp => (
                 stamp,
-                now.monotonic < self.guarded_until && majority.since(stamp) <= SKEW,
+                self.is_guarded(now.monotonic) && majority.since(stamp) <= SKEW,
             ),
         }
     }
@@ -80,17 +83,18 @@ impl LogTime {
         if std::mem::replace(&mut self.set_back_ms, state.set_back_ms) != state.set_back_ms {
             (self.stamp, self.guarded_until) = (Timestamp::ZERO, now + GUARD);
         }
+        self.has_sealed = self.is_guarded(now) && state.locks.holders().any(Holder::is_sealed);
         self.note(state.stamp());
     }
 
-    /// Whether an entry without commands would sweep keys, or correct the time.
-    pub(crate) fn wants_entry(&self, state: &ShardState, now: Moment) -> bool {
-        match self.next(now) {
-            (stamp, true) if state.stamp() > stamp.with_lead() => {
-                state.may_set_back() || state.can_sweep(state.stamp())
-            }
-            (stamp, _) => state.can_sweep(stamp),
-        }
+    fn is_guarded(&self, now: Duration) -> bool {
+        now < self.guarded_until || self.has_sealed
+    }
+
+    /// Whether the next entry would set the time back, or sweep keys to that end.
+    pub(crate) fn can_correct(&self, state: &ShardState, now: Moment) -> bool {
+        let (stamp, corrects) = self.next(now);
+        corrects && state.stamp() > stamp.with_lead() && state.correction_blocker().is_none()
     }
 
     fn at(&self, now: Moment) -> Timestamp {

@@ -712,7 +712,14 @@ impl Shard {
 
     /// Whether an entry should be proposed only to sweep expired keys.
     pub fn wants_sweep(&self, keyspace: &ShardState, now: Moment) -> bool {
-        self.is_leader() && self.in_flight.is_empty() && self.time.wants_entry(keyspace, now)
+        self.is_leader()
+            && self.in_flight.is_empty()
+            && (keyspace.can_sweep(self.time.next(now).0) || self.wants_correction(keyspace, now))
+    }
+
+    /// Whether an entry should be proposed only to [correct the time](ShardState::correct_time).
+    pub fn wants_correction(&self, keyspace: &ShardState, now: Moment) -> bool {
+        self.time.can_correct(keyspace, now)
     }
 
     /// The state of the keyspace right now is that after this entry. None from when Raft has gone on from a

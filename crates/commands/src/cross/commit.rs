@@ -319,7 +319,9 @@ pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Appl
     let receipts = receipts::of(vote);
     let unread = (!reads && receipts.is_empty()).then_some(NOT_KEPT);
     let ops = ops_of(&holder, &run);
-    protocol::remove_expiring(state, &ops, &holder.claim, run.time);
+    if state.is_ahead(run.time) {
+        protocol::remove_expiring(state, &ops, &holder.claim, run.time);
+    }
     let applied = staged::run(
         state,
         &ops,

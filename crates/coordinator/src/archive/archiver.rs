@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base::layout::{Layout, Plain};
-use base::{ClusterId, DbSet, Feature, NodeId, Rng, ShardId, Timestamp, lock};
+use base::{ClusterId, DbSet, Feature, Format, NodeId, Rng, ShardId, Timestamp, lock};
 use commands::cross::mark::Mark;
 use keyspace::LogPosition;
 use node::ArchiveStatus;
@@ -67,6 +67,8 @@ struct Chain {
     clock: Timestamp,
     /// See [`PointName::ahead_ms`].
     ahead_ms: u64,
+    /// That of the newest point; 0 without one.
+    format: u32,
     tracks: BTreeMap<ShardId, Track>,
 }
 
@@ -294,6 +296,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         }
         (self.archive.is_sole_writer).fetch_or(is_new, Ordering::Relaxed);
         let Owner { id } = format::fetch(objects, name).await?;
+        let format = point.as_ref().map_or(0, |it| it.format);
         let (shards, now) = (point.map(|it| it.shards), self.host.monotonic());
         let track = |it: &ShardPoint| {
             let track = Track::new(it.base.clone(), it.position, it.log_bytes, now);
@@ -303,6 +306,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         self.chain.replace(Some(Chain {
             id,
             opened_at: now,
+            format,
             tracks: shards.iter().flatten().map(track).collect(),
             newest: last.map(|it| it.name).zip(shards),
             ahead_ms: last.map_or(0, |it| it.name.ahead_ms),
@@ -371,11 +375,9 @@ impl<H: ArchiveHost> Archiver<'_, H> {
                 return Err(unavailable("the archive was emptied or replaced"));
             }
         }
-        let may_correct =
-            (self.host.cluster()).is_some_and(|it| it.1.has(Feature::TimeCorrections));
         let time = self.with_chain(|chain| {
             let times = cut.marks.iter().map(|(_, _, mark)| mark.now);
-            chain.advance(times.max().unwrap_or_default(), may_correct);
+            chain.advance(times.max().unwrap_or_default());
             // A resize may use the id of a removed shard again.
             let is_kept = |shard: &ShardId| cut.marks.iter().any(|it| it.0 == *shard);
             chain.tracks.retain(|shard, _| is_kept(shard));
@@ -410,7 +412,9 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         };
         let directory = format::directory_of(POINTS, self.period_of(time));
         (objects.put(format!("{directory}/{name}"), Plain::encode(&point))).await?;
-        self.with_chain(|chain| chain.newest = Some((name, point.shards)));
+        self.with_chain(|chain| {
+            (chain.newest, chain.format) = (Some((name, point.shards)), format)
+        });
         Ok(())
     }
 
@@ -651,8 +655,11 @@ impl<H: ArchiveHost> Archiver<'_, H> {
 
 impl Chain {
     /// Sets the clock for a cut of that date. It keeps running after the nodes' clocks are set back, since periods and bases follow it.
-    fn advance(&mut self, date: Timestamp, may_correct: bool) {
+    fn advance(&mut self, date: Timestamp) {
         let least = self.clock.millis() + 1;
+        // An older restore skips names with a suffix, so it must first meet a point that it refuses.
+        let may_correct =
+            Format::from_number(self.format).is_some_and(|it| it.has(Feature::TimeCorrections));
         if may_correct && least > date.with_lead().millis() + self.ahead_ms {
             self.ahead_ms = least - date.millis();
         }

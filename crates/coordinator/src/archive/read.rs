@@ -120,7 +120,14 @@ pub async fn select(
 }
 
 /// Clocks that are set back repeat dates. So of the points that are about as close before that one, the last written counts.
+/// The exact date of a flush always means the point before it.
 fn last_dated_before(points: &[ListedPoint], date: Timestamp) -> Option<ListedPoint> {
+    if let Some(pair) = points
+        .windows(2)
+        .rfind(|it| it[1].name.flush.is_some_and(|flush| flush.0 == date))
+    {
+        return Some(pair[0]);
+    }
     let mut earlier = points.iter().filter(|it| it.name.date() < date);
     let closest = earlier.clone().map(|it| it.name.date()).max()?;
     earlier

@@ -183,6 +183,15 @@ impl Turn {
         if !self.may_try_out() {
             return;
         }
+        let now = clock.now(outside);
+        if let Some(shard) = &mut self.shard
+            && self
+                .log_state
+                .admits(0, shard::Priority::Freeing, shard, outside)
+            && outside.read_keyspace(|keyspace| shard.wants_correction(keyspace, now))
+        {
+            return shard.propose(now, outside.draw(), Vec::new(), |_| None, &mut self.effects);
+        }
         // It may propose an eviction.
         let budget = self.budget_for(&requests[..1], clock, outside);
         let Some(budget) = budget.filter(|_| self.may_try_out()) else {
@@ -192,7 +201,7 @@ impl Turn {
         let size = first[0].commands.size_bytes();
         self.refuse_without_space(&mut first, size, outside);
         if let (Some(request), Some(shard)) = (first.pop(), &mut self.shard) {
-            let (now, origin) = (clock.now(outside), self.guests.origin(request.ticket));
+            let origin = self.guests.origin(request.ticket);
             shard.try_out(budget, now, outside.draw(), request, origin);
         }
     }
