@@ -28,6 +28,8 @@ def subscribers(cluster):
         for connection in connections:
             connection.call("SUBSCRIBE", "news")
             connection.call("SUBSCRIBE", "__keyevent@0__:set")
+        for node in cluster.nodes:
+            stack.enter_context(node.connect(60)).call("CLIENT", "TRACKING", "ON")
         writer = pool.submit(write)
         try:
             yield

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::layout::{Layout, Pair, Plain, Repeated};
-use base::{Db, NodeId, ShardId, lock};
+use base::{Db, Feature, NodeId, ShardId, lock};
 use commands::Reply;
 use commands::messages::{BARRIER, PUBLISH};
 use keyspace::EntryId;
@@ -18,6 +18,7 @@ use node::Order;
 use node::wire::Kind;
 use shard::{Commands, Refusal};
 
+use crate::archive::ArchiveHost;
 use crate::calls::{CallError, Endpoint};
 use crate::host::{META, join, join_all, until, within};
 use crate::message::{Message, add_counts, encode_counts};
@@ -154,7 +155,7 @@ pub async fn catch_up(host: &impl NodeHost, with_events: bool) -> bool {
 
 /// Has all nodes with subscribers [catch up](catch_up), before new shards get keys or emptied ones are removed. A node that does not
 /// answer in time may have to disconnect them.
-pub async fn catch_up_all(host: &impl NodeHost) {
+pub async fn catch_up_all(host: &impl ArchiveHost) {
     join(
         host.broadcast(&Message::CatchUp.encode()),
         catch_up_subscribers(host),
@@ -162,9 +163,13 @@ pub async fn catch_up_all(host: &impl NodeHost) {
     .await;
 }
 
-pub(crate) async fn catch_up_subscribers(host: &impl NodeHost) {
-    if host.calls().wants_messages() {
-        catch_up(host, true).await;
+pub(crate) async fn catch_up_subscribers(host: &impl ArchiveHost) {
+    if host.calls().wants_messages()
+        && host
+            .cluster()
+            .is_some_and(|it| it.1.has(Feature::ResumedEvents))
+    {
+        within(host, RECEIPT_TIMEOUT, catch_up(host, true)).await;
     }
 }
 

@@ -14,10 +14,11 @@ use commands::{Command, Reply};
 use keyspace::Settings;
 use node::{ResizeTask, ResizeWork};
 
+use crate::Host;
+use crate::archive::ArchiveHost;
 use crate::host::{META, call, join_all};
 use crate::moves::{Move, move_slots};
 use crate::pubsub::catch_up_all;
-use crate::{Host, NodeHost};
 
 /// The pause after a task has failed.
 pub const RETRY: Duration = Duration::from_millis(200);
@@ -27,7 +28,7 @@ pub const RETRY: Duration = Duration::from_millis(200);
 /// # Errors
 /// Why the task has to be tried again.
 pub async fn run_task(
-    host: &impl NodeHost,
+    host: &impl ArchiveHost,
     (task, keys, slots): (ResizeTask, &KeyFilter, &SlotMap),
     settings: &Settings,
     seed: u64,

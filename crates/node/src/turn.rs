@@ -570,7 +570,7 @@ impl Turn {
         }
         self.scripts.doubted_until.take_if(|until| *until <= now);
         self.waits.expire_reservations(now);
-        self.subscribers.backlog.expire(now);
+        self.tick_backlog(now);
         self.outcomes
             .expire(now, 2 * self.routes.silence + Commands::OUTAGE);
         let has_replica = self.shard.is_some();

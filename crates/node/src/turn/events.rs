@@ -53,7 +53,7 @@ impl LastEvents {
 
     fn of(self, topics: Topics) -> u64 {
         let of = |topic, index| if topics.has(topic) { index } else { 0 };
-        of(Topics::CHANGES, u64::MAX)
+        of(Topics::CHANGES, self.of_keys)
             .max(of(Topics::EVENTS, self.of_keys))
             .max(of(Topics::MESSAGES, self.of_messages))
     }
@@ -165,17 +165,16 @@ impl Turn {
         }
         let skipped = std::mem::take(&mut self.effects.skipped);
         self.subscribers.backlog.skip(skipped);
-        match self.effects.notices.last() {
-            None => {}
-            Some((last, _)) if self.routes.placed().is_empty() && self.subscribers.is_empty() => {
-                self.subscribers.backlog.skip(*last);
-            }
-            Some(_) => {
-                let until = clock.now(outside).monotonic
-                    + subscription::LOST_ELECTIONS * self.config.election;
-                let limit_bytes = self.memory.buffer_bytes(backlog::BACKLOG_BYTES);
-                self.subscribers
-                    .record(&self.effects.notices, until, limit_bytes);
+        if let Some(&(last, _)) = self.effects.notices.last() {
+            let (until, limit_bytes) = (
+                self.subscribers.backlog.wanted_until,
+                self.memory.buffer_bytes(backlog::BACKLOG_BYTES),
+            );
+            match clock.now(outside).monotonic < until {
+                true => self
+                    .subscribers
+                    .record(&self.effects.notices, until, limit_bytes),
+                false => self.subscribers.backlog.skip(last),
             }
         }
         if !self.subscribers.is_empty() || !self.subscription.is_idle() {
@@ -190,6 +189,14 @@ impl Turn {
             let members = shard.membership().members().iter();
             out.noticed_by.extend(members.map(|member| member.node));
         }
+    }
+
+    pub(super) fn tick_backlog(&mut self, now: Duration) {
+        if !self.routes.placed().is_empty() || !self.subscribers.is_empty() {
+            self.subscribers.backlog.wanted_until =
+                now + subscription::LOST_ELECTIONS * self.config.election;
+        }
+        self.subscribers.backlog.expire(now);
     }
 
     /// A leader answers for the messages that its predecessors may not have relayed.

@@ -10,11 +10,13 @@ const OVERHEAD_BYTES: usize = 64;
 
 /// Invariant: it has all events of the applied entries after `start`.
 #[derive(Default)]
-pub(in crate::turn) struct Backlog {
+pub(super) struct Backlog {
     start: u64,
     /// The index, the encoded events, and when they are dropped.
     entries: VecDeque<(u64, Vec<u8>, Duration)>,
     bytes: usize,
+    /// Until then another node may ask for events: it has a replica or a subscription, or had one recently.
+    pub(super) wanted_until: Duration,
 }
 
 impl Backlog {
@@ -37,7 +39,7 @@ impl Backlog {
         self.start = self.start.max(index);
     }
 
-    pub(in crate::turn) fn expire(&mut self, now: Duration) {
+    pub(super) fn expire(&mut self, now: Duration) {
         while self.entries.front().is_some_and(|it| it.2 <= now) {
             self.pop();
         }

@@ -26,7 +26,7 @@ pub(in crate::turn) struct Subscribers {
     by_node: BTreeMap<NodeId, Subscriber>,
     /// A former leader sends until then: its successor may have applied the last entries as a follower.
     sends_until: Duration,
-    pub(in crate::turn) backlog: Backlog,
+    pub(super) backlog: Backlog,
 }
 
 struct Subscriber {

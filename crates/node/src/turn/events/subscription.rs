@@ -68,6 +68,7 @@ pub(in crate::turn) struct Subscription {
     gap_since: Option<Duration>,
     /// The events of a new replica here count only once the subscription has reached this entry.
     bridge: u64,
+    after_bridge: Vec<(u64, Vec<Notice>)>,
     /// The replies to barriers, each with the version and the entry that it waits for.
     barriers: Vec<(u64, u64, Response)>,
     /// The last entry whose events were delivered or given up.
@@ -139,6 +140,7 @@ impl Subscription {
             && self.asked.is_empty()
             && self.held.is_empty()
             && self.barriers.is_empty()
+            && self.after_bridge.is_empty()
     }
 
     pub(super) fn confirmed(&self) -> u64 {
@@ -310,12 +312,9 @@ impl Subscription {
             return;
         }
         if self.is_bridging() {
-            // The subscription brings them.
-            if let Some((index, _)) = notices.drain(..).next_back() {
-                (self.bridge, self.must_flush) = (self.bridge.max(index), true);
-            }
-            return;
+            return self.after_bridge.append(notices);
         }
+        notices.splice(..0, std::mem::take(&mut self.after_bridge));
         notices.retain_mut(|(index, notices)| {
             let is_gone = notices.first().is_some_and(|one| one.event == REPLICA_GONE);
             if is_gone {
