@@ -827,7 +827,10 @@ impl Turn {
         }
         if !self.effects.responses.is_empty() {
             let mut responses = std::mem::take(&mut self.effects.responses);
-            for response in responses.drain(..) {
+            for response in responses
+                .drain(..)
+                .filter(|it| it.ticket != shard::Ticket::ANSWERED)
+            {
                 if self.waits.has(response.ticket) {
                     self.tried(response, clock.now(outside).monotonic, out);
                 } else if is_guest(response.ticket) {

@@ -14,6 +14,27 @@ pub(crate) enum Waiting {
 }
 
 impl Waiting {
+    /// Refuses the requests that do not outlast an outage. Placeholders keep the positions of the others in the entry.
+    fn give_up_impatient(&mut self, effects: &mut Effects) {
+        let Waiting::Requests(requests) = self else {
+            return;
+        };
+        // The replies that all replicas keep must be kept here too.
+        let is_over = |it: &&mut Request| {
+            it.ticket != Ticket::ANSWERED
+                && it.commands.confirmed.is_none()
+                && !it.commands.outlast_outage()
+        };
+        let over = requests.iter_mut().filter(is_over).map(|request| {
+            let placeholder = Request {
+                ticket: Ticket::ANSWERED,
+                commands: request.commands.without_writes(),
+            };
+            std::mem::replace(request, placeholder)
+        });
+        Waiting::Requests(over.collect()).refuse(Refusal::Uncertain, effects);
+    }
+
     /// Answers them with a refusal.
     pub(crate) fn refuse(self, refusal: Refusal, effects: &mut Effects) {
         match self {
@@ -115,7 +136,7 @@ impl InFlight {
     }
 
     /// Time has passed. Where this replica does not lead and has not learnt within `patience` what
-    /// became of its entries, those who wait are told that it is uncertain. An entry with a pop [waits longer](Commands::outlast_outage).
+    /// became of its entries, those who wait are told that it is uncertain. A pop [waits longer](Commands::outlast_outage).
     pub(crate) fn tick(
         &mut self,
         now: Duration,
@@ -136,6 +157,9 @@ impl InFlight {
                 _ => true,
             };
             self.give_up(is_over, effects);
+            for proposed in &mut self.proposed {
+                proposed.waiting.give_up_impatient(effects);
+            }
             self.leaderless_since.take_if(|_| self.proposed.is_empty());
         }
     }

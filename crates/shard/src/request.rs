@@ -22,6 +22,11 @@ use crate::Priority;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket(pub u64);
 
+impl Ticket {
+    /// Stands for a request that is answered already. Its response is dropped.
+    pub const ANSWERED: Ticket = Ticket(u64::MAX);
+}
+
 /// Commands of one session that take effect in their order, together with its [`Ticket`].
 #[derive(Debug)]
 pub struct Request {

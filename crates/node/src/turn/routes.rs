@@ -371,6 +371,7 @@ impl Routes {
     /// No answer comes for something that was sent: it is sent again if that can do no harm.
     fn give_up(&mut self, outstanding: Outstanding, responses: &mut Vec<Response>) {
         if outstanding.may_write && !outstanding.is_void(self.applied_term) {
+            outstanding.report_own_trace();
             let request = outstanding.waiting.request;
             self.bytes -= request.commands.size_bytes();
             responses.push(refused(request, Refusal::Uncertain));

@@ -9,10 +9,10 @@ use base::Clock;
 use runtime::SystemClock;
 
 use super::Clients;
-use super::blocked::Departures;
 
 /// Connections stay open for so long after the last pop.
 const GRACE: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct Draining {
@@ -35,21 +35,18 @@ impl Draining {
 }
 
 impl Clients {
-    /// Withdraws all blocking pops, and waits for the end of the grace period.
+    /// Withdraws all blocking pops, and waits for the end of the grace period. A pop in flight can extend it by as long again.
     pub(crate) async fn drain(&self) {
         self.draining.has_begun.store(true, Ordering::SeqCst);
-        let departures = Departures::default();
-        for client in self.list().iter().filter(|it| it.blocked_call.pops()) {
-            client.blocked_call.depart(&departures);
-            client.blocked_call.withdraw();
-        }
-        departures.wait().await;
-        let until = Duration::from_millis(self.draining.until_ms.load(Ordering::SeqCst));
-        tokio::time::timeout(
-            until.saturating_sub(SystemClock.monotonic()),
-            self.emptied(),
-        )
-        .await
-        .ok();
+        let popping = || self.list().into_iter().filter(|it| it.blocked_call.pops());
+        popping().for_each(|client| client.blocked_call.withdraw());
+        let until = || Duration::from_millis(self.draining.until_ms.load(Ordering::SeqCst));
+        let drained = async {
+            while popping().next().is_some() || self.len() > 0 && SystemClock.monotonic() < until()
+            {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        tokio::time::timeout(2 * GRACE, drained).await.ok();
     }
 }

@@ -88,9 +88,7 @@ impl Routes {
         let Some(replies) = replies else {
             return self.ask_anew(write.waiting);
         };
-        if let Some(trace) = write.trace.as_ref().filter(|it| !it.is_empty()) {
-            write.report(trace);
-        }
+        write.report_own_trace();
         self.bytes -= write.waiting.request.commands.size_bytes();
         responses.push(answered(write.waiting.request, Ok(replies)));
     }
@@ -99,6 +97,13 @@ impl Routes {
 impl Outstanding {
     pub(super) fn note_trace(&mut self, trace: Vec<u8>) {
         self.trace = self.trace.take().and(Some(trace));
+    }
+
+    /// No report of the leader will come.
+    pub(super) fn report_own_trace(&self) {
+        if let Some(trace) = self.trace.as_ref().filter(|it| !it.is_empty()) {
+            self.report(trace);
+        }
     }
 
     fn report(&self, trace: &[u8]) {

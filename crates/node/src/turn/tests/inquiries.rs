@@ -141,10 +141,12 @@ fn a_pop_outlasts_a_partition_of_its_node() {
         world
             .swallowed
             .extend(others.clone().map(|from| (from, origin)));
+        let set = world.ask(origin, &[&["set", "k", "1"]]);
         let pop = world.submit(origin, commands);
         world.pass(HEARTBEAT);
         world.isolate(origin);
         world.pass(10 * PATIENCE);
+        assert_eq!(world.refusal(set), Refusal::Uncertain);
         world.swallowed.clear();
         others.for_each(|other| world.connect(origin, other));
         world.until("an answer", |world| world.answer(pop).is_some());
