@@ -55,6 +55,7 @@ impl Session {
         if let Some(cluster) = ClusterSession::on_port(&self.shared, port) {
             self.client.flags.on_cluster_port.set(true);
             self.origin = Origin::ClusterPort(cluster);
+            self.state.caller.rediscovers = false;
         }
         self.replies.has_socket = true;
     }

@@ -25,6 +25,13 @@ pub(super) struct Asking {
     pub(super) final_at: u64,
 }
 
+impl Asking {
+    /// Whether no leader has answered yet, and one still may.
+    pub(super) fn is_open(&self) -> bool {
+        self.final_at == u64::MAX && self.next < Duration::MAX
+    }
+}
+
 impl Routes {
     /// The term and commit index that a replica has reported, if inquiries are possible.
     pub(super) fn position(&self) -> Option<(u64, u64)> {
@@ -125,6 +132,10 @@ impl Routes {
             (write.is_cut_off, write.sent) = (false, now);
             return;
         };
+        if write.outlasts_outage() {
+            // The outage is over. The replica here, or another one, gets the usual time to catch up.
+            write.sent = now;
+        }
         write.asking.final_at = write.asking.final_at.min(index);
         let commands = &write.waiting.request.commands;
         let mut outcome = &outcome[..];

@@ -62,7 +62,10 @@ impl Routes {
     pub(super) fn conclude_from_log(&mut self, responses: &mut Vec<Response>) {
         let (term, index) = (self.applied_term, self.applied);
         let is_decided = |_: &u64, it: &mut Outstanding| {
-            it.is_void(term) || it.is_told_by_log() && it.asking.final_at <= index
+            it.is_void(term)
+                || it.is_told_by_log()
+                    && (it.asking.final_at <= index
+                        || it.asking.final_at < u64::MAX && it.learnt.is_some())
         };
         for (_, mut decided) in Vec::from_iter(self.outstanding.extract_if(.., is_decided)) {
             let replies = decided.learnt.take();
@@ -119,7 +122,9 @@ impl Outstanding {
 
     /// Whether it is worth waiting for a majority that is slow to return.
     pub(super) fn outlasts_outage(&self) -> bool {
-        self.can_be_learnt() && self.waiting.request.commands.outlast_outage()
+        self.can_be_learnt()
+            && self.asking.is_open()
+            && self.waiting.request.commands.outlast_outage()
     }
 
     /// Whether the replicas keep its replies.

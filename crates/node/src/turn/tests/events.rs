@@ -195,7 +195,7 @@ fn a_follower_delivers_a_writes_events_before_its_reply_unless_it_lags() {
 }
 
 #[test]
-fn a_broken_link_is_a_gap_only_for_what_was_sent_meanwhile() {
+fn a_broken_link_is_a_gap_only_for_messages_that_have_left_the_backlog() {
     let (mut world, leader) = World::led(4, 3);
     listen(
         &mut world,
@@ -203,13 +203,23 @@ fn a_broken_link_is_a_gap_only_for_what_was_sent_meanwhile() {
         Topics::CHANGES.and_if(true, Topics::MESSAGES),
     );
     let publish = ["eval", "redis.call('publish', 'c', 'm')", "0"];
-    for (command, is_gap) in [(["set", "k", "1"], false), (publish, true)] {
+    let large = ["eval", "redis.call('publish', 'c', ('m'):rep(9e6))", "0"];
+    world.tick();
+    take(&mut world, FAR);
+    for (command, expected) in [
+        (["set", "k", "1"], None),
+        (publish, Some("ordered ")),
+        (large, Some("lost ")),
+    ] {
         world.swallowed.insert((leader, FAR));
         world.ask(leader, &[&command]);
         world.settle();
         world.swallowed.clear();
-        world.pass(ELECTION + HEARTBEAT);
-        assert_eq!(take(&mut world, FAR).contains(&"lost ".into()), is_gap);
+        world.pass(4 * ELECTION);
+        let mut events = take(&mut world, FAR);
+        assert!(events.contains(&FLUSH.into()));
+        events.retain(|it| it != FLUSH && it != "set k");
+        assert_eq!(events, Vec::from_iter(expected));
     }
     world.ask(leader, &[&publish]);
     world.settle();
