@@ -1,6 +1,7 @@
 """Fixtures, a bound on each test, and results in the form that `cargo xtask test` reads."""
 
 import faulthandler
+import gc
 import os
 import resource
 import signal
@@ -24,6 +25,8 @@ TEST_SECONDS = 240 + 2 * float(os.environ.get("PICCOLO_CHAOS_SECONDS", "0"))
 
 def pytest_configure():
     faulthandler.enable()
+    # With the default, collections take a fifth of the time of the tests that build large replies.
+    gc.set_threshold(20_000)
     # A thousand connections to a node are a thousand files here.
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))

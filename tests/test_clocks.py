@@ -129,7 +129,7 @@ def test_restore_points_have_the_right_dates_after_one_in_the_future(make_node, 
     clock = clock_of(node)
     clock(30 * 24 * HOUR)
     node.start().client().set("state", "old")
-    wait_until(lambda: backup_status(node)["newest_point_unix_ms"], "there is a point", 60, interval=0.1)
+    wait_until(lambda: (backup_status(node) or {}).get("newest_point_unix_ms"), "there is a point", 60, interval=0.1)
     clock(0)
     node.client().set("state", "new")
     wait_until(lambda: backup_status(node)["newest_point_unix_ms"] < time.time() * 1000, "it is dated now", 30, interval=0.1)

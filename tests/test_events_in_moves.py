@@ -47,17 +47,16 @@ def subscribers(cluster):
 
 @pytest.mark.parametrize("size", [1, 4])
 def test_through_resizes(make_cluster, size):
-    cluster = make_cluster(size).start().wait_until_balanced()
+    cluster = make_cluster(size).start().wait_until_balanced(min(size, 3))
     with subscribers(cluster):
         for shards in 3, 1, 2:
             succeed(cluster.nodes[0], "shard", "resize", shards)
 
 
-@pytest.mark.parametrize("replicas", [1, 3])
-def test_through_moves_of_replicas(make_cluster, replicas):
-    cluster = make_cluster(replicas + 1, cluster__shards=2, cluster__replicas=replicas).start().wait_until_balanced()
-    node = cluster.leader()
+def test_while_replicas_leave_move_and_arrive(make_cluster):
+    cluster = make_cluster(3, cluster__shards=4).start().wait_until_balanced()
     with subscribers(cluster):
-        succeed(node, "node", "drain", cluster.name(node))
-        succeed(node, "node", "undrain", cluster.name(node))
-        cluster.wait_until_balanced()
+        succeed(cluster.nodes[0], "replicas", 1, "--single-copy")
+        cluster.add().start()
+        cluster.wait_until_balanced(1)
+        succeed(cluster.nodes[0], "replicas", 3)

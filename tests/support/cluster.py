@@ -133,10 +133,10 @@ class Cluster:
             self.wait_for(self.is_led, f"{self.name(node)} knows all leaders", node=node)
         return self
 
-    def wait_until_balanced(self):
+    def wait_until_balanced(self, voters=3):
         """Waits until the balancer has nothing left to move. `ok` comes earlier. For three voters per shard."""
         for node in self.running():
-            self.wait_for(lambda now: self.is_led(now) and is_balanced(now, voters=3), "it is balanced", 90, node)
+            self.wait_for(lambda now: self.is_led(now) and is_balanced(now, voters=voters), "it is balanced", 90, node)
         return self
 
     def is_led(self, status):
