@@ -133,8 +133,10 @@ def test_a_transaction_reads_what_it_then_deletes_while_the_node_has_the_memory(
         connection.call("EVAL", push, 1, "{a}list")
         for call in ("MULTI",), ("LRANGE", "{a}list", 0, -1), ("DEL", "{a}list"), ("INCR", f"{tag}count"):
             connection.call(*call)
-        elements, *others = connection.call("EXEC")
-        assert (elements == [b"1"] * 2_500_000, others) == (True, [1, 1])
+        connection.send(command("EXEC"))
+        assert [connection.line(), connection.line()] == [b"*3", b"*2500000"]
+        elements = b"$1\r\n1\r\n" * 2_500_000
+        assert (connection.exactly(len(elements)) == elements, connection.reply(), connection.reply()) == (True, 1, 1)
     assert peak(node) < PROCESS_LIMIT
 
 

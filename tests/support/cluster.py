@@ -134,7 +134,7 @@ class Cluster:
         return self
 
     def wait_until_balanced(self, voters=3):
-        """Waits until the balancer has nothing left to move. `ok` comes earlier. For three voters per shard."""
+        """Waits until the balancer has nothing left to move. `ok` comes earlier."""
         for node in self.running():
             self.wait_for(lambda now: self.is_led(now) and is_balanced(now, voters=voters), "it is balanced", 90, node)
         return self
