@@ -15,7 +15,7 @@ use crate::request::{Commands, Request, Ticket};
 use crate::{Priority, entry};
 
 /// See [`share_writes`]. The buffers of smaller requests are reused.
-const SHARED_BYTES: usize = 1 << 20;
+pub(super) const SHARED_BYTES: usize = 1 << 20;
 
 impl Shard {
     /// All nodes support `format`, so entries are proposed in it from now on.
@@ -178,7 +178,7 @@ impl Shard {
 
 /// Has a request that takes most of its entry, whose payload is `data`, give up its own copy of its writes. A smaller one
 /// would keep much more memory alive than it frees.
-fn share_writes(requests: &mut [Request], data: &Bytes) {
+pub(super) fn share_writes(requests: &mut [Request], data: &Bytes) {
     if data.len() < SHARED_BYTES {
         return;
     }

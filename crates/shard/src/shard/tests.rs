@@ -1,5 +1,9 @@
+use commands::log::BatchHeader;
+
+use super::proposals::{SHARED_BYTES, batch, share_writes};
 use super::*;
 use crate::MemberChange;
+use crate::Ticket;
 
 fn settle(shard: &mut Shard, keyspace: &mut ShardState) {
     let mut effects = Effects::default();
