@@ -9,6 +9,9 @@ use base::NodeId;
 
 use super::Shard;
 
+/// There is no delay for so long after disk space was short.
+const SUSPENSION: Duration = Duration::from_mins(1);
+
 #[derive(Default)]
 pub(super) struct PurgeDelay {
     /// When each node last forwarded a write to this replica.
@@ -16,6 +19,13 @@ pub(super) struct PurgeDelay {
     pub(super) elected_at: Duration,
     /// The index of the oldest snapshot whose entries are kept, and since when.
     delayed: Option<(u64, Duration)>,
+    suspended_until: Duration,
+}
+
+impl PurgeDelay {
+    pub(super) fn suspend(&mut self, now: Duration) {
+        self.suspended_until = now + SUSPENSION;
+    }
 }
 
 impl Shard {
@@ -27,8 +37,9 @@ impl Shard {
     /// The index up to which the log may be purged, once a snapshot covers `snapshot`.
     pub(super) fn purgeable(&mut self, snapshot: u64) -> u64 {
         let (log, now) = (self.raft.store(), self.now);
-        let is_tight =
-            self.disks.is_full || log.outline().bytes_after(snapshot) > self.catch_up_bytes as u64;
+        let is_tight = self.disks.is_full
+            || now < self.purge_delay.suspended_until
+            || log.outline().bytes_after(snapshot) > self.catch_up_bytes as u64;
         let delayed = &mut self.purge_delay.delayed;
         delayed.take_if(|(index, _)| *index <= log.purged());
         let (index, since) = *delayed.get_or_insert((snapshot, now));

@@ -54,9 +54,12 @@ pub enum LogError {
 }
 
 impl Shard {
-    /// The disk keeps the entries after this index for the continuous backup, unless it is full.
+    /// The disk keeps the entries after this index for the continuous backup, unless it is full. `None` means that space is short.
     pub fn keep_log(&mut self, after: Option<u64>) {
         self.archived = after;
+        if after.is_none() {
+            self.purge_delay.suspend(self.now);
+        }
     }
 
     /// Names the entries after `after` up to `last`, of which so many bytes are to be read.
