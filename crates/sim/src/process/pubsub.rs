@@ -213,6 +213,7 @@ impl Port {
         while self.pause(rng.millis(0, 700) * rng.below(2) as u32).await {
             let begin = |process: &mut Process, scene: &mut Scene| {
                 process.front.listeners.published_at = Duration::MAX;
+                scene.note(|| format!("m{} publishes", process.home.machine.0));
                 let (began, all) = (scene.now(), &mut scene.witness.pubsub.publications);
                 all.push(Publication {
                     began,
@@ -233,6 +234,12 @@ impl Port {
             }
             self.once(move |process, scene| {
                 process.front.listeners.published_at = scene.now();
+                scene.note(|| {
+                    format!(
+                        "m{} has published {number}: {receivers:?}, {counter:?}",
+                        process.home.machine.0
+                    )
+                });
                 let ended = receivers.or(counter).map(|_| scene.now());
                 let it = &mut scene.witness.pubsub.publications[number];
                 *it = Publication {
