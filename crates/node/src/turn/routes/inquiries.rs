@@ -43,7 +43,11 @@ impl Routes {
     pub(super) fn asking(&self, now: Duration) -> Asking {
         Asking {
             after: self.reported.unwrap_or_default(),
-            next: now,
+            next: if self.format.has(Feature::Inquiries) {
+                now
+            } else {
+                Duration::MAX
+            },
             count: 0,
             final_at: u64::MAX,
         }
