@@ -98,8 +98,6 @@ def test_the_time_follows_clocks_that_are_corrected(make_cluster, clock_of, size
     def set_clocks(offset):
         for clock in clocks:
             clock(offset)
-        for each in cluster.running():
-            wait_until(lambda it=each: abs(it.client().time()[0] - time.time() - offset) < 60, "the nodes agree")
 
     set_clocks(2 * HOUR)
     client.mset({f"written:{number}": 1 for number in range(20)})

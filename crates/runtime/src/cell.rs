@@ -626,6 +626,10 @@ impl Outside for Surroundings<'_> {
         }
     }
 
+    fn is_clock_in_doubt(&self) -> bool {
+        crate::clock::is_in_doubt()
+    }
+
     fn majority_clock(&self) -> i64 {
         crate::clock::majority()
     }

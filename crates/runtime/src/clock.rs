@@ -11,6 +11,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 static LOW: AtomicI64 = AtomicI64::new(ClockLimits::NONE.low);
 static HIGH: AtomicI64 = AtomicI64::new(ClockLimits::NONE.high);
 static MAJORITY: AtomicI64 = AtomicI64::new(ClockLimits::NONE.majority);
+static SETTLED: AtomicI64 = AtomicI64::new(ClockLimits::NONE.settled);
 
 /// Wall-clock time from the system unless a majority of the nodes contradict it, and a monotonic clock that counts suspension.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,6 +58,15 @@ pub(crate) fn set_limits(limits: ClockLimits) {
     LOW.store(limits.low, Relaxed);
     HIGH.store(limits.high, Relaxed);
     MAJORITY.store(limits.majority, Relaxed);
+    SETTLED.store(limits.settled, Relaxed);
+}
+
+pub(crate) fn is_in_doubt() -> bool {
+    ClockLimits {
+        settled: SETTLED.load(Relaxed),
+        ..ClockLimits::NONE
+    }
+    .is_in_doubt(uncorrected)
 }
 
 pub(crate) fn majority() -> i64 {

@@ -12,6 +12,8 @@ use super::Control;
 
 /// A clock that is further from those of the majority counts as wrong.
 const TOLERANCE_MS: i64 = 1000;
+/// After a larger step of its clock, a leader holds requests for 1.5 election timeouts, which outlast the interval of pings.
+const JUMP_MS: u64 = 5000;
 
 /// A wall clock, as the milliseconds that it has shown when the monotonic clock here was at zero.
 type Base = i64;
@@ -31,6 +33,8 @@ pub struct ClockLimits {
     pub high: Base,
     /// See [`Shard::set_majority_clock`](shard::Shard::set_majority_clock).
     pub majority: Base,
+    /// This node's clock before any jump that is too recent to be compared with the peers'; the minimum on a sole node.
+    pub settled: Base,
 }
 
 impl ClockLimits {
@@ -39,6 +43,7 @@ impl ClockLimits {
         low: Base::MIN,
         high: Base::MAX,
         majority: Base::MAX,
+        settled: Base::MIN,
     };
 
     /// Those for one of so many `members`, by the clocks of the `others` that are known.
@@ -73,6 +78,15 @@ impl ClockLimits {
         }
     }
 
+    /// Whether that uncorrected clock has just jumped. The others may have jumped too, which only their next pongs show.
+    #[inline]
+    pub fn is_in_doubt(self, now: impl FnOnce() -> Moment) -> bool {
+        self.settled != Base::MIN && {
+            let now = now();
+            base_of(now.wall, now).abs_diff(self.settled) > JUMP_MS
+        }
+    }
+
     /// Replaces the reading of a wrong wall clock with the time of the majority.
     #[inline]
     pub fn correct(self, now: Moment) -> Moment {
@@ -90,6 +104,8 @@ pub(super) struct Clocks {
     compared_at: Duration,
     /// The end of the last pause of this process. The age of an earlier reading may leave that pause out.
     resumed_at: Duration,
+    /// See [`ClockLimits::settled`], with the last time at which the clock was close to it.
+    settled: Option<(Base, Duration)>,
 }
 
 impl Control {
@@ -119,8 +135,18 @@ impl Control {
         }
         clocks.bases.retain(|node, _| map.nodes.contains_key(node));
         clocks.members = map.nodes.len();
+        let base = base_of(now.wall, now);
+        clocks.settled.take_if(|(old, at)| {
+            old.abs_diff(base) <= JUMP_MS || now.monotonic >= *at + self.config.election * 3 / 2
+        });
+        let (settled, _) = *clocks.settled.get_or_insert((base, now.monotonic));
         ClockLimits {
             majority: clocks.majority(),
+            settled: if clocks.members > 1 {
+                settled
+            } else {
+                Base::MIN
+            },
             ..clocks.limits_of(own)
         }
     }

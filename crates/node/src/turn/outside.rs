@@ -76,6 +76,10 @@ pub trait Outside {
     fn majority_clock(&self) -> i64 {
         i64::MAX
     }
+    /// See [`ClockLimits::is_in_doubt`](crate::ClockLimits::is_in_doubt).
+    fn is_clock_in_doubt(&self) -> bool {
+        false
+    }
     /// Chance.
     fn draw(&mut self) -> u64;
     /// Takes the records, in order, and leaves the buffer empty. Tells their number and whether they

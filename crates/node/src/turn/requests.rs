@@ -50,6 +50,7 @@ impl Turn {
         shard.is_leader()
             && (shard.is_applying()
                 || shard.has_trial()
+                || outside.is_clock_in_doubt()
                 || shard.is_announcing()
                 || self.relay.is_congested()
                 || (outside.is_congested() && !outside.is_full())

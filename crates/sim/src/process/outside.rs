@@ -37,6 +37,11 @@ impl Outside for SimOutside<'_> {
             .correct(self.clock.moment(self.now + self.paused))
     }
 
+    fn is_clock_in_doubt(&self) -> bool {
+        self.clock_limits
+            .is_in_doubt(|| self.clock.moment(self.now + self.paused))
+    }
+
     fn majority_clock(&self) -> i64 {
         self.clock_limits.majority
     }
