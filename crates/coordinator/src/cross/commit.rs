@@ -15,6 +15,8 @@ use crate::host::{InFlight, META, within};
 
 /// How often a step that can be repeated is sent before its answer counts as lost.
 const SENDS_MAX: u32 = 3;
+/// The pause before such a step is sent again to a shard without a leader.
+const RETRY: Duration = Duration::from_millis(100);
 /// How long the other participants wait for shard 0 to run a transaction that publishes.
 const HEAD_START: Duration = Duration::from_millis(500);
 
@@ -59,13 +61,15 @@ enum Report {
 /// whether the transaction is decided by then. If it commits, `deliver` gets the replies of each voter as they arrive.
 ///
 /// If it `publishes`, shard 0 goes first: its messages then precede those of any transaction that waits for its locks.
+/// If it `outlasts_outage`, it waits for shards without a majority as a [pop](Commands::outlast_outage) does.
 pub(super) async fn decide<H: Host>(
     host: &H,
-    (run, publishes): (&Run, bool),
+    (run, publishes, outlasts_outage): (&Run, bool, bool),
     voters: &[(ShardId, u64)],
     complete: impl Fn(&mut Commands, bool),
     mut deliver: impl FnMut(ShardId, Option<Vec<Reply<'static>>>),
 ) -> Fate {
+    let until = host.monotonic() + Commands::OUTAGE * u32::from(outlasts_outage);
     let step = async |(shard, generation): (ShardId, u64), is_decided| {
         let commands = || {
             let done = host.batcher().take_done(shard);
@@ -74,8 +78,8 @@ pub(super) async fn decide<H: Host>(
             commands
         };
         let report = match is_decided {
-            true => finish(host, shard, commands).await,
-            false => propose(host, run.id, (shard, generation), commands()).await,
+            true => finish(host, shard, commands, until).await,
+            false => propose(host, run.id, (shard, generation), commands(), until).await,
         };
         ((shard, generation), is_decided, report)
     };
@@ -121,6 +125,7 @@ async fn propose(
     id: TransactionId,
     (shard, generation): (ShardId, u64),
     run: Commands,
+    until: Duration,
 ) -> Report {
     match send(host, shard, run).await.map(Standing::of) {
         Ok(Some(Standing::Applied(replies))) => Report::Ran(Some(replies)),
@@ -128,7 +133,7 @@ async fn propose(
         // Had another participant made it run here, that one would show it too.
         Ok(Some(Standing::Sealed | Standing::Absent(_))) => Report::NotRun(None),
         Err(refusal) if refusal != Refusal::Uncertain => Report::NotRun(Some(refusal)),
-        Ok(None) | Err(_) => match seal(host, shard, id).await {
+        Ok(None) | Err(_) => match repeat(host, shard, || with_ids(&SEAL, [id]), until).await {
             Some(Standing::Decided(_)) => Report::Decided,
             Some(Standing::Sealed) => Report::NotRun(Some(Refusal::Uncertain)),
             Some(Standing::Absent(now)) if now == Some(generation) => {
@@ -140,8 +145,13 @@ async fn propose(
 }
 
 /// Has a participant run a transaction that another one has run.
-async fn finish(host: &impl Host, shard: ShardId, run: impl Fn() -> Commands) -> Report {
-    match repeat(host, shard, run).await {
+async fn finish(
+    host: &impl Host,
+    shard: ShardId,
+    run: impl Fn() -> Commands,
+    until: Duration,
+) -> Report {
+    match repeat(host, shard, run, until).await {
         Some(Standing::Applied(replies)) => Report::Ran(Some(replies)),
         Some(Standing::Decided(_) | Standing::Absent(_)) => Report::Ran(None),
         Some(Standing::Sealed) | None => Report::Unknown,
@@ -150,7 +160,7 @@ async fn finish(host: &impl Host, shard: ShardId, run: impl Fn() -> Commands) ->
 
 /// `None` without an answer.
 pub(super) async fn seal(host: &impl Host, shard: ShardId, id: TransactionId) -> Option<Standing> {
-    repeat(host, shard, || with_ids(&SEAL, [id])).await
+    repeat(host, shard, || with_ids(&SEAL, [id]), Duration::ZERO).await
 }
 
 /// A request whose argument is these transactions.
@@ -158,15 +168,22 @@ pub(super) fn with_ids(step: &Command, ids: impl IntoIterator<Item = Transaction
     request(step, &protocol::ids_argument(ids))
 }
 
-/// Sends a step that can be repeated; `None` without an answer.
+/// Sends a step that can be repeated, and waits for a leader `until` then; `None` without an answer.
 pub(super) async fn repeat(
     host: &impl Host,
     shard: ShardId,
     step: impl Fn() -> Commands,
+    until: Duration,
 ) -> Option<Standing> {
-    for _ in 0..SENDS_MAX {
+    let mut lost = 0;
+    while lost < SENDS_MAX {
         match send(host, shard, step()).await {
-            Err(Refusal::Uncertain) => {}
+            Err(Refusal::Uncertain) => lost += 1,
+            Err(Refusal::Unreachable)
+                if host.monotonic() < until && shard.0 < host.routing().shards() =>
+            {
+                host.sleep(RETRY).await
+            }
             outcome => return outcome.ok().and_then(Standing::of),
         }
     }

@@ -26,6 +26,8 @@ pub(super) struct Draft {
     pub(super) items: usize,
     /// A unit has Pub/Sub messages.
     pub(super) publishes: bool,
+    /// A write returns data.
+    pub(super) pops: bool,
     size_bytes: usize,
 }
 
@@ -178,6 +180,7 @@ impl Draft {
         member.replies.push(None);
         member.awaited += 1;
         let part = self.parts.entry(shard).or_default();
+        self.pops |= command.handler.is_write() && commands::returned::may_hold_data(command, args);
         part.units.push(unit, command, db, args);
         part.items.push((unit, Some(position)));
         self.items += 1;

@@ -20,8 +20,6 @@ use crate::host::{META, join_all};
 
 /// An older generation is likely to have changed, which would leave an outcome unknown.
 const GENERATION_TTL: Duration = Duration::from_secs(2);
-/// How long to ask, without the wait for a leader that then answers. It outlasts the recovery of the arbiter's batch.
-const TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY: Duration = Duration::from_millis(100);
 
 /// The [generation](Standing::Absent) of each shard's last ballot for this thread, and its time.
@@ -99,7 +97,8 @@ impl Stub {
         calls: &[Call<'_>],
         slots: &SlotMap,
     ) -> Option<Progress> {
-        let run: Run = match self.settled(host, self.first.0).await? {
+        let deadline = host.monotonic() + shard::Commands::OUTAGE;
+        let run: Run = match self.settled(host, self.first.0, deadline).await? {
             Standing::Decided(run) => run,
             Standing::Absent(generation) if generation == Some(self.first.1) => {
                 return Some(Progress {
@@ -120,10 +119,16 @@ impl Stub {
             .map(|it| (it, Scope::of(it.command, &it.args, slots).shard()));
         let joined = Joined::new(&mut draft, mailbox, calls, slots);
         let fetch = async |shard| {
-            self.settled(host, shard).await?;
+            self.settled(host, shard, deadline).await?;
             Some((
                 shard,
-                repeat(host, shard, || request(&RUN, &run.encode(true, &[]))).await?,
+                repeat(
+                    host,
+                    shard,
+                    || request(&RUN, &run.encode(true, &[])),
+                    deadline,
+                )
+                .await?,
             ))
         };
         for fetched in join_all(joined.shards.iter().map(|it| fetch(it.0))).await {
@@ -136,14 +141,15 @@ impl Stub {
     }
 
     /// Its standing at a shard, once no batch with it is staged there.
-    async fn settled(&self, host: &impl Host, shard: ShardId) -> Option<Standing> {
-        let mut deadline = host.monotonic() + TIMEOUT;
+    async fn settled(
+        &self,
+        host: &impl Host,
+        shard: ShardId,
+        deadline: Duration,
+    ) -> Option<Standing> {
         loop {
-            let (start, standing) = (host.monotonic(), seal(host, shard, self.id).await);
-            if standing.is_some() {
-                deadline += host.monotonic().saturating_sub(start);
-            }
-            match standing {
+            match seal(host, shard, self.id).await {
+                None if shard.0 >= host.routing().shards() => return None,
                 None | Some(Standing::Sealed) if host.monotonic() >= deadline => return None,
                 None | Some(Standing::Sealed) => host.sleep(RETRY).await,
                 standing => return standing,

@@ -146,12 +146,12 @@ impl Tally {
                     impatient(commands);
                 }
             };
-            let publishes = draft.publishes;
+            let decision = (&run, draft.publishes, draft.pops);
             let deliver = |shard, replies: Option<Vec<Reply<'static>>>| {
                 let replies = replies.into_iter().flatten();
                 draft.deliver(shard, replies.map(unless_lost));
             };
-            match commit::decide(host, (&run, publishes), &self.voters, complete, deliver).await {
+            match commit::decide(host, decision, &self.voters, complete, deliver).await {
                 Fate::Committed | Fate::Unknown => return draft.end(None),
                 Fate::Aborted(_) => draft.end(Some(Verdict::Silent)),
             }

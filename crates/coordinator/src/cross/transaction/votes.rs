@@ -77,7 +77,16 @@ impl Transaction<'_> {
             let whole = replies.filter(|replies| !replies.contains(&NOT_KEPT));
             plan.replies.extend(whole.map(|replies| (shard, replies)));
         };
-        match commit::decide(context.host, (&run, publishes), &voters, complete, deliver).await {
+        let is_awaited = !client.hang_up.is_set() && !client.caller.rediscovers;
+        match commit::decide(
+            context.host,
+            (&run, publishes, is_awaited),
+            &voters,
+            complete,
+            deliver,
+        )
+        .await
+        {
             Fate::Committed => {
                 self.holding.clear();
                 context.written.extend(plan.written());
