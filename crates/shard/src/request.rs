@@ -554,7 +554,8 @@ impl Commands {
         if is_awaited && !self.caller.rediscovers {
             returns_data = self.waits;
             self.for_each_write(|command, _, args| {
-                returns_data |= returned::may_hold_data(command, args);
+                returns_data |=
+                    command.id == protocol::DECIDE.id || returned::may_hold_data(command, args);
             });
         }
         returns_data
