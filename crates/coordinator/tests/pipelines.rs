@@ -612,7 +612,7 @@ fn function_commands_wait_for_a_transaction_that_changes_libraries() {
         cluster.fault = Box::new(move |cluster, shard, name, commands| {
             if name == "run" && shard == ShardId(0) && cluster.transactions.get() == 0 {
                 commit.replace(Some(commands.copy_of_call()));
-                return Some(Refusal::Unreachable);
+                return Some(Refusal::Busy);
             }
             if let Some(commit) = commit.borrow_mut().take_if(|_| name == "await") {
                 cluster.run(shard, &commit);

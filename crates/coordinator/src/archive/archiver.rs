@@ -413,7 +413,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         let directory = format::directory_of(POINTS, self.period_of(time));
         (objects.put(format!("{directory}/{name}"), Plain::encode(&point))).await?;
         self.with_chain(|chain| {
-            (chain.newest, chain.format) = (Some((name, point.shards)), format)
+            (chain.newest, chain.format) = (Some((name, point.shards)), format);
         });
         Ok(())
     }

@@ -182,7 +182,7 @@ pub(super) async fn repeat(
             Err(Refusal::Unreachable)
                 if host.monotonic() < until && shard.0 < host.routing().shards() =>
             {
-                host.sleep(RETRY).await
+                host.sleep(RETRY).await;
             }
             outcome => return outcome.ok().and_then(Standing::of),
         }
