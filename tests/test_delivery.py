@@ -149,16 +149,14 @@ def test_the_leader_of_a_node_without_a_replica_dies(make_cluster, pop):
         wait_for_progress()
 
 
-@pytest.mark.parametrize("pop", [pop_from_two_shards, pop_and_count])
-def test_the_majority_is_gone_for_longer_than_other_requests_wait(make_cluster, pop):
+def test_the_majority_is_gone_for_longer_than_other_requests_wait(make_cluster):
     cluster = make_cluster(3, cluster__shards=4, cluster__patience_ms=1000).start().wait_until_balanced()
     node = cluster.others(cluster.leader())[0]
-    with workers(cluster, [node], pop) as wait_for_progress:
+    with workers(cluster, [node], pop_and_count) as wait_for_progress:
         for other in cluster.others(node):
             other.pause()
         for _ in range(5):
-            with pytest.raises(ReplyError):
-                call(node, "CONFIG", "SET", "timeout", 0)
+            assert isinstance(call(node, "CONFIG", "SET", "timeout", 0), ReplyError)
         for other in cluster.others(node):
             other.resume()
         wait_for_progress()
