@@ -224,9 +224,13 @@ impl<P: Places> Subtable<P> {
 
     /// Gives memory back when most places are empty.
     pub(crate) fn shrink_if_sparse(&mut self) {
-        if self.len == 0 {
+        let (len, total) = (self.len(), self.items.len());
+        let is_sparse = |len| len * 5 < total * 2;
+        // Removals in hash order leave the items crowded at the end, so the table stays sparse. It must not be rebuilt for each.
+        let is_due = || !is_sparse(len + 1) || len <= 32 || len.is_power_of_two();
+        if len == 0 {
             self.items = P::default();
-        } else if self.len() * 5 < self.items.len() * 2 && self.items.len() > 2 {
+        } else if is_sparse(len) && total > 2 && is_due() {
             self.rebuild(total_for(self.len() + self.len() / 4));
         }
     }

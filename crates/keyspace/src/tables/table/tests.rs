@@ -69,6 +69,25 @@ fn a_table_grows_through_splits_and_shrinks_to_nothing() {
 }
 
 #[test]
+fn removals_in_hash_order_seldom_rebuild_the_table() {
+    let mut table = Items::default();
+    (0..3000_u32).for_each(|i| insert(&mut table, &i.to_le_bytes()));
+    let end = |table: &Items| {
+        table
+            .iter()
+            .last()
+            .map_or(0, |it| std::ptr::from_ref(it).addr())
+    };
+    let mut rebuilds = 0;
+    for key in keys(&table) {
+        let before = end(&table);
+        remove(&mut table, &key);
+        rebuilds += usize::from(end(&table).abs_diff(before) > size_of::<Item>());
+    }
+    assert!((1..100).contains(&rebuilds), "{rebuilds}");
+}
+
+#[test]
 fn the_order_does_not_tell_the_history() {
     let (mut pruned, mut grown) = (Items::default(), Items::default());
     for i in 0..30_000_u32 {
