@@ -2,6 +2,7 @@
 
 import json
 import re
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -251,8 +252,12 @@ def test_a_new_target_replaces_the_old_one(make_cluster, resizer):
     (node,) = cluster.nodes
     fill(node, 2000)
     process = resizer(node, 64)
+    # Stop the first command before it learns that its request was accepted.
+    assert "from 1 to 64 shards" in process.stderr.readline()
+    process.send_signal(signal.SIGSTOP)
     cluster.wait_for(is_moving, "slots move")
     assert ask(node, "shard", "resize", 3).stdout == "the cluster has 3 shards now\n"
+    process.send_signal(signal.SIGCONT)
     assert "changed the target to 3 shards" in process.communicate(timeout=SECONDS)[1]
     slots = [sum(last - first + 1 for first, last in shard["slots"]) for shard in cluster.status()["shards"]]
     assert sum(slots) == 16384 and max(slots) - min(slots) < 600

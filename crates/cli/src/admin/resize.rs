@@ -48,6 +48,7 @@ pub(super) fn resize(
 /// Sends a request that starts a resize, and waits for its end. Returns the plan, and whether there was nothing to do.
 pub(super) fn run(node: &NodeToAsk, words: &[&str], dry_run: bool) -> Result<(Value, bool)> {
     let mut asker = Asker::new(node)?;
+    let before = if dry_run { None } else { read_status(&asker) };
     let mut plan: Value = ask(&asker, words, false)?;
     let is_needless = plan["done"] == true;
     if !dry_run && !is_needless {
@@ -56,8 +57,14 @@ pub(super) fn run(node: &NodeToAsk, words: &[&str], dry_run: bool) -> Result<(Va
         omissions(&plan).for_each(|line| note(&line));
         asker.learn_others();
         let mut answer = plan.clone();
+        let before = before.filter(|before| plan["shards"] != target(before));
         while answer["accepted"] != true && answer["done"] != true {
             thread::sleep(INTERVAL);
+            // Once the target has changed, a repeated request could replace a later one.
+            if let Some(epoch) = before.as_ref().and_then(|it| changed_at(&asker, it)) {
+                answer["epoch"] = epoch.into();
+                break;
+            }
             answer = ask(&asker, words, true)?;
         }
         follow(
@@ -68,6 +75,23 @@ pub(super) fn run(node: &NodeToAsk, words: &[&str], dry_run: bool) -> Result<(Va
         (plan["accepted"], plan["done"]) = (true.into(), true.into());
     }
     Ok((plan, is_needless))
+}
+
+fn read_status(asker: &Asker) -> Option<Status> {
+    serde_json::from_str(&asker.ask_any(&["STATUS"]).ok()?).ok()
+}
+
+/// The number of shards that the cluster has, or is being resized to.
+fn target(status: &Status) -> u32 {
+    let target = status.resize.as_ref().map(|resize| resize.shards);
+    target.or(status.cluster.shards).unwrap_or(0)
+}
+
+/// The current epoch, if the target differs from that of `before`.
+fn changed_at(asker: &Asker, before: &Status) -> Option<u64> {
+    let now = read_status(asker)?;
+    let is_newer = before.cluster.shards.is_some() && now.cluster.epoch > before.cluster.epoch;
+    (is_newer && target(&now) != target(before)).then_some(now.cluster.epoch)
 }
 
 pub(super) fn ask<T: DeserializeOwned>(
@@ -92,8 +116,7 @@ fn follow(asker: &Asker, shards: u32, epoch: u64) -> Result<()> {
     loop {
         let status: Status = ask(asker, &["STATUS"], true).context(CONTINUES)?;
         if status.cluster.epoch >= epoch {
-            let target = status.resize.as_ref().map(|resize| resize.shards);
-            let target = target.or(status.cluster.shards).unwrap_or(0);
+            let target = target(&status);
             if target != shards {
                 let target = counted(target.into());
                 bail!("another request has changed the target to {target}");
