@@ -26,9 +26,12 @@ use super::mark::MARK;
 use super::owner::EXPECT;
 use super::work::{self, Work};
 use super::{Halt, Outcome, batch, keys_of, owner, staged};
+use crate::libraries::GENERATION;
 use crate::messages::BARRIER;
 use crate::spec::{Flags, Growth};
 use crate::table::internal;
+use crate::transaction::WATCH;
+use crate::watch::ASK;
 use crate::{Applied, Command, Handler, ReadContext, Reply, eviction, growth};
 
 /// The most transactions that hold or await locks on one shard.
@@ -460,11 +463,12 @@ fn prepare(state: &mut ShardState, bytes: &[u8]) -> Option<Outcome> {
     Some(vote.unwrap_or_else(|vote| vote))
 }
 
-/// Whether it reads only the shard's locks, versions, slots or position.
+/// Whether it reads only the shard's locks, versions, slots, position or speculations.
 #[inline]
 pub fn reads_no_values(command: &Command) -> bool {
     [&AWAIT, &HOLDING, &VALIDATE, &MARK, &EXPECT, &BARRIER]
         .iter()
+        .chain(&[&WATCH, &GENERATION, &ASK])
         .any(|it| it.id == command.id)
 }
 

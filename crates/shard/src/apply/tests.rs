@@ -261,3 +261,20 @@ fn only_reads_of_values_join_the_slow_reads() {
         assert!(is_answered(command), "{}", command.spec.name);
     }
 }
+
+#[test]
+fn only_reads_of_values_need_a_job_once_the_allowance_is_spent() {
+    let state = ShardState::new(1);
+    let reads = [
+        commands::by_name(b"get").unwrap(),
+        &commands::libraries::GENERATION,
+        &commands::transaction::WATCH,
+        &commands::watch::ASK,
+    ];
+    let jobs = reads.iter().filter(|read| {
+        let args = [read.spec.name.as_bytes(), b"k"];
+        let commands = Commands::at_once(read, Db::default(), &args);
+        read_all(&commands, &state, Timestamp::ZERO, 0, &mut 0).is_none()
+    });
+    assert_eq!(Vec::from_iter(jobs.map(|it| it.spec.name)), ["get"]);
+}
