@@ -9,6 +9,7 @@
 //! 5. A write runs at a time that some clock showed, and not before the last write of its keys, unless their time was set back in between.
 //!    EXEC fails if and only if a watched key has changed.
 
+mod corrected;
 mod model;
 mod order;
 mod replies;
@@ -21,6 +22,7 @@ use base::{Db, Timestamp};
 use commands::blocking::{Wait, found_nothing};
 use commands::{Reply, by_name};
 
+use self::corrected::Corrected;
 pub(crate) use self::model::Model;
 use self::model::{Content, Key, KeyState};
 pub use self::order::Proposals;
@@ -67,8 +69,7 @@ struct Oracle<'o> {
     states: Vec<BTreeMap<Key, KeyState>>,
     /// The time and the session of each key's last change.
     changed_at: BTreeMap<Key, (Timestamp, usize)>,
-    /// The latest time that a shard was set back from. Values and transactions in flight may still have it.
-    corrected_from: Timestamp,
+    corrected: Corrected<'o>,
     /// The first write that went back in time. Wrong replies are reported before it.
     wrong_time: Option<Violation>,
     /// The position of the first SWAPDB.
@@ -98,7 +99,7 @@ pub(super) fn check(
         observed,
         states: vec![BTreeMap::new()],
         changed_at: BTreeMap::new(),
-        corrected_from: Timestamp::ZERO,
+        corrected: Corrected::new(replayed.corrections.iter().chain(&replayed.guarded_moves)),
         wrong_time: None,
         first_swap: None,
         whole_reads: Vec::new(),
@@ -212,7 +213,6 @@ impl Oracle<'_> {
             self.model.sweep(key, from);
         }
         self.changed_at.retain(|key, _| !slots.is_for(&key.1));
-        self.corrected_from = self.corrected_from.max(from);
         self.states.push(self.model.keys());
     }
 
@@ -277,16 +277,25 @@ impl Oracle<'_> {
         keys: &BTreeMap<Key, KeyState>,
     ) -> Result<(), Violation> {
         let fails = |what: &str| cursor.fails(Invariant::Time, step.request, what);
-        if reply.has_error(TIME_WENT_BACK) && step.time >= self.corrected_from {
+        let before = self.states.last().expect("there is an initial state");
+        // Only hashes store times.
+        let words = cursor.request(step.request).commands().concat();
+        let named = (before.iter()).filter(|(key, it)| it.is_hash && words.contains(&key.1));
+        let stored = named.map(|(key, _)| self.corrected.of_value(&key.1, step.progress));
+        let stored = stored.max().unwrap_or_default();
+        if reply.has_error(TIME_WENT_BACK) && step.time >= stored {
             return fails("it read a later time from its key");
         }
         for (key, state) in keys {
-            let former = self.states.last().and_then(|before| before.get(key));
+            let former = before.get(key);
             if former.map(|it| it.version) == Some(state.version) {
                 continue;
             }
-            let was_in_flight =
-                |time| step.time < self.corrected_from && time > step.time.with_lead();
+            if state.is_hash {
+                self.corrected.note_copy(&key.1, stored);
+            }
+            let corrected_from = self.corrected.of_key(&key.1, step.progress);
+            let was_in_flight = |time| step.time < corrected_from && time > step.time.with_lead();
             if let Some((time, session)) = self
                 .changed_at
                 .get(key)

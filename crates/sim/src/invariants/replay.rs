@@ -75,6 +75,8 @@ pub(super) struct Replayed {
     /// The writes of all shards, in the order in which they were first applied.
     pub(super) executed: Vec<Executed>,
     pub(super) corrections: Vec<Correction>,
+    /// The slots of a corrected shard have changed while it took over no time that is far ahead. Each has the new slots.
+    pub(super) guarded_moves: Vec<Correction>,
     pub(super) keyspaces: Vec<ShardState>,
     pub(super) streams: pubsub::Streams,
 }
@@ -89,11 +91,11 @@ pub(super) fn replay(
     for shard in machine.shards() {
         let mut keyspace = ShardState::new(hash_seed);
         keyspace.slots.set_initial(shard, shards);
-        let mut last = 0;
+        let (mut last, mut corrected_from) = (0, None);
         for (index, entry) in machine.entries_of(shard) {
             // A resize has added the shard, or reused its id.
             if last == 0 && shard.0 >= shards || index - last > REUSE_GAP {
-                keyspace = empty_keyspace(shard, hash_seed);
+                (keyspace, corrected_from) = (empty_keyspace(shard, hash_seed), None);
             }
             last = index;
             let progress = machine.progress_at(shard, index);
@@ -105,11 +107,20 @@ pub(super) fn replay(
                 let text = format!("entry {index} of shard {} cannot be read", shard.0);
                 return violated(Invariant::Acknowledged, text);
             }
+            let is_guarded_move = keyspace.time_limit().is_some() && keyspace.slots != slots;
             if keyspace.stamp() < from {
+                corrected_from = corrected_from.max(Some(from));
                 all.corrections.push(Correction {
                     progress,
                     from,
                     slots,
+                });
+            }
+            if is_guarded_move && let Some(from) = corrected_from {
+                all.guarded_moves.push(Correction {
+                    progress,
+                    from,
+                    slots: keyspace.slots.clone(),
                 });
             }
             let mut notices = keyspace.events.take();
