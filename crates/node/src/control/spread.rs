@@ -133,18 +133,19 @@ impl Control {
         }
     }
 
-    /// Passes the format of a new map on to the shards, if it has risen.
+    /// Passes the format of a new map on to all shards if it has risen, and otherwise to the added ones: the turn of a removed
+    /// shard stays, and may have missed a rise.
     fn announce_format(&self, map: &ClusterMap, actions: &mut Vec<Action>) {
         let (before, format) = (self.map.as_ref().map(ClusterMap::format), map.format());
-        if before.unwrap_or(Format::FIRST) >= format {
-            return;
-        }
+        let has_risen = before.unwrap_or(Format::FIRST) < format;
+        let known = self.map.as_ref().unwrap_or(map).shards;
+        let shards = map.shard_ids().filter(|it| has_risen || it.0 >= known);
         let order = |shard| Action::Shard {
             shard,
             order: ShardOrder::Format(format),
         };
-        actions.extend(map.shard_ids().map(order));
-        if before.is_some() {
+        actions.extend(shards.map(order));
+        if has_risen && before.is_some() {
             let text = format!(
                 "all nodes support format {format}: the cluster uses it now, and nodes can no longer be rolled back"
             );

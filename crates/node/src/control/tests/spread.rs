@@ -175,6 +175,24 @@ fn a_learner_of_the_map_that_is_not_there_is_created_once_the_replicas_are_known
 }
 
 #[test]
+fn a_shard_that_was_removed_during_an_upgrade_gets_the_format_when_it_returns() {
+    let mut member = Member::new(2, true);
+    for (shards, formats) in [(2, 2), (1, 2), (1, 3), (2, 3)] {
+        (member.map.shards, member.map.formats) = (shards, formats);
+        member.map.epoch += 1;
+        (member.control).adopt(member.map.clone(), &mut member.actions);
+    }
+    let last = member.actions.iter().rev().find_map(|action| match action {
+        Action::Shard {
+            shard: ShardId(1),
+            order: ShardOrder::Format(format),
+        } => Some(*format),
+        _ => None,
+    });
+    assert_eq!(last, Some(base::Format::V3));
+}
+
+#[test]
 fn a_voter_is_never_created() {
     let mut member = Member::new(1, false);
     let replica = member.allocate();
