@@ -239,6 +239,11 @@ impl LogStore {
         }
     }
 
+    /// Entries that are on the disk may be needed.
+    pub(crate) fn note_missed(&self) {
+        self.missed.set(true);
+    }
+
     /// Whether Raft asked for entries that are on the disk since this was last asked.
     pub(crate) fn take_missed(&self) -> bool {
         self.missed.take()
@@ -315,7 +320,7 @@ impl Storage for LogStore {
             context.can_async(),
             "entry {low} is applied, and was asked for as if it were not"
         );
-        self.missed.set(true);
+        self.note_missed();
         Err(StorageError::LogTemporarilyUnavailable.into())
     }
 

@@ -128,6 +128,8 @@ pub struct Shard {
     is_stopped: bool,
     /// Entries are being read from the disk for followers.
     reads_entries: bool,
+    /// The follower for which they were read last.
+    last_read_for: u64,
     /// See [`Shard::keep_log`].
     archived: Option<u64>,
     map: Option<ClusterMap>,
@@ -233,6 +235,7 @@ impl Shard {
             takes_marked_entries: true,
             is_stopped: false,
             reads_entries: false,
+            last_read_for: 0,
             archived: None,
             map_changed: map.is_some(),
             map,

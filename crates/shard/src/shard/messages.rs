@@ -16,6 +16,9 @@ const TRANSFER: &[u8] = b"CampaignTransfer";
 /// More replicas than a shard ever has; of others the node is not remembered.
 const ROUTES_LIMIT: usize = 1024;
 
+/// The most batches of messages that wait for a hung disk. A further one replaces the last, which a network may drop too.
+const HELD_LIMIT: usize = 1024;
+
 impl Shard {
     /// Takes a message that another replica of the shard, on that node, had in [`Effects::messages`].
     ///
@@ -113,8 +116,9 @@ impl Shard {
             self.answered.insert(sender, now);
             self.disks.heard(sender, lowest_priority);
             self.promote_on_answer(sender);
-            if kind == MessageType::MsgHeartbeatResponse {
-                self.check_for_lost_appends(sender);
+            match kind {
+                MessageType::MsgHeartbeatResponse => self.check_for_lost_appends(sender),
+                _ => self.reopen_window(sender),
             }
         }
         Ok(())
@@ -157,6 +161,7 @@ impl Shard {
             .partition(|message| message.get_msg_type() == MessageType::MsgHeartbeatResponse);
         self.outgoing.extend(now);
         if !later.is_empty() {
+            self.held.truncate(HELD_LIMIT - 1);
             self.held.push_back((self.handed_out, later));
         }
     }

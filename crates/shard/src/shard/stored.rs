@@ -104,8 +104,11 @@ impl Shard {
                 && !progress.is_paused()
                 && self.unacknowledged_bytes(progress) < READ_BYTES as u64
         });
-        let first = waiting.map(|(_, progress)| progress.next_idx).min()?;
-        self.reads_entries = true;
+        // They take turns: one with a full or hung disk needs the same entries again and again.
+        let (&replica, progress) =
+            waiting.min_by_key(|(it, _)| (**it <= self.last_read_for, **it))?;
+        let first = progress.next_idx;
+        (self.reads_entries, self.last_read_for) = (true, replica);
         Some(WantedEntries {
             replica: self.config.replica,
             first,
@@ -115,15 +118,19 @@ impl Shard {
         })
     }
 
-    /// Sends an empty append to a follower for which nothing is read until it acknowledges more.
+    /// Sends an empty append to a follower that gets no entries until it acknowledges more.
     ///
     /// Appends can be dropped while the connection stays up. Raft learns that when the follower rejects a later one, but
-    /// sends none while the next entry is on the disk.
+    /// sends none while the window is closed or the next entry is on the disk.
     pub(super) fn check_for_lost_appends(&mut self, replica: u64) {
         let log = self.raft.store();
         if let Some(progress) = self.raft.raft.prs().get(replica)
-            && progress.next_idx <= log.stored()
-            && self.unacknowledged_bytes(progress) >= READ_BYTES as u64
+            && let limit = if progress.next_idx <= log.stored() {
+                READ_BYTES as u64
+            } else {
+                super::window::WINDOW_BYTES
+            }
+            && self.unacknowledged_bytes(progress) >= limit
             && let Ok(log_term) = log.term(progress.next_idx - 1)
         {
             let append = Message {
@@ -170,6 +177,8 @@ impl Shard {
             }
         }
         self.raft.mut_store().lend(Vec::new());
+        // Another follower may have been waiting for its turn.
+        self.raft.store().note_missed();
     }
 
     /// The last entry that all have who are being sent entries from the disk.

@@ -9,11 +9,11 @@ use super::Shard;
 
 /// The most appends in flight to one follower.
 pub(super) const WINDOW_MESSAGES: usize = 64;
-/// With this many bytes in flight, a follower gets another append only in return for a response.
-const WINDOW_BYTES: u64 = 32 << 20;
+/// With this many bytes in flight, a follower gets no further entries.
+pub(super) const WINDOW_BYTES: u64 = 32 << 20;
 
 impl Shard {
-    /// Sets each follower's window. The log store must have all entries that were sent.
+    /// Sets each follower's window. Entries count once the log store has them.
     pub(super) fn adjust_windows(&mut self) {
         if !self.is_leader() {
             return;
@@ -24,11 +24,29 @@ impl Shard {
                 && let Some(progress) = self.raft.raft.prs().get(replica.0)
             {
                 let window = match self.unacknowledged_bytes(progress) >= WINDOW_BYTES {
-                    // Exactly full: a heartbeat response frees one slot, which lets Raft detect lost appends.
-                    true => progress.ins.count().max(1),
+                    // In any other window, each heartbeat response would free a slot.
+                    true => 0,
                     false => WINDOW_MESSAGES,
                 };
                 self.raft.raft.adjust_max_inflight_msgs(replica.0, window);
+            }
+        }
+    }
+
+    /// A follower has answered an append. Sends it more if that has opened its window.
+    pub(super) fn reopen_window(&mut self, replica: u64) {
+        let is_full = |shard: &Shard| {
+            shard
+                .raft
+                .raft
+                .prs()
+                .get(replica)
+                .is_some_and(|it| it.ins.full())
+        };
+        if is_full(self) {
+            self.adjust_windows();
+            if !is_full(self) {
+                self.raft.raft.send_append(replica);
             }
         }
     }
