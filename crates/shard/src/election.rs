@@ -3,12 +3,19 @@
 //! Both are told in real time rather than in ticks, since leases of leaders rest on them: for one
 //! election timeout after it last heard from a leader a replica neither votes for another nor campaigns
 //! itself. A replica that has just started cannot know whom it heard, and does neither for as long.
+//!
+//! A new campaign abandons the votes of the last one. So a replica that has voted waits for longer than its own vote took to sync, and
+//! failed elections back off. Failed pre-votes do not: they need no disk, and leave the term as it is.
 
 use std::time::Duration;
 
 use base::Rng;
 
 use crate::config::Config;
+use crate::effects::Mark;
+
+/// The wait after a vote doubles at most this many times.
+const DOUBLINGS_MAX: u32 = 6;
 
 /// The clock of elections of one replica that does not lead.
 #[derive(Debug)]
@@ -22,6 +29,10 @@ pub(crate) struct Election {
     due: Duration,
     /// The end of a grace period that the leader has announced.
     grace_until: Duration,
+    /// When the last vote was cast and with which mark it is durable, until it is.
+    unsynced_vote: Option<(Duration, Mark)>,
+    /// The votes cast since there last was a leader.
+    votes: u32,
 }
 
 impl Election {
@@ -33,6 +44,8 @@ impl Election {
             heard: now,
             due: now,
             grace_until: now,
+            unsynced_vote: None,
+            votes: 0,
         };
         election.heard(now);
         election
@@ -45,12 +58,13 @@ impl Election {
 
     /// A leader was heard from.
     pub(crate) fn heard(&mut self, now: Duration) {
-        self.heard = now;
+        (self.heard, self.unsynced_vote, self.votes) = (now, None, 0);
         self.due = now.max(self.grace_until) + self.timeout + self.some_of(self.timeout);
     }
 
     /// This replica led until now.
     pub(crate) fn deposed(&mut self, now: Duration) {
+        (self.unsynced_vote, self.votes) = (None, 0);
         self.due = now + self.timeout + self.some_of(self.timeout);
     }
 
@@ -63,6 +77,22 @@ impl Election {
         // The others heard the leader last at about the same time; a bit later they will vote.
         let turn = self.heartbeat / 4 + self.heartbeat * rank as u32;
         self.due = now.max(self.heard + self.timeout) + turn;
+    }
+
+    /// This replica has voted, for itself or another.
+    pub(crate) fn voted(&mut self, now: Duration, mark: Mark) {
+        (self.unsynced_vote, self.due) = (Some((now, mark)), Duration::MAX);
+        self.votes = self.votes.saturating_add(1);
+    }
+
+    /// Starts the wait for the result of an election, if the vote has become durable.
+    pub(crate) fn note_persisted(&mut self, now: Duration, persisted: Mark) {
+        if let Some((cast, _)) = self.unsynced_vote.take_if(|(_, mark)| *mark <= persisted) {
+            let sync = now.saturating_sub(cast).min(self.timeout);
+            // One split vote is ordinary.
+            let backoff = self.timeout / 2 * (1 << self.votes.saturating_sub(2).min(DOUBLINGS_MAX));
+            self.due = now + sync + backoff + self.some_of(sync + backoff);
+        }
     }
 
     /// Whether to vote for others.

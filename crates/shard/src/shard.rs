@@ -340,6 +340,10 @@ impl Shard {
         self.now = now;
         self.time.tick(now);
         self.note_role(effects);
+        self.watch_syncs();
+        if !self.is_leader() {
+            self.election.note_persisted(now, self.persisted);
+        }
         if self.is_leader() {
             if now >= self.next_beat {
                 self.next_beat = self.config.beat_after(now);
@@ -449,6 +453,11 @@ impl Shard {
                 effects.records.push_shared(&record, payload);
             }
             if let Some(hard_state) = ready.hs() {
+                let before = self.raft.store().hard_state();
+                let is_new = (hard_state.term, hard_state.vote) != (before.term, before.vote);
+                if is_new && hard_state.vote != 0 && self.raft.raft.leader_id == 0 {
+                    self.election.voted(self.now, Mark(ready.number()));
+                }
                 self.raft.mut_store().set_hard_state(hard_state.clone());
                 self.commit_unrecorded = true;
             }
