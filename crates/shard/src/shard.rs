@@ -1,5 +1,6 @@
 //! The shard itself: from requests to records and messages, from committed entries to replies.
 
+mod apply_ahead;
 mod disks;
 mod filling;
 mod follower_reads;
@@ -62,6 +63,7 @@ pub struct Shard {
     config: Config,
     raft: RawNode<LogStore>,
     committed: ApplyQueue,
+    ahead: apply_ahead::ApplyAhead,
     applied: u64,
     /// See [`Shard::applied_term`]; reads need it to be the present one.
     applied_term: u64,
@@ -194,6 +196,7 @@ impl Shard {
             ),
             raft,
             committed: ApplyQueue::new(if found > applied { found } else { 0 }),
+            ahead: apply_ahead::ApplyAhead::after(applied),
             applied,
             applied_term: 0,
             term_starts: meta::TermStarts::default(),
@@ -473,7 +476,7 @@ impl Shard {
                 self.round_answered(&state);
             }
             let held = ready.take_persisted_messages();
-            self.committed.extend(ready.take_committed_entries());
+            self.queue_persisted(ready.take_committed_entries());
             let number = ready.number();
             self.raft.advance_append_async(ready);
             if effects.records.len() > recorded_before {
@@ -491,6 +494,7 @@ impl Shard {
             self.hold(held);
             self.note_role(effects);
         }
+        self.queue_ahead();
         self.purge(effects);
         self.send(effects);
     }
@@ -675,8 +679,7 @@ impl Shard {
         effects.swapped |= keyspace.events.take_swapped();
         self.time.follow(keyspace, self.now);
         keyspace.position = self.readable_position();
-        self.raft.advance_apply_to(self.applied);
-        self.compact();
+        self.report_applied();
         effects.map_changed |= std::mem::take(&mut self.map_changed);
     }
 

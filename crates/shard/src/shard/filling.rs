@@ -181,7 +181,7 @@ impl Shard {
             false => u64::MAX,
         };
         let mut upto = log.stored();
-        while upto < self.applied
+        while upto < self.applied_and_persisted()
             && (bytes > self.kept_bytes() || bytes > newest && upto < unwanted)
             && let Some(entry) = log.get(upto + 1)
         {
@@ -195,6 +195,7 @@ impl Shard {
     pub(super) fn purge(&mut self, effects: &mut Effects) {
         let log = self.raft.store();
         let snapshot = log.snapshot_offer().map_or(0, |snapshot| snapshot.index);
+        let snapshot = snapshot.min(self.applied_and_persisted());
         if snapshot <= log.purged() || self.is_installing() {
             return;
         }

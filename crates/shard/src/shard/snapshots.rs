@@ -179,6 +179,7 @@ impl Shard {
         let offer = installing.meta.offer(installing.bytes);
         self.raft.mut_store().restore(offer);
         self.committed.clear();
+        self.ahead = super::apply_ahead::ApplyAhead::after(index);
         // What came after the entry of that index may be found by a start when that entry itself is no longer there to tell
         // that it was contradicted.
         self.record(Body::Truncate { index: index + 1 }, effects);
