@@ -12,8 +12,8 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use base::{NodeId, ShardId, Timestamp, lock};
-use node::Calls;
 use node::wire::{Item, Kind};
+use node::{Calls, SlowNodes, Slowness};
 
 use crate::archive::{self, ArchiveHost};
 use crate::capture;
@@ -67,6 +67,7 @@ pub struct Endpoint {
     pub node: NodeId,
     pub(crate) link: Box<dyn Link>,
     connected: Mutex<BTreeSet<NodeId>>,
+    slow: Mutex<SlowNodes>,
     calls: Mutex<Calls<Caller>>,
     pub(crate) listeners: Mutex<Listeners>,
     /// Each [`Request`] holds a reference.
@@ -80,6 +81,7 @@ impl Endpoint {
             node,
             link: Box::new(link),
             connected: Mutex::default(),
+            slow: Mutex::default(),
             calls: Mutex::new(Calls::new(started)),
             listeners: Mutex::default(),
             requests: Arc::default(),
@@ -97,6 +99,21 @@ impl Endpoint {
         lock(&self.connected).remove(&node);
         self.note_listener(node, false);
         self.end(|calls| calls.lost(node), Err(CallError::Unreachable));
+    }
+
+    /// Carries out [`node::Io::SlowNodes`].
+    pub fn set_slow_nodes(&self, slow: SlowNodes) {
+        *lock(&self.slow) = slow;
+    }
+
+    /// `None` unless that node, which may be this one, is slow.
+    pub fn slowness(&self, node: NodeId) -> Option<Slowness> {
+        lock(&self.slow).get(&node).copied()
+    }
+
+    /// See [`Slowness::is_sick`].
+    pub fn is_sick(&self, node: NodeId) -> bool {
+        self.slowness(node).is_some_and(|it| it.is_sick)
     }
 
     /// The nodes that there is a connection to.

@@ -203,7 +203,9 @@ impl<H: NodeHost, C: AsyncFn()> Attempt<'_, H, C> {
         let shards = cut.shards().to_vec();
         let mut sources = Vec::new();
         for (shard, (leader, index)) in self.barrier(&shards).await? {
-            let is_local = host.applied_index(shard) > 0 && !self.remote.contains(&shard);
+            let is_local = host.applied_index(shard) > 0
+                && !self.remote.contains(&shard)
+                && !host.calls().is_sick(host.calls().node);
             let node = if is_local { host.calls().node } else { leader };
             sources.push(self.snapshot(shard, node, (leader, index)));
         }

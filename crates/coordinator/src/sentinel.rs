@@ -31,6 +31,8 @@ const SETTLE_ELECTIONS: u32 = 4;
 pub struct Observation {
     /// It has loaded its data and is not stopping.
     pub is_running: bool,
+    /// See [`node::Slowness::is_sick`].
+    pub is_sick: bool,
     /// It reaches a quorum of every shard. An ordinary election does not change this.
     pub has_quorum: bool,
     /// The leader of each shard, where known.
@@ -152,7 +154,7 @@ impl Discovery {
     fn health(&self, seen: &Observation) -> Health {
         let is_better =
             |other: &Announcement| other.node != self.own && other.health == Health::Serving;
-        if !seen.is_running {
+        if !seen.is_running || seen.is_sick && self.nodes().any(is_better) {
             Health::Down
         } else if seen.has_quorum {
             Health::Serving

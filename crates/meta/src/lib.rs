@@ -16,6 +16,7 @@ mod map_encoding;
 mod membership;
 mod plan;
 mod resize;
+mod slowness;
 mod status;
 mod term_starts;
 mod zones;
@@ -35,5 +36,6 @@ pub use plan::{
 pub use resize::{
     AddedShard, Group, Layout, Next, Resize, ResizeChange, Resizing, SlotMove, Task, Wait, Work,
 };
+pub use slowness::{Resource, SlowNodes, Slowness, slowness_rank};
 pub use status::{LogEnd, NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};
 pub use term_starts::TermStarts;

@@ -62,6 +62,8 @@ pub struct Observed {
     pub nearly_full: BTreeSet<NodeId>,
     /// Nodes whose disks refuse writes. They should not lead, as what they lead cannot be written.
     pub refusing: BTreeSet<NodeId>,
+    /// They hand over their leaderships by themselves, and get none.
+    pub slow: crate::SlowNodes,
     /// Replicas whose state differs from the majority's. They are removed, and so replaced by new ones.
     pub quarantined: BTreeSet<ReplicaId>,
     /// The size of each shard's data; a shard that is not here counts as empty.

@@ -75,6 +75,7 @@ mod conflict;
 mod consistency;
 mod events;
 mod founding;
+mod health;
 pub(crate) mod history;
 pub(crate) mod holds;
 mod input;
@@ -106,6 +107,7 @@ pub use action::{Action, ClusterState, ShardOrder};
 pub use admin::AdminCommand;
 pub use clocks::ClockLimits;
 pub use conflict::ClusterSide;
+pub use health::Vitals;
 pub use input::{ControlConfig, ControlInput, HostState, HostView, PeerInfo, Restored};
 
 use balance::Balancer;
@@ -178,6 +180,7 @@ pub struct Control {
     orders_term: u64,
     round_trips: BTreeMap<NodeId, Duration>,
     clocks: clocks::Clocks,
+    health: health::Records,
     /// With the time at which its newest point was first heard of.
     archive: Option<(crate::ArchiveStatus, Duration)>,
     balancer: Balancer,
@@ -257,6 +260,7 @@ impl Control {
             orders_term: 0,
             round_trips: BTreeMap::new(),
             clocks: clocks::Clocks::default(),
+            health: health::Records::new(config.election, now.monotonic),
             archive: None,
             balancer: Balancer::default(),
             resizer: resize::Resizer::default(),
@@ -323,6 +327,7 @@ impl Control {
                 self.adopt(map, actions);
             }
             ControlInput::Status(status) => self.hear_own_status(status, actions),
+            ControlInput::Vitals(vitals) => self.take_vitals(vitals, actions),
             ControlInput::RoundTrips(round_trips) => self.round_trips = round_trips,
             ControlInput::ChangeDone { ticket, outcome } => {
                 self.change_done(ticket, outcome, actions);
@@ -465,6 +470,13 @@ impl Control {
                 }
             }
             Message::Events(events) => self.merge_events(events),
+            Message::Health(health) => self.receive_health(from, health, actions),
+            Message::KeepLeading(shard) => {
+                actions.extend(self.has_replica(shard).then_some(Action::Shard {
+                    shard,
+                    order: ShardOrder::KeepLeading,
+                }));
+            }
             Message::Recover(lost) => self.pursue_recovery(&lost, actions),
             Message::Answer { id, answer } => {
                 let ticket = self.asked.end(from, id);

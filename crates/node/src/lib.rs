@@ -27,13 +27,13 @@ pub use archive::{ArchiveStatus, read_committed};
 pub use calls::Calls;
 pub use control::{
     Action, AdminCommand, ClockLimits, ClusterSide, ClusterState, Control, ControlConfig,
-    ControlInput, HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder,
+    ControlInput, HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder, Vitals,
 };
 pub use interest::{Interest, SharedInterest};
 pub use lease::{Lease, ReadView};
-pub use log::{Fsync, LogCursor, LogLimits, LogStep, LogSync, NodeLog, Woken};
+pub use log::{DiskDelay, Fsync, LogCursor, LogLimits, LogStep, LogSync, NodeLog, Woken};
 pub use memory::NodeMemory;
-pub use meta::{Task as ResizeTask, Work as ResizeWork};
+pub use meta::{Resource, SlowNodes, Slowness, Task as ResizeTask, Work as ResizeWork};
 pub use replication::{Copies, Position, Tally};
 pub use settings::KnownSettings;
 pub use shard::LogError;

@@ -9,6 +9,8 @@
 //! itself, so that the operating system has them before the reply is sent, and the writer only syncs. A very large append
 //! would stall its caller, so it queues in every mode, and so do those behind it.
 
+mod timing;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
@@ -22,6 +24,8 @@ use wal::{Disk, Records, RoomOnDisk, SyncJob, Wal, WalError};
 
 use crate::LogNumber;
 use crate::startup::UnsyncedMarker;
+pub use timing::DiskDelay;
+use timing::Timing;
 
 /// Record buffers keep at most this capacity.
 const KEPT_BYTES: usize = 8 << 20;
@@ -36,6 +40,11 @@ const CARRY_SPACING: u32 = 10;
 const UNSYNCED_SEGMENTS: usize = 32;
 /// A log that grows more slowly gains little from reusing many files.
 const FAST_BYTES_PER_SECOND: u64 = 1 << 20;
+
+/// The [allowance](DiskDelay::allowance) for each MiB by which one append exceeds a part. The followers get it only later.
+const ALLOWANCE_PER_MIB: Duration = Duration::from_millis(40);
+/// The same for a sync that no client write waits for, and that has the writes of a second or more.
+const BACKGROUND_ALLOWANCE: Duration = Duration::from_secs(4);
 
 /// When client writes are synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,6 +177,8 @@ pub struct NodeLog<D: Disk> {
     needs_upkeep: AtomicBool,
     next_carry: Mutex<Duration>,
     trim_at: Mutex<Option<Duration>>,
+    timing: Mutex<Timing>,
+    wants_probe: AtomicBool,
 }
 
 impl<D: Disk> NodeLog<D> {
@@ -189,6 +200,8 @@ impl<D: Disk> NodeLog<D> {
             needs_upkeep: AtomicBool::new(true),
             next_carry: Mutex::default(),
             trim_at: Mutex::default(),
+            timing: Mutex::default(),
+            wants_probe: AtomicBool::new(false),
         }
     }
 
@@ -235,6 +248,16 @@ impl<D: Disk> NodeLog<D> {
     /// Whether a shard waits for the writer.
     pub fn has_work(&self) -> bool {
         self.issued.load(Ordering::Acquire) > self.durable().0
+    }
+
+    /// How long the writer takes. It never waits for the disk.
+    pub fn delay(&self, now: Duration) -> DiskDelay {
+        lock(&self.timing).delay(now)
+    }
+
+    /// Has the writer's next step sync even if the log is idle, which refreshes [`NodeLog::delay`].
+    pub fn request_probe(&self) {
+        self.wants_probe.store(true, Ordering::Relaxed);
     }
 
     /// Whether the disk is known to be full.
@@ -289,6 +312,19 @@ impl<D: Disk> NodeLog<D> {
     /// # Errors
     /// The log has failed.
     pub fn step(&self, cursor: &mut LogCursor, now: Duration) -> Result<LogStep<D>, WalError> {
+        lock(&self.timing).begin(now);
+        let step = self.next_step(cursor, now)?;
+        match &step {
+            LogStep::Sync(sync) if sync.is_empty() => lock(&self.timing).cancel(),
+            LogStep::Sync(_) if self.fsync == Fsync::Always => {}
+            LogStep::Sync(_) => lock(&self.timing).allowance += BACKGROUND_ALLOWANCE,
+            LogStep::Idle(_) | LogStep::Blocked(_) => lock(&self.timing).cancel(),
+        }
+        Ok(step)
+    }
+
+    fn next_step(&self, cursor: &mut LogCursor, now: Duration) -> Result<LogStep<D>, WalError> {
+        let probes = self.wants_probe.swap(false, Ordering::Relaxed);
         let mut number = self.issued.load(Ordering::Acquire);
         let has_work = number > self.durable().0;
         let mut woken = Woken::Waiting;
@@ -317,7 +353,7 @@ impl<D: Disk> NodeLog<D> {
             }
         } else if self.fsync == Fsync::EverySec && now >= cursor.due {
             cursor.due = now + SECOND;
-        } else if !has_work {
+        } else if !has_work && !probes {
             let mark_at = *cursor.idle_since.get_or_insert(now) + IDLE;
             if now >= mark_at && std::mem::take(&mut cursor.is_unmarked) {
                 lock(&self.wal).mark_synced()?;
@@ -327,7 +363,10 @@ impl<D: Disk> NodeLog<D> {
             return Ok(LogStep::Idle(mark_at.into_iter().chain(sync_at).min()));
         }
         (cursor.is_unmarked, cursor.idle_since) = (true, None);
-        let job = lock(&self.wal).sync_job()?;
+        let job = match probes {
+            true => Some(lock(&self.wal).probe_job()?),
+            false => lock(&self.wal).sync_job()?,
+        };
         Ok(LogStep::Sync(LogSync { job, number, woken }))
     }
 
@@ -340,6 +379,9 @@ impl<D: Disk> NodeLog<D> {
         let limit = start + self.limits.part_bytes;
         let count = group.ends.partition_point(|end| *end <= limit).max(1);
         let end = group.ends[count - 1];
+        if end > limit {
+            lock(&self.timing).allowance += ALLOWANCE_PER_MIB * ((end - limit) >> 20) as u32;
+        }
         self.write(&group.records, start..end)?;
         group.ends.drain(..count);
         cursor.written_bytes = end;

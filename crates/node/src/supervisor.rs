@@ -52,6 +52,10 @@ pub struct ClusterView {
     pub is_caught_up: bool,
     /// See [`Control::can_serve`].
     pub can_serve: bool,
+    /// See [`Control::slow_nodes`].
+    pub slow: meta::SlowNodes,
+    /// The cause, if this node is sick.
+    pub sick: Option<meta::Resource>,
     /// Why the node has no cluster.
     pub forming: Option<String>,
     /// How many voters the shard has that has the fewest.
@@ -72,10 +76,15 @@ pub struct ClusterView {
 
 /// Work for the driver, which completes each before it asks for the next.
 pub enum Io {
-    /// A write to the disk, which should not block a thread that serves.
-    Write(Box<dyn FnOnce() + Send>),
-    /// The same, but the driver need not wait for it.
+    /// Replaces the named file, and should not block a thread that serves. It may fail, so the driver may also go on without it if
+    /// the disk hangs. The writes of one file must keep their order.
+    Write(&'static str, Box<dyn FnOnce() + Send>),
+    /// A write that the driver need not wait for.
     WriteBehind(Box<dyn FnOnce() + Send>),
+    /// [`Action::ProbeDisk`].
+    ProbeDisk,
+    /// [`ClusterView::slow`] has changed.
+    SlowNodes(meta::SlowNodes),
     /// Recover the replicas, and start the shards if [`Supervisor::prepare_start`] returns a map.
     StartShards,
     /// [`KnownSettings::order_shards`].
@@ -190,6 +199,8 @@ impl<D: Disk> Supervisor<D> {
                 is_ready: false,
                 is_caught_up: false,
                 can_serve: false,
+                slow: meta::SlowNodes::new(),
+                sick: None,
                 forming: None,
                 voters: 0,
                 members: 0,
@@ -302,6 +313,12 @@ impl<D: Disk> Supervisor<D> {
         }
         self.view.is_caught_up = self.control.is_caught_up();
         self.view.can_serve = self.control.can_serve();
+        if self.view.slow != *self.control.slow_nodes() {
+            self.view.slow.clone_from(self.control.slow_nodes());
+            let own = self.view.slow.get(&self.identity.node);
+            self.view.sick = own.filter(|it| it.is_sick).map(|it| it.resource);
+            self.io.push_back(Io::SlowNodes(self.view.slow.clone()));
+        }
         self.view.members = self.control.map().map_or(0, |map| map.nodes.len());
         self.view.resize_task = self.control.resize_task();
         self.view.wants_sizes = self.control.wants_sizes();
@@ -376,11 +393,14 @@ impl<D: Disk> Supervisor<D> {
             Action::KeepMap(map) => {
                 io.extend(self.settings.adopt_map(&map).then_some(Io::OrderSettings));
                 let (disk, dir) = (Arc::clone(disk), dir.clone());
-                io.push_back(Io::Write(Box::new(move || {
-                    if let Err(error) = KeptFile::MAP.store(&*disk, &dir, &encoded(&map)) {
-                        warn!(%error, "cannot store the cluster map");
-                    }
-                })));
+                io.push_back(Io::Write(
+                    "map",
+                    Box::new(move || {
+                        if let Err(error) = KeptFile::MAP.store(&*disk, &dir, &encoded(&map)) {
+                            warn!(%error, "cannot store the cluster map");
+                        }
+                    }),
+                ));
                 if !self.has_shards && self.identity.cluster.is_some() {
                     io.push_back(Io::StartShards);
                 }
@@ -391,7 +411,7 @@ impl<D: Disk> Supervisor<D> {
             Action::KeepLineage(lineage) => {
                 self.identity.lineage = lineage;
                 let (disk, dir, identity) = (Arc::clone(disk), dir.clone(), self.identity.clone());
-                io.push_back(Io::Write(Box::new(move || {
+                io.push_back(Io::Write("identity", Box::new(move || {
                     if let Err(error) = identity.store(&*disk, &dir) {
                         warn!(%error, "cannot write the identity file; a restored old copy of the data directory would go undetected");
                     }
@@ -403,6 +423,7 @@ impl<D: Disk> Supervisor<D> {
                 }
                 self.view.forming = Some(reason);
             }
+            Action::ProbeDisk => io.push_back(Io::ProbeDisk),
             Action::Ready => self.view.is_ready = true,
             Action::State(state) => self.show(state),
             Action::Voters(voters) => self.view.voters = voters,

@@ -461,6 +461,14 @@ impl Directory {
         self.peers.iter().filter_map(clock).collect()
     }
 
+    /// The last round trip to each connected peer.
+    pub fn round_trips(&self) -> Vec<Duration> {
+        self.peers
+            .iter()
+            .filter_map(|peer| peer.route()?.link.last_rtt())
+            .collect()
+    }
+
     /// The peers that are alive, but for one, as others would be told of them.
     pub fn others_alive(&self, node_id: NodeId) -> Vec<Introduction> {
         let others = self.peers.iter().filter(|peer| peer.is_alive());

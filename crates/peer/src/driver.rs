@@ -78,6 +78,12 @@ impl Peers {
         self.shared.with_directory(|peers| peers.clocks(now))
     }
 
+    /// The last round trip to each connected peer.
+    pub fn round_trips(&self) -> Vec<Duration> {
+        self.shared
+            .with_directory(crate::directory::Directory::round_trips)
+    }
+
     /// The time that their thread has spent on the connections.
     pub fn busy_time(&self) -> Duration {
         Duration::from_nanos(self.shared.busy_nanos.load(Ordering::Relaxed))

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use peer::{PeerState, Peers};
-use runtime::{AdminCommand, ClusterState, Helm};
+use runtime::{AdminCommand, ClusterState, Helm, Resource};
 use server::{ClusterFacts, Links, PeerFacts};
 
 use crate::security::Warnings;
@@ -40,6 +40,13 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, warnings: Warnings, stop
         };
         let view = helm.view();
         let view = view.borrow();
+        let health = match view.sick {
+            Some(Resource::Cpu) => Err("the node is short of CPU time"),
+            Some(Resource::Disk) => Err("the node's disk is slow"),
+            Some(Resource::Network) => Err("the node's network is slow"),
+            None if helm.is_stalled() => Err("the node is stalled"),
+            None => Ok(()),
+        };
         ClusterFacts {
             cluster_id: view.id,
             state: match view.state {
@@ -55,10 +62,11 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, warnings: Warnings, stop
                 _ if stop.borrow().is_some() => Err("the node is stopping"),
                 ClusterState::Forming => Err("the node has not joined a cluster yet"),
                 ClusterState::NoQuorum => Err("the node cannot reach a quorum of every shard"),
+                _ if health.is_err() => health,
                 _ if !view.is_caught_up => Err("the node is catching up"),
                 ClusterState::Ok | ClusterState::Degraded => Ok(()),
             },
-            can_serve: view.can_serve && stop.borrow().is_none(),
+            can_serve: view.can_serve && health.is_ok() && stop.borrow().is_none(),
         }
     };
     Links {

@@ -3,6 +3,7 @@
 //! A measurement is `None` where the system does not offer it, and callers must work without it.
 
 mod clock;
+mod cpu;
 #[cfg(target_os = "macos")]
 mod macos;
 mod memory;
@@ -11,6 +12,7 @@ mod ring;
 mod socket;
 
 pub use clock::{Stopwatch, coarse_unix_time, monotonic};
+pub use cpu::cpu_limit;
 pub use memory::{cgroup_limit_bytes, ram_bytes};
 pub use process::{CpuTime, MachineTicks, Process, Thread};
 pub use ring::{Outgoing, SendRing};

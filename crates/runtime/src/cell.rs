@@ -73,6 +73,8 @@ pub(crate) struct Cell {
     wanted: AtomicUsize,
     /// [`Turn::memory_guard_bytes`]; 0 for none.
     pub(crate) memory_guard: AtomicUsize,
+    /// [`Turn::refuses_for_memory`].
+    pub(crate) refuses_for_memory: AtomicBool,
     /// [`Turn::subscribed_version`].
     pub(crate) subscribed: AtomicU64,
     /// The time spent applying entries since the last snapshot began.
@@ -210,6 +212,7 @@ impl Cell {
             worker: Worker::default(),
             wanted: AtomicUsize::new(0),
             memory_guard: AtomicUsize::new(0),
+            refuses_for_memory: AtomicBool::new(false),
             subscribed: AtomicU64::new(0),
             replay_nanos: AtomicU64::new(0),
             turn_nanos: AtomicU64::new(0),
@@ -581,6 +584,8 @@ impl Cell {
         if tick || lead_changed || voters_changed || busy_changed {
             let guard = turn.memory_guard_bytes().unwrap_or(0);
             self.memory_guard.store(guard, Ordering::Relaxed);
+            self.refuses_for_memory
+                .store(turn.refuses_for_memory(), Ordering::Relaxed);
             let status = turn.status();
             let learners = status.as_ref().map_or(0, ReplicaStatus::caught_up_learners);
             self.caught_up_learners.store(learners, Ordering::Relaxed);

@@ -89,6 +89,9 @@ impl Driver for StoreDriver<'_> {
     }
 
     fn send(&mut self, parcel: Parcel) -> bool {
+        self.store
+            .traffic
+            .count(parcel.payload.len() + parcel.tail.len());
         let sent = match self.store.traffic.peers.get() {
             Some(peers) if parcel.is_urgent => peers.send_urgent(parcel.to, parcel.payload),
             Some(peers) if parcel.is_owed => {

@@ -47,6 +47,7 @@ mod store;
 pub mod testing;
 mod traffic;
 mod transfers;
+mod vitals;
 mod worker;
 
 pub use archive::run_archiver;
@@ -63,7 +64,7 @@ pub use node::startup::{Dirs, OpenError as DataError};
 pub use node::transfer::Settings as TransferSettings;
 pub use node::wire::{Heard, Topics};
 pub use node::{AdminCommand, ClusterState, ControlConfig, Fsync, Order};
-pub use node::{ClusterView, Copies, SnapshotFailure};
+pub use node::{ClusterView, Copies, Resource, SnapshotFailure};
 pub use resize::run_resizes;
 pub use saves::SaveStatus;
 pub use shard::{Commands, Refusal, Response};

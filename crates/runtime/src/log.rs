@@ -110,6 +110,12 @@ impl LogWriter {
         self.request_upkeep();
     }
 
+    /// See [`NodeLog::request_probe`].
+    pub(crate) fn probe(&self) {
+        self.request_probe();
+        self.writer.wait().unpark();
+    }
+
     /// The log can no longer be written: nothing may be acknowledged from now on, and the process ends.
     pub(crate) fn fail(&self, failure: &WalError) {
         (self.on_failure)(&failure.to_string());

@@ -2,13 +2,15 @@
 //!
 //! It runs on the thread of the peers; once the node serves, its disk writes run on other threads.
 
+mod files;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use base::{Clock, Moment};
+use base::{Clock, Moment, lock};
 use meta::NodeStatus;
 use node::startup::Dirs;
 use node::wire::Kind;
@@ -28,6 +30,11 @@ use crate::memory_limit::MemoryLimit;
 use crate::purge::Purger;
 use crate::startup::OpenError;
 use crate::store::Store;
+use crate::vitals::Sampler;
+use files::Files;
+
+/// The task counts as stalled after this time and two heartbeats without a tick.
+const STALLED: Duration = Duration::from_millis(2500);
 
 /// The node cannot go on.
 #[derive(Debug, Error)]
@@ -56,6 +63,7 @@ enum Input {
 pub struct Helm {
     inputs: mpsc::UnboundedSender<Input>,
     view: watch::Receiver<ClusterView>,
+    stalls_at: Arc<Mutex<Duration>>,
 }
 
 impl Helm {
@@ -79,6 +87,11 @@ impl Helm {
         if self.inputs.send(Input::Control(Box::new(input))).is_err() {
             debug!("dropped a control event during shutdown");
         }
+    }
+
+    /// Whether the thread of the task is blocked, so that the view is outdated and the peers take this node for dead.
+    pub fn is_stalled(&self) -> bool {
+        now() >= *lock(&self.stalls_at)
     }
 
     /// What is known of the cluster.
@@ -107,6 +120,9 @@ pub struct Steering {
     asked: BTreeMap<u64, oneshot::Sender<Result<String, String>>>,
     last_ticket: u64,
     purger: Purger,
+    files: Files,
+    sampler: Sampler,
+    stalls_at: Arc<Mutex<Duration>>,
 }
 
 impl Steering {
@@ -138,9 +154,13 @@ impl Steering {
         let helm = Helm {
             inputs: to_task,
             view: seen,
+            stalls_at: Arc::new(Mutex::new(Duration::MAX)),
         };
         store.traffic.helm.get_or_init(|| helm.clone());
         let mut steering = Steering {
+            files: Files::open(folder.path()),
+            sampler: Sampler::default(),
+            stalls_at: Arc::clone(&helm.stalls_at),
             store,
             folder,
             supervisor,
@@ -179,7 +199,14 @@ impl Steering {
                     }
                     self.look_at_hosts(&peers);
                 }
-                _ = ticks.tick() => self.tick(&peers),
+                due = ticks.tick() => {
+                    *lock(&self.stalls_at) = now() + STALLED + 2 * heartbeat;
+                    self.files.flush().await;
+                    self.tick(&peers);
+                    if let Some(vitals) = self.sampler.sample(&self.store, &peers, due.elapsed()) {
+                        self.hear(ControlInput::Vitals(vitals));
+                    }
+                }
             }
         }
     }
@@ -297,7 +324,7 @@ impl Steering {
     }
 
     fn status(&self) -> NodeStatus {
-        let (disk_free_bytes, disk_total_bytes) = disk_space(self.folder.path());
+        let usage = self.files.usage();
         let limit_bytes = MemoryLimit::detect(self.store.cores()).map(|limit| limit.bytes);
         let memory_bytes = memory();
         if let Some(running) = self.store.running() {
@@ -306,13 +333,13 @@ impl Steering {
         NodeStatus {
             epoch: 0,
             incarnation: self.supervisor.identity().incarnation,
-            disk_free_bytes,
-            disk_total_bytes,
+            disk_free_bytes: usage.free_bytes,
+            disk_total_bytes: usage.total_bytes,
             memory_bytes,
             memory_limit_bytes: limit_bytes.unwrap_or(0),
             refuses_writes: self.store.is_disk_full(),
             replicas: self.store.replica_statuses(),
-            set_aside: set_aside(self.folder.path()).unwrap_or_default(),
+            set_aside: usage.set_aside,
         }
     }
 
@@ -337,11 +364,13 @@ impl Steering {
             self.publish_view();
             let Some(io) = io else { return Ok(self) };
             match io {
-                Io::Write(write) => {
-                    if let Err(error) = tokio::task::spawn_blocking(write).await {
-                        warn!(%error, "cannot write to the data directory");
-                    }
-                }
+                Io::Write(file, write) => self.files.write(file, write).await,
+                Io::ProbeDisk => self
+                    .store
+                    .running()
+                    .into_iter()
+                    .for_each(|it| it.log.probe()),
+                Io::SlowNodes(slow) => self.store.calls.set_slow_nodes(slow),
                 Io::WriteBehind(write) => drop(tokio::task::spawn_blocking(write)),
                 Io::StartShards => (self, ()) = self.set_up(|it| Ok(it.start_shards()?)).await?,
                 Io::OrderSettings => self.store.known.order_shards(&mut self.store.driver()),
@@ -427,28 +456,6 @@ fn moment() -> Moment {
 /// Stands in for the age of a cluster that has not recorded its bootstrap.
 fn directory_age(path: &Path) -> Option<Duration> {
     path.metadata().ok()?.created().ok()?.elapsed().ok()
-}
-
-/// See [`NodeStatus::set_aside`].
-fn set_aside(folder: &std::path::Path) -> Option<String> {
-    let path = std::path::absolute(folder.join(wal::SET_ASIDE)).ok()?;
-    let mut names = std::fs::read_dir(&path)
-        .ok()?
-        .flatten()
-        .map(|it| it.file_name());
-    names.find_map(|it| wal::SnapshotId::parse_file_name(it.to_str()?))?;
-    Some(path.display().to_string())
-}
-
-/// The free and the total bytes of the disk that holds the folder; zero where the system does not tell.
-fn disk_space(folder: &Path) -> (u64, u64) {
-    match rustix::fs::statvfs(folder) {
-        Ok(disk) => (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize),
-        Err(error) => {
-            debug!(%error, "cannot determine free disk space");
-            (0, 0)
-        }
-    }
 }
 
 /// The bytes of memory that this process holds; zero where the system does not tell.

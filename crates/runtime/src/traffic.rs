@@ -1,6 +1,7 @@
 //! What goes between the shards of this node and everything around them: other nodes, and those who look
 //! after the node as a whole.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use base::NodeId;
@@ -21,6 +22,8 @@ pub(crate) struct Traffic {
     /// Set before there are peers or shards.
     pub(crate) helm: OnceLock<Helm>,
     snapshots: OnceLock<SnapshotThreads>,
+    /// See [`node::Vitals::peer_bytes`].
+    pub(crate) bytes: AtomicU64,
 }
 
 impl Store {
@@ -57,6 +60,7 @@ impl Store {
                 dispatch::lost(&mut self.driver(), node_id);
             }
             peer::Event::Payload { from, bytes } => {
+                self.traffic.count(bytes.len());
                 if let Err(error) = self.take_payload(from, &bytes) {
                     warn!(node = %from, %error, "cannot decode a message from a peer");
                 }
@@ -83,6 +87,10 @@ impl Store {
 }
 
 impl Traffic {
+    pub(crate) fn count(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
     /// Who makes, sends and receives snapshots.
     pub(crate) fn set_snapshots(&self, threads: SnapshotThreads) {
         assert!(
@@ -99,6 +107,7 @@ impl Traffic {
     pub(crate) fn send_all(&self, outbox: &mut Outbox) -> bool {
         let mut taken = true;
         for Parcel { to, payload, .. } in outbox.drain() {
+            self.count(payload.len());
             let outcome = self.peers.get().map(|peers| peers.send(to, payload));
             if let Some(Err(error)) = outcome {
                 debug!(node = %to, %error, "cannot send a message");

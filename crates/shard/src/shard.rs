@@ -11,6 +11,7 @@ mod messages;
 mod proposals;
 mod purge_delay;
 mod reading;
+mod slow_nodes;
 mod snapshots;
 mod standby;
 mod stored;
@@ -122,6 +123,7 @@ pub struct Shard {
     /// What may be kept of the log on the disk for those that are being filled.
     catch_up_bytes: usize,
     disks: disks::Disks,
+    slow: meta::SlowNodes,
     /// Whether the log has room for entries that a leader sends.
     takes_entries: bool,
     /// The same for entries that the leader marks as needing the reserve.
@@ -234,6 +236,7 @@ impl Shard {
             purge_delay: purge_delay::PurgeDelay::default(),
             catch_up_bytes: Shard::CATCH_UP_BYTES,
             disks: disks::Disks::default(),
+            slow: meta::SlowNodes::new(),
             takes_entries: true,
             takes_marked_entries: true,
             is_stopped: false,
@@ -360,7 +363,9 @@ impl Shard {
             }
             self.offer_snapshots_again();
             self.watch_filling();
-        } else if self.election.is_due(now)
+        } else if self
+            .election
+            .is_due(now.saturating_sub(self.campaign_delay()))
             && (self.is_voter() || self.lost_voters.is_some())
             && self.may_campaign()
         {

@@ -156,6 +156,8 @@ pub struct Process {
     /// The number of the hub's last change that control was told of.
     changes_told: Option<u64>,
     next_tick: Duration,
+    /// The longest delay of a tick since control has had one.
+    tick_delay: Duration,
     next_second: Duration,
     /// Control gets every other one.
     ticks: u64,
@@ -529,6 +531,9 @@ impl Process {
         let reached = self.next_turns.extract_if(.., |_, at| *at <= now.monotonic);
         self.due.extend(reached.map(|(shard, _)| shard));
         if now.monotonic >= self.next_tick {
+            self.tick_delay = self
+                .tick_delay
+                .max(now.monotonic.saturating_sub(self.next_tick));
             // As a timer that is late: it does not ring twice at once.
             self.next_tick = now.monotonic + self.settings.heartbeat / 2;
             for host in self.shards.values_mut() {

@@ -168,6 +168,12 @@ pub struct Node {
     pub disk_total_bytes: Option<u64>,
     pub memory_bytes: Option<u64>,
     pub refuses_writes: Option<bool>,
+    /// Whether it leads a shard that is at its memory limit and has nothing to evict.
+    pub refuses_writes_for_memory: Option<bool>,
+    /// `cpu`, `disk` or `network`, if that is much slower than on the other nodes.
+    pub slow: Option<String>,
+    /// Whether it is so slow that it fails its readiness probes.
+    pub sick: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]

@@ -351,20 +351,31 @@ impl<D: Disk> Wal<D> {
     /// [`WalError::Poisoned`].
     pub fn sync_job(&self) -> Result<Option<SyncJob<D>>, WalError> {
         self.stock.check()?;
-        if self.synced >= self.end {
-            return Ok(None);
-        }
+        Ok((self.synced < self.end).then(|| self.job()))
+    }
+
+    /// A sync that reaches the disk even if all is durable: it then rewrites the watermark.
+    ///
+    /// # Errors
+    /// Any error poisons the log.
+    pub fn probe_job(&mut self) -> Result<SyncJob<D>, WalError> {
+        self.watermark = LogPosition(0);
+        self.mark_synced()?;
+        Ok(self.job())
+    }
+
+    fn job(&self) -> SyncJob<D> {
         let mut files = self.unsynced.clone();
         files.push(Unsynced {
             path: self.current.path.clone(),
             file: Arc::clone(&self.current.file),
             end: self.end,
         });
-        Ok(Some(SyncJob {
+        SyncJob {
             stock: Arc::clone(&self.stock),
             files,
             upto: self.end,
-        }))
+        }
     }
 
     /// Takes note of what [`SyncJob::run`] returned.

@@ -43,6 +43,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(1500);
 const CUTS_MAX: usize = 720;
 /// The time that a replica has for the entries between two cuts.
 const LOG_TIMEOUT: Duration = Duration::from_secs(150);
+/// The time that a sick node has for any upload.
+const SICK_TIMEOUT: Duration = Duration::from_secs(5);
 /// So many shards upload at once.
 const WINDOW: usize = 16;
 /// The pause of the upkeep after a failure, in intervals.
@@ -492,13 +494,19 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             .into_iter()
             .chain(others.filter(|it| Some(*it) != leader));
         let mut nodes = Vec::from_iter(nodes.filter(|it| self.host.calls().reaches(*it)));
-        nodes.sort_by_key(|it| self.failing.borrow().contains(it));
+        nodes.sort_by_key(|it| {
+            (
+                self.host.calls().is_sick(*it),
+                self.failing.borrow().contains(it),
+            )
+        });
         let (mut failure, mut is_gone) = (None, false);
         for node in nodes {
             let call = call();
+            let answer = crate::host::until(self.falls_sick(node), self.ask(node, id, &call));
             let answer = match call {
-                Call::Log(..) => within(self.host, LOG_TIMEOUT, self.ask(node, id, &call)).await,
-                _ => Some(self.ask(node, id, &call).await),
+                Call::Log(..) => within(self.host, LOG_TIMEOUT, answer).await.flatten(),
+                _ => answer.await,
             };
             let late = || Err(unavailable(format_args!("node {node} uploads too slowly")));
             match answer.unwrap_or_else(late) {
@@ -512,6 +520,17 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         }
         let unreachable = || unavailable(format_args!("shard {} cannot be reached", shard.0));
         failure.map_or(is_gone.then_some(Answer::Gone).ok_or_else(unreachable), Err)
+    }
+
+    /// Resolves once the node has been sick for [`SICK_TIMEOUT`]. Its upload may never end.
+    async fn falls_sick(&self, node: NodeId) {
+        let mut well_at = self.host.monotonic();
+        while self.host.monotonic() < well_at + SICK_TIMEOUT {
+            self.host.sleep(SECOND).await;
+            if !self.host.calls().is_sick(node) {
+                well_at = self.host.monotonic();
+            }
+        }
     }
 
     async fn ask(&self, node: NodeId, id: u64, call: &Call) -> Result<Answer> {

@@ -61,6 +61,7 @@ fn view_after(old: &Topology, nodes: &[Announcement], own: usize, map: &SlotMap)
     nodes.iter().for_each(|it| discovery.receive(it.clone()));
     let leads = |it: &&Announcement| it.roles.replicas.values().any(|role| role.leads);
     let seen = Observation {
+        is_sick: false,
         is_running: true,
         has_quorum: true,
         leaders: vec![nodes.iter().find(leads).map(|it| it.node)],

@@ -18,7 +18,7 @@ pub enum Transport {
 /// How well a node serves, from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
-    /// Starting, stopping or cut off.
+    /// Starting, stopping, cut off or sick.
     Down,
     /// Some shards are unavailable, but the node reaches most others and none of them does better.
     Partial,

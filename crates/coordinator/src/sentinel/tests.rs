@@ -37,6 +37,7 @@ fn discovery(others: Health) -> Discovery {
 
 fn seen(has_quorum: bool, leader: Option<u64>, reachable: &[u64]) -> Observation {
     Observation {
+        is_sick: false,
         is_running: true,
         has_quorum,
         leaders: vec![leader.map(NodeId)],

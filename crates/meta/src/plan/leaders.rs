@@ -65,6 +65,7 @@ impl Leaders {
             .voters()
             .filter(|voter| voter.node != seen.leader_node && view.is_healthy(seen, voter))
             .filter(|voter| !view.refuses_writes(voter.node))
+            .filter(|voter| !view.is_too_slow(voter.node, seen))
             .filter(|voter| view.serves(voter.node) || (may_drain && drains(voter.node)))
             .min_by_key(|voter| {
                 (
@@ -178,7 +179,7 @@ fn edges_of(view: &View<'_>, shard: ShardId) -> Vec<Edge> {
     seen.membership
         .voters()
         .filter(|voter| voter.node != from && view.serves(voter.node))
-        .filter(|voter| !view.refuses_writes(voter.node))
+        .filter(|voter| !view.refuses_writes(voter.node) && !view.is_too_slow(voter.node, seen))
         .map(edge)
         .collect()
 }

@@ -154,7 +154,10 @@ fn exchange(
     let is_leader = |voter: &&Member| voter.replica == seen.leader;
     // An even number of voters may not survive the loss of a zone, so the handover comes before that state, not in it.
     let may_lead = |voter: &&Member| {
-        view.is_healthy(seen, voter) && view.serves(voter.node) && !view.refuses_writes(voter.node)
+        view.is_healthy(seen, voter)
+            && view.serves(voter.node)
+            && !view.refuses_writes(voter.node)
+            && !view.is_too_slow(voter.node, seen)
     };
     if is_replaceable
         && view.map.zone(seen.leader_node).is_some()

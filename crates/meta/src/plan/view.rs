@@ -76,6 +76,11 @@ impl<'a> View<'a> {
         self.observed.refusing.contains(&node)
     }
 
+    /// Whether the node is too slow to lead that shard.
+    pub(super) fn is_too_slow(&self, node: NodeId, shard: &ObservedShard) -> bool {
+        (shard.membership).outranks(node, &self.observed.slow, |voter| self.is_live(voter.node))
+    }
+
     /// The size of the shard's data; 0 if unknown.
     pub(super) fn shard_bytes(&self, shard: ShardId) -> u64 {
         self.observed.shard_bytes.get(&shard).copied().unwrap_or(0)

@@ -165,6 +165,7 @@ impl Model {
             shards: self.observed.clone(),
             nearly_full: self.nearly_full.clone(),
             refusing: self.refusing.clone(),
+            slow: meta::SlowNodes::new(),
             shard_bytes: self.shard_bytes.clone(),
             memory_limits: self.memory_limits.clone(),
             memory_guards: self.memory_guards.clone(),

@@ -67,6 +67,8 @@ pub enum Action {
     Ready,
     /// So many voters has the shard that has the fewest, as far as this node has heard.
     Voters(usize),
+    /// See [`NodeLog::request_probe`](crate::NodeLog::request_probe).
+    ProbeDisk,
     /// Something for the turn of a shard.
     Shard {
         /// The shard.
@@ -160,6 +162,10 @@ pub enum ShardOrder {
     Busy(bool),
     /// The nodes that have replicas, as far as the map knows: one of them can tell who leads.
     Placed(Vec<NodeId>),
+    /// These nodes are slow.
+    Slow(meta::SlowNodes),
+    /// An operator is making this node the leader although it is slow. It stays so unless it gets worse.
+    KeepLeading,
     /// All nodes support this format: new entries use it.
     Format(Format),
     /// If this node leads: the replicas compute digests of their state.
@@ -177,7 +183,7 @@ pub enum ClusterState {
     Forming,
     /// Each shard has a leader and as many live voters as there should be.
     Ok,
-    /// Each shard has a leader, but some voter is missing, replicas differ, a disk is full, or another cluster is in
+    /// Each shard has a leader, but some voter is missing, replicas differ, a disk is full, a node is sick, or another cluster is in
     /// conflict with this one.
     Degraded,
     /// Some shard has no leader that this node knows of.

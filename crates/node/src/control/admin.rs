@@ -446,6 +446,15 @@ impl Control {
                     "ERR node {name} is draining or leaving and leads no shards; undrain it or choose another node"
                 ));
             }
+            if self.slow_nodes().contains_key(&node) {
+                match node == self.node() {
+                    true => actions.push(Action::Shard {
+                        shard,
+                        order: ShardOrder::KeepLeading,
+                    }),
+                    false => self.send(node, &Message::KeepLeading(shard), actions),
+                }
+            }
             let to = voter.replica;
             self.order(shard, ShardOrder::Lead { to }, actions);
         }

@@ -175,6 +175,7 @@ impl Control {
                 .collect(),
             nearly_full: with(NodeStatus::is_nearly_full),
             refusing: with(|status| status.refuses_writes),
+            slow: self.slow_nodes().clone(),
             quarantined: self
                 .replicas()
                 .filter_map(|(_, status)| status.quarantined.then_some(status.replica))

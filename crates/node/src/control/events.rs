@@ -45,7 +45,7 @@ impl Recorder {
     }
 
     /// For a fact that only this node knows.
-    fn announce(&mut self, time: Timestamp, event: Event) {
+    pub(super) fn announce(&mut self, time: Timestamp, event: Event) {
         let event = self.observe(time, event);
         self.unsent.merge(event);
     }

@@ -96,6 +96,8 @@ pub enum ControlInput {
     Status(NodeStatus),
     /// The round trips to peers that are alive, as far as known. Told each second.
     RoundTrips(BTreeMap<NodeId, Duration>),
+    /// The measurements of this node. Follows a tick.
+    Vitals(super::Vitals),
     /// The clusters that this node has met. Passed with each status.
     Clusters {
         /// Its own.

@@ -70,6 +70,10 @@ pub(super) enum Message {
     EventDigest(Digest),
     /// Events that the receiver may lack.
     Events(Vec<Event>),
+    /// That of the sender.
+    Health(super::health::Health),
+    /// See [`ShardOrder::KeepLeading`].
+    KeepLeading(ShardId),
 }
 
 /// What a node without a cluster tells of itself.
@@ -126,6 +130,8 @@ tagged!(Message, WHAT, {
     13 => Recover(lost: List),
     14 => EventDigest(digest: [Plain; 32]),
     15 => Events(events: List),
+    16 => Health(health),
+    17 => KeepLeading(shard),
 }, records: _);
 
 tagged!(ShardOrder, "order", {
@@ -134,7 +140,7 @@ tagged!(ShardOrder, "order", {
     3 => Remove { replica, voters },
     4 => Lead { to },
     5 => Check(request),
-}, local: Create | Found | Shards | Destroy | Change | Hint | Progress | Busy | Quarantine | Format | Placed | Recover | Compare);
+}, local: Create | Found | Shards | Destroy | Change | Hint | Progress | Busy | Quarantine | Format | Placed | Recover | Compare | Slow | KeepLeading);
 
 tagged!(AdminCommand, "command", {
     1 => NodeRemove(node: Name),

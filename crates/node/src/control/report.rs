@@ -18,6 +18,7 @@ impl Control {
         let mut warnings = self.placement_warnings();
         warnings.extend(self.shared_names().into_values());
         warnings.extend(self.outdated_warnings());
+        warnings.extend(self.health_warnings());
         let busy = self.leaders.iter().filter(|(_, leader)| leader.is_busy);
         warnings.extend(busy.map(|(shard, _)| busy_warning(*shard)));
         for (node, entry) in map.iter().flat_map(|map| &map.nodes) {
@@ -72,7 +73,7 @@ impl Control {
                     NodeState::Draining => "draining",
                     NodeState::Leaving => "leaving",
                 };
-                let status = self.status_of(node);
+                let (status, health) = (self.status_of(node), self.health_of(node));
                 let led = self.leaders.values().filter(|leader| leader.node == node);
                 let placed = map.shard_ids().filter_map(|it| map.placed_on(it, node));
                 Node {
@@ -99,6 +100,9 @@ impl Control {
                     disk_total_bytes: status.map(|status| status.disk_total_bytes),
                     memory_bytes: status.map(|status| status.memory_bytes),
                     refuses_writes: status.map(|status| status.refuses_writes),
+                    refuses_writes_for_memory: status.map(|_| health.refuses_for_memory),
+                    slow: health.slowness.map(|it| it.resource.name().into()),
+                    sick: status.map(|_| health.slowness.is_some_and(|it| it.is_sick)),
                 }
             })
             .collect()

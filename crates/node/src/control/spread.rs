@@ -546,6 +546,7 @@ impl Control {
         let is_impaired = |node| {
             let status = self.status_of(node);
             status.is_some_and(|it| it.refuses_writes || has_forked(it) || !it.set_aside.is_empty())
+                || self.slow_nodes().get(&node).is_some_and(|it| it.is_sick)
         };
         let has_conflict = !self.conflicts.is_empty();
         let mut state = match has_conflict || map.nodes.keys().any(|node| is_impaired(*node)) {

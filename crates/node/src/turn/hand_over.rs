@@ -2,6 +2,8 @@
 //!
 //! While it is, the shard takes no proposals. Requests wait, for it is certain that they were not taken;
 //! once the other one leads they go there.
+//!
+//! A leader that is too slow offers its leadership by itself. If that fails, as when its round trips outlast the offer, it steps down.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -12,12 +14,19 @@ use shard::Shard;
 
 use crate::turn::TurnConfig;
 
+/// How long [`HandOver::keep`] holds while the replica does not lead.
+const KEEP_TIMEOUT: Duration = Duration::from_secs(5);
+
 #[derive(Debug, Default)]
 pub(super) struct HandOver {
     /// Until then the other has time to take it.
     until: Option<Duration>,
     /// Leadership is not to come back here.
     is_leaving: bool,
+    /// The term in which it has made an offer for being too slow.
+    offered_as_slow: Option<u64>,
+    /// The [rank](Shard::slowness_rank) up to which an operator wants it to lead, and until when.
+    kept: (u8, Duration),
 }
 
 impl HandOver {
@@ -56,6 +65,27 @@ impl HandOver {
         if self.is_leaving {
             self.leave(shard, config, now);
         }
+        let (rank, until) = &mut self.kept;
+        *rank = shard
+            .slowness_rank(shard.replica())
+            .min(*rank * u8::from(now < *until));
+        if shard.is_leader() {
+            *until = now + KEEP_TIMEOUT;
+        }
+        if shard.slowness_rank(shard.replica()) <= *rank || !shard.is_too_slow_to_lead() {
+            self.offered_as_slow = None;
+        } else if self.until.is_none() {
+            let has_failed = self.offered_as_slow.replace(shard.term()) == Some(shard.term());
+            match successor(shard) {
+                Some(successor) if !has_failed => self.offer(shard, successor, config, now),
+                _ => shard.step_down(),
+            }
+        }
+    }
+
+    /// See [`Order::KeepLeading`](crate::Order::KeepLeading).
+    pub(super) fn keep(&mut self, shard: &Shard, now: Duration) {
+        self.kept = (shard.slowness_rank(shard.replica()), now + KEEP_TIMEOUT);
     }
 
     /// The replica is gone.
@@ -86,7 +116,7 @@ impl HandOver {
     }
 }
 
-/// The voter that can take over soonest.
+/// Of the voters that are least slow, the one that can take over soonest.
 fn successor(shard: &Shard) -> Option<ReplicaId> {
     let is_voter = |replica| {
         let member = shard.membership().get(replica);
@@ -95,6 +125,12 @@ fn successor(shard: &Shard) -> Option<ReplicaId> {
     let others = shard.progress().into_iter().filter(|progress| {
         progress.active && progress.replica != shard.replica() && is_voter(progress.replica)
     });
-    let furthest = others.max_by_key(|progress| (progress.matched, Reverse(progress.replica)));
+    let furthest = others.max_by_key(|it| {
+        (
+            Reverse(shard.slowness_rank(it.replica)),
+            it.matched,
+            Reverse(it.replica),
+        )
+    });
     furthest.map(|progress| progress.replica)
 }

@@ -201,6 +201,10 @@ pub enum Order {
     BusyThreshold(super::BusyThreshold),
     /// The nodes that have replicas, as far as the map knows: one of them can tell who leads.
     Placed(Vec<NodeId>),
+    /// These nodes are slow.
+    Slow(meta::SlowNodes),
+    /// See [`ShardOrder::KeepLeading`].
+    KeepLeading,
     /// All nodes support this format: new entries use it.
     Format(Format),
     /// If this node leads: the replicas compute digests of their state.
@@ -339,6 +343,8 @@ impl From<ShardOrder> for Order {
             ShardOrder::Progress(term, commit) => Order::Progress(term, commit),
             ShardOrder::Busy(is_busy) => Order::Busy(is_busy),
             ShardOrder::Placed(nodes) => Order::Placed(nodes),
+            ShardOrder::Slow(nodes) => Order::Slow(nodes),
+            ShardOrder::KeepLeading => Order::KeepLeading,
             ShardOrder::Format(format) => Order::Format(format),
             ShardOrder::Check(request) => Order::Check(request),
             ShardOrder::Quarantine(replica) => Order::Quarantine(replica),

@@ -79,6 +79,8 @@ pub(super) struct Memory {
     burst: Option<EntryId>,
     /// Since when writes have waited to begin a burst, or for memory that is being freed.
     pub(super) waits_since: Option<Duration>,
+    /// See [`Turn::refuses_for_memory`].
+    refuses: bool,
 }
 
 impl Memory {
@@ -101,6 +103,7 @@ impl Memory {
             writes: 0,
             burst: None,
             waits_since: None,
+            refuses: false,
         }
     }
 
@@ -328,6 +331,11 @@ impl Turn {
         Limits::new(0, self.memory.capacity).map(|limits| limits.soft_bytes)
     }
 
+    /// Whether the shard is led here, and refused writes that add data at the last tick.
+    pub fn refuses_for_memory(&self) -> bool {
+        self.memory.refuses
+    }
+
     /// Frees what an abandoned move has cached.
     fn expire_move_caches(&mut self, outside: &mut impl Outside) {
         let progress = outside.read_keyspace(ShardState::move_progress);
@@ -406,6 +414,12 @@ impl Turn {
                         .min(limits.spare_bytes)
                 };
                 keyspace.set_free_memory(memory.limits(keyspace).map_or(usize::MAX, free));
+                memory.refuses = shard.filter(|it| it.is_leader()).is_some_and(|shard| {
+                    let (budget, _) = memory.budget(shard, keyspace, &[]);
+                    let can_evict =
+                        budget.evict_bytes != usize::MAX && keyspace.evictable_bytes() > 0;
+                    keyspace.data_bytes() >= budget.refuse_bytes && !can_evict
+                });
             });
         }
         // The entry does not exist if its writes were refused.

@@ -56,6 +56,14 @@ impl Turn {
                 self.adjust_slice();
             }
             Order::Placed(nodes) => self.routes.set_placed(nodes),
+            Order::Slow(nodes) => self
+                .shard
+                .iter_mut()
+                .for_each(|shard| shard.set_slow_nodes(nodes.clone())),
+            Order::KeepLeading => self
+                .shard
+                .iter()
+                .for_each(|shard| self.hand_over.keep(shard, now)),
             Order::Format(format) => {
                 self.config.format = self.config.format.max(format);
                 self.routes.format = self.config.format;

@@ -105,6 +105,7 @@ impl Sentinel {
         let (cluster, store) = ((self.links.cluster)(), &self.store);
         let seen = Observation {
             is_running: !self.loading.is_on() && !cluster.is_stopping,
+            is_sick: store.calls.is_sick(store.calls.node),
             has_quorum: matches!(cluster.state, "ok" | "degraded"),
             leaders: store.statuses().iter().map(|shard| shard.leader).collect(),
             reachable: store.calls.reachable().collect(),

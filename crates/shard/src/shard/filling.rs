@@ -12,7 +12,7 @@
 //!    wait ([`Shard::holds_writes`]), so they go on at the pace of the transfer rather than stop.
 //! 3. Once the replica goes on from the snapshot, the distance must shrink, to nothing in the time that
 //!    the snapshot took: whatever the load, it catches up, as long as it gets on at all.
-//! 4. Nobody waits for one that gets nowhere. It is let go after a while, or once the limit is reached, and all are when the
+//! 4. Nobody waits for one that gets nowhere, or whose node is sick. It is let go after a while, or once the limit is reached, and all are when the
 //!    disk is full. It is offered a newer snapshot when it is back.
 //! 5. One that does get on, but slowly, may not hold up the others for as long as it likes: a minute of waiting,
 //!    and in the long run a tenth of the time. When that is spent all are let go, until half of it has come
@@ -259,10 +259,10 @@ impl Shard {
             return false;
         }
         let least = self.kept_bytes() as u64;
-        let mut all = self.filling.by_replica.values();
-        all.any(|filled| {
+        let mut all = self.filling.by_replica.iter();
+        all.any(|(&replica, filled)| {
             let room = filled.room(self.now, self.catch_up_bytes).max(least);
-            filled.moves(self.now) && self.behind(filled) > room
+            filled.moves(self.now) && self.behind(filled) > room && !self.is_sick(replica)
         })
     }
 
@@ -299,7 +299,8 @@ impl Shard {
                 filled.goes_on.get_or_insert((now, behind));
             }
             let has_caught_up = filled.goes_on.is_some() && behind <= self.kept_bytes() as u64 / 2;
-            let has_room = filled.moves(now) || behind <= filled.limit(self.catch_up_bytes);
+            let has_room = filled.moves(now) && !self.is_sick(replica)
+                || behind <= filled.limit(self.catch_up_bytes);
             let is_patient = now.saturating_sub(filled.moved) < filled.patience();
             !has_caught_up && has_room && is_patient
         });

@@ -60,7 +60,9 @@ impl Process {
             && let Some(io) = self.supervisor.next_io()?
         {
             match io {
-                Io::Write(write) | Io::WriteBehind(write) => write(),
+                Io::Write(_, write) | Io::WriteBehind(write) => write(),
+                Io::ProbeDisk => self.log.iter().for_each(|log| log.request_probe()),
+                Io::SlowNodes(slow) => self.front.port.calls.set_slow_nodes(slow),
                 Io::StartShards => self.start_shards(clock, scene)?,
                 Io::OrderSettings => self.known.clone().order_shards(&mut self.driver(scene)),
                 Io::Order(shard, order) => self.driver(scene).order(shard, order.into()),
@@ -112,6 +114,18 @@ impl Process {
             ]);
         }
         self.control_inputs.push_back(ControlInput::Tick);
+        let delay = std::mem::take(&mut self.tick_delay);
+        self.control_inputs.extend(self.log.as_ref().map(|log| {
+            ControlInput::Vitals(node::Vitals {
+                disk: log.delay(now),
+                scheduling_delay: delay,
+                tick_delay: delay,
+                cpu_limit: 1000,
+                round_trips: self.peers.hub().directory().round_trips(),
+                refuses_for_memory: self.shards.values().any(|it| it.turn.refuses_for_memory()),
+                ..node::Vitals::default()
+            })
+        }));
         self.control_inputs.extend(
             self.settings
                 .has_events

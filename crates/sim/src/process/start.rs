@@ -228,6 +228,7 @@ impl Process {
             control_inputs: VecDeque::new(),
             clock_limits: node::ClockLimits::NONE,
             changes_told: None,
+            tick_delay: Duration::ZERO,
             next_tick: now.monotonic + chance.between(Duration::ZERO, settings.heartbeat / 2),
             next_second: now.monotonic,
             ticks: 0,

@@ -56,7 +56,11 @@ impl Followers {
         let (calls, leader) = host.leader_link(shard)?;
         let voter = choose(&host.voters(shard), calls.node, self.turn.get())?;
         let until = self.suspended_until.borrow().get(&voter).copied();
-        if voter == leader || until.is_some_and(|it| host.monotonic() < it) || !calls.reaches(voter)
+        let is_slow = voter != calls.node && calls.slowness(voter).is_some();
+        if voter == leader
+            || is_slow
+            || until.is_some_and(|it| host.monotonic() < it)
+            || !calls.reaches(voter)
         {
             return None;
         }

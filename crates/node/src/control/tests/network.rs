@@ -437,6 +437,8 @@ impl Network {
             }
             ShardOrder::Check(_)
             | ShardOrder::Busy(_)
+            | ShardOrder::Slow(_)
+            | ShardOrder::KeepLeading
             | ShardOrder::Progress(..)
             | ShardOrder::Compare(..)
             | ShardOrder::Quarantine(_)

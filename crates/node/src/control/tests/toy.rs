@@ -131,6 +131,8 @@ impl Toy {
             | ShardOrder::Change { .. }
             | ShardOrder::Hint { .. }
             | ShardOrder::Busy(_)
+            | ShardOrder::Slow(_)
+            | ShardOrder::KeepLeading
             | ShardOrder::Progress(..)
             | ShardOrder::Check(_)
             | ShardOrder::Compare(..)

@@ -1,0 +1,53 @@
+//! Times the steps of the log's writer, so that a slow or hung disk is noticed.
+
+use std::time::Duration;
+
+/// How long the disk takes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskDelay {
+    /// The duration of the last write and sync, or the age of the unfinished one if that is longer.
+    pub time: Duration,
+    /// The part of that which a healthy disk may need for so much data.
+    pub allowance: Duration,
+    /// Whether the operation has not finished.
+    pub is_unfinished: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Timing {
+    began: Option<Duration>,
+    /// Of the step in progress.
+    pub(super) allowance: Duration,
+    last: DiskDelay,
+}
+
+impl Timing {
+    /// A step begins, and so the sync of the previous one has ended.
+    pub(super) fn begin(&mut self, now: Duration) {
+        if let Some(ended) = self.current(now) {
+            self.last = DiskDelay {
+                is_unfinished: false,
+                ..ended
+            };
+        }
+        (self.began, self.allowance) = (Some(now), Duration::ZERO);
+    }
+
+    /// The step has nothing to sync.
+    pub(super) fn cancel(&mut self) {
+        self.began = None;
+    }
+
+    fn current(&self, now: Duration) -> Option<DiskDelay> {
+        Some(DiskDelay {
+            time: now.saturating_sub(self.began?),
+            allowance: self.allowance,
+            is_unfinished: true,
+        })
+    }
+
+    pub(super) fn delay(&self, now: Duration) -> DiskDelay {
+        let current = self.current(now).filter(|it| it.time > self.last.time);
+        current.unwrap_or(self.last)
+    }
+}

@@ -1,0 +1,117 @@
+//! The steering task's use of the data directory. It runs on other threads, so that a frozen file system cannot stop the task.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use base::lock;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tracing::{debug, warn};
+
+/// The task waits this long for a write.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Write = Box<dyn FnOnce() + Send>;
+
+/// The fields of [`meta::NodeStatus`] that come from the file system.
+#[derive(Clone)]
+pub(super) struct Usage {
+    /// Zero where the system does not report them.
+    pub(super) free_bytes: u64,
+    pub(super) total_bytes: u64,
+    pub(super) set_aside: String,
+}
+
+impl Usage {
+    fn of(directory: &Path) -> Usage {
+        let disk = rustix::fs::statvfs(directory)
+            .inspect_err(|error| debug!(%error, "cannot determine free disk space"));
+        let (free_bytes, total_bytes) = disk.map_or((0, 0), |it| {
+            (it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize)
+        });
+        Usage {
+            free_bytes,
+            total_bytes,
+            set_aside: set_aside(directory).unwrap_or_default(),
+        }
+    }
+}
+
+/// See [`meta::NodeStatus::set_aside`].
+fn set_aside(directory: &Path) -> Option<String> {
+    let path = std::path::absolute(directory.join(wal::SET_ASIDE)).ok()?;
+    let mut names = std::fs::read_dir(&path)
+        .ok()?
+        .flatten()
+        .map(|it| it.file_name());
+    names.find_map(|it| wal::SnapshotId::parse_file_name(it.to_str()?))?;
+    Some(path.display().to_string())
+}
+
+pub(super) struct Files {
+    directory: PathBuf,
+    /// A reading in progress holds a clone.
+    usage: Arc<Mutex<Usage>>,
+    /// The writes that have outlasted the timeout, and the newest later one of each file.
+    overdue: Option<JoinHandle<()>>,
+    queued: BTreeMap<&'static str, Write>,
+}
+
+impl Files {
+    /// Blocks.
+    pub(super) fn open(directory: &Path) -> Files {
+        Files {
+            directory: directory.into(),
+            usage: Arc::new(Mutex::new(Usage::of(directory))),
+            overdue: None,
+            queued: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the last reading, and begins the next.
+    pub(super) fn usage(&self) -> Usage {
+        if Arc::strong_count(&self.usage) == 1 {
+            let (usage, directory) = (Arc::clone(&self.usage), self.directory.clone());
+            spawn_blocking(move || {
+                let read = Usage::of(&directory);
+                *lock(&usage) = read;
+            });
+        }
+        lock(&self.usage).clone()
+    }
+
+    /// Carries out [`node::Io::Write`].
+    pub(super) async fn write(&mut self, file: &'static str, write: Write) {
+        self.queued.insert(file, write);
+        self.flush().await;
+    }
+
+    /// Runs the queued writes, unless earlier ones still hang.
+    pub(super) async fn flush(&mut self) {
+        let Some(writes) = self.take_queued() else {
+            return;
+        };
+        let mut writing = spawn_blocking(writes);
+        match tokio::time::timeout(WRITE_TIMEOUT, &mut writing).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => warn!(%error, "cannot write to the data directory"),
+            Err(_) => self.overdue = Some(writing),
+        }
+    }
+
+    fn take_queued(&mut self) -> Option<impl FnOnce() + use<>> {
+        self.overdue.take_if(|it| it.is_finished());
+        let queued = (self.overdue.is_none() && !self.queued.is_empty())
+            .then(|| std::mem::take(&mut self.queued))?;
+        Some(|| queued.into_values().for_each(|write| write()))
+    }
+}
+
+impl Drop for Files {
+    fn drop(&mut self) {
+        if let Some(writes) = self.take_queued() {
+            writes();
+        }
+    }
+}
