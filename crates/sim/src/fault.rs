@@ -264,6 +264,13 @@ pub enum Fault {
         /// For how long they do.
         lasts: Duration,
     },
+    /// No sync ends.
+    HungDisk {
+        /// Where.
+        machine: Machine,
+        /// For how long.
+        lasts: Duration,
+    },
     /// The next sync fails: what was pending is lost, and the process must stop at once.
     SyncFails {
         /// Where.
@@ -384,6 +391,7 @@ impl Fault {
             | Fault::SlowLink { lasts, .. }
             | Fault::Noise { lasts, .. }
             | Fault::SlowDisk { lasts, .. }
+            | Fault::HungDisk { lasts, .. }
             | Fault::DiskFull { lasts, .. }
             | Fault::ClockDrift { lasts, .. }
             | Fault::Drain { lasts, .. } => lasts,

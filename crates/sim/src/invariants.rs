@@ -19,6 +19,7 @@ mod ownership;
 mod pipelines;
 mod placement;
 mod power_loss;
+pub mod progress;
 pub mod pubsub;
 mod queues;
 mod replay;
@@ -85,6 +86,8 @@ pub enum Invariant {
     Queues,
     /// A client learns the outcome of its write while it, its node and a majority live.
     Delivery,
+    /// See [`progress`].
+    Progress,
     /// Pipelines have no holes and no ghost writes, and their transactions, scripts and reads are consistent.
     Pipelines,
     /// No key expires early, and what was gone is not seen again.

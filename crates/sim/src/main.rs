@@ -21,7 +21,7 @@ use sim::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--memory] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--slow] [--memory] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -36,6 +36,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --archive     gives every seed those and a continuous backup, instead of one in twenty
   --pubsub      gives every seed publishers and subscribers, instead of one in five
   --failovers   lets one node at a time fail under load, which no client of another node may notice
+  --slow        keeps machines slow or hung, and demands progress from the others meanwhile
   --memory      writes several times as much as maxmemory or the memory guard allows
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
@@ -60,6 +61,7 @@ struct Options {
     archive: bool,
     pubsub: bool,
     failovers: bool,
+    slow: bool,
     memory: bool,
     planted: Option<Planted>,
     trace: bool,
@@ -74,6 +76,7 @@ impl Options {
         match self.transactions {
             _ if self.table => Plan::with_table(seed),
             _ if self.failovers => Plan::with_failovers(seed),
+            _ if self.slow => Plan::with_slow_machines(seed),
             _ if self.memory => Plan::with_memory_limit(seed),
             _ if self.pubsub => Plan::with_pubsub(seed),
             _ if self.archive => Plan::with_archive(seed),
@@ -98,6 +101,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         archive: false,
         pubsub: false,
         failovers: false,
+        slow: false,
         memory: false,
         planted: None,
         trace: false,
@@ -132,6 +136,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--resizes" => options.resizes = true,
             "--table" => options.table = true,
             "--calls" => options.calls = true,
+            "--slow" => options.slow = true,
             "--memory" => options.memory = true,
             "--failovers" => options.failovers = true,
             "--pubsub" => options.pubsub = true,

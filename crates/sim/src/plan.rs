@@ -22,6 +22,7 @@ mod lagging;
 mod memory;
 mod queues;
 mod resizes;
+mod slow;
 mod storage;
 mod versions;
 
@@ -64,6 +65,9 @@ pub struct Plan {
     /// Whether a majority is well at all times, so that the [faults must not show](crate::invariants::minority).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spares_majority: bool,
+    /// The service that is demanded while the faults last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<crate::invariants::progress::Progress>,
     /// If set, clients write only to exceed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryLimit>,
@@ -250,6 +254,7 @@ impl Plan {
             slice_steps: slice_steps(seed).filter(|_| apply_allowance(seed).is_none()),
             archive: false,
             spares_majority: false,
+            progress: None,
             memory: None,
             pubsub: false,
             events: true,

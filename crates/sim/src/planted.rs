@@ -125,11 +125,15 @@ pub enum Planted {
     SubscribedWhileBehind,
     /// The archiver waits for ever for the answer to a request, and reports no error.
     ArchiverHangs,
+    /// A node does not notice that its disk hangs, and goes on leading.
+    HungDiskUnnoticed,
+    /// A candidate never waits longer than one election timeout for its votes.
+    NoElectionBackoff,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 55] = [
+    pub const ALL: [Planted; 57] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -185,6 +189,8 @@ impl Planted {
         Planted::NoReceipts,
         Planted::OwnClockTrusted,
         Planted::NoMemoryGuard,
+        Planted::HungDiskUnnoticed,
+        Planted::NoElectionBackoff,
     ];
 
     /// The format that has this bug, if it is one of a release or of its protocol.
@@ -280,6 +286,8 @@ impl Planted {
             }
             Planted::OwnClockTrusted => plan.spares_majority,
             Planted::NoMemoryGuard => plan.memory.as_ref().is_some_and(|it| it.policy.is_none()),
+            Planted::HungDiskUnnoticed => has(|it| matches!(it, Fault::HungDisk { .. })),
+            Planted::NoElectionBackoff => plan.progress.is_some() && has(crashes),
             Planted::FoundsAlone => plan.founders > 1,
             Planted::LostCall | Planted::RetriedTake => several && plan.has_queues(),
             Planted::PipelineHole | Planted::GhostWrite => several && !plan.pipelines.is_empty(),
@@ -299,6 +307,9 @@ impl Planted {
         }
     }
 }
+
+/// The start of an encoded vote.
+pub(crate) const VOTE: [u8; 2] = [1, 3];
 
 /// [`Planted::ClampedCommit`]: lowers the commit index of an encoded heartbeat to the end of the receiver's log.
 pub(crate) fn clamp_commit(message: &mut Vec<u8>, last_index: u64) {

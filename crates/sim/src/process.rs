@@ -126,6 +126,8 @@ struct ShardHost {
     /// Entries after this one count as replay cost.
     replay_from: u64,
     lease: Lease,
+    /// When the term last changed, in true time.
+    term_since: Duration,
 }
 
 /// See the module.
@@ -207,6 +209,14 @@ impl Process {
     /// Whether control has reported readiness.
     pub fn is_ready(&self) -> bool {
         self.supervisor.view().is_ready
+    }
+
+    /// Whether it reports itself as slow.
+    pub fn is_slow(&self) -> bool {
+        self.supervisor
+            .view()
+            .slow
+            .contains_key(&self.identity().node)
     }
 
     /// The state of the cluster, as this node reports it.
@@ -432,6 +442,7 @@ impl Process {
             job: None,
             dispatched: Dispatched::default(),
             lease: Lease::default(),
+            term_since: Duration::ZERO,
         };
         self.shards.insert(shard, host);
         self.due.insert(shard);
@@ -577,7 +588,9 @@ impl Process {
             if let Some(crash) = scene.reach(machine, Effect::Written) {
                 return self.die_at(crash);
             }
-            let slow = scene.slow_disks.get(&machine).copied();
+            let slow = scene
+                .hang_of(machine)
+                .or(scene.slow_disks.get(&machine).copied());
             let takes = slow.unwrap_or_else(|| {
                 let (least, most) = (Duration::from_micros(200), Duration::from_millis(4));
                 scene.chance.between(least, most)

@@ -190,6 +190,8 @@ pub struct Scene {
     pub noise: NoiseLevel,
     /// How long syncs take where disks are slow.
     pub slow_disks: BTreeMap<Machine, Duration>,
+    /// Until when disks hang.
+    pub hung_disks: BTreeMap<Machine, Duration>,
     /// The first time that a leader had no room in its log, and the last.
     pub no_room: Option<(Duration, Duration)>,
     /// How long the process pauses in the middle of its next read.
@@ -225,6 +227,11 @@ impl Scene {
     pub fn pause_in_read(&self, machine: Machine) -> Option<Duration> {
         let lasts = *self.pauses_in_read.get(&machine)?;
         Some(lasts.min(self.faults_end.saturating_sub(self.now())))
+    }
+
+    /// How much longer the disk of that machine hangs, if it does.
+    pub fn hang_of(&self, machine: Machine) -> Option<Duration> {
+        self.hung_disks.get(&machine)?.checked_sub(self.now())
     }
 
     /// Puts an event in, some time from now.

@@ -170,6 +170,7 @@ impl World {
             crashed_at: BTreeSet::new(),
             noise: NoiseLevel::default(),
             slow_disks: BTreeMap::new(),
+            hung_disks: BTreeMap::new(),
             no_room: None,
             pauses_in_read: BTreeMap::new(),
             faults_end: plan.turmoil.1,

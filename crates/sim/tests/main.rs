@@ -12,6 +12,7 @@ mod regressions;
 mod resize;
 mod seeds;
 mod settings;
+mod slow;
 mod transactions;
 mod trials;
 mod versions;

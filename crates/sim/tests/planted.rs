@@ -68,6 +68,8 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::LateVoteAccepted => &[4],
         Planted::GapIgnored | Planted::SubscribedWhileBehind => &[3, 6, 4],
         Planted::NoMemoryGuard => &[6, 7],
+        Planted::HungDiskUnnoticed => &[1],
+        Planted::NoElectionBackoff => &[6, 12],
         Planted::ArchiverHangs => &[19, 39],
         Planted::LostInquiries | Planted::NoReceipts | Planted::OwnClockTrusted => &[2, 4, 5],
     }
@@ -83,6 +85,9 @@ fn plan_for(bug: Planted, seed: u64) -> Plan {
         Planted::GapIgnored | Planted::SubscribedWhileBehind => return Plan::with_pubsub(seed),
         Planted::LostInquiries | Planted::NoReceipts | Planted::OwnClockTrusted => {
             return Plan::with_failovers(seed);
+        }
+        Planted::HungDiskUnnoticed | Planted::NoElectionBackoff => {
+            return Plan::with_slow_machines(seed);
         }
         Planted::NoMemoryGuard => return Plan::with_memory_limit(seed),
         _ => {
@@ -146,6 +151,7 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 Planted::TimeNotTakenOver | Planted::ReadAfterOwnTime => Invariant::Time,
                 Planted::LostInquiries | Planted::NoReceipts => Invariant::Delivery,
                 Planted::OwnClockTrusted => Invariant::Expiry,
+                Planted::HungDiskUnnoticed | Planted::NoElectionBackoff => Invariant::Progress,
                 Planted::NoMemoryGuard => Invariant::Memory,
                 Planted::ScanPastPrepared => Invariant::Scan,
                 Planted::SkippedCutValidation => Invariant::Cut,

@@ -29,6 +29,7 @@ fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duratio
         slice_steps: None,
         archive: false,
         spares_majority: false,
+        progress: None,
         memory: None,
         pubsub: false,
         events: true,

@@ -63,6 +63,13 @@ impl Driver for SimDriver<'_> {
         let Some(host) = self.process.host_of(shard) else {
             return;
         };
+        if self.scene.has(Planted::NoElectionBackoff)
+            && let FromPeer::Raft { bytes, .. } = &message
+            && bytes.starts_with(&crate::planted::VOTE)
+            && self.scene.now() > host.term_since + host.turn.config().election
+        {
+            return;
+        }
         if self.scene.has(Planted::ClampedCommit)
             && let (FromPeer::Raft { bytes, .. }, Some(replica)) = (&mut message, host.turn.shard())
         {
@@ -115,7 +122,8 @@ impl Driver for SimDriver<'_> {
     }
 
     fn purge_log(&mut self, shard: ShardId, replica: ReplicaId, index: u64) {
-        if self.process.doom.is_none() {
+        // A purge begins with a sync.
+        if self.process.doom.is_none() && self.scene.hang_of(self.process.home.machine).is_none() {
             self.log().purge(shard, (replica, index));
         }
     }

@@ -37,6 +37,11 @@ impl Process {
         {
             views.retain(|view| view.state == HostState::IsSelf);
         }
+        if scene.has(Planted::HungDiskUnnoticed)
+            && let ControlInput::Vitals(vitals) = &mut input
+        {
+            vitals.disk = node::DiskDelay::default();
+        }
         let now = clock.moment(scene.now());
         let machine = self.home.machine.0;
         for action in self.supervisor.handle(now, input) {

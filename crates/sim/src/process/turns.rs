@@ -81,6 +81,9 @@ impl Process {
         scene.judge(judged);
         let mut lease_until = Duration::ZERO;
         if let Some(replica) = host.turn.shard() {
+            if replica.term() != term {
+                host.term_since = scene.now();
+            }
             lease_until = replica.lease_until();
             if scene.has(Planted::ReadWithoutLease) && replica.is_leader()
                 || scene.has(Planted::LeaseAsFlag) && clock.monotonic(scene.now()) < lease_until

@@ -88,6 +88,9 @@ impl World {
             Fault::SlowDisk { machine, sync, .. } => {
                 self.scene.slow_disks.insert(machine, sync);
             }
+            Fault::HungDisk { machine, lasts } => {
+                self.scene.hung_disks.insert(machine, now + lasts);
+            }
             Fault::SyncFails { machine, down } => {
                 let site = &mut self.sites[machine.index()];
                 if site.process.is_some() {

@@ -247,6 +247,12 @@ impl World {
                 return Some(format!("shard {} has no standby", shard.0));
             }
         }
+        if let Some(slow) = processes().find(|it| self.plan.progress.is_some() && it.is_slow()) {
+            return Some(format!(
+                "node {} still counts as slow",
+                slow.identity().node
+            ));
+        }
         let unready = processes().find(|process| process.is_serving() && !process.is_ready());
         unready.map(|process| format!("node {} is not ready", process.identity().node))
     }
@@ -305,11 +311,35 @@ impl World {
             && !self.shortages.excuse(machine, called, commands)
     }
 
+    /// See [`Progress::check`](crate::invariants::progress::Progress::check).
+    pub(super) fn check_progress(
+        &mut self,
+        machine: Machine,
+        called: Duration,
+        commands: u32,
+        has_failed: bool,
+    ) {
+        if let Some(progress) = self.plan.progress.filter(|_| called < self.plan.turmoil.1) {
+            self.scene.judge(progress.check(
+                machine,
+                (called, self.scene.now()),
+                commands,
+                has_failed,
+            ));
+        }
+    }
+
     /// Once all is well, requests are served.
     pub(super) fn check_service(&mut self, call: usize, outcome: &Outcome) {
         let Call {
             called, op, key, ..
         } = self.history.calls[call];
+        self.check_progress(
+            self.clients.machines[call],
+            called,
+            1,
+            !matches!(outcome, Outcome::Answered(..)),
+        );
         if matches!(op, Op::PopUntilGone(_)) || matches!(outcome, Outcome::Answered(..)) {
             return;
         }

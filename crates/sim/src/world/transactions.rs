@@ -150,6 +150,8 @@ impl World {
                 self.transactions.unserved.get_or_insert_with(shown);
             }
         }
+        // A transaction across shards has two rounds, and may wait for as many of another.
+        self.check_progress(machine, dialog.called, 4, dialog.has_failed());
         self.schedule_work(dialog.client);
     }
 
