@@ -82,6 +82,8 @@ pub struct Settings {
     pub has_archive: bool,
     /// See [`Plan::spares_majority`](crate::plan::Plan::spares_majority).
     pub spares_majority: bool,
+    /// See [`Plan::progress`](crate::plan::Plan::progress).
+    pub demands_progress: bool,
     /// See [`Plan::memory`](crate::plan::Plan::memory).
     pub memory: Option<crate::plan::MemoryLimit>,
     /// See [`Plan::pubsub`](crate::plan::Plan::pubsub).

@@ -198,6 +198,7 @@ impl World {
             has_calls: plan.has_calls() || plan.archive,
             has_archive: plan.archive,
             spares_majority: plan.spares_majority,
+            demands_progress: plan.progress.is_some(),
             memory: plan
                 .memory
                 .clone()

@@ -49,7 +49,7 @@ pub(super) async fn run<H: Host>(
         && (context.client().format).is_some_and(|it| it.has(Feature::AtomicImport));
     for _ in 0..if is_write { HALTS_MAX } else { READ_HALTS_MAX } {
         if is_atomic_import && atomic::has_flows(&call.args, &context.slots) {
-            let reply = Box::pin(super::transaction::run(context, call, false)).await?;
+            let reply = Box::pin(super::transaction::run(context, call, (false, false))).await?;
             if !super::plan::is_no_transaction(&reply) {
                 return Ok(reply);
             }
@@ -113,7 +113,7 @@ pub(super) async fn run<H: Host>(
     match is_write || call.command.id == IMPORTED.id {
         true if has_written => Err(Refusal::Uncertain),
         true => Err(Refusal::Busy),
-        false => Box::pin(super::transaction::run(context, call, false)).await,
+        false => Box::pin(super::transaction::run(context, call, (false, false))).await,
     }
 }
 

@@ -20,6 +20,7 @@ use commands::transaction::{self, EXEC, WATCH};
 use commands::{Command, Flags, Reply, Role, growth, returned};
 use shard::{Commands, HangUp, Refusal};
 
+use super::batcher::arbiter;
 use super::plan::Failure;
 use super::{Call, Context, each};
 use crate::{Host, libraries, refusals};
@@ -428,7 +429,21 @@ impl Run<'_> {
             }
             None => {
                 let queues = self.contended == Some(next);
-                Box::pin(super::transaction::run(context, &calls[0], queues)).await
+                let yields = !arbiter::is_faster(context.host);
+                let outcome = Box::pin(super::transaction::run(
+                    context,
+                    &calls[0],
+                    (queues, yields),
+                ))
+                .await;
+                if yields
+                    && matches!(outcome, Err(Refusal::Busy))
+                    && arbiter::is_faster(context.host)
+                {
+                    (self.batching, *self.apart_until) = (batched::Batching::default(), next);
+                    return Ok(());
+                }
+                outcome
             }
         };
         self.replies

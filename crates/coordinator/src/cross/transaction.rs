@@ -47,11 +47,11 @@ const TOO_MANY_KEYS: Reply<'static> = refusals::text(
 );
 
 /// Runs one command, or the commands of an EXEC. One that `queues` has lost against other clients already, and makes no optimistic
-/// attempt.
+/// attempt. One that `yields` ends with [`Refusal::Busy`] in place of a further attempt, once the arbiter is faster than this node.
 pub(super) async fn run<H: Host>(
     context: &mut Context<'_, H>,
     call: &Call<'_>,
-    queues: bool,
+    (queues, yields): (bool, bool),
 ) -> Result<Reply<'static>, Refusal> {
     let is_exec = call.command.id == EXEC.id;
     let queued: Vec<Call<'_>> =
@@ -83,6 +83,11 @@ pub(super) async fn run<H: Host>(
         return match outcome {
             Ok(replies) if is_exec => Ok(Reply::Array(replies)),
             Ok(mut replies) => Ok(replies.swap_remove(0)),
+            Err(Failure::Conflict | Failure::Again)
+                if yields && super::batcher::arbiter::is_faster(host) =>
+            {
+                break;
+            }
             Err(Failure::Conflict | Failure::Again | Failure::Halted(_)) => continue,
             Err(Failure::Watched) => Ok(Reply::NullArray),
             Err(Failure::Error(error)) if is_exec => Ok(refusals::exec_aborted(&error)),

@@ -42,7 +42,7 @@ impl Plan {
             0 => plan.slow_all_disks(machine, &mut rng),
             _ => plan.slow_minority(machine, &mut rng),
         };
-        plan.add_steady_clients(progress.faulty, &mut rng);
+        plan.add_steady_clients(&mut rng);
         plan.faults.sort_by_key(|(at, _)| *at);
         Plan {
             progress: Some(progress),
@@ -167,8 +167,8 @@ impl Plan {
         8 * SECOND
     }
 
-    /// Each machine has a client of single keys. Each healthy one also has a client of transactions on hot keys.
-    fn add_steady_clients(&mut self, faulty: Machines, rng: &mut Rng) {
+    /// Each machine has a client of single keys, and one of transactions on hot keys.
+    fn add_steady_clients(&mut self, rng: &mut Rng) {
         for machine in (0..self.machines).map(Machine) {
             let (client, mut at) = (u32::from(machine.0), ONSET - SECOND);
             while at < END - SECOND {
@@ -184,7 +184,7 @@ impl Plan {
                     key,
                     op,
                 });
-                if rng.per_mille(250) && (!faulty.has(machine) || at < ONSET + SECOND) {
+                if rng.per_mille(250) {
                     let work = Work::Transfer(Bank::Open, key % 2, 2 + key / 2, 1);
                     self.work.push(PlannedWork {
                         at,

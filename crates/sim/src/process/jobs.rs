@@ -17,6 +17,8 @@ const SLOW_READ: Duration = Duration::from_millis(500);
 impl Process {
     pub(super) fn begin_job(&mut self, shard: ShardId, job: Job, scene: &mut Scene) {
         let takes = match job {
+            // A job that takes seconds would be a fault of the healthy machines.
+            _ if self.settings.demands_progress => scene.chance.millis(1, 2),
             Job::Read(_) => {
                 // A read that outlasts its leader is repeated, perhaps behind another. All three must fit into a client's
                 // timeout.

@@ -1,5 +1,7 @@
 //! Hot keys. The members of one batch never conflict, so under heavy contention all threads of all nodes send theirs to one
 //! *arbiter*: the leader of shard 0. Nodes that disagree about it only meet more conflicts.
+//!
+//! A slow node sends all its writes there too. It would hold their locks for its own round trips.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -46,6 +48,17 @@ impl Contention {
     }
 }
 
+/// Whether this node is slow, and the arbiter is not. A coordinator does not wait for its own disk.
+pub(crate) fn is_faster(host: &impl Host) -> bool {
+    let link = host.leader_link(META);
+    link.is_some_and(|(calls, arbiter)| {
+        calls
+            .slowness(calls.node)
+            .is_some_and(|it| it.resource != node::Resource::Disk)
+            && calls.slowness(arbiter).is_none()
+    })
+}
+
 /// As [`member::run`], in the arbiter's batch of writes. `None` if the commands are to join a batch of this thread instead.
 pub(crate) async fn forward<H: Host>(
     context: &Context<'_, H>,
@@ -60,7 +73,7 @@ pub(crate) async fn forward<H: Host>(
         .format
         .is_some_and(|it| it.has(Feature::Receipts));
     let stub = match has_receipts && writes && arbiter != calls.node {
-        true => Some(Stub::new(host, commands, slots, seed)?),
+        true => Some(Stub::new(host, commands, slots, seed).await?),
         false => None,
     };
     let bytes = Vec::from_iter(commands.iter().map(|call| call.bytes)).concat();

@@ -4,18 +4,21 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{Rng, ShardId, SlotMap};
-use commands::cross::batch::Verdict;
-use commands::cross::commit::{RUN, Run, Standing};
+use base::{Rng, ShardId, SlotMap, Timestamp};
+use commands::cross::Outcome;
+use commands::cross::batch::{STAGE, Units, Verdict};
+use commands::cross::commit::{Ballot, RUN, Run, Standing};
+use commands::cross::protocol::RELEASE;
 use commands::transaction::EXEC;
 use keyspace::TransactionId;
 
 use super::draft::Draft;
 use super::member::{self, Joined, Progress};
 use crate::Host;
-use crate::cross::commit::{repeat, seal};
+use crate::cross::commit::{repeat, seal, with_ids};
 use crate::cross::pipeline::Scope;
-use crate::cross::{Call, request};
+use crate::cross::transaction::TIMEOUT_MS;
+use crate::cross::{Call, request, send};
 use crate::host::{META, join_all};
 
 /// An older generation is likely to have changed, which would leave an outcome unknown.
@@ -24,11 +27,67 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// The [generation](Standing::Absent) of each shard's last ballot for this thread, and its time.
 #[derive(Default)]
-pub(super) struct Generations(RefCell<BTreeMap<ShardId, (u64, Duration)>>);
+pub(super) struct Generations {
+    known: RefCell<BTreeMap<ShardId, (u64, Duration)>>,
+    /// Until when each shard's answer to [`Generations::fetch`] is awaited.
+    fetching: RefCell<BTreeMap<ShardId, Duration>>,
+}
 
 impl Generations {
     pub(super) fn note(&self, shard: ShardId, generation: u64, now: Duration) {
-        self.0.borrow_mut().insert(shard, (generation, now));
+        self.known.borrow_mut().insert(shard, (generation, now));
+    }
+
+    fn recent(&self, shard: ShardId, now: Duration) -> Option<u64> {
+        let (generation, at) = *self.known.borrow().get(&shard)?;
+        (now < at + GENERATION_TTL).then_some(generation)
+    }
+
+    /// Gets a ballot for an empty batch, which locks no key.
+    async fn fetch(&self, host: &impl Host, shard: ShardId, nonce: u64) -> Option<u64> {
+        let is_fetching = || {
+            self.fetching
+                .borrow()
+                .get(&shard)
+                .is_some_and(|until| host.monotonic() < *until)
+        };
+        if is_fetching() {
+            while is_fetching() {
+                host.sleep(RETRY).await;
+            }
+            return self.recent(shard, host.monotonic());
+        }
+        let (epoch, terms) = (&host.batcher().epoch, (TIMEOUT_MS, Timestamp::ZERO));
+        let (id, vote) = loop {
+            self.fetching
+                .borrow_mut()
+                .insert(shard, host.monotonic() + GENERATION_TTL);
+            let id = TransactionId {
+                nonce,
+                home: shard,
+                epoch: epoch.get(),
+            };
+            let mut stage = request(
+                &STAGE,
+                &Units::default().stage_argument(id, terms, &[shard]),
+            );
+            super::impatient(&mut stage);
+            match send(host, shard, stage)
+                .await
+                .map(|it| Ballot::of(Outcome::of(&STAGE, it)))
+            {
+                Ok(Err(Outcome::Stale(newer))) if newer > id.epoch => {
+                    epoch.set(epoch.get().max(newer));
+                }
+                vote => break (id, vote),
+            }
+        };
+        self.fetching.borrow_mut().remove(&shard);
+        // If the vote or the release is lost, recovery ends the batch.
+        let generation = vote.ok()?.ok()?.generation;
+        self.note(shard, generation, host.monotonic());
+        send(host, shard, with_ids(&RELEASE, [id])).await.ok();
+        Some(generation)
     }
 }
 
@@ -72,7 +131,7 @@ pub(super) fn routing_digest(calls: &[Call<'_>], slots: &SlotMap) -> u64 {
 
 impl Stub {
     /// `None` if the thread needs a ballot first, from a batch of its own.
-    pub(super) fn new(
+    pub(super) async fn new(
         host: &impl Host,
         calls: &[Call<'_>],
         slots: &SlotMap,
@@ -83,8 +142,13 @@ impl Stub {
             first = first.or(Some(shard));
         });
         let shard = first?;
-        let (generation, at) = *batcher.generations.0.borrow().get(&shard)?;
-        (host.monotonic() < at + GENERATION_TTL).then_some(Stub {
+        let generation = match batcher.generations.recent(shard, host.monotonic()) {
+            None if super::arbiter::is_faster(host) => {
+                batcher.generations.fetch(host, shard, !seed).await?
+            }
+            recent => recent?,
+        };
+        Some(Stub {
             id: id(seed, batcher.epoch.get()),
             first: (shard, generation),
         })

@@ -88,7 +88,7 @@ impl Run<'_> {
             since,
         });
         let tries = hot.tries.take().filter(|_| count > 0)?;
-        if tries < ARBITER_TRIES && now < hot.since + ARBITER_TIME {
+        if tries < ARBITER_TRIES && (now < hot.since + ARBITER_TIME || arbiter::is_faster(host)) {
             hot.tries = Some(tries + 1);
             return Some(self.run_batched(context, count, writes).await);
         }
@@ -178,7 +178,8 @@ impl Run<'_> {
         let terms = (context.rng.draw(), host.traced_client());
         let has_lost = (self.batching.hot.as_ref())
             .is_some_and(|it| it.position == next && it.tries.is_some());
-        let is_hot = has_lost || writes && host.batcher().contention.is_heavy(start);
+        let is_hot = has_lost
+            || writes && (host.batcher().contention.is_heavy(start) || arbiter::is_faster(host));
         let forwarded = match is_hot {
             true => Box::pin(arbiter::forward(context, calls, writes, terms)).await,
             false => None,
