@@ -5,5 +5,6 @@ mod lost_voters;
 mod members;
 mod reads;
 mod replication;
+mod slow;
 mod snapshots;
 mod world;

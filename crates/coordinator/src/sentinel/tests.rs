@@ -68,6 +68,19 @@ fn the_leader_is_named_if_it_serves_the_clients_transport() {
 }
 
 #[test]
+fn a_sick_node_is_named_only_if_no_other_serves() {
+    let sick = Observation {
+        is_sick: true,
+        ..seen(true, Some(2), &[1, 2, 3])
+    };
+    for (others, named) in [(Health::Serving, 1), (Health::Down, 2)] {
+        let mut discovery = discovery(others);
+        discovery.observe(at(0), &sick);
+        assert_eq!(master(&discovery, Plain), Some(named));
+    }
+}
+
+#[test]
 fn a_failover_is_one_switch() {
     let mut discovery = discovery(Health::Serving);
     let mut step = |now, leader, reachable: &[u64]| {

@@ -4,8 +4,6 @@
 //! their [`Health`] only while one of them has long delays or refuses writes for memory.
 
 mod monitor;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,6 +3,7 @@ mod consistency;
 mod disk;
 mod events;
 mod founding;
+mod health;
 mod joining;
 mod machine;
 mod messages;

@@ -16,6 +16,7 @@ mod probes;
 mod replicas;
 mod serving;
 mod slow_applies;
+mod slow_nodes;
 mod sole;
 mod storms;
 mod thrift;

@@ -26,8 +26,10 @@ pub(crate) struct Replica {
     pub(crate) effects: Effects,
     /// Records that are durable.
     log: Vec<u8>,
-    /// Records that are not, each batch with its mark.
-    pending: VecDeque<(Mark, Vec<u8>)>,
+    /// Records that are not, each batch with its mark and the end of its sync.
+    pending: VecDeque<(Mark, Vec<u8>, Duration)>,
+    /// A read of the log, and its end.
+    reading: Option<(WantedEntries, Duration)>,
     /// Nothing becomes durable.
     pub(crate) disk_held: bool,
     pub(crate) snapshot: (SnapshotMeta, Vec<u8>),
@@ -47,6 +49,9 @@ pub(crate) struct World {
     pub(crate) cut: BTreeSet<(u64, u64)>,
     /// The size of all messages to each replica, including lost ones.
     pub(crate) sent_bytes: BTreeMap<u64, usize>,
+    /// Of all disks.
+    pub(crate) sync_time: Duration,
+    pub(crate) read_time: Duration,
     seed: u64,
 }
 
@@ -91,6 +96,8 @@ impl World {
             wire: VecDeque::new(),
             cut: BTreeSet::new(),
             sent_bytes: BTreeMap::new(),
+            sync_time: Duration::ZERO,
+            read_time: Duration::ZERO,
             seed: 0,
         };
         for member in members.members() {
@@ -146,6 +153,7 @@ impl World {
             effects: Effects::default(),
             log,
             pending: VecDeque::new(),
+            reading: None,
             disk_held: false,
             snapshot,
             log_is_lost: false,
@@ -240,12 +248,16 @@ impl World {
             shard.advance(effects);
             if let Some(mark) = effects.mark.take() {
                 let records = std::mem::take(&mut effects.records).to_vec();
-                replica.pending.push_back((mark, records));
+                replica
+                    .pending
+                    .push_back((mark, records, self.now + self.sync_time));
             }
             assert!(effects.records.is_empty());
             let mut progress = false;
             if !replica.disk_held {
-                while let Some((mark, mut records)) = replica.pending.pop_front() {
+                while let Some((mark, mut records, _)) =
+                    replica.pending.pop_front_if(|it| it.2 <= self.now)
+                {
                     replica.log.append(&mut records);
                     shard.persisted(mark);
                     progress = true;
@@ -263,6 +275,9 @@ impl World {
                 shard.advance(effects);
             }
             if let Some(wanted) = shard.wanted_entries() {
+                replica.reading = Some((wanted, self.now + self.read_time));
+            }
+            if let Some((wanted, _)) = replica.reading.take_if(|it| it.1 <= self.now) {
                 let log: &[u8] = if replica.log_is_lost {
                     &[]
                 } else {

@@ -175,9 +175,20 @@ fn messages_keep_their_bytes() {
             .of_shard(ShardId(12))
             .warning(true),
     ]);
+    let health = Message::Health(crate::control::health::Health {
+        delays_us: [13, 14, 15],
+        cpu_limit: 16,
+        asks: true,
+        refuses_for_memory: false,
+        slowness: Some(meta::Slowness {
+            resource: meta::Resource::Disk,
+            is_sick: true,
+        }),
+    });
     let samples = all()
         .into_iter()
-        .chain([bare, recover, Message::EventDigest([7; 32]), events]);
+        .chain([bare, recover, Message::EventDigest([7; 32]), events])
+        .chain([health, Message::KeepLeading(ShardId(17))]);
     let samples = samples.map(|it| it.encode());
     pins::check("control", samples, |bytes| {
         Some(

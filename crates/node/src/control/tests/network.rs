@@ -405,6 +405,7 @@ impl Network {
             Action::Forming(reason) => self.machines[at].forming = reason,
             Action::Ready => self.machines[at].is_ready = true,
             Action::State(state) => self.machines[at].states.push(state),
+            Action::ProbeDisk => self.machines[at].probes += 1,
             Action::Voters(voters) => self.machines[at].voters = voters,
             Action::Shard { shard, order } => self.order(at, shard, order),
             Action::AdminReply { ticket, answer } => {

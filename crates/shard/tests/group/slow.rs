@@ -1,0 +1,100 @@
+//! Disks that are slow or hang.
+
+use std::time::Duration;
+
+use commands::Reply;
+
+use super::world::{HEARTBEAT, World};
+
+fn followers(leader: u64, voters: u64) -> Vec<u64> {
+    (1..=voters).filter(|id| *id != leader).collect()
+}
+
+#[test]
+fn an_election_ends_however_slow_the_disks_are() {
+    for (voters, sync_ms, limit_s) in [(3, 300, 4), (5, 300, 4), (3, 2_000, 60), (5, 2_000, 60)] {
+        let (mut world, leader) = World::led(voters);
+        world.sync_time = Duration::from_millis(sync_ms);
+        world.kill(leader);
+        world.run(Duration::from_secs(limit_s));
+        let leader = world
+            .leaders()
+            .pop()
+            .unwrap_or_else(|| panic!("{voters} voters, {sync_ms} ms"));
+        world.write(leader, 1, &["set", "k", "v"]);
+        world.run(2 * world.sync_time);
+        assert_eq!(world.outcome(leader, 1), Some(Ok(vec![Reply::Ok])));
+    }
+}
+
+#[test]
+fn a_leader_with_a_hung_disk_answers_what_the_others_have_synced() {
+    for crashes in [false, true] {
+        let (mut world, leader) = World::led(3);
+        world.replica(leader).shard.set_catch_up_bytes(1 << 10);
+        world.replica(leader).disk_held = true;
+        for count in 1..=20 {
+            world.write(leader, 1, &["incr", "n"]);
+            world.run(HEARTBEAT);
+            assert_eq!(
+                world.outcome(leader, 1),
+                Some(Ok(vec![Reply::Integer(count)]))
+            );
+        }
+        // One follower is no majority.
+        let other = followers(leader, 3)[0];
+        world.replica(other).disk_held = true;
+        world.write(leader, 2, &["incr", "n"]);
+        world.make_snapshot(leader);
+        world.run(HEARTBEAT);
+        assert_eq!(world.outcome(leader, 2), None);
+
+        world.replica(other).disk_held = false;
+        if crashes {
+            let gone = world.kill(leader);
+            world.restart(leader, gone);
+        }
+        world.replica(leader).disk_held = false;
+        let leader = world.elect();
+        world.write(leader, 3, &["incr", "n"]);
+        world.run(3 * HEARTBEAT);
+        assert_eq!(world.outcome(leader, 3), Some(Ok(vec![Reply::Integer(22)])));
+        world.assert_equal();
+    }
+}
+
+#[test]
+fn heartbeats_do_not_open_the_window_of_a_follower_that_acknowledges_nothing() {
+    let (mut world, leader) = World::led(3);
+    let (hung, value) = (followers(leader, 3)[0], "x".repeat(4 << 20));
+    world.replica(hung).disk_held = true;
+    for ticket in 0..12 {
+        world.write(leader, ticket, &["set", "k", &value]);
+        world.run(HEARTBEAT);
+    }
+    assert_eq!(world.sent_bytes[&hung] >> 20, 32);
+    world.replica(hung).disk_held = false;
+    world.settle();
+    world.assert_equal();
+}
+
+#[test]
+fn a_follower_with_a_full_disk_does_not_delay_the_catch_up_of_another() {
+    let (mut world, leader) = World::led(5);
+    let (others, value) = (followers(leader, 5), "x".repeat(1 << 20));
+    world.replica(leader).shard.set_catch_up_bytes(1 << 20);
+    world.replica(others[0]).shard.take_entries(false, false);
+    let mut gone = None;
+    for ticket in 0..12 {
+        gone = gone.or_else(|| (ticket == 4).then(|| world.kill(others[1])));
+        world.write(leader, ticket, &["set", "k", &value]);
+    }
+    world.restart(others[1], gone.unwrap());
+    // Each read outlasts a heartbeat, after which the full one wants its entries again.
+    world.read_time = 2 * HEARTBEAT;
+    world.run(30 * HEARTBEAT);
+    assert_eq!(
+        world.replicas[&others[1]].shard.applied(),
+        world.replicas[&leader].shard.applied()
+    );
+}
