@@ -33,6 +33,13 @@ impl Config {
         multiple_after(self.heartbeat, now)
     }
 
+    /// The shortest promise that a leader asks for. Its lease is one and a half heartbeats.
+    pub(crate) fn short_promise(&self) -> Duration {
+        (self.heartbeat * 5 / 2)
+            .max(self.election / 2)
+            .min(self.election)
+    }
+
     /// Raft's clock: a tick is a heartbeat.
     pub(crate) fn election_ticks(&self) -> usize {
         let ticks = self.election.as_micros() / self.heartbeat.as_micros().max(1);

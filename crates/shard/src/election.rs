@@ -3,6 +3,7 @@
 //! Both are told in real time rather than in ticks, since leases of leaders rest on them: for one
 //! election timeout after it last heard from a leader a replica neither votes for another nor campaigns
 //! itself. A replica that has just started cannot know whom it heard, and does neither for as long.
+//! Once its connection to the leader is lost, it waits only for as long as the heartbeats have asked it to: their *promise*.
 //!
 //! A new campaign abandons the votes of the last one. So a replica that has voted waits for longer than its own vote took to sync, and
 //! failed elections back off. Failed pre-votes do not: they need no disk, and leave the term as it is.
@@ -25,6 +26,10 @@ pub(crate) struct Election {
     rng: Rng,
     /// When a leader was last heard from.
     heard: Duration,
+    /// The end of all promises.
+    promised_until: Duration,
+    /// Whether the connection to the leader was lost since it was heard.
+    has_lost_leader: bool,
     /// When to campaign.
     due: Duration,
     /// The end of a grace period that the leader has announced.
@@ -42,6 +47,8 @@ impl Election {
             heartbeat: config.heartbeat,
             rng: Rng::new(config.seed),
             heard: now,
+            promised_until: now + config.election,
+            has_lost_leader: false,
             due: now,
             grace_until: now,
             unsynced_vote: None,
@@ -56,9 +63,20 @@ impl Election {
         self.grace_until = until;
     }
 
+    /// A heartbeat asks for this promise. That of an older version is zero, and means the election timeout.
+    pub(crate) fn promise(&mut self, now: Duration, time: Duration) {
+        let time = if time.is_zero() {
+            self.timeout
+        } else {
+            time.min(self.timeout)
+        };
+        self.promised_until = self.promised_until.max(now + time);
+    }
+
     /// A leader was heard from.
     pub(crate) fn heard(&mut self, now: Duration) {
         (self.heard, self.unsynced_vote, self.votes) = (now, None, 0);
+        self.has_lost_leader = false;
         self.due = now.max(self.grace_until) + self.timeout + self.some_of(self.timeout);
     }
 
@@ -76,7 +94,7 @@ impl Election {
     pub(crate) fn leader_lost(&mut self, now: Duration, rank: usize) {
         // The others heard the leader last at about the same time; a bit later they will vote.
         let turn = self.heartbeat / 4 + self.heartbeat * rank as u32;
-        self.due = now.max(self.heard + self.timeout) + turn;
+        (self.due, self.has_lost_leader) = (now.max(self.promised_until) + turn, true);
     }
 
     /// This replica has voted, for itself or another.
@@ -97,7 +115,7 @@ impl Election {
 
     /// Whether to vote for others.
     pub(crate) fn may_vote(&self, now: Duration) -> bool {
-        now >= self.heard + self.timeout
+        now >= self.heard + self.timeout || self.has_lost_leader && now >= self.promised_until
     }
 
     /// Whether to campaign now. Then it is tried again some time later, unless a leader is heard.
@@ -147,7 +165,7 @@ mod tests {
                 Election::new(&config, heard)
             });
             // Its messages do not arrive at once.
-            first.heard(heard + Duration::from_millis(moment % 10));
+            first.promise(heard + Duration::from_millis(moment % 10), Duration::ZERO);
             for (rank, election) in [&mut first, &mut second].into_iter().enumerate() {
                 election.leader_lost(heard + Duration::from_millis(10), rank);
             }

@@ -21,6 +21,8 @@
 //! of entries is 1 if they may use the reserve. A snapshot's [`TermStarts`] follow its members.
 //! The reject hint of a vote is 1 if the election is to skip terms.
 //!
+//! In format 4, the index of a heartbeat is its promise in ms. Older followers promise their election timeout anyway.
+//!
 //! What follows is of newer minor versions and is ignored.
 
 use base::layout::{Layout, Omitted, Versioned};

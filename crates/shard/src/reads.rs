@@ -2,11 +2,13 @@
 //!
 //! A *round* asks the followers whether this replica still leads; Raft's ReadIndex carries it with the
 //! heartbeats. Once a majority has answered, two things are known:
-//! - no other leader could have been elected for an election timeout after the round began, since
+//! - no other leader could have been elected for the time of the round's *promise* after it began, since
 //!   those who answered refuse their votes for so long ([`crate::election`]). That is the lease. It begins
-//!   when the round was sent, and is shorter than the election timeout by what clocks may differ.
+//!   when the round was sent, and is shorter than the promise by what clocks may differ.
 //! - reads that waited for the round see all that was acknowledged before they came, once what was
 //!   committed when it began is applied.
+//!
+//! A short promise allows a quick failover. It is the whole election timeout while rounds are too slow to renew the short lease in time.
 //!
 //! A leader that has asked another to take over has no lease for the rest of its term: the other is
 //! elected without regard to it, maybe much later, when the message arrives at last.
@@ -17,18 +19,27 @@ use std::time::Duration;
 use base::Timestamp;
 use commands::Reply;
 
+use crate::config::Config;
 use crate::request::Request;
 
-/// The lease is this part of the election timeout: a follower's clock may run half as fast again as the
+/// The lease is this part of the promise: a follower's clock may run half as fast again as the
 /// leader's.
 const LEASE_PARTS: (u32, u32) = (3, 5);
+
+/// After a slow round, promises are long for this time.
+const LONG_PROMISES: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     /// Of the last round that began; they are counted over all terms.
     round: u64,
-    /// Rounds that have no answer yet, and when they began; oldest first.
-    asked: VecDeque<(u64, Duration)>,
+    /// Rounds that have no answer yet, when they began and the least promise since; oldest first.
+    asked: VecDeque<(u64, Duration, Duration)>,
+    /// What heartbeats ask for. It changes only when a round begins.
+    pub(crate) promise: Duration,
+    /// When the last answered round began.
+    renewed_at: Option<Duration>,
+    long_promises_until: Duration,
     lease_until: Duration,
     /// Nothing was asked on their behalf yet.
     pub(crate) fresh: Vec<Request>,
@@ -49,11 +60,23 @@ pub(crate) struct Reads {
     pub(crate) parked: Vec<(Request, Duration)>,
 }
 
+fn lease_of(promise: Duration) -> Duration {
+    promise * LEASE_PARTS.0 / LEASE_PARTS.1
+}
+
 impl Reads {
     /// Begins a round; its number.
-    pub(crate) fn begin(&mut self, now: Duration) -> u64 {
+    pub(crate) fn begin(&mut self, now: Duration, config: &Config) -> u64 {
         self.round += 1;
-        self.asked.push_back((self.round, now));
+        let promise = match now < self.long_promises_until {
+            true => config.election,
+            false => config.short_promise(),
+        };
+        // The answer to a later heartbeat confirms earlier rounds too.
+        if promise < std::mem::replace(&mut self.promise, promise) {
+            self.asked.iter_mut().for_each(|it| it.2 = promise);
+        }
+        self.asked.push_back((self.round, now, promise));
         self.round
     }
 
@@ -65,14 +88,26 @@ impl Reads {
         }
     }
 
+    /// A round is about to be [answered](Reads::answered). Notes if a short lease would have ended before that.
+    pub(crate) fn note_renewal(&mut self, now: Duration, config: &Config) {
+        if config.lease
+            && self
+                .renewed_at
+                .is_some_and(|at| now >= at + lease_of(config.short_promise()))
+        {
+            self.long_promises_until = now + LONG_PROMISES;
+        }
+    }
+
     /// A majority has answered a round; the entry was committed when it began.
     pub(crate) fn answered(&mut self, round: u64, index: u64, election: Duration) {
-        while let Some(&(asked, began)) = self.asked.front()
+        while let Some(&(asked, began, promise)) = self.asked.front()
             && asked <= round
         {
             self.asked.pop_front();
             if asked == round {
-                let lease = began + election * LEASE_PARTS.0 / LEASE_PARTS.1;
+                self.renewed_at = Some(began);
+                let lease = began + lease_of(promise.min(election));
                 self.lease_until = self.lease_until.max(lease);
             }
         }
@@ -96,7 +131,7 @@ impl Reads {
     /// This replica no longer leads, or leads another term. Gives back all reads that have not run.
     pub(crate) fn reset(&mut self) -> Vec<Request> {
         self.asked.clear();
-        self.lease_until = Duration::ZERO;
+        (self.lease_until, self.renewed_at) = (Duration::ZERO, None);
         self.take_all()
     }
 

@@ -83,6 +83,7 @@ impl Shard {
         let is_watched = message.reject || message.log_term != 0;
         let grace =
             (kind == MessageType::MsgHeartbeat).then(|| Duration::from_millis(message.reject_hint));
+        let promise = Duration::from_millis(message.index);
         let last_sent = match kind {
             MessageType::MsgAppend => Some(
                 message
@@ -105,6 +106,7 @@ impl Shard {
         if from_leader && self.term() == term && self.raft.raft.leader_id == sender {
             if let Some(grace) = grace {
                 self.election.grant_grace(now + grace.min(GRACE_MAX));
+                self.election.promise(now, promise);
             }
             self.election.heard(now);
         }
@@ -179,8 +181,9 @@ impl Shard {
                     message.reject_hint = self.config.election.as_millis() as u64;
                 }
                 MessageType::MsgHeartbeat => {
-                    // Raft ignores this field here, and so do nodes of format 1.
+                    // Raft ignores these fields here, and so do nodes of format 1.
                     message.reject_hint = self.pacing.grace(self.now).as_millis() as u64;
+                    message.index = self.reads.promise.as_micros().div_ceil(1000) as u64;
                     continue;
                 }
                 MessageType::MsgAppend => {

@@ -266,13 +266,14 @@ impl Shard {
     }
 
     fn round(&mut self) -> u64 {
-        let round = self.reads.begin(self.now);
+        let round = self.reads.begin(self.now, &self.config);
         self.raft.read_index(round.to_le_bytes().to_vec());
         round
     }
 
     pub(super) fn round_answered(&mut self, state: &ReadState) {
         if let Ok(round) = state.request_ctx.as_slice().try_into() {
+            self.reads.note_renewal(self.now, &self.config);
             // A follower with a shorter one would vote for another while a lease of the longer one lasts.
             let told = self.elections.values().copied().min();
             let election = told.map_or(self.config.election, |told| told.min(self.config.election));

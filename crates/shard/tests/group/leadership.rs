@@ -125,3 +125,23 @@ fn leadership_goes_to_nobody_who_does_not_vote() {
     assert_eq!(shard.transfer(ReplicaId(9)), Err(ChangeRefused::Unknown));
     assert_eq!(shard.transfer(ReplicaId(leader)), Ok(()));
 }
+
+#[test]
+fn closed_connections_shorten_the_election_but_never_overlap_two_leases() {
+    // After a pause of the leader, it asks for long promises.
+    for (pause_ms, limit_ms) in [(0, 300), (200, 550)] {
+        let (mut world, old) = World::led(3);
+        world.run(Duration::from_secs(1));
+        world.replica(old).paused = true;
+        world.run(Duration::from_millis(pause_ms));
+        world.replica(old).paused = false;
+        world.run(Duration::from_secs(1));
+        let (start, lease) = (world.now, world.kill(old).shard.lease_until());
+        assert_eq!(lease > start + Duration::from_millis(150), pause_ms > 0);
+        while world.leaders().is_empty() {
+            world.step();
+            assert!(world.now <= start + Duration::from_millis(limit_ms));
+        }
+        assert!(world.now - start >= (lease - start) * 3 / 2);
+    }
+}
