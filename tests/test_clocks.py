@@ -1,14 +1,13 @@
 """Wrong wall clocks."""
 
 import struct
-import subprocess
 import time
 from datetime import UTC, datetime
-from pathlib import Path
 
 import pytest
 
 from support.archive import Archive, backup_status, seconds_of, wait_for_point
+from support.preload import build_library
 from support.waiting import wait_until
 from support.web import metrics
 from test_placement import ask
@@ -20,9 +19,7 @@ SESSIONS = [f"session:{number}" for number in range(1000)]
 @pytest.fixture
 def clock_of(tmp_path):
     """Gives a node a clock of its own before it starts. Returns the function that sets its offset in seconds."""
-    library = tmp_path / "wrong_clock.so"
-    source = Path(__file__).parent / "support/wrong_clock.c"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True, timeout=60)
+    library = build_library("wrong_clock", tmp_path)
 
     def install(node):
         path = node.folder / "offset"
