@@ -29,18 +29,20 @@ fn cgroup_bytes(root: &Path) -> Option<u64> {
     let cgroups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
     let limits = cgroups.lines().filter_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
-        let (mount, file) = match controllers {
-            "" => ("sys/fs/cgroup", "memory.max"),
+        let (mount, files): (_, &[&str]) = match controllers {
+            // Above `memory.high`, the kernel throttles the process almost to a halt.
+            "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|name| name == "memory") => {
-                ("sys/fs/cgroup/memory", "memory.limit_in_bytes")
+                ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
             }
             _ => return None,
         };
-        let limit = |cgroup| {
+        let limit = |cgroup, file| {
             let text = fs::read_to_string(root.join(mount).join(cgroup).join(file));
             text.ok()?.trim().parse::<u64>().ok()
         };
-        Path::new(path).ancestors().filter_map(limit).min()
+        let lowest = |cgroup| files.iter().filter_map(|file| limit(cgroup, file)).min();
+        Path::new(path).ancestors().filter_map(lowest).min()
     });
     limits.min()
 }
@@ -68,6 +70,23 @@ mod tests {
             ("sys/fs/cgroup/pods/a:b/db/memory.max", "max\n"),
         ];
         assert_eq!(limit(&files), Some(5000));
+    }
+
+    #[test]
+    fn memory_high_counts_if_it_is_lower() {
+        for (own, parent, lowest) in [
+            ("3000", "max", 3000),
+            ("max", "4000", 4000),
+            ("6000", "max", 5000),
+        ] {
+            let files = [
+                ("proc/self/cgroup", "0::/pods/db\n"),
+                ("sys/fs/cgroup/pods/memory.high", parent),
+                ("sys/fs/cgroup/pods/db/memory.high", own),
+                ("sys/fs/cgroup/pods/db/memory.max", "5000\n"),
+            ];
+            assert_eq!(limit(&files), Some(lowest));
+        }
     }
 
     #[test]
