@@ -28,6 +28,7 @@ mod replicated;
 mod restart;
 mod results;
 pub(crate) mod sides;
+mod slow;
 mod snapshots;
 mod speed;
 mod table;
@@ -59,7 +60,7 @@ enum Kind {
 }
 
 /// The names for `--only`, in the order in which they run.
-const SUBJECTS: [(&str, Kind); 23] = [
+const SUBJECTS: [(&str, Kind); 24] = [
     ("speed", Kind::Compared("One node", speed::run)),
     (
         "replicated",
@@ -92,6 +93,7 @@ const SUBJECTS: [(&str, Kind); 23] = [
     ("cluster", Kind::Printed(cluster::run)),
     ("capacity", Kind::Printed(capacity::run)),
     ("failover", Kind::Printed(failover::run)),
+    ("slow", Kind::Printed(slow::run)),
     ("snapshots", Kind::Printed(snapshots::run)),
     ("backup", Kind::Printed(backup::run)),
     ("growth", Kind::Printed(growth::run)),

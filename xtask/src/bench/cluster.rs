@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-pub(super) use self::members::Cluster;
+pub(super) use self::members::{Cluster, Ports};
 use super::Bench;
 use super::load::figure;
 use super::table::{Target, median, thousands};

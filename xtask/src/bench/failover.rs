@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 
 use super::Bench;
@@ -48,7 +48,7 @@ pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
 
 fn sample(cluster: &mut Cluster, signal: Signal) -> Result<Duration> {
     let mut ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
-    let leader = leader(&ports)?;
+    let leader = cluster.leader()?;
     ports.remove(leader);
     let leader = &mut cluster.nodes[leader];
     let is_gone = AtomicBool::new(false);
@@ -73,15 +73,6 @@ fn sample(cluster: &mut Cluster, signal: Signal) -> Result<Duration> {
     acknowledged.sort();
     let gaps = acknowledged.windows(2).map(|pair| pair[1] - pair[0]);
     gaps.max().context("no write was acknowledged")
-}
-
-fn leader(ports: &[u16]) -> Result<usize> {
-    for (index, port) in ports.iter().enumerate() {
-        if Connection::open(*port, TIMEOUT)?.info("piccolo", "shards_led")? == "1" {
-            return Ok(index);
-        }
-    }
-    bail!("the cluster reports ok, but has no leader")
 }
 
 /// Writes until a write sent after the leader's exit succeeds. Returns the time of each acknowledgement.

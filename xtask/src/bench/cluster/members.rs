@@ -59,19 +59,31 @@ impl Cluster {
         nodes: usize,
         settings: &[&str],
     ) -> Result<Cluster> {
-        let ports = ports(nodes)?;
+        Cluster::piccolo_at(binary, folder, &Ports::free(nodes)?, settings, &[])
+    }
+
+    /// The same on given ports, with more environment variables.
+    pub(in crate::bench) fn piccolo_at(
+        binary: &Path,
+        folder: &Path,
+        ports: &[Ports],
+        settings: &[&str],
+        environment: &[(&str, PathBuf)],
+    ) -> Result<Cluster> {
         let hosts: Vec<String> = ports
             .iter()
-            .map(|(_, peer)| format!("\"127.0.0.1:{peer}\""))
+            .map(|it| format!("\"127.0.0.1:{}\"", it.advertised))
             .collect();
-        let start = |&(port, peer): &(u16, u16)| {
-            let home = folder.join(peer.to_string());
+        let start = |ports: &Ports| {
+            let (port, peer, home) = (ports.client, ports.peer, ports.home(folder));
             let mut command = program(binary);
             command.arg("start").envs(NO_HTTP);
+            command.envs(environment.iter().cloned());
             for setting in [
                 format!("discovery.hosts=[{}]", hosts.join(",")),
                 "discovery.bind_host=127.0.0.1".to_owned(),
                 format!("discovery.bind_port={peer}"),
+                format!("discovery.advertise=127.0.0.1:{}", ports.advertised),
                 "redis.bind_host=127.0.0.1".to_owned(),
                 format!("redis.bind_port={port}"),
                 "node.data_dir=data".to_owned(),
@@ -98,13 +110,17 @@ impl Cluster {
     /// # Errors
     /// It does not form a cluster in time; with the ends of its logs.
     pub(in crate::bench) fn etcd(folder: &Path) -> Result<Cluster> {
-        let ports = ports(NODES)?;
+        Cluster::etcd_at(folder, &Ports::free(NODES)?)
+    }
+
+    /// The same on given ports.
+    pub(in crate::bench) fn etcd_at(folder: &Path, ports: &[Ports]) -> Result<Cluster> {
         let members: Vec<String> = ports
             .iter()
-            .map(|(_, peer)| format!("n{peer}=http://127.0.0.1:{peer}"))
+            .map(|it| format!("n{}=http://127.0.0.1:{}", it.peer, it.advertised))
             .collect();
-        let start = |&(port, peer): &(u16, u16)| {
-            let home = folder.join(peer.to_string());
+        let start = |ports: &Ports| {
+            let (port, peer, home) = (ports.client, ports.peer, ports.home(folder));
             let mut command = program("etcd");
             let (client_url, peer_url) = (
                 format!("http://127.0.0.1:{port}"),
@@ -122,7 +138,7 @@ impl Cluster {
                     "--listen-peer-urls",
                     &peer_url,
                     "--initial-advertise-peer-urls",
-                    &peer_url,
+                    &format!("http://127.0.0.1:{}", ports.advertised),
                 ])
                 .args([
                     "--initial-cluster",
@@ -174,6 +190,20 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// The index of the node that leads the only Raft group.
+    pub(in crate::bench) fn leader(&self) -> Result<usize> {
+        for (index, node) in self.nodes.iter().enumerate() {
+            let leads = match self.protocol {
+                "etcd" => http_get(node.port, "/metrics")?.contains("\netcd_server_is_leader 1"),
+                _ => Connection::open(node.port, FORMING)?.info("piccolo", "shards_led")? == "1",
+            };
+            if leads {
+                return Ok(index);
+            }
+        }
+        bail!("{} has no leader", self.name)
     }
 
     /// CPU time of each node so far.
@@ -231,9 +261,13 @@ impl Node {
         })
     }
 
+    pub(in crate::bench) fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.child), signal)?)
+    }
+
     /// Sends the signal and waits for the process to exit.
     pub(in crate::bench) fn stop(&mut self, signal: Signal) -> Result<()> {
-        kill_process(Pid::from_child(&self.child), signal)?;
+        self.signal(signal)?;
         let start = Instant::now();
         while self.child.try_wait()?.is_none() {
             if start.elapsed() > FORMING {
@@ -264,11 +298,32 @@ impl Drop for Node {
     }
 }
 
-/// A port for clients and one for peers, for each node.
-fn ports(nodes: usize) -> Result<Vec<(u16, u16)>> {
-    (0..nodes)
-        .map(|_| Ok((free_port()?, free_port()?)))
-        .collect()
+/// The ports of one node.
+#[derive(Clone, Copy)]
+pub(in crate::bench) struct Ports {
+    pub(in crate::bench) client: u16,
+    pub(in crate::bench) peer: u16,
+    /// The port that other nodes dial: `peer`, or that of a relay.
+    pub(in crate::bench) advertised: u16,
+}
+
+impl Ports {
+    pub(in crate::bench) fn free(nodes: usize) -> Result<Vec<Ports>> {
+        let of_node = |_| {
+            let (client, peer) = (free_port()?, free_port()?);
+            Ok(Ports {
+                client,
+                peer,
+                advertised: peer,
+            })
+        };
+        (0..nodes).map(of_node).collect()
+    }
+
+    /// The node's working directory.
+    pub(in crate::bench) fn home(self, folder: &Path) -> PathBuf {
+        folder.join(self.peer.to_string())
+    }
 }
 
 /// The answer to a GET over HTTP/1.0, head and all.
@@ -279,6 +334,6 @@ fn http_get(port: u16, path: &str) -> Result<String> {
     stream.set_read_timeout(Some(ANSWER))?;
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n")?;
     let mut answer = String::new();
-    stream.take(64 * 1024).read_to_string(&mut answer)?;
+    stream.take(1 << 20).read_to_string(&mut answer)?;
     Ok(answer)
 }
