@@ -28,6 +28,7 @@ def test_actions_and_failed_logins_have_user_and_address_and_no_secret(make_node
         pipeline(connection, [line.strip() for line in script.split(";")])
         connection.send(command("ACL", "SETUSER", "app on >hunter2"))
         connection.reply()
+    node.stop()
     actions, logins = events(node, "admin command"), events(node, "login failed")
     assert [(event["user"], event["command"]) for event in actions] == [
         ("default", "ACL SETUSER ops" + " (redacted)" * 4),
@@ -55,6 +56,7 @@ def test_the_node_of_a_client_logs_the_actions_of_its_scripts_once(make_cluster,
             connection.call("EVAL", script, 0)
             assert b"cmdstat_swapdb:calls=1," in connection.call("INFO", "commandstats")
     for node in cluster.nodes:
+        node.stop()
         actions = [(event["user"], event["command"]) for event in events(node, "admin command")]
         assert sorted(actions) == list(zip(["default", "ops", "ops"], expected, strict=True))
 
@@ -62,6 +64,7 @@ def test_the_node_of_a_client_logs_the_actions_of_its_scripts_once(make_cluster,
 def test_a_flood_of_failed_logins_is_counted_and_hides_no_action(node):
     with node.connect() as connection:
         pipeline(connection, ["AUTH eve wrong"] * 2000 + ["CONFIG RESETSTAT"])
+    node.wait_for_text("CONFIG RESETSTAT")
     logged = len(events(node, "login failed"))
     assert 10 <= logged < 1000 and len(events(node, "admin command")) == 1
 
@@ -77,6 +80,7 @@ def test_a_name_stays_on_its_line_of_a_text_log(make_node):
     name = 'a\n\x1b[2J"' + "x" * 5000
     with Connection(("127.0.0.1", node.settings["redis.bind_port"])) as connection:
         pipeline(connection, [f"AUTH {name} wrong", f"ACL DELUSER {name}"])
+    node.stop()
     lines = [line for line in node.log_text().splitlines() if "xxx" in line]
     assert len(lines) == 2
     assert all(r"a\n\u{1b}[2J\"xxx" in line and len(line) < 400 for line in lines)

@@ -132,7 +132,7 @@ def test_a_subscriber_that_reads_nothing_is_cut_off(make_cluster):
         wait_until(flooded, "the slow one is cut off", 60)
         assert publisher.call("PUBLISH", "quiet", "still here") == 1
     assert healthy.reply()[2] == b"still here"
-    assert "redis.pubsub_buffer_limit" in cluster.nodes[0].log_text(last=1000)
+    cluster.nodes[0].wait_for_text("redis.pubsub_buffer_limit")
     slow.socket.close()
 
 

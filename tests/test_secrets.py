@@ -58,5 +58,6 @@ def test_the_slow_log_and_the_log_hide_what_redis_and_valkey_hide(node):
         shown = [b" ".join(entry[3]).decode() for entry in connection.call("SLOWLOG", "GET", -1)]
     assert {call.replace("hunter2", "(redacted)") for call in calls} <= set(shown)
     assert "ACL DELUSER (redacted) (redacted)" in shown
+    node.stop()
     log = node.log_path.read_text()
     assert "hunter2" not in log and "ACL DELUSER ann bob" in log

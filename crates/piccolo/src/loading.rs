@@ -60,6 +60,7 @@ impl Admission {
             loaded = loaded => loaded.context("the loading thread panicked"),
             true = stopped => {
                 tracing::info!("stopped before loading finished");
+                crate::logging::flush();
                 std::process::exit(0)
             }
         }

@@ -1,14 +1,20 @@
 //! The log: `tracing` events to standard error or a file, as text or as one JSON object a line.
 
+mod queue;
+
 use std::fs::{DirBuilder, File};
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::thread;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
+use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
+use tracing_subscriber::fmt::MakeWriter;
 
+pub(crate) use self::queue::{FLUSH_TIMEOUT, Output, flush};
 use crate::config::{Log, LogFormat};
 
 /// `RUST_LOG` does not read as a filter.
@@ -43,16 +49,22 @@ pub(crate) fn start(log: &Log) -> anyhow::Result<()> {
     }
     let file = log.file.clone();
     // As in Redis, the file is opened for each line, so that rotating it needs no signal.
-    let writer = move || -> Box<dyn Write> {
-        match file.as_deref().map(append_to) {
-            Some(Ok(file)) => Box::new(file),
-            _ => Box::new(io::stderr()),
-        }
+    let write = move |output, line: &[u8]| match output {
+        Output::Log => match file.as_deref().map(append_to) {
+            Some(Ok(mut file)) => file.write_all(line),
+            _ => io::stderr().write_all(line),
+        },
+        Output::Stdout => io::stdout().write_all(line),
+        Output::Stderr => io::stderr().write_all(line),
     };
+    thread::Builder::new()
+        .name("logging".to_owned())
+        .spawn(move || queue::drain(write))
+        .context("cannot start the logging thread")?;
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(writer)
-        // A closed standard error must not end a node that could go on.
+        .with_writer(Queued::default())
+        // They would bypass the queue.
         .log_internal_errors(false);
     match log.format {
         LogFormat::Text => {
@@ -62,6 +74,45 @@ pub(crate) fn start(log: &Log) -> anyhow::Result<()> {
         LogFormat::Json => subscriber.json().flatten_event(true).init(),
     }
     Ok(())
+}
+
+/// Prints a plain line in order with the log, without blocking.
+pub(crate) fn print(output: Output, line: &str) {
+    queue::push(output, format!("{line}\n").into_bytes(), true);
+}
+
+/// Queues each write, which is one whole event.
+#[derive(Default)]
+struct Queued {
+    is_important: bool,
+}
+
+impl MakeWriter<'_> for Queued {
+    type Writer = Queued;
+
+    fn make_writer(&self) -> Queued {
+        Queued::default()
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Queued {
+        // The audit log's other levels are failures that anybody can cause.
+        let is_admin_command =
+            event.target() == server::AUDIT_TARGET && *event.level() == Level::INFO;
+        Queued {
+            is_important: is_admin_command || *event.level() == Level::ERROR,
+        }
+    }
+}
+
+impl Write for Queued {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        queue::push(Output::Log, line.to_vec(), self.is_important);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 fn append_to(path: &Path) -> io::Result<File> {

@@ -22,9 +22,9 @@ mod systemd;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::{io, thread};
 
 use anyhow::Context;
 use base::{Format, ShardId};
@@ -36,6 +36,7 @@ use tracing::{error, info, warn};
 
 use crate::args::{Arguments, Command, StartArguments};
 use crate::config::RedisArguments;
+use crate::logging::Output;
 
 const FAILED: u8 = 1;
 const USAGE: u8 = 2;
@@ -147,6 +148,12 @@ fn transcode(
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
+        // The report blocks if standard error is a full pipe.
+        drop(thread::Builder::new().spawn(|| {
+            thread::sleep(3 * logging::FLUSH_TIMEOUT);
+            std::process::abort()
+        }));
+        logging::flush();
         report(panic);
         std::process::abort();
     }));
@@ -213,17 +220,19 @@ fn start(arguments: &StartArguments, redis: Option<&RedisArguments>) -> ExitCode
                 stop,
             )
         });
-    match ended {
+    let code = match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             error!("{}", in_full(&error));
             if has_log_file {
-                eprintln!("error: {}", in_full(&error));
+                logging::print(Output::Stderr, &format!("error: {}", in_full(&error)));
             }
             let is_refused = matches!(error.downcast_ref(), Some(SteeringError::Refused(_)));
             ExitCode::from(if is_refused { REFUSED } else { FAILED })
         }
-    }
+    };
+    logging::flush();
+    code
 }
 
 /// The exit code of a command that asks a server.

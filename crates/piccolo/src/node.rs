@@ -17,7 +17,6 @@
 //! To stop, it hands over what it leads, then ends the cores, the log and the peers.
 
 use std::fs;
-use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::pin::pin;
@@ -41,6 +40,7 @@ use crate::folder::{self, Folder};
 use crate::http;
 use crate::links;
 use crate::loading::Admission;
+use crate::logging::{self, Output};
 use crate::pid_file::PidFile;
 use crate::redis_files;
 use crate::security::{self, Warnings};
@@ -304,8 +304,8 @@ async fn live(
                 tokio::spawn(systemd::notify_when_ready(server.clone()));
                 info!("ready to serve: {}", ports.redis_cli());
                 if config.redis_start.is_some() {
-                    // Test fixtures wait for Redis's line. Nobody may be reading.
-                    drop(writeln!(io::stdout(), "* Ready to accept connections"));
+                    // Test fixtures wait for Redis's line.
+                    logging::print(Output::Stdout, "* Ready to accept connections");
                     if config.log.file.is_some() {
                         info!("Ready to accept connections");
                     }

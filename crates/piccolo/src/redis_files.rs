@@ -1,12 +1,12 @@
 //! The data of a Redis that ran in the directory of a new node.
 
-use std::io::{self, Write};
 use std::path::{Path, absolute};
 
 use base::shell_word;
 use tracing::warn;
 
 use crate::config::{Config, Node};
+use crate::logging::{self, Output};
 
 /// Logs each of Redis's data files with the command that imports it at `address`. `own` is the node's directory.
 pub(crate) fn report(config: &Config, own: &Path, address: &str) {
@@ -32,8 +32,7 @@ pub(crate) fn report(config: &Config, own: &Path, address: &str) {
             );
             warn!("{message}");
             if config.log.file.is_some() {
-                // Nobody may be reading.
-                drop(writeln!(io::stderr(), "warning: {message}"));
+                logging::print(Output::Stderr, &format!("warning: {message}"));
             }
         }
     }

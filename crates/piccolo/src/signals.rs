@@ -72,6 +72,7 @@ pub(crate) fn listen() -> io::Result<Stop> {
                 sender.send_replace(Some(first));
                 let second = next().await;
                 warn!(signal = %second, "exiting immediately");
+                crate::logging::flush();
                 process::exit(second.exit_code());
             });
         })?;

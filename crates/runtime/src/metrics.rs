@@ -19,6 +19,7 @@ pub static METRICS: Metrics = Metrics {
     snapshot_failures: AtomicU64::new(0),
     elections: AtomicU64::new(0),
     leader_changes: AtomicU64::new(0),
+    log_lines_dropped: AtomicU64::new(0),
     lock_wait: Histogram::new(),
     cross_shard: [const { AtomicU64::new(0) }; _],
 };
@@ -33,6 +34,8 @@ pub struct Metrics {
     snapshot_failures: AtomicU64,
     elections: AtomicU64,
     leader_changes: AtomicU64,
+    /// Lines that did not reach standard error or the log file.
+    pub log_lines_dropped: AtomicU64,
     lock_wait: Histogram,
     /// By [`Counter`].
     cross_shard: [AtomicU64; Counter::WritePauses as usize + 1],
@@ -168,7 +171,7 @@ impl Drop for LockWait {
 
 impl Metrics {
     /// Each with its name and description.
-    pub fn counters(&self) -> [(&'static str, &'static str, &AtomicU64); 3] {
+    pub fn counters(&self) -> [(&'static str, &'static str, &AtomicU64); 4] {
         [
             (
                 "piccolo_elections_total",
@@ -184,6 +187,11 @@ impl Metrics {
                 "piccolo_snapshot_failures_total",
                 "Snapshots that could not be written.",
                 &self.snapshot_failures,
+            ),
+            (
+                "piccolo_log_lines_dropped_total",
+                "Log lines lost to a blocked or failing output.",
+                &self.log_lines_dropped,
             ),
         ]
     }

@@ -38,6 +38,7 @@ mod settings;
 mod shared;
 mod stats;
 
+pub use access::audit::TARGET as AUDIT_TARGET;
 pub use commands::redis_version;
 pub use coordinator::acl::Password;
 pub use coordinator::sentinel::Endpoints;

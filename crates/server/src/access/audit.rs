@@ -15,8 +15,8 @@ use tracing::{debug, info, warn};
 
 use crate::stats::redacted::{REDACTED, redacted};
 
-/// Operators filter the log by it (`docs/security.md`).
-const TARGET: &str = "server::audit";
+/// The `tracing` target of audit events. Operators filter the log by it (`docs/security.md`).
+pub const TARGET: &str = "server::audit";
 /// Lines per second.
 const COMMANDS_MAX: u64 = 100;
 const FAILURES_MAX: u64 = 10;

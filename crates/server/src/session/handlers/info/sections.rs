@@ -249,6 +249,11 @@ pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
     fields.put("lock_holders", across.lock_holders);
     fields.put("decision_records", across.decision_records);
     fields.put("write_pauses", across.write_pauses);
+    let dropped = &runtime::METRICS.log_lines_dropped;
+    fields.put(
+        "log_lines_dropped",
+        dropped.load(std::sync::atomic::Ordering::Relaxed),
+    );
 }
 
 /// How often each command ran, and how long it took: a write until it was replicated and on disk.

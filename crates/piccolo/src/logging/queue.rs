@@ -1,0 +1,93 @@
+//! The bounded queue between the threads that log and the one that writes. Only that one ever waits for the output.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Condvar, Mutex};
+use std::time::Duration;
+use std::{io, mem};
+
+use base::lock;
+use runtime::METRICS;
+use tracing::error;
+
+/// Further lines are dropped. The batch that is being written does not count.
+const QUEUE_BYTES: usize = 1 << 20;
+/// Extra space for important lines, so that a flood of others cannot displace them.
+const RESERVE_BYTES: usize = 1 << 20;
+/// How long a process that exits waits for its output.
+pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+static QUEUE: Mutex<Queue> = Mutex::new(Queue {
+    lines: Vec::new(),
+    bytes: 0,
+    is_writing: false,
+});
+static CHANGED: Condvar = Condvar::new();
+
+struct Queue {
+    lines: Vec<(Output, Vec<u8>)>,
+    bytes: usize,
+    is_writing: bool,
+}
+
+/// Where a line goes.
+#[derive(Clone, Copy)]
+pub(crate) enum Output {
+    Log,
+    Stdout,
+    Stderr,
+}
+
+/// Queues a line, or counts it as dropped.
+pub(super) fn push(output: Output, line: Vec<u8>, is_important: bool) {
+    let limit = QUEUE_BYTES + if is_important { RESERVE_BYTES } else { 0 };
+    let mut queue = lock(&QUEUE);
+    if queue.bytes >= limit {
+        return count_dropped();
+    }
+    queue.bytes += line.len();
+    queue.lines.push((output, line));
+    CHANGED.notify_all();
+}
+
+fn count_dropped() {
+    METRICS.log_lines_dropped.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Writes the queued lines in order. A line that cannot be written counts as dropped.
+pub(super) fn drain(write: impl Fn(Output, &[u8]) -> io::Result<()>) -> ! {
+    let (mut reported, mut is_failing) = (0, false);
+    loop {
+        let mut queue = lock(&QUEUE);
+        let total = METRICS.log_lines_dropped.load(Ordering::Relaxed);
+        // On a failing output, each report would cause the next.
+        let must_report = total > reported && !is_failing;
+        queue.is_writing = must_report || !queue.lines.is_empty();
+        if !queue.is_writing {
+            CHANGED.notify_all();
+            drop(CHANGED.wait(queue));
+            continue;
+        }
+        let lines = mem::take(&mut queue.lines);
+        queue.bytes = 0;
+        drop(queue);
+        if must_report {
+            let count = total - mem::replace(&mut reported, total);
+            error!(
+                count,
+                total, "dropped log lines because the output was blocked or failing"
+            );
+        }
+        for (output, line) in lines {
+            let written = write(output, &line);
+            if matches!(output, Output::Log) {
+                is_failing = written.inspect_err(|_| count_dropped()).is_err();
+            }
+        }
+    }
+}
+
+/// Waits until all lines are written, for at most [`FLUSH_TIMEOUT`]. To be called before the process exits.
+pub(crate) fn flush() {
+    let is_busy = |queue: &mut Queue| queue.is_writing || !queue.lines.is_empty();
+    drop(CHANGED.wait_timeout_while(lock(&QUEUE), FLUSH_TIMEOUT, is_busy));
+}
