@@ -12,6 +12,7 @@ import pytest
 
 from support.archive import Archive, wait_for_point
 from support.history import Load
+from support.node import run
 from support.preload import build_library
 from support.resp import Closed, Connection, ReplyError, command
 from support.sizes import FULL, full_only
@@ -188,6 +189,10 @@ def test_a_sick_node_is_reported_and_avoided_until_it_is_well(start, fault, role
             wait_for_event(observer, warning)
             wait_for_probes(victim, 503)
             assert health(victim).returncode == 3
+            labels = f'node_name="{name}",node_id="{victim.info()["node_id"]}",resource="{resource}"'
+            assert slow_series(observer) == {f"piccolo_node_{it}{{{labels}}}" for it in ("slow", "sick")}
+            table = run("status", "--address", "{}:{}".format(*observer.redis_address), cwd=observer.folder).stdout
+            assert [line.split()[0] for line in table.splitlines() if f"SICK ({resource})" in line] == [name]
 
         wait_for_probes(victim, 200)
         wait_for_event(observer, f"{name} is no longer slow")

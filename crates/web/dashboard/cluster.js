@@ -11,7 +11,7 @@ import { decode } from './text.js';
  * @typedef {{ id: string, name: string, address: string, redis?: string, version?: string, state: string | null,
  *   alive: boolean, round_trip_us?: number, replicas?: number, shards_led?: number, memory_bytes?: number,
  *   disk_free_bytes?: number, disk_total_bytes?: number, refuses_writes?: boolean, zone?: string | null,
- *   data_bytes?: number, down_since_unix_ms?: number | null }} Member
+ *   data_bytes?: number, down_since_unix_ms?: number | null, slow?: string | null, sick?: boolean | null }} Member
  * @typedef {{ node: string, name: string | null, alive: boolean, lag: number | null, quarantined: boolean | null,
  *   forked: boolean | null, stuck: boolean }} Replica
  * @typedef {{ result: string, age_seconds: number }} Check
@@ -67,6 +67,7 @@ export const replicasOf = (shard) => [...shard.voters, ...shard.learners];
 export function nodeState(node) {
   if (!node.alive) return ['down', 'bad'];
   if (node.refuses_writes) return ['out of disk space', 'bad'];
+  if (node.slow) return [`slow ${node.slow}`, node.sick ? 'bad' : 'warn'];
   return node.state === 'member' ? ['live', 'good'] : [node.state ?? 'joining', 'warn'];
 }
 

@@ -53,6 +53,10 @@ function cases(real) {
       /\(5s ago\)Affects shards 0–2/, /^No quorum for shard 0.*piccolo recover/, /^No leader for shard 1/, /^Reduced redundancy in shard 2/,
       /^Keys are locked in shard 2.*: y, z$/, /^shard 1 is busy/, /failing: no restore point for 40sNo archiver\.$/, /^An import is running/,
     ]],
+    [{
+      nodes: [ownNode, node('a', { slow: 'network', sick: false }), node('b', { slow: 'disk', sick: true })],
+      warnings: ['a is slow: its network takes 40 ms', 'b is slow: its disk hangs'],
+    }, {}, [/^b is slow: its disk hangs.*fails its readiness probes/, /^a is slow: its network takes 40 msIt hands over leadership, and/]],
     [{ backup: backup(30, null) }, { restores: 1500 }, [/behind: no restore point for 30s.*piccolo export/, /1\.5k RESTORE/]],
     [{ cluster: cluster('no_quorum'), shards: [], backup: backup(40, 'no archiver') }, {}, [/^This node has no cluster map/, /No archiver\.$/]],
     [{ cluster: cluster('forming', 'waiting for 2 nodes'), shards: [] }, {}, [/^waiting for 2 nodes$/]],

@@ -179,9 +179,12 @@ fn natural_order(name: &str) -> Vec<(usize, &[u8])> {
 }
 
 fn node_cells(node: &Node) -> Vec<String> {
-    let alive = node
-        .alive
-        .map(|alive| if alive { "yes" } else { "NO" }.to_owned());
+    let alive = node.alive.map(|alive| match (alive, &node.slow) {
+        (false, _) => "NO".to_owned(),
+        (true, None) => "yes".to_owned(),
+        (true, Some(resource)) if node.sick == Some(true) => format!("SICK ({resource})"),
+        (true, Some(resource)) => format!("slow ({resource})"),
+    });
     let disk = node
         .disk_free_bytes
         .map(|free| match node.disk_total_bytes {

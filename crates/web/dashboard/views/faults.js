@@ -61,6 +61,17 @@ function availability({ cluster, nodes, shards: all }) {
   ];
 }
 
+/** @type {(node: Member, status: Status) => Alert} */
+function slowness({ name, slow, sick }, { warnings }) {
+  const start = `${name} is slow`;
+  const effect = sick ? 'It hands over leadership and fails its readiness probes' : 'It hands over leadership';
+  return {
+    tone: sick ? 'bad' : 'warn',
+    title: warnings.find((text) => text.startsWith(start)) ?? `${start}: its ${slow}`,
+    detail: `${effect}, and returns by itself when it is well.`,
+  };
+}
+
 /** @type {(node: Member, status: Status) => Alert[]} */
 function nodeFaults(node, status) {
   if (!node.alive) return [outage(node, status)];
@@ -70,6 +81,7 @@ function nodeFaults(node, status) {
   const fullDisk = { tone: 'bad', title: `The disk of ${node.name} is full`, detail: 'Enlarge the volume, or free space outside the data directory.' };
   return [
     ...(node.refuses_writes ? [fullDisk] : []),
+    ...(node.slow ? [slowness(node, status)] : []),
     ...aboutShards(flagged('stuck'), (list) =>
       ({ tone: 'warn', title: `${node.name} is not catching up on ${list}`, detail: 'Check its disk, CPU and network.' })),
     ...aboutShards(flagged('quarantined'), (list) =>
@@ -114,8 +126,9 @@ function consistency({ shards }) {
 /** @type {(status: Status) => Alert[]} */
 export function faultAlerts(status) {
   const { cluster, conflicts, nodes, shards, warnings } = status;
-  // Busy scripts and the backup have their own alerts, with actions. If the server's wording changes, both are shown.
+  // Busy scripts, slow nodes and the backup have their own alerts. If the server's wording changes, both are shown.
   const replaced = shards.filter((shard) => shard.busy).map(({ shard }) => `shard ${shard} is busy`);
+  replaced.push(...nodes.filter((node) => node.slow).map(({ name }) => `${name} is slow`));
   if (status.backup && isBehind(status.backup)) replaced.push('the backup has');
   const texts = warnings.filter((text) => !replaced.some((start) => text.startsWith(start)));
   if (cluster.state === 'forming' && cluster.forming) texts.unshift(cluster.forming);

@@ -18,6 +18,7 @@ const OWN_NODE: &[Gauge<Node>] = &[
     ("piccolo_disk_free_bytes", "Free space on the disk of the data directory.", |node| Some(node.disk_free_bytes? as f64)),
     ("piccolo_disk_size_bytes", "The size of that disk.", |node| Some(node.disk_total_bytes? as f64)),
     ("piccolo_disk_full", "1 while writes are refused for lack of space.", |node| node.refuses_writes.map(f64::from)),
+    ("piccolo_memory_full", "1 while a shard that this node leads refuses writes for lack of memory.", |node| node.refuses_writes_for_memory.map(f64::from)),
     ("piccolo_clock_error_seconds", "How far this node's clock is ahead of the majority's; 0 within a second.", |node| Some(node.clock_error_ms? as f64 / 1e3)),
     ("piccolo_draining", "1 while this node is drained.", |node| Some((node.state.as_deref() == Some("draining")).into())),
 ];
@@ -26,6 +27,13 @@ const OWN_NODE: &[Gauge<Node>] = &[
 const PEER: &[Gauge<Node>] = &[
     ("piccolo_peer_up", "1 if this node is connected to the peer.", |peer| peer.alive.map(f64::from)),
     ("piccolo_peer_round_trip_seconds", "Round-trip time to the peer.", |peer| Some(peer.round_trip_us? as f64 / 1e6)),
+];
+
+/// Every node reports these, because the slow one may not answer a scrape.
+#[rustfmt::skip]
+const SLOW_NODE: &[Gauge<Node>] = &[
+    ("piccolo_node_slow", "1 for each node with a resource that is much slower than on the others.", |_| Some(1.0)),
+    ("piccolo_node_sick", "1 if that node is so slow that it fails its readiness probes.", |node| node.sick.map(f64::from)),
 ];
 
 #[rustfmt::skip]
@@ -91,6 +99,15 @@ fn write_status(out: &mut Exposition, status: &Status) {
     // A node and its replacement may share a name for a while.
     let labels = |peer: &Node| [("peer", peer.name.clone()), ("peer_id", peer.id.clone())];
     write_gauges(out, PEER, &peers.iter().map(|peer| (labels(peer), *peer)));
+    let slow = status.nodes.iter().filter_map(|node| {
+        let labels = [
+            ("node_name", node.name.clone()),
+            ("node_id", node.id.clone()),
+            ("resource", node.slow.clone()?),
+        ];
+        Some((labels, node))
+    });
+    write_gauges(out, SLOW_NODE, &slow);
 
     let shards = status
         .shards

@@ -153,6 +153,10 @@ fn write_commands(out: &mut Exposition, info: &Info<'_>, statistics: &Statistics
         }
     }
     out.family("redis_errors_total", "Error replies by code.");
+    // `rate` misses the errors with which a series begins.
+    if !info.contains_key("errorstat_OOM") {
+        out.sample(&[("err", "OOM")], 0);
+    }
     for (code, parts) in prefixed("errorstat_") {
         out.sample(&[("err", code)], part(parts, "count"));
     }
