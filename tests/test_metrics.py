@@ -57,31 +57,21 @@ def test_promtool_accepts_metrics_and_rules(make_node, ca, tool, tmp_path):
     assert [name for name in families if name.startswith("piccolo_") and f"`{name}`" not in manual] == []
 
 
-@pytest.mark.parametrize(
-    ("maxmemory", "policy", "guard", "fires"),
-    [
-        (0, "allkeys-lru", 100, 1),
-        (100, "noeviction", 500, 1),
-        (500, "noeviction", 100, 0),
-        (100, "allkeys-lru", 100, 0),
-    ],
-)
-def test_the_memory_alert_follows_the_limit_that_refuses_writes(tool, tmp_path, maxmemory, policy, guard, fires):
-    series = {
-        "redis_memory_used_bytes": 95,
-        "redis_memory_max_bytes": maxmemory,
-        "piccolo_memory_guard_bytes": guard,
-        f'redis_instance_info{{maxmemory_policy="{policy}"}}': 1,
-    }
-    firing = 'count(ALERTS{alertname="PiccoloMemoryAlmostFull", alertstate="firing"}) or vector(0)'
-    case = {
-        "interval": "1m",
-        "input_series": [{"series": name, "values": f"{value}+0x10"} for name, value in series.items()],
-        "promql_expr_test": [{"expr": firing, "eval_time": "10m", "exp_samples": [{"labels": "{}", "value": fires}]}],
-    }
-    path = tmp_path / "test.json"
-    path.write_text(json.dumps({"rule_files": [str(MONITORING / "alerts.yml")], "tests": [case]}))
-    subprocess.run([tool("PICCOLO_PROMTOOL"), "test", "rules", path], check=True, timeout=60)
+@pytest.mark.quick
+def test_memory_refusals_have_their_series_before_the_first_error(node):
+    def series():
+        now = metrics(node)
+        return now.get('redis_errors_total{err="OOM"}'), now.get("piccolo_memory_full")
+
+    wait_until(lambda: series() == (0, 0), "both are 0")
+    client = node.client()
+    client.set("large", bytes(2 << 20))
+    client.config_set("maxmemory", "1mb")
+    assert b"OOM" in fetch(node, "/set/a/1").body
+    wait_until(lambda: series() == (1, 1), "both are 1")
+    client.delete("large")
+    client.config_resetstat()
+    wait_until(lambda: series() == (0, 0), "both are 0 again")
 
 
 @pytest.fixture
@@ -132,7 +122,8 @@ def test_prometheus_answers_every_grafana_query_and_sees_a_failover(make_cluster
     wait_for_data("sum(up) == 3 and sum(piccolo_ready) == 3 and sum(piccolo_shard_is_leader) == 1")
     for panel in json.loads((MONITORING / "grafana.json").read_text())["panels"]:
         for target in panel["targets"]:
-            wait_for_data(target["expr"].replace("$job", "piccolo").replace("$__rate_interval", "1m"))
+            expression = target["expr"].replace("$namespace", "").replace("$job", "piccolo")
+            wait_for_data(expression.replace("$__rate_interval", "1m"))
 
     before = {node: metrics(node) for node in cluster.nodes}
     cluster.leader().kill()

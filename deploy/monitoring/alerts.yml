@@ -1,4 +1,4 @@
-# Prometheus alert rules. They expect one job per cluster, with "piccolo" in its name.
+# Prometheus alert rules. A cluster is identified by its job, which has "piccolo" in its name, and its namespace label, if any.
 # docs/troubleshooting.md has an entry for each rule.
 groups:
   - name: piccolo
@@ -11,6 +11,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped. Check its process and its log."
 
+      - alert: PiccoloClusterDown
+        # Service discovery drops the targets of deleted pods, so a cluster is remembered for a day.
+        expr: >-
+          (
+            group by (namespace, job) (last_over_time(up{job=~".*piccolo.*"}[1d]))
+            unless on (namespace, job) up{job=~".*piccolo.*"} == 1
+          ) or on () absent(up{job=~".*piccolo.*"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'No node of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.job "Piccolo" }} can be scraped.'
+
+      - alert: PiccoloNodeSick
+        expr: max by (namespace, job, node_name, resource) (piccolo_node_sick) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.node_name }} is out of service because its {{ $labels.resource }} is slow."
+
       - alert: PiccoloNoQuorum
         expr: piccolo_cluster_state{state="no_quorum"} == 1
         for: 30s
@@ -20,12 +41,12 @@ groups:
           summary: "{{ $labels.instance }} cannot reach a quorum of some shard. Restore nodes or the network."
 
       - alert: PiccoloClusterDegraded
-        expr: max by (job) (piccolo_cluster_state{state="degraded"}) == 1
+        expr: max by (namespace, job) (piccolo_cluster_state{state="degraded"}) == 1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }} is degraded. `piccolo status` shows why."
+          summary: "{{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} is degraded. `piccolo status` shows why."
 
       - alert: PiccoloNodeNotReady
         expr: piccolo_ready == 0
@@ -36,7 +57,7 @@ groups:
           summary: "{{ $labels.instance }} is not ready. `piccolo health` shows why."
 
       - alert: PiccoloFrequentElections
-        expr: max by (job, shard) (changes(piccolo_shard_term[15m])) > 8
+        expr: max by (namespace, job, shard) (changes(piccolo_shard_term[15m])) > 8
         for: 1m
         labels:
           severity: warning
@@ -52,7 +73,7 @@ groups:
           summary: "{{ $labels.instance }} is {{ $value }} entries behind in shard {{ $labels.shard }}."
 
       - alert: PiccoloReplicasDiffered
-        expr: min by (job, shard) (piccolo_shard_digest_mismatch_age_seconds) < 7200
+        expr: min by (namespace, job, shard) (piccolo_shard_digest_mismatch_age_seconds) < 7200
         labels:
           severity: critical
         annotations:
@@ -98,23 +119,23 @@ groups:
           summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}. Check its time synchronization."
 
       - alert: PiccoloBackupStale
-        expr: min by (job) (piccolo_backup_age_seconds) > 60
+        expr: min by (namespace, job) (piccolo_backup_age_seconds) > 60
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "The newest restore point of {{ $labels.job }} is {{ $value | humanizeDuration }} old. piccolo status has the reason."
+          summary: "The newest restore point of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} is {{ $value | humanizeDuration }} old. piccolo status has the reason."
 
       - alert: PiccoloBackupFailing
-        expr: max by (job) (piccolo_backup_failing) == 1
+        expr: max by (namespace, job) (piccolo_backup_failing) == 1
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "The continuous backup of {{ $labels.job }} reports an error. piccolo status shows it."
+          summary: "The continuous backup of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} reports an error. piccolo status shows it."
 
       - alert: PiccoloSnapshotsFailing
-        expr: redis_rdb_last_bgsave_status == 0 and on (job, instance) piccolo_node_info
+        expr: redis_rdb_last_bgsave_status == 0 and on (namespace, job, instance) piccolo_node_info
         for: 10m
         labels:
           severity: warning
@@ -126,7 +147,7 @@ groups:
         expr: >-
           redis_memory_used_bytes / (
             (piccolo_memory_guard_bytes > 0 and redis_memory_max_bytes == 0)
-            or (redis_memory_max_bytes > 0 and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"})
+            or (redis_memory_max_bytes > 0 and on (namespace, job, instance) redis_instance_info{maxmemory_policy="noeviction"})
           ) > 0.9
         for: 5m
         labels:
@@ -135,14 +156,14 @@ groups:
           summary: "{{ $labels.instance }} is close to the memory limit at which it refuses writes."
 
       - alert: PiccoloWritesRefusedForMemory
-        expr: rate(redis_errors_total{err="OOM"}[5m]) > 0 and on (job, instance) piccolo_node_info
+        expr: rate(redis_errors_total{err="OOM"}[5m]) > 0 and on (namespace, job, instance) piccolo_node_info
         labels:
           severity: critical
         annotations:
           summary: "Clients of {{ $labels.instance }} get OOM errors."
 
       - alert: PiccoloTooManyClients
-        expr: redis_connected_clients / redis_max_clients > 0.9 and on (job, instance) piccolo_node_info
+        expr: redis_connected_clients / redis_max_clients > 0.9 and on (namespace, job, instance) piccolo_node_info
         for: 5m
         labels:
           severity: warning
@@ -150,20 +171,27 @@ groups:
           summary: "{{ $labels.instance }} is close to redis.max_clients."
 
       - alert: PiccoloSlowLockWaits
-        expr: histogram_quantile(0.9, sum by (job, le) (rate(piccolo_lock_wait_duration_seconds_bucket[5m]))) > 0.5
+        expr: histogram_quantile(0.9, sum by (namespace, job, le) (rate(piccolo_lock_wait_duration_seconds_bucket[5m]))) > 0.5
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "Clients of {{ $labels.job }} wait long for locks. Look for hot keys, slow scripts and KEYS."
+          summary: "Clients of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} wait long for locks. Look for hot keys, slow scripts and KEYS."
 
       - alert: PiccoloFrequentTransactionRecoveries
-        expr: sum by (job) (rate(piccolo_transaction_recoveries_total[5m])) > 0
+        expr: sum by (namespace, job) (rate(piccolo_transaction_recoveries_total[5m])) > 0
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "Transactions of {{ $labels.job }} keep outliving their locks. Look for an overloaded or unstable node."
+          summary: "Transactions of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} keep outliving their locks. Look for an overloaded or unstable node."
+
+      - alert: PiccoloLogLinesDropped
+        expr: rate(piccolo_log_lines_dropped_total[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} drops log lines. Check its log collector or log file."
 
       - alert: PiccoloCertificateExpiring
         expr: piccolo_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400

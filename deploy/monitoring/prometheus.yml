@@ -1,4 +1,4 @@
-# Scrapes a three-node cluster. The rules and the Grafana dashboard expect one job per cluster.
+# Scrapes a three-node cluster. The rules and the Grafana dashboard identify a cluster by its job and its namespace label, if any.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
