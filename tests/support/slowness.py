@@ -16,7 +16,8 @@ class SlowCluster(Cluster):
         """`library` is built from slow_disk.c. Only `relayed` links can be delayed."""
         super().__init__(make_node, 3, **settings)
         self.advertised = {node: free_port() for node in self.nodes if relayed}
-        self.relays = Relays({port: node.settings["discovery.bind_port"] for node, port in self.advertised.items()})
+        routes = [(port, node.settings["discovery.bind_port"]) for node, port in self.advertised.items()]
+        self.relays = Relays(routes) if relayed else None
         for node, port in self.advertised.items():
             node.settings["discovery.advertise"] = f"127.0.0.1:{port}"
             node.settings["discovery.hosts"] = [f"127.0.0.1:{it}" for it in self.advertised.values()]
@@ -26,9 +27,8 @@ class SlowCluster(Cluster):
             node.enter = ["env", f"LD_PRELOAD={library}", f"SLOW_DISK_FILE={file}", f"SLOW_DISK_DIRECTORY={data}"]
 
     def close(self):
-        for node in self.nodes:
-            node.kill()
-        self.relays.close()
+        if self.relays:
+            self.relays.close()
 
     @contextmanager
     def slow_disk(self, *nodes, sync_ms=200, frozen=False):
@@ -52,11 +52,11 @@ class SlowCluster(Cluster):
     @contextmanager
     def slow_links(self, *nodes, round_trip_ms=200):
         ports = [self.advertised[node] for node in nodes]
-        self.relays.delays |= dict.fromkeys(ports, round_trip_ms / 2000)
+        self.relays.delay(ports, round_trip_ms / 2000)
         try:
             yield
         finally:
-            self.relays.delays |= dict.fromkeys(ports, 0.0)
+            self.relays.delay(ports, 0.0)
 
     @contextmanager
     def starved_cpu(self, *nodes, stopped_ms=250, running_ms=25):
