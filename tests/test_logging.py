@@ -2,16 +2,16 @@
 
 import json
 import os
+import signal
 import socket
 from contextlib import suppress
 
 import pytest
 
 from support.node import free_port
+from support.preload import build_library
 from support.resp import Connection
 from support.waiting import wait_until
-
-pytestmark = pytest.mark.quick
 
 
 @pytest.fixture
@@ -24,10 +24,10 @@ def pipe(tmp_path):
     os.close(descriptor)
 
 
-def spawn(make_node, output, **settings):
+def spawn(make_node, output, preload="", **settings):
     node = make_node(**{"redis__bind_port": free_port(), **settings})
     node.enter = ["sh", "-c", 'exec "$@" >"$0" 2>&1', output]
-    return node.spawn()
+    return node.spawn(LD_PRELOAD=preload)
 
 
 def connect(node):
@@ -44,6 +44,7 @@ def dropped(connection):
     return int(connection.call("INFO", "stats").split(b"log_lines_dropped:")[1].split()[0])
 
 
+@pytest.mark.quick
 def test_a_full_pipe_drops_and_reports_lines_but_keeps_admin_commands(make_node, pipe, tmp_path):
     # At this level, each request is logged.
     node, text = spawn(make_node, tmp_path / "pipe", log__level="debug"), bytearray()
@@ -68,6 +69,7 @@ def test_a_full_pipe_drops_and_reports_lines_but_keeps_admin_commands(make_node,
     assert [it["command"] for it in events if it["target"] == "server::audit"] == ["FLUSHDB"]
 
 
+@pytest.mark.quick
 def test_a_full_pipe_prevents_neither_a_shutdown_nor_a_fatal_exit(make_node, pipe, tmp_path):
     node = spawn(make_node, tmp_path / "pipe")
     with connect(node), socket.create_server(("127.0.0.1", 0)) as taken:
@@ -76,6 +78,15 @@ def test_a_full_pipe_prevents_neither_a_shutdown_nor_a_fatal_exit(make_node, pip
 
 
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="there is no /dev/full")
+@pytest.mark.quick
 def test_lines_that_cannot_be_written_are_counted(make_node):
     with connect(spawn(make_node, "/dev/full")) as connection:
         wait_until(lambda: dropped(connection), "lines are dropped")
+
+
+def test_a_panic_follows_the_last_lines_and_ends_a_node_with_a_full_pipe(make_node, pipe, tmp_path):
+    library = build_library("no_random_ids", tmp_path)
+    nodes = [spawn(make_node, tmp_path / output, library) for output in ("file", "pipe")]
+    assert [node.wait() for node in nodes] == [-signal.SIGABRT] * 2
+    text = (tmp_path / "file").read_text()
+    assert text.index('"listener":"peer"') < text.index("panicked")
