@@ -182,6 +182,8 @@ features! {
         TimeCorrections,
         /// The slot map drops the planes of removed families.
         PrunedFamilies,
+        /// The balancer gives slow nodes no leadership.
+        SlowNodes,
         /// A node can ask for the events that it has missed.
         ResumedEvents,
     }

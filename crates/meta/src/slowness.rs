@@ -49,15 +49,24 @@ pub fn slowness_rank(slow: &SlowNodes, node: NodeId) -> u8 {
 }
 
 impl Membership {
-    /// Whether a majority of the voters are up and rank better than `node`. Only then does the shard gain from another leader.
+    /// Whether the shard gains from another leader than `node`: a majority of its voters are up and rank better. Unless `node` is sick,
+    /// one of these must also be free to lead, and so neither be drained nor have a full disk.
     pub fn outranks(
         &self,
         node: NodeId,
         slow: &SlowNodes,
         is_up: impl Fn(&Member) -> bool,
+        may_lead: impl Fn(NodeId) -> bool,
     ) -> bool {
+        let Some(slowness) = slow.get(&node) else {
+            return false;
+        };
         let rank = slowness_rank(slow, node);
-        let is_better = |voter: &&Member| slowness_rank(slow, voter.node) < rank && is_up(voter);
-        rank > 0 && 2 * self.voters().filter(is_better).count() > self.voters().count()
+        let better = || {
+            self.voters()
+                .filter(|it| slowness_rank(slow, it.node) < rank && is_up(it))
+        };
+        2 * better().count() > self.voters().count()
+            && (slowness.is_sick || better().any(|it| may_lead(it.node)))
     }
 }

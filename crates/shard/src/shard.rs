@@ -123,7 +123,9 @@ pub struct Shard {
     /// What may be kept of the log on the disk for those that are being filled.
     catch_up_bytes: usize,
     disks: disks::Disks,
+    /// See [`Shard::set_slow_nodes`].
     slow: meta::SlowNodes,
+    unfit: Vec<NodeId>,
     /// Whether the log has room for entries that a leader sends.
     takes_entries: bool,
     /// The same for entries that the leader marks as needing the reserve.
@@ -237,6 +239,7 @@ impl Shard {
             catch_up_bytes: Shard::CATCH_UP_BYTES,
             disks: disks::Disks::default(),
             slow: meta::SlowNodes::new(),
+            unfit: Vec::new(),
             takes_entries: true,
             takes_marked_entries: true,
             is_stopped: false,

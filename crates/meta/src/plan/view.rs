@@ -78,7 +78,13 @@ impl<'a> View<'a> {
 
     /// Whether the node is too slow to lead that shard.
     pub(super) fn is_too_slow(&self, node: NodeId, shard: &ObservedShard) -> bool {
-        (shard.membership).outranks(node, &self.observed.slow, |voter| self.is_live(voter.node))
+        let may_lead = |it| self.serves(it) && !self.refuses_writes(it);
+        (shard.membership).outranks(
+            node,
+            &self.observed.slow,
+            |it| self.is_live(it.node),
+            may_lead,
+        )
     }
 
     /// The size of the shard's data; 0 if unknown.

@@ -572,6 +572,22 @@ fn a_disk_that_refuses_writes_leads_nothing_until_it_has_room() {
 }
 
 #[test]
+fn a_slow_node_gets_leaderships_only_if_no_other_may_lead() {
+    each(3, 6, 3, |model| {
+        let slowness = meta::Slowness {
+            resource: meta::Resource::Network,
+            is_sick: false,
+        };
+        model.slow.insert(NodeId(2), slowness);
+        for (refusing, led) in [(&[2][..], 0), (&[], 0), (&[1], 0), (&[1, 3], 6)] {
+            model.refusing = refusing.iter().copied().map(NodeId).collect();
+            model.settle();
+            assert_eq!(model.spread()[&NodeId(2)], (6, led));
+        }
+    });
+}
+
+#[test]
 fn a_voter_that_the_map_lacks_is_replaced() {
     each(3, 2, 3, |model| {
         let shard = ShardId(1);

@@ -162,8 +162,8 @@ pub enum ShardOrder {
     Busy(bool),
     /// The nodes that have replicas, as far as the map knows: one of them can tell who leads.
     Placed(Vec<NodeId>),
-    /// These nodes are slow.
-    Slow(meta::SlowNodes),
+    /// The slow nodes, and while there are any, those that are drained or have a full disk.
+    Slow(meta::SlowNodes, Vec<NodeId>),
     /// An operator is making this node the leader although it is slow. It stays so unless it gets worse.
     KeepLeading,
     /// All nodes support this format: new entries use it.

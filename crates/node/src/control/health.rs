@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base::layout::{Optional, Plain, Record};
 use base::{NodeId, layout};
-use meta::{ClusterMap, Resource, Role, SlowNodes, Slowness};
+use meta::{ClusterMap, NodeState, Resource, Role, SlowNodes, Slowness};
 
 use super::history::{Event, Kind};
 use super::message::Message;
@@ -201,7 +201,7 @@ impl Control {
         self.list_slow_nodes(sends, actions);
     }
 
-    /// Passes the slow nodes to the replicas if they have changed. With `repeats` it does so anyway, for replicas that are new.
+    /// Passes the slow nodes to the replicas if they have changed. With `repeats` it does so anyway, for new replicas and drains.
     fn list_slow_nodes(&mut self, repeats: bool, actions: &mut Vec<Action>) {
         let nodes = self.health.peers.keys().copied().chain([self.node()]);
         let slow: SlowNodes = nodes
@@ -210,8 +210,18 @@ impl Control {
         if slow == self.health.slow && (!repeats || slow.is_empty()) {
             return;
         }
+        let nodes = self
+            .map
+            .iter()
+            .filter(|_| !slow.is_empty())
+            .flat_map(|map| &map.nodes);
+        let unfit = nodes.filter(|(node, entry)| {
+            entry.state != NodeState::Member
+                || self.status_of(**node).is_some_and(|it| it.refuses_writes)
+        });
+        let unfit = Vec::from_iter(unfit.map(|(node, _)| *node));
         for shard in self.map.iter().flat_map(ClusterMap::shard_ids) {
-            let order = ShardOrder::Slow(slow.clone());
+            let order = ShardOrder::Slow(slow.clone(), unfit.clone());
             actions.push(Action::Shard { shard, order });
         }
         (self.health.slow, self.state_is_stale) = (slow, true);

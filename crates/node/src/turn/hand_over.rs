@@ -116,7 +116,7 @@ impl HandOver {
     }
 }
 
-/// Of the voters that are least slow, the one that can take over soonest.
+/// Of the fittest voters, the one that can take over soonest.
 fn successor(shard: &Shard) -> Option<ReplicaId> {
     let is_voter = |replica| {
         let member = shard.membership().get(replica);
@@ -125,12 +125,7 @@ fn successor(shard: &Shard) -> Option<ReplicaId> {
     let others = shard.progress().into_iter().filter(|progress| {
         progress.active && progress.replica != shard.replica() && is_voter(progress.replica)
     });
-    let furthest = others.max_by_key(|it| {
-        (
-            Reverse(shard.slowness_rank(it.replica)),
-            it.matched,
-            Reverse(it.replica),
-        )
-    });
+    let furthest =
+        others.max_by_key(|it| (shard.fitness(it.replica), it.matched, Reverse(it.replica)));
     furthest.map(|progress| progress.replica)
 }

@@ -201,8 +201,8 @@ pub enum Order {
     BusyThreshold(super::BusyThreshold),
     /// The nodes that have replicas, as far as the map knows: one of them can tell who leads.
     Placed(Vec<NodeId>),
-    /// These nodes are slow.
-    Slow(meta::SlowNodes),
+    /// The slow nodes, and while there are any, those that are drained or have a full disk.
+    Slow(meta::SlowNodes, Vec<NodeId>),
     /// See [`ShardOrder::KeepLeading`].
     KeepLeading,
     /// All nodes support this format: new entries use it.
@@ -343,7 +343,7 @@ impl From<ShardOrder> for Order {
             ShardOrder::Progress(term, commit) => Order::Progress(term, commit),
             ShardOrder::Busy(is_busy) => Order::Busy(is_busy),
             ShardOrder::Placed(nodes) => Order::Placed(nodes),
-            ShardOrder::Slow(nodes) => Order::Slow(nodes),
+            ShardOrder::Slow(slow, unfit) => Order::Slow(slow, unfit),
             ShardOrder::KeepLeading => Order::KeepLeading,
             ShardOrder::Format(format) => Order::Format(format),
             ShardOrder::Check(request) => Order::Check(request),

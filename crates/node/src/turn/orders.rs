@@ -56,10 +56,11 @@ impl Turn {
                 self.adjust_slice();
             }
             Order::Placed(nodes) => self.routes.set_placed(nodes),
-            Order::Slow(nodes) => self
-                .shard
-                .iter_mut()
-                .for_each(|shard| shard.set_slow_nodes(nodes.clone())),
+            Order::Slow(slow, unfit) => {
+                if let Some(shard) = &mut self.shard {
+                    shard.set_slow_nodes(slow, unfit);
+                }
+            }
             Order::KeepLeading => self
                 .shard
                 .iter()

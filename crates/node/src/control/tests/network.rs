@@ -438,7 +438,7 @@ impl Network {
             }
             ShardOrder::Check(_)
             | ShardOrder::Busy(_)
-            | ShardOrder::Slow(_)
+            | ShardOrder::Slow(..)
             | ShardOrder::KeepLeading
             | ShardOrder::Progress(..)
             | ShardOrder::Compare(..)

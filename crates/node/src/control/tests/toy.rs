@@ -131,7 +131,7 @@ impl Toy {
             | ShardOrder::Change { .. }
             | ShardOrder::Hint { .. }
             | ShardOrder::Busy(_)
-            | ShardOrder::Slow(_)
+            | ShardOrder::Slow(..)
             | ShardOrder::KeepLeading
             | ShardOrder::Progress(..)
             | ShardOrder::Check(_)

@@ -4,14 +4,17 @@ use super::world::{At, ELECTION, HEARTBEAT, World, node_id};
 use crate::{Order, Resource, SlowNodes, Slowness};
 
 /// Each node comes with whether it is sick.
-fn set_slow(world: &mut World, nodes: &[(At, bool)]) {
+fn set_slow(world: &mut World, nodes: &[(At, bool)], unfit: &[At]) {
     let resource = Resource::Disk;
     let slow: SlowNodes = nodes
         .iter()
         .map(|&(at, is_sick)| (node_id(at), Slowness { resource, is_sick }))
         .collect();
     for at in 0..world.nodes.len() {
-        world.order(at, Order::Slow(slow.clone()));
+        world.order(
+            at,
+            Order::Slow(slow.clone(), unfit.iter().copied().map(node_id).collect()),
+        );
     }
 }
 
@@ -21,10 +24,10 @@ fn a_slow_leader_hands_over_to_the_best_of_a_better_majority_without_its_disk() 
         let (mut world, leader) = World::led(3, 3);
         let [far, near] = [far, near].map(|step| (leader + step) % 3);
         world.nodes[leader].outside.is_held = true;
-        set_slow(&mut world, &[(leader, false), (far, false)]);
+        set_slow(&mut world, &[(leader, false), (far, false)], &[]);
         world.pass(4 * ELECTION);
         assert_eq!(world.leaders(), [leader]);
-        set_slow(&mut world, &[(leader, true), (far, false)]);
+        set_slow(&mut world, &[(leader, true), (far, false)], &[]);
         world.pass(HEARTBEAT);
         assert_eq!(world.leaders(), [near]);
     }
@@ -33,11 +36,24 @@ fn a_slow_leader_hands_over_to_the_best_of_a_better_majority_without_its_disk() 
 #[test]
 fn the_choice_of_an_operator_holds_until_the_node_gets_worse() {
     let (mut world, leader) = World::led(3, 3);
-    set_slow(&mut world, &[(leader, false)]);
+    set_slow(&mut world, &[(leader, false)], &[]);
     world.order(leader, Order::KeepLeading);
     world.pass(30 * ELECTION);
     assert_eq!(world.leaders(), [leader]);
-    set_slow(&mut world, &[(leader, true)]);
+    set_slow(&mut world, &[(leader, true)], &[]);
     world.pass(HEARTBEAT);
     assert_ne!(world.elect(), leader);
+}
+
+#[test]
+fn a_slow_leader_hands_over_to_no_drained_node() {
+    for (drained, other) in [(1, 2), (2, 1)] {
+        let (mut world, leader) = World::led(3, 3);
+        let [drained, other] = [drained, other].map(|step| (leader + step) % 3);
+        for (unfit, expected) in [(&[drained, other][..], leader), (&[drained], other)] {
+            set_slow(&mut world, &[(leader, false)], unfit);
+            world.pass(4 * ELECTION);
+            assert_eq!(world.leaders(), [expected]);
+        }
+    }
 }
