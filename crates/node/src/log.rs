@@ -255,8 +255,19 @@ impl<D: Disk> NodeLog<D> {
         lock(&self.timing).delay(now)
     }
 
+    /// An [`NodeLog::append`] of so many bytes has written them itself, in that time.
+    pub fn note_direct_write(&self, bytes: usize, time: Duration) {
+        let allowance = ALLOWANCE_PER_MIB * (bytes >> 20) as u32;
+        lock(&self.timing).direct = DiskDelay {
+            time,
+            allowance,
+            is_unfinished: false,
+        };
+    }
+
     /// Has the writer's next step sync even if the log is idle, which refreshes [`NodeLog::delay`].
     pub fn request_probe(&self) {
+        lock(&self.timing).direct = DiskDelay::default();
         self.wants_probe.store(true, Ordering::Relaxed);
     }
 
@@ -564,6 +575,23 @@ mod tests {
             LogStep::Sync(sync) => Some(log.finish(sync).unwrap()),
             _ => None,
         }
+    }
+
+    #[test]
+    fn the_delay_follows_syncs_probes_and_direct_writes() {
+        let (log, mut cursor) = open(Fsync::Always);
+        let delay = |seconds| log.delay(SECOND * seconds).time.as_secs();
+        append(&log, 10);
+        assert!(sync(&log, &mut cursor, SECOND).is_some());
+        assert!(log.delay(SECOND * 3).is_unfinished);
+        assert_eq!(sync(&log, &mut cursor, SECOND * 4), None);
+        assert_eq!(delay(9), 3);
+        log.note_direct_write(10, SECOND * 5);
+        assert_eq!(delay(9), 5);
+        log.request_probe();
+        assert!(sync(&log, &mut cursor, SECOND * 10).is_some());
+        assert_eq!(sync(&log, &mut cursor, SECOND * 11), None);
+        assert_eq!(delay(20), 1);
     }
 
     #[test]

@@ -261,7 +261,7 @@ pub(crate) fn run(
 /// Whoever starts this node again at once is to wait for its end.
 async fn note_stopping(mut stop: Stop, folder: Arc<DataDir>) {
     if stop.wait_for(Option::is_some).await.is_ok()
-        && let Err(error) = folder.note_stopping()
+        && let Ok(Err(error)) = tokio::task::spawn_blocking(move || folder.note_stopping()).await
     {
         warn!(%error, "cannot record the shutdown; an immediate restart may start a second node instead of waiting for this one");
     }

@@ -644,7 +644,12 @@ impl Outside for Surroundings<'_> {
     }
 
     fn append(&mut self, records: &mut wal::Records) -> Result<(LogNumber, bool), WalError> {
-        self.log.append(records)
+        let (bytes, started) = (records.len(), Stopwatch::start());
+        let (number, is_written) = self.log.append(records)?;
+        if is_written {
+            self.log.note_direct_write(bytes, started.elapsed());
+        }
+        Ok((number, is_written))
     }
 
     fn request_sync(&mut self) -> LogNumber {

@@ -19,6 +19,8 @@ pub(super) struct Timing {
     /// Of the step in progress.
     pub(super) allowance: Duration,
     last: DiskDelay,
+    /// The last write that a shard has made itself, unless there was a probe since.
+    pub(super) direct: DiskDelay,
 }
 
 impl Timing {
@@ -48,6 +50,7 @@ impl Timing {
 
     pub(super) fn delay(&self, now: Duration) -> DiskDelay {
         let current = self.current(now).filter(|it| it.time > self.last.time);
-        current.unwrap_or(self.last)
+        let unexplained = |it: &DiskDelay| (it.time.saturating_sub(it.allowance), it.time);
+        std::cmp::max_by_key(self.direct, current.unwrap_or(self.last), unexplained)
     }
 }

@@ -26,8 +26,9 @@ const PROBATION_SLOTS: u32 = 20;
 /// Each relapse within this time doubles the wait for leadership, at most [`DOUBLINGS_MAX`] times.
 const RELAPSE: Duration = Duration::from_mins(5);
 const DOUBLINGS_MAX: u32 = 7;
-/// At this rate or more, a node's own traffic may fill the socket buffers, behind which its pings then wait.
-const BUSY_BYTES_PER_SECOND: f64 = 4e6;
+/// Every healthy link carries this much.
+const LINK_BYTES_PER_SECOND: f64 = 4e6;
+/// What the sockets of a saturated node hold.
 const BUFFERED_BYTES: f64 = 16e6;
 
 /// The measurements of a driver, taken at each tick.
@@ -101,8 +102,11 @@ pub(super) struct Monitor {
     sampled_at: Duration,
     /// By [`Resource`].
     gauges: [Gauge; 3],
-    /// The highest rate of traffic and delay of a tick, which decay.
+    /// The moving average of the traffic with peers.
     bytes_per_second: f64,
+    /// The highest that has had short round trips. More may fill the socket buffers, behind which pings then wait.
+    proven_bytes_per_second: f64,
+    /// The longest recent one.
     tick_delay: Duration,
     /// The shortest round trip to a majority since the start. A node that was always far away is not sick.
     nearest: Duration,
@@ -117,6 +121,7 @@ impl Monitor {
             sampled_at: now,
             gauges: Default::default(),
             bytes_per_second: 0.0,
+            proven_bytes_per_second: LINK_BYTES_PER_SECOND,
             tick_delay: Duration::ZERO,
             nearest: Duration::MAX,
             is_disk_dead: false,
@@ -158,10 +163,14 @@ impl Monitor {
 
         let rate =
             std::mem::take(&mut vitals.peer_bytes) as f64 / (self.slot * elapsed).as_secs_f64();
-        self.bytes_per_second = rate.max(self.bytes_per_second * 0.85);
+        self.bytes_per_second += (rate - self.bytes_per_second) / 10.0;
+        if network.nth_longest(3, |it| it.0) / FACTOR <= self.nearest.saturating_add(self.slot / 16)
+        {
+            self.proven_bytes_per_second = self.proven_bytes_per_second.max(self.bytes_per_second);
+        }
         let mut allowance = 4 * self.tick_delay;
         self.tick_delay = self.tick_delay * 9 / 10;
-        if self.bytes_per_second >= BUSY_BYTES_PER_SECOND && now >= network.slow_until {
+        if self.bytes_per_second > self.proven_bytes_per_second && now >= network.slow_until {
             allowance += Duration::from_secs_f64(BUFFERED_BYTES / self.bytes_per_second);
         }
         vitals.round_trips.sort_unstable();

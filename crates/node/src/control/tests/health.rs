@@ -86,6 +86,7 @@ fn a_node_is_slow_only_while_it_is_much_slower_than_its_peers() {
 #[test]
 fn load_makes_no_node_slow() {
     let network = &mut formed(3);
+    run(network, 1, |_, _| {});
     let loads: [fn(&mut Vitals); 3] = [
         |it| (it.round_trips, it.peer_bytes) = (vec![100 * MS; 2], 10_000_000),
         |it| (it.round_trips, it.tick_delay) = (vec![200 * MS; 2], 60 * MS),
@@ -108,6 +109,15 @@ fn load_makes_no_node_slow() {
             200 * MS * u32::from(voters.contains(&at))),
         ""
     );
+}
+
+#[test]
+fn traffic_that_a_link_has_carried_before_does_not_excuse_it() {
+    let network = &mut formed(3);
+    run(network, 5, |_, it| it.peer_bytes = 2_000_000);
+    let loaded_and_far =
+        on_first(|it| (it.round_trips, it.peer_bytes) = (vec![200 * MS; 2], 1_000_000));
+    assert_eq!(run(network, 3, loaded_and_far), "node-0 network sick");
 }
 
 #[test]
