@@ -7,7 +7,7 @@
 //! - If this node has a replica, its log tells what became of a write whose leader was deposed: see `learning`.
 //! - Otherwise, or if the leader stays, the leader is asked: see `inquiries`.
 //! - If neither shows the outcome in time, it is uncertain.
-//! - What only reads is sent again as often as need be.
+//! - What only reads is sent again as often as need be. While its leader answers other requests, it does not time out for [`Commands::OUTAGE`].
 //! - A leader that is kept busy for long says so; then neither of these is in a hurry.
 //! - Once its patience is over a request that is certainly not taken is refused as unreachable.
 //! - A request that has waited for a heartbeat interval is dropped if its client has hung up: that client may have timed out
@@ -521,7 +521,17 @@ impl Routes {
             }
         };
         let silent: Vec<_> = self.outstanding.extract_if(.., is_silent).collect();
-        for (_, outstanding) in silent {
+        let serving = self
+            .last_answer
+            .filter(|(node, at)| Some(*node) == self.leader && now < *at + read_silence);
+        for (_, mut outstanding) in silent {
+            let waiting = &mut outstanding.waiting;
+            if !outstanding.may_write
+                && serving.is_some_and(|it| it.0 == outstanding.to)
+                && now < waiting.droppable_at + Commands::OUTAGE
+            {
+                waiting.until = waiting.until.max(now + self.patience);
+            }
             self.give_up(outstanding, responses);
         }
         self.refuse_waiting(|waiting| waiting.until <= now, responses);

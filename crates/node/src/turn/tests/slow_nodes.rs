@@ -1,4 +1,4 @@
-//! Leadership leaves slow nodes.
+//! Slow nodes and slow replies.
 
 use super::world::{At, ELECTION, HEARTBEAT, World, node_id};
 use crate::{Order, Resource, SlowNodes, Slowness};
@@ -56,4 +56,18 @@ fn a_slow_leader_hands_over_to_no_drained_node() {
             assert_eq!(world.leaders(), [expected]);
         }
     }
+}
+
+#[test]
+fn a_read_does_not_time_out_while_its_leader_answers_others() {
+    let (mut world, leader) = World::led(4, 3);
+    let late = world.ask(3, &[&["get", "k"]]);
+    world.swallowed.insert((leader, 3));
+    world.settle();
+    world.swallowed.clear();
+    for _ in 0..100 {
+        world.ask(3, &[&["get", "k"]]);
+        world.tick();
+    }
+    assert_eq!(world.replies(late), [commands::Reply::Null]);
 }
