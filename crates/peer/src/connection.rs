@@ -1,14 +1,15 @@
 //! One connection: a session, the stream it speaks on, and the clock.
 
-use std::io::{self, IoSlice};
+use std::future::poll_fn;
+use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use base::NodeId;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use base::{NodeId, lock};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::task::yield_now;
 use tokio::time::{sleep_until, timeout};
 use tracing::debug;
@@ -16,7 +17,7 @@ use tracing::debug;
 use crate::greeting::{Greeting, Side};
 use crate::hang_up::HangUp;
 use crate::hub::Origin;
-use crate::outbox::{Outbox, SLICES};
+use crate::sender::Sender;
 use crate::session::{Input, Session};
 use crate::shared::{Ends, Mail, Shared};
 
@@ -39,7 +40,7 @@ struct Connection<'a> {
     ends: Ends,
     mail: Mail,
     session: Session,
-    outbox: Outbox,
+    sender: Arc<Mutex<Sender>>,
     /// Who was admitted.
     peer: Option<NodeId>,
     greeted: Option<NodeId>,
@@ -49,7 +50,7 @@ struct Connection<'a> {
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     mut reader: impl AsyncRead + Unpin,
-    mut writer: impl AsyncWrite + Unpin,
+    writer: impl AsyncWrite + Send + 'static,
     side: Side,
     remote: Option<SocketAddr>,
     expected: Option<NodeId>,
@@ -78,20 +79,21 @@ pub(crate) async fn run(
         ends,
         mail: Mail::default(),
         session,
-        outbox: Outbox::default(),
+        sender: Arc::new(Mutex::new(Sender::new(writer))),
         peer: None,
         greeted: None,
     };
-    let why = connection.talk(&mut reader, &mut writer, on_greeted).await;
+    let why = connection.talk(&mut reader, on_greeted).await;
     let mut left = shared.deregister(origin.id, &why);
     if connection.greeted.is_some() && why.goodbye_code().is_some() {
         // A goodbye says that all else was sent.
+        let outbox = &mut lock(&connection.sender).outbox;
         for mail in [&mut connection.mail, &mut left] {
-            connection.outbox.push_urgent(&mut mail.urgent);
-            connection.outbox.push_payloads(&mut mail.payloads);
+            outbox.push_urgent(&mut mail.urgent);
+            outbox.push_payloads(&mut mail.payloads);
         }
     }
-    connection.say_goodbye(&why, &mut reader, &mut writer).await;
+    connection.say_goodbye(&why, &mut reader).await;
     Ended {
         why,
         greeted: connection.greeted,
@@ -102,13 +104,11 @@ impl Connection<'_> {
     async fn talk(
         &mut self,
         reader: &mut (impl AsyncRead + Unpin),
-        writer: &mut (impl AsyncWrite + Unpin),
         on_greeted: &mut (dyn FnMut(NodeId) + Send),
     ) -> HangUp {
         let mut alarm = pin!(sleep_until(self.shared.instant(self.session.deadline())));
         let bell = Arc::clone(&self.ends.bell);
         let mut budget = READ_BUDGET;
-        let mut is_unflushed = false;
         loop {
             if let Err(why) = self.turn(on_greeted) {
                 return why;
@@ -117,6 +117,7 @@ impl Connection<'_> {
             if alarm.deadline() != deadline {
                 alarm.as_mut().reset(deadline);
             }
+            let is_idle = lock(&self.sender).is_idle();
             let result = tokio::select! {
                 read = reader.read_buf(self.session.read_buffer()) => match read {
                     Ok(0) => Err(self.session.closed()),
@@ -128,7 +129,7 @@ impl Connection<'_> {
                     }
                     Err(error) => Err(error.into()),
                 },
-                wrote = write_and_flush(&mut self.outbox, writer, &mut is_unflushed), if is_unflushed || !self.outbox.is_empty() => match wrote {
+                wrote = send(&self.sender), if !is_idle => match wrote {
                     Ok(count) => {
                         debug!(connection = self.origin.id.0, bytes = count, "wrote");
                         Ok(())
@@ -161,16 +162,26 @@ impl Connection<'_> {
         for others in self.mail.introductions.drain(..) {
             self.session.introduce(&others);
         }
+        let was_greeted = self.greeted.is_some();
         let now = self.shared.moment();
         while let Some(input) = self.session.poll(now)? {
             self.take_in(input, on_greeted)?;
         }
-        self.outbox.push_control(&self.session.take_output());
-        self.outbox.push_urgent(&mut self.mail.urgent);
-        self.outbox.push_payloads(&mut self.mail.payloads);
-        let framed = self.outbox.take_framed_cost();
-        self.ends.queued.fetch_sub(framed, Ordering::Relaxed);
-        match self.outbox.is_unread() {
+        let is_unread = {
+            let outbox = &mut lock(&self.sender).outbox;
+            outbox.push_control(&self.session.take_output());
+            outbox.push_urgent(&mut self.mail.urgent);
+            outbox.push_payloads(&mut self.mail.payloads);
+            self.ends
+                .queued
+                .fetch_sub(outbox.take_framed_cost(), Ordering::Relaxed);
+            outbox.is_unread()
+        };
+        if !was_greeted && self.greeted.is_some() {
+            // Not earlier, or a payload could overtake the handshake.
+            self.shared.share_sender(self.origin.id, &self.sender);
+        }
+        match is_unread {
             true => Err(HangUp::Unread),
             false => Ok(()),
         }
@@ -205,25 +216,18 @@ impl Connection<'_> {
 
     /// Tells the other side why this one hangs up, where that is of use, and gives it time to read it: a
     /// connection that is closed with bytes unread would take its last words with it.
-    async fn say_goodbye(
-        &mut self,
-        why: &HangUp,
-        reader: &mut (impl AsyncRead + Unpin),
-        writer: &mut (impl AsyncWrite + Unpin),
-    ) {
+    async fn say_goodbye(&mut self, why: &HangUp, reader: &mut (impl AsyncRead + Unpin)) {
         if !self.session.farewell(why) {
             return;
         }
         let farewell = async {
-            while !self.outbox.is_empty() {
-                write_some(&mut self.outbox, writer).await?;
-            }
+            while send(&self.sender).await? > 0 {}
             // Behind all payloads, which tells the other side that it has read all of them.
-            self.outbox.push_control(&self.session.take_output());
-            while !self.outbox.is_empty() {
-                write_some(&mut self.outbox, writer).await?;
-            }
-            writer.shutdown().await?;
+            lock(&self.sender)
+                .outbox
+                .push_control(&self.session.take_output());
+            while send(&self.sender).await? > 0 {}
+            poll_fn(|context| lock(&self.sender).writer.as_mut().poll_shutdown(context)).await?;
             let mut ignored = [0; 4096];
             while reader.read(&mut ignored).await? > 0 {}
             io::Result::Ok(())
@@ -245,35 +249,9 @@ impl Connection<'_> {
     }
 }
 
-/// As [`write_some`], then flushes what TLS has buffered. If the future is dropped in between, `is_unflushed` stays set.
-async fn write_and_flush(
-    outbox: &mut Outbox,
-    writer: &mut (impl AsyncWrite + Unpin),
-    is_unflushed: &mut bool,
-) -> io::Result<usize> {
-    let mut wrote = 0;
-    if !*is_unflushed {
-        wrote = write_some(outbox, writer).await?;
-        *is_unflushed = true;
-    }
-    writer.flush().await?;
-    *is_unflushed = false;
-    Ok(wrote)
-}
-
-/// Writes some of what waits, all of it if it fits, and says how much. Dropping the future loses nothing.
-async fn write_some(
-    outbox: &mut Outbox,
-    writer: &mut (impl AsyncWrite + Unpin),
-) -> io::Result<usize> {
-    let mut slices = [IoSlice::new(&[]); SLICES];
-    let count = outbox.slices(&mut slices);
-    let wrote = writer.write_vectored(&slices[..count]).await?;
-    if wrote == 0 {
-        return Err(io::ErrorKind::WriteZero.into());
-    }
-    outbox.advance(wrote);
-    Ok(wrote)
+/// [`Sender::poll_send`]. Dropping the future loses nothing.
+async fn send(sender: &Mutex<Sender>) -> io::Result<usize> {
+    poll_fn(|context| lock(sender).poll_send(context)).await
 }
 
 #[cfg(test)]

@@ -178,6 +178,12 @@ impl Peers {
         self.shared.send(to, payload, true)
     }
 
+    /// Writes the urgent payloads now, as far as the sockets take them, even if the runtime of [`start`] is stalled. The calling
+    /// thread must have no runtime.
+    pub fn flush(&self) {
+        self.shared.flush();
+    }
+
     /// Stops accepting and dialling, sends what is queued, says goodbye on every connection, and returns
     /// when all tasks have ended: within a second. Any runtime may await it while the one of [`start`]
     /// runs.

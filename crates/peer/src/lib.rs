@@ -21,7 +21,7 @@
 //!
 //! Decisions ([`session`], [`hub`], [`directory`], [`dialling`], [`outbox`], [`backoff`], what is logged how
 //! often) are functions of what they are handed, the time included; a simulation drives them as it likes. Only
-//! `shared` reads clocks, and only `listener`, `dialer`, `transport` and `connection` touch sockets.
+//! `shared` reads clocks, and only `listener`, `dialer`, `transport`, `connection` and `sender` touch sockets.
 //!
 //! Limits: [`frame::PAYLOAD_LIMIT`], [`frame::UNGREETED_PAYLOAD_LIMIT`], [`SEND_LIMIT`], [`SEND_QUEUE_LIMIT`],
 //! [`CONNECTIONS_LIMIT`], [`hub::UNGREETED_LIMIT`], [`session::GREETING_TIMEOUT`], [`directory::PEERS_LIMIT`],
@@ -61,6 +61,7 @@ pub mod parts;
 #[path = "../../base/tests/pins/mod.rs"]
 mod pins;
 pub mod secret;
+mod sender;
 pub mod session;
 mod shared;
 mod status;

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
-use base::{ClusterId, Moment, NodeId, Timestamp};
+use base::{ClusterId, Moment, NodeId, Timestamp, lock};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -26,6 +26,7 @@ use crate::hub::{Effect, Hub};
 use crate::message::Introduction;
 use crate::outbox;
 use crate::secret::Secret;
+use crate::sender::Sender;
 use crate::status::{Config, Event, LocalNode, SEND_LIMIT, SendError};
 use crate::transport::Tls;
 
@@ -57,6 +58,8 @@ struct Mailbox {
     mail: Mail,
     bell: Arc<Notify>,
     queued: Arc<AtomicUsize>,
+    /// Set after the handshake.
+    sender: Option<Arc<Mutex<Sender>>>,
 }
 
 /// What the task of a connection is asked to do.
@@ -211,6 +214,7 @@ impl Shared {
                 },
                 bell: Arc::clone(&bell),
                 queued: Arc::clone(&queued),
+                sender: None,
             };
             state.mailboxes.insert(id, mailbox);
             let own = state.hub.greeting(side);
@@ -231,6 +235,28 @@ impl Shared {
     pub(crate) fn take_mail(&self, id: ConnectionId, empty: &mut Mail) {
         if let Some(mailbox) = self.state().mailboxes.get_mut(&id) {
             std::mem::swap(&mut mailbox.mail, empty);
+        }
+    }
+
+    /// Lets [`Shared::flush`] write to a connection.
+    pub(crate) fn share_sender(&self, id: ConnectionId, sender: &Arc<Mutex<Sender>>) {
+        if let Some(mailbox) = self.state().mailboxes.get_mut(&id) {
+            mailbox.sender = Some(Arc::clone(sender));
+        }
+    }
+
+    /// See [`Peers::flush`](crate::Peers::flush).
+    pub(crate) fn flush(&self) {
+        let mut senders = Vec::new();
+        for mailbox in self.state().mailboxes.values_mut() {
+            if let Some(sender) = &mailbox.sender {
+                lock(sender).outbox.push_urgent(&mut mailbox.mail.urgent);
+                senders.push((Arc::clone(sender), Arc::clone(&mailbox.bell)));
+            }
+        }
+        for (sender, bell) in senders {
+            lock(&sender).flush();
+            bell.notify_one();
         }
     }
 

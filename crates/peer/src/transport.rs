@@ -11,11 +11,13 @@ use std::time::Duration;
 use base::layout::Unversioned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::timeout;
 
 use crate::frame::{self, Kind};
 use crate::greeting::Side;
 use crate::hang_up::{HangUp, Refusal};
+use crate::sender::Socket;
 use crate::shared::{Mail, Shared};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,14 +53,16 @@ impl Transport {
     }
 
     pub(crate) fn plaintext(stream: TcpStream) -> Transport {
-        Transport::of(stream.into_split())
+        Transport::of(split(stream))
     }
 
     /// Runs the dialling side of the TLS handshake.
     pub(crate) async fn connect(tls: &Tls, stream: TcpStream) -> io::Result<Transport> {
         let (_, connector) = tls.certificates.for_peer();
         let name = stream.peer_addr()?.ip().into();
-        let handshake = connector.connect(name, BufReader::with_capacity(READ_BYTES, stream));
+        let (reader, writer) = split(stream);
+        let stream = tokio::io::join(BufReader::with_capacity(READ_BYTES, reader), writer);
+        let handshake = connector.connect(name, stream);
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
         Ok(Transport::of(tokio::io::split(stream)))
     }
@@ -94,7 +98,7 @@ impl Transport {
     }
 
     async fn negotiate(tls: &Tls, stream: TcpStream) -> Result<Transport, HangUp> {
-        let (mut reader, mut writer) = stream.into_split();
+        let (mut reader, mut writer) = split(stream);
         let mut head = [0; 3];
         reader.read_exact(&mut head).await?;
         let mut reader = Cursor::new(head).chain(reader);
@@ -120,6 +124,11 @@ impl Transport {
         tokio::io::copy(&mut reader, &mut tokio::io::sink()).await?;
         Err(HangUp::Refused(Refusal::TlsRequired))
     }
+}
+
+fn split(stream: TcpStream) -> (OwnedReadHalf, Socket) {
+    let (reader, writer) = stream.into_split();
+    (reader, Socket(writer))
 }
 
 impl From<io::Error> for HangUp {

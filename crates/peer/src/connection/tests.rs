@@ -2,7 +2,7 @@
 
 use base::layout::Unversioned;
 use base::{Incarnation, Lineage, NodeId};
-use tokio::io::{DuplexStream, ReadHalf, WriteHalf};
+use tokio::io::{AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::time::Instant;
 
 use super::*;
