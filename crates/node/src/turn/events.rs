@@ -6,13 +6,14 @@
 //!
 //! Invariants:
 //! - The events of an entry are delivered at most once, in log order.
-//! - If a change may have been missed, or the shard has been silent for a while, client-side caches are flushed.
+//! - If a change may have been missed, or the shard has been silent or its replica stuck for a while, client-side caches are flushed.
 //! - The same holds for keyspace events and messages from format 3 on: [`keyspace::LOST`] then precedes all later ones.
 //! - The events of a forwarded write are delivered before its reply, unless the replica here lags by more than a heartbeat.
 
 mod backlog;
 mod relay;
 mod script_report;
+mod standstill;
 mod subscribers;
 mod subscription;
 
@@ -77,7 +78,8 @@ impl Turn {
             Some(shard) => Source::Replica {
                 is_current: (shard.is_leader() || shard.leader().is_some())
                     && shard.incoming().is_none()
-                    && !shard.is_quarantined(),
+                    && !shard.is_quarantined()
+                    && !self.subscription.standstill.is_stuck,
             },
             None if self.config.format.lacks(Feature::RemoteEvents) => Source::None,
             None => Source::Remote,
@@ -218,6 +220,25 @@ impl Turn {
         );
     }
 
+    fn watch_standstill(&mut self, now: Duration, outside: &impl Outside) {
+        let behind = self.shard.as_ref().filter(|shard| {
+            let reported = self
+                .routes
+                .reported
+                .filter(|(term, _)| *term == shard.term());
+            let committed = shard
+                .committed()
+                .max(reported.map_or(0, |(_, commit)| commit));
+            // A job writes the file `applying`, so it never ends on a frozen file system.
+            shard.applied() < committed && (!self.has_job() || shard.is_sick(shard.replica().0))
+        });
+        let awaits_disk =
+            !self.unpersisted.is_empty() || outside.is_congested() || outside.is_full();
+        self.subscription
+            .standstill
+            .watch(behind.map(Shard::applied), awaits_disk, now);
+    }
+
     fn exchange_events(
         &mut self,
         skipped: u64,
@@ -225,6 +246,7 @@ impl Turn {
         outside: &mut impl Outside,
         out: &mut Outputs,
     ) {
+        self.watch_standstill(now, outside);
         let config = &self.config;
         let (notices, subscription) = (&mut self.effects.notices, &mut self.subscription);
         if let Some(shard) = &self.shard

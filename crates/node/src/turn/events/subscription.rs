@@ -10,6 +10,7 @@ use keyspace::{ALL_CHANGED, Class, LOST, Notice, REPLICA_GONE};
 use shard::Response;
 
 use super::LastEvents;
+use super::standstill::Standstill;
 use crate::wire::{Feed, Heard, Topics};
 use crate::{Interest, Outputs, TurnConfig};
 
@@ -60,6 +61,7 @@ pub(in crate::turn) struct Subscription {
     /// Those of them that have a gap which is not reported yet.
     lost: Topics,
     silent_since: Option<Duration>,
+    pub(super) standstill: Standstill,
     trust: Trust,
     is_removed: bool,
     /// The last barrier has shown that the shard is about to be removed, and has no further events.

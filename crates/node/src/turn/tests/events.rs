@@ -225,3 +225,31 @@ fn a_broken_link_is_a_gap_only_for_messages_that_have_left_the_backlog() {
     world.settle();
     assert_eq!(take(&mut world, FAR), ["ordered "]);
 }
+
+#[test]
+fn a_replica_that_stops_applying_flushes_and_reports_a_gap() {
+    let (mut world, leader) = World::led(3, 3);
+    let follower = world.follower();
+    listen(
+        &mut world,
+        follower,
+        Topics::CHANGES.and_if(true, Topics::MESSAGES),
+    );
+    world.nodes[follower].outside.is_congested = true;
+    world.pass(8 * ELECTION);
+    assert_eq!(take(&mut world, follower), [""; 0]);
+    set(&mut world, leader, "a");
+    let status = world.nodes[leader].turn.status().unwrap();
+    world.order(follower, Order::Progress(status.term, status.commit));
+    world.pass(8 * ELECTION);
+    let events = take(&mut world, follower);
+    assert!(
+        events.contains(&FLUSH.into()) && events.contains(&"lost ".into()),
+        "{events:?}"
+    );
+    world.nodes[follower].outside.is_congested = false;
+    world.until("it catches up", |world| world.number(follower, "a") == 1);
+    take(&mut world, follower);
+    world.pass(8 * ELECTION);
+    assert_eq!(take(&mut world, follower), [""; 0]);
+}
