@@ -282,8 +282,7 @@ def test_capped_nodes_survive_large_requests_and_stalled_clients(make_cluster, b
     bounded(int(SECONDS) + 2 * RESTART_SECONDS + REPLY_SECONDS)
     seed = int(os.environ.get("PICCOLO_SEED", random.getrandbits(32)))
     print(f"PICCOLO_SEED={seed}")
-    # The timeouts are raised as docs/limits.md asks for large values.
-    cluster = make_cluster(3, cluster__shards=4, cluster__heartbeat_ms=300, cluster__election_ms=1500)
+    cluster = make_cluster(3, cluster__shards=4)
     for node in cluster.nodes:
         limit(node).spawn("--threads", "2")
     cluster.wait_until_ok()

@@ -49,9 +49,7 @@ def test_a_pipeline_on_one_shard_outlasts_the_limits_of_a_batch_and_of_the_outpu
 
 @pytest.mark.parametrize("has_replica", [True, False])
 def test_large_replies_reach_the_clients_of_another_node(make_cluster, has_replica):
-    # The timeouts are raised as docs/limits.md asks for values of this size.
-    timeouts = {"cluster__heartbeat_ms": 1000, "cluster__election_ms": 3000}
-    cluster = make_cluster(2, cluster__replicas=3 if has_replica else 1, **timeouts).start()
+    cluster = make_cluster(2, cluster__replicas=3 if has_replica else 1).start()
     leader = cluster.leader()
     (other,) = cluster.others(leader)
     keys = ["one", "two", "three"]
@@ -114,7 +112,7 @@ def test_reads_get_the_values_that_a_later_command_deletes(make_node, is_transac
 
 @pytest.mark.parametrize(("size", "clients"), [(MIB // 2, 400), (8 * MIB, 24)])
 def test_concurrent_reads_through_a_follower_outlast_the_queue_between_the_nodes(make_cluster, size, clients):
-    cluster = make_cluster(3, cluster__heartbeat_ms=500, cluster__election_ms=3000).start()
+    cluster = make_cluster(3).start()
     follower = cluster.others(cluster.leader())[0]
     follower.client().setrange("big", size - 1, "x")
     with ExitStack() as stack:

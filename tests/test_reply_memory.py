@@ -71,7 +71,7 @@ def test_a_transaction_stops_when_its_replies_have_used_up_the_memory(make_node,
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_large_replies_to_many_writing_clients_all_arrive(make_cluster, nodes):
     size, clients = 25 * MIB, 32
-    cluster = make_cluster(nodes, cluster__heartbeat_ms=500, cluster__election_ms=2500)
+    cluster = make_cluster(nodes)
     for node in cluster.nodes:
         cap(node).spawn("--threads", "2")
     leader = cluster.wait_until_ok().leader()
@@ -176,7 +176,7 @@ def test_a_script_whose_reply_is_too_large_builds_no_more_of_it(make_node):
 
 
 def test_a_forwarded_reply_is_in_memory_once_on_each_node(make_cluster):
-    cluster = make_cluster(3, cluster__heartbeat_ms=500, cluster__election_ms=2500)
+    cluster = make_cluster(3)
     for node in cluster.nodes:
         cap(node).spawn("--threads", "2")
     leader = cluster.wait_until_ok().leader()
@@ -243,7 +243,7 @@ def test_a_pipeline_does_not_delete_what_it_could_not_read(make_node, shards):
 
 @pytest.mark.parametrize("absent", ["{big}absent", "absent"])
 def test_a_full_node_hands_over_its_longest_string_in_a_transaction(make_cluster, absent):
-    cluster = make_cluster(3, cluster__shards=4, cluster__heartbeat_ms=500, cluster__election_ms=2500)
+    cluster = make_cluster(3, cluster__shards=4)
     for node in cluster.nodes:
         confine(node).spawn("--threads", "2")
     node = cluster.wait_until_ok().nodes[0]

@@ -112,8 +112,7 @@ def test_a_script_ends_at_the_same_point_on_all_replicas_and_in_a_replay(make_cl
 
 @pytest.mark.parametrize("through", ["follower", "leader"] if os.environ.get("PICCOLO_FULL") == "1" else ["follower"])
 def test_a_script_of_several_seconds_runs_once_and_the_cluster_recovers(make_cluster, through):
-    # A busy machine must not cause an election. `test_slow_commands.py` shows that the script causes none.
-    cluster = make_cluster(3, cluster__heartbeat_ms=1500, cluster__election_ms=5000).start()
+    cluster = make_cluster(3).start()
     leader = cluster.leader()
     client = (leader if through == "leader" else cluster.others(leader)[0]).client(socket_timeout=100)
     spin, sample = "for i = 1, ARGV[1] do end", 10_000_000

@@ -17,8 +17,6 @@ from support.waiting import wait_until
 SECONDS = 120
 # With two shards, the tag {b} is in shard 0 and {a} in shard 1.
 SLOW_TAG, OTHER_TAG = "{b}", "{a}"
-# Only a product that is at fault reaches these. A peer connection ends after three heartbeats and a second of silence.
-LONG_TIMEOUTS = {"cluster__heartbeat_ms": 1500, "cluster__election_ms": 5000, "cluster__patience_ms": 30_000}
 # The most CPU time that a slow command may take on the core thread: half of the default election timeout.
 CORE_SECONDS = 0.25
 # The share of the elapsed time that heartbeats and status requests may take there in addition.
@@ -132,13 +130,13 @@ def start_endless_script(cluster, connection, name):
 
 
 def test_a_long_script_only_delays_other_clients(make_cluster):
-    cluster = start(make_cluster, **LONG_TIMEOUTS)
+    cluster = start(make_cluster)
     for _, reply in slow_sizes(cluster, lambda loops: [("EVAL", SPIN, 1, f"runs:{loops}", loops)], 10_000_000):
         assert reply == 2
 
 
 def test_a_long_transaction_only_delays_other_clients(make_cluster):
-    cluster, members = start(make_cluster, **LONG_TIMEOUTS), 20_000
+    cluster, members = start(make_cluster), 20_000
     call(cluster.nodes[0], "EVAL", FILL, 1, "set", 0, members)
     stores = [("SUNIONSTORE", "to", "set"), ("SORT", "set", "ALPHA", "STORE", "to"), ("ZUNIONSTORE", "to", 1, "set")]
     for rounds, reply in slow_sizes(cluster, lambda rounds: [("MULTI",), *stores * rounds, ("EXEC",)], 1):
@@ -146,9 +144,7 @@ def test_a_long_transaction_only_delays_other_clients(make_cluster):
 
 
 def test_a_script_outlasts_every_timeout_without_an_election_or_an_error(make_cluster):
-    election, patience = 2, 1
-    timeouts = {"cluster__election_ms": election * 1000, "cluster__patience_ms": patience * 1000}
-    cluster = start(make_cluster, cluster__heartbeat_ms=600, **timeouts)
+    cluster, election, patience = start(make_cluster), 0.5, 2
     before = term(cluster)
     with ExitStack() as stack:
         clients = [stack.enter_context(cluster.others(cluster.leader())[0].connect())]
@@ -165,11 +161,26 @@ def test_a_script_outlasts_every_timeout_without_an_election_or_an_error(make_cl
     assert term(cluster) == before
 
 
+def test_a_stalled_core_keeps_its_leadership_and_its_connections(make_cluster):
+    cluster = start(make_cluster)
+    before, leader = term(cluster), cluster.leader()
+    with leader.connect(SECONDS) as subscriber:
+        # The core itself matches this pattern. Channels are added until that outlasts the timeout of peer connections.
+        for doubling in range(12):
+            for number in range(2**doubling, 2 ** (doubling + 1)):
+                subscriber.call("SUBSCRIBE", f"{'a' * 10_000}{number}")
+            started = time.monotonic()
+            assert call(leader, "PUBSUB", "CHANNELS", f"*{'a' * 5000}b") == []
+            if time.monotonic() > started + 2:
+                break
+    assert [it for node in cluster.nodes for it in node.log() if "nothing received" in it.get("why", "")] == []
+    assert term(cluster) == before
+
+
 @full_only
 @pytest.mark.heavy
 def test_commands_on_millions_of_members_only_delay_other_clients(make_cluster):
-    # Snapshots of this much data take many short steps on the core, so its CPU time proves nothing. Full runs have the
-    # machine to themselves, and can use the default timeouts.
+    # Snapshots of this much data take many short steps on the core, so its CPU time proves nothing.
     cluster, members = start(make_cluster), 3_000_000
     for first in range(0, members, 100_000):
         call(cluster.nodes[0], "EVAL", FILL, 1, "set", first, first + 100_000)
@@ -190,7 +201,7 @@ def test_a_value_of_100_mb_only_delays_other_clients(make_cluster, fsync):
 
 @pytest.mark.parametrize("name", ["EVAL", "EVAL_RO"])
 def test_nodes_and_other_shards_serve_during_an_endless_script(make_cluster, name):
-    cluster = start(make_cluster, cluster__shards=2, **LONG_TIMEOUTS)
+    cluster = start(make_cluster, cluster__shards=2)
     call(cluster.nodes[0], "SET", SLOW_TAG, 1)
     for node in cluster.nodes:
         wait_until(lambda node=node: b"db0:keys=1," in call(node, "INFO", "keyspace"), "the key is replicated")

@@ -186,6 +186,8 @@ features! {
         SlowNodes,
         /// A node can ask for the events that it has missed.
         ResumedEvents,
+        /// A node reports that a long step delays its heartbeats.
+        StallReports,
     }
 }
 

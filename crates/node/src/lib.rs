@@ -21,6 +21,7 @@ pub mod startup;
 mod supervisor;
 pub mod transfer;
 mod turn;
+mod watchdog;
 pub mod wire;
 
 pub use archive::{ArchiveStatus, read_committed};
@@ -45,3 +46,4 @@ pub use turn::{
     BusyThreshold, FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, Turn, TurnConfig,
 };
 pub use wal::StoredEntry;
+pub use watchdog::{CoreState, Watchdog};

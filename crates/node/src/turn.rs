@@ -35,6 +35,7 @@ mod outside;
 mod requests;
 mod routes;
 mod settings;
+mod silence;
 #[cfg(test)]
 mod tests;
 mod waiting;
@@ -66,6 +67,7 @@ use outcomes::Outcomes;
 use outside::TurnClock;
 pub use outside::{LogNumber, Outputs, Outside};
 use routes::Routes;
+use silence::Silence;
 use waits::Waits;
 
 /// With less spare memory than this, a full queue may drop the replies to forwarded reads.
@@ -127,6 +129,7 @@ pub struct Turn {
     /// What other shards leave of the bytes that requests may take.
     limit_bytes: usize,
     routes: Routes,
+    silence: Silence,
     guests: Guests,
     outcomes: Outcomes,
     waits: Waits,
@@ -219,6 +222,7 @@ impl Turn {
             worker: Worker::Idle,
             scripts: LongScripts::default(),
             upkeep_is_due: false,
+            silence: Silence::default(),
             guests: Guests::default(),
             outcomes: Outcomes::default(),
             waits: Waits::default(),
@@ -555,7 +559,16 @@ impl Turn {
     }
 
     fn tick(&mut self, now: Duration, out: &mut Outputs) {
-        if let Some(shard) = &mut self.shard {
+        if self.silence.tick(now) >= self.config.election
+            && let Some(leader) = self.routes.leader()
+        {
+            self.routes.working(leader, now);
+        }
+        if let Some(shard) = &mut self.shard
+            && (shard.is_leader()
+                || shard.leader().is_none()
+                || !self.silence.is_own_fault(now, &self.config))
+        {
             shard.tick(now, &mut self.effects);
             self.hand_over.tick(shard, &self.config, now);
         }
@@ -586,7 +599,19 @@ impl Turn {
         out: &mut Outputs,
     ) {
         match news {
+            FromPeer::Stalled { from, leads } => {
+                if let Some(shard) = &mut self.shard {
+                    shard.excuse(now, from, leads);
+                }
+                if leads {
+                    self.silence.end(now);
+                    self.routes.working(from, now);
+                }
+            }
             FromPeer::Raft { from, bytes } => {
+                if self.routes.leader() == Some(from) {
+                    self.silence.end(now);
+                }
                 if let Some(shard) = &mut self.shard
                     && let Err(error) = shard.step(now, from, &bytes)
                 {

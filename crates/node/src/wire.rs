@@ -23,6 +23,7 @@
 //! | 12 forward again | as a forward: a command that has waited at another leader, and is to wait here |
 //! | 13 piece | shard u32, id u64, a [`Piece`] of an outcome; format 3 |
 //! | 14 inquiry | shard u32, id u64, an [`Inquiry`]; format 4 |
+//! | 15 stalled | shard u32, 1 if the sender leads it or 0; format 4 |
 //! | 20 feed | shard u32, a [message](Feed) about the shard's events; format 2 |
 //! | 24 capture | a request or reply about the snapshots of a backup; format 2 |
 //!
@@ -83,6 +84,8 @@ pub enum Kind {
     Piece = 13,
     /// About the outcome of a forwarded write.
     Inquiry = 14,
+    /// A long step delays the sender's messages.
+    Stalled = 15,
     /// About the events of a shard.
     Feed = 20,
     /// About the snapshots of a backup.
@@ -199,6 +202,13 @@ pub enum Item<'p> {
     Notices(&'p [u8]),
     /// About the snapshots of a backup.
     Capture(&'p [u8]),
+    /// See [`FromPeer::Stalled`].
+    Stalled {
+        /// The shard.
+        shard: ShardId,
+        /// Whether the sender leads it.
+        leads: bool,
+    },
     /// All that was forwarded and is not answered has arrived, or will, and takes long.
     Working {
         /// Of this shard.
@@ -245,6 +255,7 @@ impl Item<'_> {
                 let inquiry = Inquiry::decode(bytes).ok_or(WireError::Inquiry)?;
                 Some((shard, FromPeer::Inquiry { from, id, inquiry }))
             }
+            Item::Stalled { shard, leads } => Some((shard, FromPeer::Stalled { from, leads })),
             Item::Working { shard } => Some((shard, FromPeer::Working { from })),
             Item::Waiting { shard, id, news } => {
                 let news = WaitNews::decode(news).ok_or(WireError::Waiting)?;
@@ -319,6 +330,10 @@ impl<'p> Iterator for Items<'p> {
                 11 => split_id(body).map(|(shard, id, news)| Item::Waiting { shard, id, news }),
                 13 => split_id(body).map(|(shard, id, bytes)| Item::Piece { shard, id, bytes }),
                 14 => split_id(body).map(|(shard, id, bytes)| Item::Inquiry { shard, id, bytes }),
+                15 => split_shard(body).map(|(shard, rest)| Item::Stalled {
+                    shard,
+                    leads: rest.starts_with(&[1]),
+                }),
                 20 => split_shard(body).map(|(shard, bytes)| Item::Feed { shard, bytes }),
                 24 => Some(Item::Capture(body)),
                 _ => continue,

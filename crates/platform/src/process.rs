@@ -105,6 +105,12 @@ impl Thread {
         }
     }
 
+    /// Whether it runs or waits for a processor, and not for I/O or a lock.
+    pub fn is_runnable(self) -> Option<bool> {
+        let stat = Process::current().read(&format!("task/{}/stat", self.0?))?;
+        Some(stat_field(&stat, 3)? == "R")
+    }
+
     /// How long it has run, at the scheduler's resolution.
     pub fn run_time(self) -> Option<Duration> {
         run_time(&Process::current().read(&format!("task/{}/schedstat", self.0?))?)

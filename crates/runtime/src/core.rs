@@ -162,11 +162,16 @@ impl Core {
         let mut due = Vec::new();
         let mut out = Outputs::default();
         let mut alarms = Alarms::new();
+        let probe = &self.store.mailbox(self.index).probe;
+        probe.thread.get_or_init(platform::Thread::current);
         loop {
             self.arrival_or(&mut alarms, &mut due).await;
             if self.store.fsync() == Fsync::Always {
                 // One more look at the sockets is cheap beside a sync that what has come meanwhile would need for itself.
                 tokio::task::yield_now().await;
+            }
+            if self.index > 0 {
+                probe.answer();
             }
             self.woken.set(false);
             self.store.mailbox(self.index).take(&mut messages);

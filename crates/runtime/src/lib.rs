@@ -48,6 +48,7 @@ pub mod testing;
 mod traffic;
 mod transfers;
 mod vitals;
+mod watchdog;
 mod worker;
 
 pub use archive::run_archiver;

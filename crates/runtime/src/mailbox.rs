@@ -56,6 +56,7 @@ impl Store {
 pub(crate) struct Mailbox {
     messages: Mutex<Vec<Message>>,
     arrived: Notify,
+    pub(crate) probe: crate::watchdog::Probe,
 }
 
 impl Mailbox {

@@ -274,6 +274,7 @@ impl Store {
 
     /// Half a heartbeat has passed. Called by a timer.
     pub fn tick(&self) {
+        self.mailbox(0).probe.answer();
         self.for_each_cell(Cell::tick);
     }
 
@@ -315,6 +316,10 @@ impl Store {
             running.log.stop();
             running.crashes.clear();
         }
+    }
+
+    pub(crate) fn active_cores(&self) -> usize {
+        self.active_cores.load(Ordering::Relaxed)
     }
 
     pub(crate) fn mailbox(&self, core: usize) -> &Mailbox {
@@ -364,7 +369,7 @@ impl Store {
         // See `Cell::awaits_log`.
         fence(Ordering::SeqCst);
         let durable = running.log.durable();
-        let active = self.active_cores.load(Ordering::Relaxed);
+        let active = self.active_cores();
         for (core, mailbox) in self.mailboxes[..active].iter().enumerate() {
             let cells = running.cells.iter().enumerate().skip(core).step_by(active);
             let due = cells.filter(|(_, cell)| woken == Woken::All || cell.awaits_log(durable));
@@ -397,7 +402,7 @@ impl Store {
 
     /// That of the core that looks after a shard.
     pub(crate) fn mailbox_of(&self, shard: usize) -> &Mailbox {
-        &self.mailboxes[shard % self.active_cores.load(Ordering::Relaxed)]
+        &self.mailboxes[shard % self.active_cores()]
     }
 
     /// The shard, once this node has its shards. The cluster may lack it, or this node the map that adds it.

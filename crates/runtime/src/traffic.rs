@@ -24,6 +24,8 @@ pub(crate) struct Traffic {
     snapshots: OnceLock<SnapshotThreads>,
     /// See [`node::Vitals::peer_bytes`].
     pub(crate) bytes: AtomicU64,
+    /// A node needs one from its first peer on.
+    watchdog: OnceLock<()>,
 }
 
 impl Store {
@@ -38,6 +40,9 @@ impl Store {
     pub fn on_peer_event(self: &Arc<Self>, event: peer::Event) {
         match event {
             peer::Event::Greeted(peer) => {
+                self.traffic
+                    .watchdog
+                    .get_or_init(|| crate::watchdog::start(self));
                 self.calls.connected(peer.node_id);
                 let peer = PeerInfo {
                     node: peer.node_id,

@@ -143,6 +143,13 @@ pub enum FromPeer {
         /// The node.
         from: NodeId,
     },
+    /// That node is running, but a long step delays its messages. See [`crate::Watchdog`].
+    Stalled {
+        /// The node.
+        from: NodeId,
+        /// Whether it led the shard after its last turn.
+        leads: bool,
+    },
     /// Of a command that waits for a key, here or there.
     Waiting {
         /// The node.

@@ -18,6 +18,7 @@ mod serving;
 mod slow_applies;
 mod slow_nodes;
 mod sole;
+mod stalls;
 mod storms;
 mod thrift;
 mod waiting;

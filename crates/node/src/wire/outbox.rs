@@ -230,6 +230,14 @@ impl Outbox {
         });
     }
 
+    /// Adds a [`FromPeer::Stalled`](crate::FromPeer::Stalled).
+    pub fn put_stalled(&mut self, to: NodeId, shard: ShardId, leads: bool) {
+        self.put_in(to, true, Kind::Stalled, |out| {
+            out.extend_from_slice(&shard.0.to_le_bytes());
+            out.push(leads.into());
+        });
+    }
+
     /// Takes all payloads out, those for one node in the order in which they are to be sent.
     pub fn drain(&mut self) -> impl Iterator<Item = Parcel> + '_ {
         self.parcels.drain(..)

@@ -137,6 +137,23 @@ impl Shard {
         announces
     }
 
+    /// A node is running, but a long step delays its messages. That counts against neither its leadership, if it `leads`, nor this
+    /// replica's quorum. Leases are not extended.
+    pub fn excuse(&mut self, now: Duration, node: NodeId, leads: bool) {
+        if self.is_leader() {
+            let voter = self
+                .membership()
+                .voters()
+                .find(|it| it.node == node)
+                .map(|it| it.replica.0);
+            if let Some(progress) = voter.and_then(|it| self.raft.raft.mut_prs().get_mut(it)) {
+                progress.recent_active = true;
+            }
+        } else if leads && self.leader().is_some_and(|it| it.node == node) {
+            self.election.heard(now);
+        }
+    }
+
     /// Whether such a warning may still be waiting to be sent.
     pub fn is_announcing(&self) -> bool {
         self.pacing.is_announcing()

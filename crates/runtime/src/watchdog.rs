@@ -1,0 +1,80 @@
+//! The thread behind [`node::Watchdog`]. It probes the cores, and writes to the peers while one of them is stalled.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use base::{Clock, Feature};
+use node::dispatch::Driver;
+use node::wire::Outbox;
+use node::{CoreState, Watchdog};
+use platform::Thread;
+use tracing::warn;
+
+use crate::{Store, SystemClock};
+
+/// Shows whether a core takes new work. The first one answers at each tick, because timers and peers depend on it.
+#[derive(Debug, Default)]
+pub(crate) struct Probe {
+    pub(crate) thread: OnceLock<Thread>,
+    is_pending: AtomicBool,
+}
+
+impl Probe {
+    pub(crate) fn answer(&self) {
+        self.is_pending.store(false, Ordering::Relaxed);
+    }
+}
+
+/// Starts the thread, which ends with the store.
+pub(crate) fn start(store: &Arc<Store>) {
+    let (heartbeat, store) = (store.config().heartbeat, Arc::downgrade(store));
+    let watch = move || {
+        let mut watchdog = Watchdog::default();
+        loop {
+            std::thread::sleep(heartbeat);
+            let Some(store) = store.upgrade() else { return };
+            let cores = Vec::from_iter((0..store.active_cores()).map(|core| probe(&store, core)));
+            if watchdog.must_report(SystemClock.monotonic(), &cores)
+                && store.format().has(Feature::StallReports)
+            {
+                report(&store);
+            }
+        }
+    };
+    if let Err(error) = std::thread::Builder::new()
+        .name("watchdog".into())
+        .spawn(watch)
+    {
+        warn!(%error, "cannot start the watchdog thread; large values may cause elections");
+    }
+}
+
+fn probe(store: &Store, core: usize) -> CoreState {
+    let mailbox = store.mailbox(core);
+    let is_stalled = mailbox.probe.is_pending.swap(true, Ordering::Relaxed);
+    if core > 0 {
+        mailbox.wake();
+    }
+    match mailbox.probe.thread.get().filter(|_| is_stalled) {
+        None => CoreState::Responsive,
+        Some(thread) if store.notices.is_delivering() || thread.is_runnable() == Some(true) => {
+            CoreState::Working
+        }
+        Some(_) => CoreState::Blocked,
+    }
+}
+
+fn report(store: &Store) {
+    let mut outbox = Outbox::default();
+    for peer in store.calls.peers() {
+        for cell in store.all_cells() {
+            outbox.put_stalled(peer, cell.shard(), cell.status().led);
+        }
+    }
+    for parcel in outbox.drain() {
+        store.driver().send(parcel);
+    }
+    if let Some(peers) = store.traffic.peers.get() {
+        peers.flush();
+    }
+}
