@@ -64,15 +64,17 @@ def numbers(count):
     return [str(number) for number in range(count)]
 
 
-def test_a_burst_of_large_messages_arrives_whole(make_cluster, subscribe):
-    cluster = make_cluster(4, redis__pubsub_buffer_limit="256MiB", cluster__election_ms=2000).start()
+@pytest.mark.parametrize(("clients", "mib"), [(100, 1), (24, 4)])
+def test_a_burst_of_large_messages_arrives_whole(make_cluster, subscribe, clients, mib):
+    cluster = make_cluster(4, redis__pubsub_buffer_limit="256MiB").start().wait_until_balanced()
     subscribers = [subscribe(node) for node in cluster.nodes]
-    source = cluster.leader()
-    with ThreadPoolExecutor(100) as pool:
-        counts = list(pool.map(lambda it: call(source, "PUBLISH", "news", it.ljust(1 << 20)), numbers(100)))
-    assert all(isinstance(count, int) for count in counts), counts
-    first, *others = (receive(subscriber, 100) for subscriber in subscribers)
-    assert sorted(first) == sorted(numbers(100))
+    source, term = cluster.leader(), shard_of(cluster.status(), 0)["term"]
+    with ThreadPoolExecutor(clients) as pool:
+        counts = list(pool.map(lambda it: call(source, "PUBLISH", "news", it.ljust(mib << 20)), numbers(clients)))
+    assert counts == [4] * clients
+    assert shard_of(cluster.status(), 0)["term"] == term
+    first, *others = (receive(subscriber, clients) for subscriber in subscribers)
+    assert sorted(first) == sorted(numbers(clients))
     assert others == [first] * 3
 
 

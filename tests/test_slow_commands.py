@@ -177,6 +177,22 @@ def test_a_stalled_core_keeps_its_leadership_and_its_connections(make_cluster):
     assert term(cluster) == before
 
 
+def test_many_patterns_only_delay_their_publishers(make_cluster):
+    cluster, patterns, messages = start(make_cluster), 20_000, 1000
+    before, leader = term(cluster), cluster.leader()
+    channels = [f"news:today:{number}" for number in range(messages)]
+    with leader.connect(SECONDS) as subscriber, cluster.others(leader)[0].connect(SECONDS) as publisher:
+        subscriber.send(command("PSUBSCRIBE", *(f"*:{number}" for number in range(patterns))))
+        assert [subscriber.reply()[2] for _ in range(patterns)][-1] == patterns
+        core_before, total_before = cpu_seconds(leader)
+        publisher.send(b"".join(command("PUBLISH", channel, "text") for channel in channels))
+        assert [publisher.reply() for _ in channels] == [1] * messages
+        assert [subscriber.reply()[2].decode() for _ in channels] == channels
+        core, total = cpu_seconds(leader)
+    assert core - core_before < (total - total_before) / 2
+    assert term(cluster) == before
+
+
 @full_only
 @pytest.mark.heavy
 def test_commands_on_millions_of_members_only_delay_other_clients(make_cluster):

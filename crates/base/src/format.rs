@@ -188,6 +188,8 @@ features! {
         ResumedEvents,
         /// A node reports that a long step delays its heartbeats.
         StallReports,
+        /// Publishers wait for a node that is still delivering, and count the subscribers of a slow one from its table.
+        LateCounts,
     }
 }
 

@@ -230,6 +230,10 @@ impl Endpoint {
                     self.note_listener(from, has_subscribers);
                     Vec::new()
                 }
+                Some(Message::Subscriptions(table)) => {
+                    self.note_table(from, table);
+                    Vec::new()
+                }
                 message => message.map_or_else(Vec::new, answer),
             };
             self.answer(from, id, &answer);
@@ -329,6 +333,10 @@ impl Request {
             Some(Message::Archive(of, call)) => archive::serve(host, (from, id), of, call).await,
             Some(Message::CatchUp) => {
                 crate::pubsub::catch_up_subscribers(host).await;
+                Vec::new()
+            }
+            Some(Message::AwaitReceipts) => {
+                crate::pubsub::await_receipts(host).await;
                 Vec::new()
             }
             _ => REFUSED.to_vec(),

@@ -30,6 +30,7 @@ const READ: u8 = 36;
 const ARCHIVE: u8 = 37;
 const BATCH_WITH_RECEIPT: u8 = 38;
 const CATCH_UP: u8 = 39;
+const AWAIT_RECEIPTS: u8 = 40;
 const SETTINGS: u8 = 64;
 const CLIENTS: u8 = 66;
 const KEY_COUNTS: u8 = 72;
@@ -60,7 +61,8 @@ impl Pace {
                 ..,
             ] => Pace::Blocking,
             [
-                POSITIONS | SAVE | BATCH | BATCH_WITH_RECEIPT | READ | ARCHIVE | CATCH_UP,
+                POSITIONS | SAVE | BATCH | BATCH_WITH_RECEIPT | READ | ARCHIVE | CATCH_UP
+                | AWAIT_RECEIPTS,
                 ..,
             ] => Pace::Task,
             _ => Pace::Inline,
@@ -79,6 +81,10 @@ pub enum Message<'m> {
     Counts(TopicKind, Vec<&'m [u8]>),
     /// Whether the sender has subscribers. See [`crate::pubsub`].
     Listening(bool),
+    /// The sender has subscribers and is slow: count them from this [`Table`](crate::pubsub::Table); format 4.
+    Subscriptions(&'m [u8]),
+    /// Answer once you have sent the receipts for all committed messages, or cannot; format 4.
+    AwaitReceipts,
     /// Report your replicas' positions in these shards, after a sync if it is asked for; format 2. Answer: [`encode_positions`].
     Positions(bool, BTreeSet<ShardId>),
     /// Take snapshots that reach these indexes, one per shard; format 2. Answer: [`encode_saved`].
@@ -139,6 +145,7 @@ tagged!(Message<'a>, "call", {
     2 => Names(kind, pattern: Pattern),
     3 => Counts(kind, names: Readable),
     4 => Listening(has_subscribers),
+    5 => Subscriptions(table: Rest),
     POSITIONS => Positions(sync, shards: List),
     SAVE => Save(indexes: List),
     34 => ReadIndex(shards: Readable<Varint>),
@@ -147,6 +154,7 @@ tagged!(Message<'a>, "call", {
     ARCHIVE => Archive(id, call: Rest),
     BATCH_WITH_RECEIPT => BatchWithReceipt(seed, client, epoch, digest, commands: Rest),
     CATCH_UP => CatchUp,
+    AWAIT_RECEIPTS => AwaitReceipts,
     56 => Announce(announcement),
     57 => Referral(host: Mapped),
     58 => Listing(host: Mapped),

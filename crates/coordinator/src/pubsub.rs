@@ -1,16 +1,17 @@
 //! Publishing and subscribing through the log of shard 0 (format 3). See ADR 44.
 //!
 //! The log delivers the messages. The calls here only count their receivers: nodes announce whether they have subscribers, and a
-//! publisher waits for a *receipt* from each that has. That also holds it back while a node lags.
+//! publisher waits for a *receipt* from each that has. That also holds it back while a node lags. A slow node announces its [`Table`]
+//! instead, and is not waited for.
 
-use std::collections::BTreeSet;
-use std::future::ready;
-use std::pin::{Pin, pin};
+mod receipts;
+mod table;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::layout::{Layout, Pair, Plain, Repeated};
-use base::{Db, Feature, NodeId, ShardId, lock};
+use base::{Db, Feature, Format, NodeId, ShardId, lock};
 use commands::Reply;
 use commands::messages::{BARRIER, PUBLISH};
 use keyspace::EntryId;
@@ -18,13 +19,16 @@ use node::Order;
 use node::wire::Kind;
 use shard::{Commands, Refusal};
 
+pub(crate) use self::receipts::await_receipts;
+pub use self::receipts::{Delivered, Receipts};
+pub use self::table::Table;
 use crate::archive::ArchiveHost;
-use crate::calls::{CallError, Endpoint};
-use crate::host::{META, join, join_all, until, within};
-use crate::message::{Message, add_counts, encode_counts};
-use crate::{Host, NodeHost, Timers};
+use crate::calls::Endpoint;
+use crate::host::{META, join, join_all, within};
+use crate::message::Message;
+use crate::{Host, NodeHost};
 
-/// After this, `PUBLISH` returns without the subscribers of a node in its count.
+/// After this, a publisher asks a node whether its receipt is still to come.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long `SUBSCRIBE` waits for its node to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,16 +37,30 @@ const ANNOUNCE_HEARTBEATS: u32 = 3;
 /// A node receives messages for this many ticks after its last subscription, because their publishers may wait for its receipt.
 const LINGER_TICKS: u8 = 10;
 
-/// The publisher's node, and for each node that owes a receipt the id of the call that it answers.
-type Tag = (Plain, Repeated<Pair>);
-
 /// Which nodes have subscribers.
 #[derive(Default)]
 pub(crate) struct Listeners {
-    peers: BTreeSet<NodeId>,
+    peers: BTreeMap<NodeId, Option<Arc<Table>>>,
     own: Announced,
+    /// The encoded table of this node, while it is slow.
+    table: Option<Vec<u8>>,
+    /// Whether the cluster had [`Feature::LateCounts`] at the last tick.
+    has_late_counts: bool,
+    /// The number of the last [`Delivered`], and of those that exist.
+    deliveries: u64,
+    unfinished: BTreeSet<u64>,
     /// For how many more ticks this node receives messages.
     ticks_left: u8,
+}
+
+impl Listeners {
+    fn announcement(&self) -> Vec<u8> {
+        match (self.own, &self.table) {
+            (Announced::No, _) => Message::Listening(false).encode(),
+            (_, None) => Message::Listening(true).encode(),
+            (_, Some(table)) => Message::Subscriptions(table).encode(),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -69,10 +87,19 @@ impl Endpoint {
         lock(&self.listeners).own == Announced::Yes
     }
 
+    /// Renews this node's table for the next announcement; `encode` is called only on a slow node. Returns whether the table has changed.
+    pub fn renew_table(&self, encode: impl FnOnce() -> Option<Vec<u8>>) -> bool {
+        let mut listeners = lock(&self.listeners);
+        let is_needed = listeners.has_late_counts && self.slowness(self.node).is_some();
+        let old = std::mem::replace(&mut listeners.table, is_needed.then(encode).flatten());
+        old != listeners.table
+    }
+
     /// Call it once a second. `look` returns whether any client wants messages, and whether one of these has [caught up](catch_up).
-    pub fn tick_listeners(&self, look: impl FnOnce() -> (bool, bool)) {
+    pub fn tick_listeners(&self, format: Format, look: impl FnOnce() -> (bool, bool)) {
         let mut listeners = lock(&self.listeners);
         let (is_wanted, has_subscribers) = look();
+        listeners.has_late_counts = format.has(Feature::LateCounts);
         listeners.ticks_left = match is_wanted {
             true => LINGER_TICKS,
             false => listeners.ticks_left.saturating_sub(1),
@@ -81,48 +108,56 @@ impl Endpoint {
             listeners.own = Announced::No;
         }
         for peer in self.peers() {
-            self.tell(peer, listeners.own != Announced::No);
+            self.tell(peer, &listeners);
         }
     }
 
     pub(crate) fn greet_publisher(&self, peer: NodeId) {
         let listeners = lock(&self.listeners);
         if listeners.own != Announced::No {
-            self.tell(peer, true);
+            self.tell(peer, &listeners);
         }
     }
 
     /// No call has the id 0, so the answer is dropped.
-    fn tell(&self, peer: NodeId, has_subscribers: bool) {
-        let message = Message::Listening(has_subscribers).encode();
+    fn tell(&self, peer: NodeId, listeners: &Listeners) {
+        let message = listeners.announcement();
         self.link.send(peer, Kind::Question, &[&[0; 8], &message]);
+    }
+
+    pub(crate) fn note_table(&self, peer: NodeId, table: &[u8]) {
+        let table = Table::decode(table).map(Arc::new);
+        lock(&self.listeners).peers.insert(peer, table);
     }
 
     pub(crate) fn note_listener(&self, peer: NodeId, has_subscribers: bool) {
         let peers = &mut lock(&self.listeners).peers;
         match has_subscribers {
-            true => peers.insert(peer),
+            true => peers.insert(peer, None),
             false => peers.remove(&peer),
         };
     }
 }
 
-/// Has the publishers of all nodes count the subscribers of this one.
+/// Has the publishers of all nodes count the subscribers of this one. It waits for no slow node.
 pub async fn announce(host: &impl NodeHost) {
     let calls = host.calls();
     let answers = {
         let mut listeners = lock(&calls.listeners);
-        if listeners.own == Announced::Yes {
-            return;
+        if listeners.own == Announced::No {
+            listeners.own = Announced::InFlight;
         }
-        listeners.own = Announced::InFlight;
-        calls.broadcast(&Message::Listening(true).encode())
+        let (message, timeout) = (
+            listeners.announcement(),
+            ANNOUNCE_HEARTBEATS * host.heartbeat(),
+        );
+        let call = |peer| {
+            let answer = calls.call(peer, &message, timeout);
+            calls.slowness(peer).is_none().then_some(answer)
+        };
+        Vec::from_iter(calls.peers().into_iter().filter_map(call))
     };
-    until(
-        async { host.sleep(ANNOUNCE_HEARTBEATS * host.heartbeat()).await },
-        answers,
-    )
-    .await;
+    join_all(answers.into_iter()).await;
     let mut listeners = lock(&calls.listeners);
     if listeners.own == Announced::InFlight {
         listeners.own = Announced::Yes;
@@ -182,86 +217,11 @@ pub async fn publish(host: &impl NodeHost, batch: &[u8], len: usize) -> Result<V
     let args = [PUBLISH.spec.name.as_bytes(), &receipts.tag, batch];
     let commands = Commands::at_once(&PUBLISH, Db::default(), &args);
     host.submit(META, commands).await.outcome?;
-    Ok(receipts.counts(host, len).await)
+    Ok(receipts.counts(host, batch, len).await)
 }
 
 /// Carries out [`node::Outputs::relay`].
 pub async fn relay(host: &impl Host, (commands, last): (Commands, EntryId)) -> Order {
     let outcome = host.submit(META, commands).await.outcome;
     Order::Relayed(matches!(outcome.as_deref(), Ok([Reply::Ok])).then_some(last))
-}
-
-type Awaited = Pin<Box<dyn Future<Output = Result<Vec<u8>, CallError>> + Send>>;
-
-/// What a publisher waits for.
-pub struct Receipts {
-    /// For all of its batches, which must be in one entry.
-    pub tag: Vec<u8>,
-    calls: Arc<Endpoint>,
-    awaited: Vec<(NodeId, Awaited)>,
-}
-
-impl Receipts {
-    /// Call it just before the messages are submitted.
-    pub fn new(calls: &Arc<Endpoint>) -> Receipts {
-        let mut nodes = Vec::from_iter(lock(&calls.listeners).peers.iter().copied());
-        nodes.extend(calls.wants_messages().then_some(calls.node));
-        let begin = |node| {
-            let (id, call) = calls.begin(node, Duration::MAX, &|_| true);
-            ((node, id), (node, Box::pin(call) as Awaited))
-        };
-        let (ids, awaited): (Vec<_>, _) = nodes.into_iter().map(begin).unzip();
-        Receipts {
-            tag: Tag::encode(&(calls.node, ids)),
-            calls: Arc::clone(calls),
-            awaited,
-        }
-    }
-
-    /// The number of receivers of each of so many committed messages.
-    pub async fn counts(self, host: &impl Timers, len: usize) -> Vec<i64> {
-        let (mut counts, mut is_late) = (vec![0; len], false);
-        let mut timeout = pin!(async { host.sleep(RECEIPT_TIMEOUT).await });
-        for (node, call) in self.awaited {
-            let may_lag =
-                node == self.calls.node && lock(&self.calls.listeners).own == Announced::No;
-            let receipt = match is_late || may_lag {
-                true => until(ready(()), call).await,
-                false => until(&mut timeout, call).await,
-            };
-            is_late |= receipt.is_none() && !may_lag;
-            if let Some(Ok(receipt)) = receipt {
-                add_counts(&receipt, &mut counts);
-            }
-        }
-        counts
-    }
-}
-
-/// Gathers the receipts for the batches of one entry.
-#[derive(Default)]
-pub struct Delivered<'t>(Vec<(&'t [u8], Vec<u8>)>);
-
-impl<'t> Delivered<'t> {
-    /// The messages of a batch have reached so many subscribers each.
-    pub fn add(&mut self, tag: &'t [u8], counts: impl Iterator<Item = usize>) {
-        let counts = encode_counts(counts);
-        match self.0.last_mut() {
-            _ if tag.is_empty() => {}
-            Some((last, all)) if *last == tag => all.extend(counts),
-            _ => self.0.push((tag, counts)),
-        }
-    }
-
-    /// Sends those that publishers wait for.
-    pub fn report(self, calls: &Endpoint) {
-        for (tag, counts) in self.0 {
-            let tag: Option<(NodeId, Vec<(NodeId, u64)>)> = Tag::decode(tag, "tag").ok();
-            if let Some((publisher, ids)) = tag
-                && let Some((_, id)) = ids.into_iter().find(|(node, _)| *node == calls.node)
-            {
-                calls.answer(publisher, id, &counts);
-            }
-        }
-    }
 }

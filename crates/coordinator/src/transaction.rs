@@ -187,14 +187,20 @@ impl Transaction {
             all.extend_from_slice(&start[..start.len() - commands.len()]);
             position = call.position + 1;
             if call.is_logged {
-                // A shard channel is declared like a key.
-                let sharded = !call.spec.keys.is_empty();
-                let batch = Published::new(sharded, &call.args[1], &call.args[2]).alone();
+                let batch = call.message().alone();
                 commands::log::encode(&mut all, QUEUED.id, Db::default(), &[tag, &batch]);
             }
         }
         all.extend_from_slice(commands);
         all
+    }
+}
+
+impl LocalCall {
+    /// The message of a call that [is logged](LocalCall::is_logged).
+    pub fn message(&self) -> Published<'_> {
+        // A shard channel is declared like a key.
+        Published::new(!self.spec.keys.is_empty(), &self.args[1], &self.args[2])
     }
 }
 

@@ -2,6 +2,8 @@ use std::pin::pin;
 use std::task::Context;
 
 use super::*;
+use crate::message::{Published, TopicKind};
+use crate::pubsub::{Receipts, Table};
 
 /// Records what is sent. Its timers all ring when the test says so.
 #[derive(Clone, Default)]
@@ -29,6 +31,16 @@ impl Link for Wire {
             true => Poll::Ready(()),
             false => Poll::Pending,
         }))
+    }
+}
+
+impl crate::Timers for Wire {
+    fn monotonic(&self) -> Duration {
+        Link::monotonic(self)
+    }
+
+    fn sleep(&self, time: Duration) -> impl Future<Output = ()> {
+        Link::sleep(self, time)
     }
 }
 
@@ -88,4 +100,37 @@ fn an_unknown_question_gets_an_empty_answer_and_one_task_too_many_a_refusal() {
     let answers =
         [&b"id 8byte"[..], b"id 8byte\0"].map(|it| (NodeId(1), Kind::Answer, it.to_vec()));
     assert_eq!(lock(&wire.0).sent, answers);
+}
+
+#[test]
+fn a_publisher_counts_from_the_table_of_a_slow_node_and_does_not_wait() {
+    let (endpoint, wire) = endpoint(1);
+    let rows = [
+        (TopicKind::Channel, &b"ab"[..], 1),
+        (TopicKind::Pattern, b"a*", 2),
+        (TopicKind::Shard, b"ab", 4),
+    ];
+    let table = Table::encode(rows.into_iter()).unwrap();
+    let messages = [
+        (false, b"ab"),
+        (false, b"ac"),
+        (false, b"bc"),
+        (true, b"ab"),
+    ];
+    let batch = messages
+        .map(|(sharded, channel)| Published::new(sharded, channel, b"").alone())
+        .concat();
+    for (announcement, expected) in [
+        (
+            Message::Subscriptions(&table),
+            Poll::Ready(vec![3, 2, 0, 4]),
+        ),
+        (Message::Listening(true), Poll::Pending),
+    ] {
+        let body = [vec![0; 8], announcement.encode()].concat();
+        endpoint.receive(NodeId(1), Item::Question(&body), |_| unreachable!());
+        let counts = Receipts::new(&endpoint).counts(&wire, &batch, 4);
+        assert_eq!(poll(pin!(counts)), expected);
+    }
+    assert_eq!(Table::encode(std::iter::repeat(rows[0])), None);
 }

@@ -151,26 +151,32 @@ impl KeyEvents {
                 channel: &channel,
                 text,
             };
-            pubsub.delivery.deliver(&[message], audience);
+            pubsub.delivery.deliver_one(message, audience);
         };
-        let mut delivered = None::<Delivered<'_>>;
+        let mut delivered = None;
         for heard in heard {
             if heard.class.contains(Class::Published) {
                 match heard.event {
-                    ORDERED if !self.wants_messages.load(Ordering::Relaxed) => {
-                        delivered
-                            .get_or_insert_default()
-                            .add(heard.key, std::iter::empty());
-                    }
                     ORDERED => {
-                        let messages = Message::all(heard.text);
-                        delivered
-                            .get_or_insert_default()
-                            .add(heard.key, pubsub.deliver_all(&messages));
+                        let Some(store) = self.store.upgrade() else {
+                            return;
+                        };
+                        let delivered =
+                            delivered.get_or_insert_with(|| Arc::new(Delivered::new(&store.calls)));
+                        let (delivered, tag) = (Arc::clone(delivered), heard.key.to_vec());
+                        let done = move |counts: Vec<usize>| delivered.add(tag, counts.into_iter());
+                        match self.wants_messages.load(Ordering::Relaxed) {
+                            true => pubsub.delivery.deliver(
+                                &Message::all(heard.text),
+                                Audience::All,
+                                done,
+                            ),
+                            false => done(Vec::new()),
+                        }
                     }
                     LOST => pubsub.disconnect("messages", is_gapless),
                     event => {
-                        _ = pubsub.deliver(Message::new(event == SHARDED, heard.key, heard.text));
+                        pubsub.deliver(Message::new(event == SHARDED, heard.key, heard.text));
                     }
                 }
                 continue;
@@ -199,11 +205,6 @@ impl KeyEvents {
             if wanted.has(BY_EVENT) {
                 deliver("keyevent", heard, heard.event.as_bytes(), heard.key);
             }
-        }
-        if let Some(delivered) = delivered
-            && let Some(store) = self.store.upgrade()
-        {
-            delivered.report(&store.calls);
         }
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Messages arrive as events of shard 0 ([`coordinator::pubsub`]). A subscriber who may have missed one is disconnected.
 //!
-//! Messages wait for their subscriber in his [`Client`], up to a limit; one who is too slow is hung up on. What goes to
-//! many is handed out by a thread of its own ([`delivery`]).
+//! Messages wait for their subscriber in his [`Client`], up to a limit; one who is too slow is hung up on. Expensive
+//! deliveries run on a thread of their own ([`delivery`]).
 
 mod delivery;
 mod publisher;
@@ -16,8 +16,9 @@ use std::sync::{Arc, PoisonError};
 use commands::{Reply, glob};
 use coordinator::message::{self, Message as ToPeers};
 pub(crate) use coordinator::message::{Published as Message, TopicKind as Kind};
+use coordinator::pubsub::Table;
 use runtime::Store;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::clients::Client;
 use crate::messaging::key_events::may_get_events;
@@ -115,9 +116,21 @@ impl PubSub {
         }
     }
 
+    /// The encoded [`Table`] of this node.
+    pub(crate) fn table(&self) -> Option<Vec<u8>> {
+        let topics = &*self.delivery.topics();
+        let rows = |kind| {
+            topics
+                .names(kind)
+                .map(move |name| (kind, name, topics.count(kind, name)))
+        };
+        Table::encode(Kind::ALL.into_iter().flat_map(rows))
+    }
+
     /// Call it once a second.
     pub(crate) fn tick(&self, store: &Store) {
-        store.calls.tick_listeners(|| {
+        store.calls.renew_table(|| self.table());
+        store.calls.tick_listeners(store.format(), || {
             let is_wanted = self.joining.load(Ordering::SeqCst) > 0 || self.memory_bytes() > 0;
             (is_wanted, self.gapless.load(Ordering::Relaxed) > 0)
         });
@@ -159,19 +172,29 @@ impl PubSub {
         }
     }
 
-    /// Hands a message to all who listen on this node; how many that are. One who listens to the channel and
-    /// to patterns that match gets it for each.
-    pub(crate) fn deliver(&self, message: Message<'_>) -> usize {
-        self.delivery.deliver(&[message], Audience::All)
+    /// Delivers a message on this node, once for each matching subscription.
+    pub(crate) fn deliver(&self, message: Message<'_>) {
+        self.delivery.deliver_one(message, Audience::All);
     }
 
-    /// As [`PubSub::deliver`] for each message in order, while the iterator is consumed. Consecutive messages for one channel
-    /// are delivered together.
-    pub(crate) fn deliver_all(&self, messages: &[Message<'_>]) -> impl Iterator<Item = usize> {
-        let runs = messages.chunk_by(|a, b| a.sharded == b.sharded && a.channel == b.channel);
-        runs.flat_map(|run| {
-            std::iter::repeat_n(self.delivery.deliver(run, Audience::All), run.len())
-        })
+    /// The same for several, in order. Resolves to the number of receivers of each.
+    fn deliver_all(&self, messages: &[Message<'_>]) -> oneshot::Receiver<Vec<usize>> {
+        let (done, counts) = oneshot::channel();
+        // The publisher may have gone.
+        self.delivery
+            .deliver(messages, Audience::All, |counts| drop(done.send(counts)));
+        counts
+    }
+
+    /// The same for a caller that cannot wait, before format 3. If the delivery is queued, the patterns are also matched here.
+    pub(crate) fn deliver_and_count(&self, messages: &[Message<'_>]) -> Vec<usize> {
+        let count = |_| {
+            messages
+                .iter()
+                .map(|it| self.delivery.matches(*it).1)
+                .collect()
+        };
+        self.deliver_all(messages).try_recv().unwrap_or_else(count)
     }
 
     /// The channels of that kind to which somebody listens on this node, those that match if there is a pattern.

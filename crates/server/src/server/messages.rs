@@ -11,7 +11,7 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
     let pubsub = &shared.pubsub;
     match message {
         Message::Publish(all) => {
-            return message::encode_counts(pubsub.deliver_all(&all));
+            return message::encode_counts(pubsub.deliver_and_count(&all).into_iter());
         }
         Message::Names(kind, pattern) => {
             return message::encode_names(&pubsub.names(kind, pattern));
@@ -81,6 +81,8 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
         }
         // These never reach a front end.
         Message::Listening(_)
+        | Message::Subscriptions(_)
+        | Message::AwaitReceipts
         | Message::Positions(..)
         | Message::Save(_)
         | Message::ReadIndex(_)

@@ -209,7 +209,7 @@ pub(crate) struct Pending {
     pub(super) asked: Option<Asked>,
     /// Set by a command whose reply promises the events of all shards.
     pub(super) awaits_events: bool,
-    /// Set by a subscription that publishers are to count.
+    /// Set by a subscription that publishers do not know of yet.
     pub(super) announces: bool,
     /// Set for [`Step::Join`](super::Step::Join).
     pub(super) joins: Option<bool>,
@@ -231,7 +231,7 @@ impl Pending {
     pub(super) fn take_awaited(&mut self, server: &CoreServer) -> Option<Awaited> {
         let store = server.core.store();
         let events = std::mem::take(&mut self.awaits_events) && store.subscribing().is_some();
-        let announcement = std::mem::take(&mut self.announces) && !store.calls.has_announced();
+        let announcement = std::mem::take(&mut self.announces);
         (events || announcement).then_some(Awaited {
             events,
             announcement,

@@ -10,7 +10,7 @@ use platform::Stopwatch;
 use super::listening::{count_reply, subscribes};
 use super::taking::{Outcome, Taking};
 use super::{Asked, Session};
-use crate::messaging::pubsub::Publications;
+use crate::messaging::pubsub::{Message, Publications};
 use crate::session::handlers::{self, Configure, selected};
 use crate::session::render::render;
 use crate::shared::CoreServer;
@@ -23,6 +23,8 @@ pub(crate) struct PendingExec {
     asks: Vec<(usize, Asked)>,
     /// The positions of the messages that were logged with the transaction, and their receipts.
     logged: (Vec<usize>, Option<Box<Receipts>>),
+    /// The logged messages as a batch, without their payloads.
+    channels: Vec<u8>,
     /// The positions of the other messages, and these.
     unsent: (Vec<usize>, Publications),
     /// The client wants no reply.
@@ -50,7 +52,9 @@ impl PendingExec {
         if let Some(receipts) = self.logged.1.take() {
             fill(
                 &self.logged.0,
-                Ok(receipts.counts(&*server.core, self.logged.0.len()).await),
+                Ok(receipts
+                    .counts(&*server.core, &self.channels, self.logged.0.len())
+                    .await),
             );
         }
         if !self.unsent.0.is_empty() {
@@ -100,21 +104,24 @@ impl Session {
         let mut replies = replies.into_iter();
         let (mut changes, mut asks) = (Vec::new(), Vec::new());
         let (mut logged, mut unsent) = (Vec::new(), Vec::new());
-        for LocalCall {
-            position,
-            spec,
-            args,
-            is_logged,
-        } in calls
-        {
+        let mut channels = Vec::new();
+        for call in calls {
+            let (position, spec, args) = (call.position, call.spec, &call.args);
             while all.len() < position
                 && let Some(reply) = replies.next()
             {
                 all.push(reply);
             }
-            if is_logged {
+            if call.is_logged {
                 let reply = replies.next().unwrap_or(Reply::Null);
-                logged.extend((reply == Reply::Ok).then_some(all.len()));
+                if reply == Reply::Ok {
+                    logged.push(all.len());
+                    Message {
+                        text: &[],
+                        ..call.message()
+                    }
+                    .put(&mut channels);
+                }
                 all.push(reply);
                 continue;
             }
@@ -170,6 +177,7 @@ impl Session {
         PendingExec {
             replies: all,
             asks,
+            channels,
             logged: (logged, self.pending.receipts.take()),
             unsent: (unsent, std::mem::take(&mut self.pending.publications)),
             is_silent: false,

@@ -49,6 +49,7 @@ impl Link for Wire {
                 Message::decode(parts[1]),
                 Some(
                     Message::Listening(_)
+                        | Message::Subscriptions(_)
                         | Message::ReadIndex(_)
                         | Message::Batch(..)
                         | Message::BatchWithReceipt(..)

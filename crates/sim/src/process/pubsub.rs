@@ -7,7 +7,8 @@ use std::time::Duration;
 use base::{Feature, Rng, ShardId};
 use commands::Reply;
 use commands::messages::{ORDERED, Published};
-use coordinator::pubsub::{self, Delivered};
+use coordinator::message::TopicKind;
+use coordinator::pubsub::{self, Delivered, Table};
 use coordinator::{NodeHost, Refusal, Timers};
 use keyspace::{Class, LOST};
 use node::wire::{Heard, Topics};
@@ -91,7 +92,7 @@ impl Process {
             &mut scene.witness.pubsub.subscribers,
         );
         for entry in remote.chain(local) {
-            let mut delivered = Delivered::default();
+            let delivered = Delivered::new(&self.front.port.calls);
             for heard in &entry {
                 connections.retain(|number, _| {
                     let subscriber = &mut subscribers[*number];
@@ -104,13 +105,12 @@ impl Process {
                 });
                 if heard.event == ORDERED {
                     delivered.add(
-                        heard.key,
+                        heard.key.to_vec(),
                         Published::all(heard.text).iter().map(|_| connections.len()),
                     );
                     self.front.is_due = true;
                 }
             }
-            delivered.report(&self.front.port.calls);
         }
     }
 }
@@ -141,8 +141,13 @@ impl Port {
                     connections,
                     ..
                 } = &process.front.listeners;
-                (process.front.port.calls)
-                    .tick_listeners(|| (*wanted != [0; 2], !connections.is_empty()));
+                let port = &process.front.port;
+                let all = (TopicKind::Pattern, &b"*"[..], connections.len());
+                port.calls
+                    .renew_table(|| Table::encode(std::iter::once(all)));
+                port.calls.tick_listeners(port.known.format(), || {
+                    (*wanted != [0; 2], !connections.is_empty())
+                });
                 process.follow_subscribers();
             })
             .await;
@@ -154,7 +159,9 @@ impl Port {
         while self.pause(rng.millis(0, most_ms)).await {
             let with_events = rng.per_mille(300);
             if let Some(number) = self.subscribe(with_events).await {
-                pubsub::announce(self).await;
+                if !self.calls.has_announced() {
+                    pubsub::announce(self).await;
+                }
                 for _ in 0..*rng.pick(&[2, 20, u32::MAX]) {
                     if !self.pause(Duration::from_millis(200)).await {
                         return;

@@ -1,25 +1,34 @@
 //! How messages reach those who listen on this node.
 //!
-//! What reaches few is handed out at once, by whoever has the message: a client's core, the thread of the peers, a turn
-//! of a shard. None of these may be kept for long, so what reaches many goes to a thread of its own, and as long as
-//! anything waits there, so does all that comes later: messages keep their order.
+//! A cheap delivery runs at once, on a client's core or in a shard's turn. These must not be delayed for long, so matching and
+//! fan-out beyond an allowance go to a thread of their own. While anything waits there, so does all that comes later: messages keep
+//! their order.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::time::{Duration, Instant};
 
 use base::lock;
 use commands::glob;
 use resp::{Protocol, encode};
 use tracing::warn;
 
+use super::topics::{Name, weight};
 use super::{Kind, Message, Topics};
 use crate::clients::Client;
 
 /// To more than this a message is handed out elsewhere, so many at a time: who begins or ceases to listen waits for
 /// no more.
 const AT_ONCE: usize = 256;
-/// With more bytes waiting, those who bring messages wait too.
+/// The same for the steps of matching patterns.
+const STEPS_AT_ONCE: usize = 1 << 13;
+/// The estimated steps, of a few nanoseconds each, that run outside of the thread without a pause.
+const ALLOWANCE: usize = 1 << 22;
+/// The pause that earns one step.
+const PAUSE_PER_STEP: Duration = Duration::from_nanos(8);
+/// With more bytes or batches waiting, the threads that bring messages wait too.
 const WAITING_BYTES: usize = 64 << 20;
+const WAITING_BATCHES: usize = 1 << 16;
 /// The most bytes of a frame beside its name, channel and payload.
 const FRAMING_BYTES: usize = 64;
 
@@ -49,34 +58,40 @@ pub(crate) struct Delivery {
 
 #[derive(Default)]
 struct Backlog {
-    /// The first one is being handed out.
-    messages: VecDeque<Arc<Owned>>,
+    batches: VecDeque<Batch>,
+    /// Includes the batch that is being delivered.
     bytes: usize,
+    /// The rest of the [`ALLOWANCE`], and the end of the last delivery outside of the thread.
+    steps_left: usize,
+    paused_at: Option<Instant>,
     has_thread: bool,
     stopping: bool,
 }
 
-struct Owned {
+impl Backlog {
+    fn end_pause(&mut self) {
+        let earned = self.paused_at.map_or(ALLOWANCE, |at| {
+            (at.elapsed().as_nanos() / PAUSE_PER_STEP.as_nanos()) as usize
+        });
+        self.steps_left = self.steps_left.saturating_add(earned).min(ALLOWANCE);
+    }
+
+    /// Takes the steps from the allowance, if a delivery may run at once.
+    fn allows(&mut self, steps: usize) -> bool {
+        let allows = self.bytes == 0 && steps <= self.steps_left;
+        self.steps_left -= if allows { steps } else { 0 };
+        allows
+    }
+}
+
+struct Batch {
     /// Later subscriptions than this one do not get it.
     newest: u64,
     audience: Audience,
-    sharded: bool,
-    channel: Vec<u8>,
-    text: Vec<u8>,
-}
-
-impl Owned {
-    fn message(&self) -> Message<'_> {
-        Message {
-            sharded: self.sharded,
-            channel: &self.channel,
-            text: &self.text,
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        self.channel.len() + self.text.len()
-    }
+    /// The receivers of the messages that are delivered, and the other messages.
+    counts: Vec<usize>,
+    rest: Vec<u8>,
+    done: Box<dyn FnOnce(Vec<usize>) + Send>,
 }
 
 impl Delivery {
@@ -91,48 +106,122 @@ impl Delivery {
         self.topics.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Hands one or more messages for the same channel to all who listen, now or soon; how many that are.
-    pub(crate) fn deliver(self: &Arc<Self>, messages: &[Message<'_>], audience: Audience) -> usize {
+    /// Delivers a message whose receivers nobody counts.
+    pub(crate) fn deliver_one(self: &Arc<Self>, message: Message<'_>, audience: Audience) {
         let topics = self.topics();
-        let mut reached = 0;
-        let has_listeners = |(kind, name): &(Kind, &[u8])| {
-            let listeners = topics.count(*kind, name);
-            reached += listeners;
-            listeners > 0
-        };
-        let names: Vec<_> = names_for(&topics, messages[0])
-            .filter(has_listeners)
-            .collect();
-        if reached == 0 {
-            return 0;
+        let may_match =
+            topics.pattern_weight > 0 || topics.count(kind_of(message), message.channel) > 0;
+        drop(topics);
+        if may_match {
+            self.deliver(&[message], audience, drop);
         }
+    }
+
+    /// Delivers the messages in order, now or later, and then calls `done` with the number of receivers of each.
+    pub(crate) fn deliver(
+        self: &Arc<Self>,
+        messages: &[Message<'_>],
+        audience: Audience,
+        done: impl FnOnce(Vec<usize>) + Send + 'static,
+    ) {
+        let topics = self.topics();
+        let (newest, pattern_weight) = (topics.newest, topics.pattern_weight);
+        drop(topics);
+        let mut counts = Vec::with_capacity(messages.len());
         // The lock gives all subscribers the messages of several threads in one order.
-        let backlog = lock(&self.backlog);
-        if reached <= AT_ONCE && backlog.messages.is_empty() {
-            // A client with several matching subscriptions gets all copies of one message before the next.
-            let together = match names[..] {
-                [(_, name)] => run_length(name, messages),
-                _ => 1,
-            };
-            for messages in messages.chunks(together) {
-                for &(kind, name) in &names {
-                    let frames = Frames::new(kind, name, messages);
-                    for client in topics.listeners(kind, name) {
+        let mut backlog = lock(&self.backlog);
+        backlog.end_pause();
+        for run in runs(messages) {
+            if !backlog.allows(matching_steps(pattern_weight, run[0])) {
+                break;
+            }
+            let (names, receivers) = self.matches(run[0]);
+            let steps: usize = run
+                .iter()
+                .map(|it| (FRAMING_BYTES + it.channel.len() + it.text.len()) / 8)
+                .sum();
+            if receivers > AT_ONCE || !backlog.allows(receivers * steps) {
+                break;
+            }
+            self.hand_out(run, &names, audience, newest, &mut counts);
+        }
+        backlog.paused_at = Some(Instant::now());
+        drop(backlog);
+        if counts.len() == messages.len() {
+            return done(counts);
+        }
+        let mut rest = Vec::new();
+        for message in &messages[counts.len()..] {
+            message.put(&mut rest);
+        }
+        self.queue(Batch {
+            newest,
+            audience,
+            counts,
+            rest,
+            done: Box::new(done),
+        });
+    }
+
+    /// The channel and the patterns whose subscribers get the message, and the number of these subscribers.
+    pub(super) fn matches(&self, message: Message<'_>) -> (Vec<(Kind, Name)>, usize) {
+        let (mut names, mut receivers) = (Vec::new(), 0);
+        let mut add = |kind, name: &Name, count: usize| {
+            names.push((kind, Arc::clone(name)));
+            receivers += count;
+        };
+        if let Some((name, count)) = self.topics().find(kind_of(message), message.channel) {
+            add(kind_of(message), name, count);
+        }
+        let mut next = (!message.sharded).then(Vec::new);
+        while let Some(first) = next.take() {
+            let mut steps = 0;
+            for (pattern, count) in self.topics().patterns_from(&first) {
+                if steps > STEPS_AT_ONCE {
+                    next = Some(pattern.to_vec());
+                    break;
+                }
+                steps += matching_steps(weight(pattern), message);
+                if glob::matches(pattern, message.channel) {
+                    add(Kind::Pattern, pattern, count);
+                }
+            }
+        }
+        (names, receivers)
+    }
+
+    /// Queues messages of one channel for the subscribers of `names`, and appends their numbers to `counts`.
+    fn hand_out(
+        &self,
+        run: &[Message<'_>],
+        names: &[(Kind, Name)],
+        audience: Audience,
+        newest: u64,
+        counts: &mut Vec<usize>,
+    ) {
+        // A client with several matching subscriptions gets all copies of one message before the next.
+        let together = match names {
+            [(_, name)] => run_length(name, run),
+            _ => 1,
+        };
+        for messages in run.chunks(together) {
+            let mut receivers = 0;
+            for (kind, name) in names {
+                let (frames, mut next) = (Frames::new(*kind, name, messages), Some(0));
+                while let Some(after) = next.take() {
+                    let topics = self.topics();
+                    let clients = topics.listeners_after(*kind, name, after, newest);
+                    for (number, client) in (1..=AT_ONCE).zip(clients) {
                         if audience.includes(client) {
                             client.push(|resp3| frames.of(resp3), self.limit_bytes);
+                            receivers += 1;
                         }
+                        next = (number == AT_ONCE).then_some(client.id);
                     }
                 }
             }
-        } else {
-            let newest = topics.newest;
-            drop((backlog, names));
-            drop(topics);
-            for message in messages {
-                self.leave(*message, audience, newest);
-            }
+            counts.extend(std::iter::repeat_n(receivers, messages.len()));
         }
-        reached
     }
 
     /// Delivers a rare event to some of its subscribers on this node, ahead of any backlog.
@@ -141,10 +230,9 @@ impl Delivery {
         message: Message<'_>,
         is_wanted: impl Fn(Kind, &Client) -> bool,
     ) {
-        let topics = self.topics();
-        for (kind, name) in names_for(&topics, message) {
-            let frames = Frames::new(kind, name, std::slice::from_ref(&message));
-            for client in topics.listeners(kind, name) {
+        for (kind, name) in self.matches(message).0 {
+            let frames = Frames::new(kind, &name, std::slice::from_ref(&message));
+            for client in self.topics().listeners(kind, &name) {
                 if is_wanted(kind, client) {
                     client.push(|resp3| frames.of(resp3), self.limit_bytes);
                 }
@@ -152,80 +240,49 @@ impl Delivery {
         }
     }
 
-    /// Leaves a message to the thread.
-    fn leave(self: &Arc<Self>, message: Message<'_>, audience: Audience, newest: u64) {
-        let owned = Owned {
-            newest,
-            audience,
-            sharded: message.sharded,
-            channel: message.channel.to_vec(),
-            text: message.text.to_vec(),
-        };
-        let is_full = |backlog: &mut Backlog| backlog.bytes > WAITING_BYTES;
+    /// Leaves a batch to the thread.
+    fn queue(self: &Arc<Self>, batch: Batch) {
+        let is_full =
+            |it: &mut Backlog| it.bytes > WAITING_BYTES || it.batches.len() >= WAITING_BATCHES;
         let waited = self.changed.wait_while(lock(&self.backlog), is_full);
         let mut backlog = waited.unwrap_or_else(PoisonError::into_inner);
-        backlog.bytes += owned.bytes();
-        backlog.messages.push_back(Arc::new(owned));
+        backlog.bytes += batch.rest.len();
+        backlog.batches.push_back(batch);
         if !backlog.has_thread {
             backlog.has_thread = true;
             let there = Arc::clone(self);
             let thread = std::thread::Builder::new().name("messages".into());
-            if let Err(error) = thread.spawn(move || there.run()) {
+            if let Err(error) = thread.spawn(move || there.run(true)) {
                 warn!(%error, "cannot start a Pub/Sub delivery thread; delivering on the worker thread");
                 backlog.has_thread = false;
                 drop(backlog);
-                while self.next(false).is_some_and(|next| self.hand_out(&next)) {}
-                return;
+                return self.run(false);
             }
         }
         drop(backlog);
         self.changed.notify_all();
     }
 
-    /// The thread.
-    fn run(&self) {
-        while self.next(true).is_some_and(|next| self.hand_out(&next)) {}
+    /// Delivers the backlog until the node stops or, unless it `waits`, until that is empty.
+    fn run(&self, waits: bool) {
+        while let Some(mut batch) = self.next(waits) {
+            for run in runs(&Message::all(&batch.rest)) {
+                let (names, _) = self.matches(run[0]);
+                self.hand_out(run, &names, batch.audience, batch.newest, &mut batch.counts);
+            }
+            // First, so that no later batch reports before this one.
+            (batch.done)(batch.counts);
+            lock(&self.backlog).bytes -= batch.rest.len();
+            self.changed.notify_all();
+        }
     }
 
-    /// The first message, which stays where it is until it is handed out. None if all is to end, or, unless it is to be
-    /// waited for, if there is none.
-    fn next(&self, waits: bool) -> Option<Arc<Owned>> {
+    fn next(&self, waits: bool) -> Option<Batch> {
         let is_idle =
-            |backlog: &mut Backlog| waits && backlog.messages.is_empty() && !backlog.stopping;
+            |backlog: &mut Backlog| waits && backlog.batches.is_empty() && !backlog.stopping;
         let waited = self.changed.wait_while(lock(&self.backlog), is_idle);
-        let backlog = waited.unwrap_or_else(PoisonError::into_inner);
-        let first = backlog.messages.front().cloned();
-        first.filter(|_| !backlog.stopping)
-    }
-
-    fn hand_out(&self, owned: &Owned) -> bool {
-        let message = owned.message();
-        let names: Vec<(Kind, Vec<u8>)> = names_for(&self.topics(), message)
-            .map(|(kind, name)| (kind, name.to_vec()))
-            .collect();
-        for (kind, name) in names {
-            let frames = Frames::new(kind, &name, std::slice::from_ref(&message));
-            let mut last = Some(0);
-            while let Some(after) = last {
-                let topics = self.topics();
-                last = None;
-                for client in topics
-                    .listeners_after(kind, &name, after, owned.newest)
-                    .take(AT_ONCE)
-                {
-                    if owned.audience.includes(client) {
-                        client.push(|resp3| frames.of(resp3), self.limit_bytes);
-                    }
-                    last = Some(client.id);
-                }
-            }
-        }
-        let mut backlog = lock(&self.backlog);
-        backlog.messages.pop_front();
-        backlog.bytes -= owned.bytes();
-        drop(backlog);
-        self.changed.notify_all();
-        true
+        let mut backlog = waited.unwrap_or_else(PoisonError::into_inner);
+        backlog.batches.pop_front().filter(|_| !backlog.stopping)
     }
 
     /// Ends the thread.
@@ -242,20 +299,25 @@ fn run_length(name: &[u8], messages: &[Message<'_>]) -> usize {
     (RUN_BYTES / (FRAMING_BYTES + name.len() + sizes.max().unwrap_or(0))).max(1)
 }
 
-/// What one can listen to here and be told of the message; for each of these once.
-fn names_for<'t>(
-    topics: &'t Topics,
-    message: Message<'t>,
-) -> impl Iterator<Item = (Kind, &'t [u8])> {
-    let (kind, patterns) = match message.sharded {
-        true => (Kind::Shard, None),
-        false => (Kind::Channel, Some(topics.names(Kind::Pattern))),
-    };
-    let matching = patterns
-        .into_iter()
-        .flatten()
-        .filter(move |pattern| glob::matches(pattern, message.channel));
-    std::iter::once((kind, message.channel)).chain(matching.map(|pattern| (Kind::Pattern, pattern)))
+/// Consecutive messages for one channel, which are matched once.
+fn runs<'r, 'm>(messages: &'r [Message<'m>]) -> impl Iterator<Item = &'r [Message<'m>]> {
+    messages.chunk_by(|a, b| a.sharded == b.sharded && a.channel == b.channel)
+}
+
+fn kind_of(message: Message<'_>) -> Kind {
+    if message.sharded {
+        Kind::Shard
+    } else {
+        Kind::Channel
+    }
+}
+
+/// The estimated steps to match a message against patterns of this [`weight`].
+fn matching_steps(weight: usize, message: Message<'_>) -> usize {
+    match message.sharded {
+        true => 0,
+        false => weight.saturating_mul(1 + message.channel.len() / 8),
+    }
 }
 
 /// Messages in the form of each protocol, made when it is first needed.
@@ -303,8 +365,6 @@ impl<'m> Frames<'m> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
-
     use base::Timestamp;
 
     use super::*;
@@ -370,7 +430,7 @@ mod tests {
                     channel: channel.as_bytes(),
                     text: text.as_bytes(),
                 };
-                assert_eq!(pubsub.deliver(message), reached);
+                assert_eq!(pubsub.deliver_and_count(&[message]), [reached]);
             }
         }
         for (number, client) in clients.list().iter().enumerate() {

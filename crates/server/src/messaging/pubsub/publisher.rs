@@ -12,6 +12,7 @@ use coordinator::Refusal;
 use coordinator::message::{self, Message as ToPeers};
 use runtime::{Core, Store};
 use tokio::sync::oneshot;
+use tokio::task::unconstrained;
 
 use super::{Message, PubSub};
 
@@ -88,8 +89,12 @@ impl Publications {
     }
 
     async fn send(&self, path: Path, pubsub: &PubSub, core: &Core) -> Counts {
-        let deliver =
-            |all: &[Message<'_>]| Vec::from_iter(pubsub.deliver_all(all).map(|count| count as i64));
+        let deliver = async |all: &[Message<'_>]| -> Counts {
+            let counts = unconstrained(pubsub.deliver_all(all))
+                .await
+                .or(Err(Refusal::Uncertain))?;
+            Ok(counts.into_iter().map(|count| count as i64).collect())
+        };
         match path {
             Path::Log => {
                 let _room = pubsub
@@ -99,10 +104,10 @@ impl Publications {
                 // Boxed, so that it does not enlarge every connection's future.
                 Box::pin(coordinator::pubsub::publish(core, &self.batch, self.len())).await
             }
-            Path::Local => Ok(deliver(&Message::all(&self.batch))),
+            Path::Local => deliver(&Message::all(&self.batch)).await,
             Path::Broadcast => {
                 let messages = Message::all(&self.batch);
-                let mut counts = deliver(&messages);
+                let mut counts = deliver(&messages).await?;
                 for answer in core
                     .store()
                     .broadcast(&ToPeers::Publish(messages).encode())

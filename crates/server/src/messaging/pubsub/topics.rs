@@ -1,6 +1,7 @@
 //! Channels and patterns, and who listens to them on this node.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use super::Kind;
@@ -9,10 +10,20 @@ use crate::clients::Client;
 /// Those who listen to one thing, by the id of the client, each with the number of its subscription.
 type Listeners = BTreeMap<u64, (u64, Arc<Client>)>;
 
+/// A channel or a pattern.
+pub(super) type Name = Arc<[u8]>;
+
+/// The estimated steps to match a pattern against a short channel.
+pub(super) fn weight(pattern: &[u8]) -> usize {
+    pattern.len() + 4
+}
+
 /// See the module.
 #[derive(Default)]
 pub(super) struct Topics {
-    of_kind: [BTreeMap<Vec<u8>, Listeners>; 3],
+    of_kind: [BTreeMap<Name, Listeners>; 3],
+    /// The sum of [`weight`] over all patterns.
+    pub(super) pattern_weight: usize,
     /// The number of the last subscription.
     pub(super) newest: u64,
 }
@@ -47,12 +58,31 @@ impl Topics {
 
     /// What somebody listens to.
     pub(super) fn names(&self, kind: Kind) -> impl Iterator<Item = &[u8]> {
-        self.of_kind[kind as usize].keys().map(Vec::as_slice)
+        self.of_kind[kind as usize].keys().map(|name| &**name)
+    }
+
+    /// The name with its number of subscribers, if it has any.
+    pub(super) fn find(&self, kind: Kind, name: &[u8]) -> Option<(&Name, usize)> {
+        let (name, listeners) = self.of_kind[kind as usize].get_key_value(name)?;
+        Some((name, listeners.len()))
+    }
+
+    /// The same for the patterns from `first` on.
+    pub(super) fn patterns_from(
+        &self,
+        first: &[u8],
+    ) -> impl Iterator<Item = (&Name, usize)> + use<'_> {
+        let patterns = self.of_kind[Kind::Pattern as usize]
+            .range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
+        patterns.map(|(name, listeners)| (name, listeners.len()))
     }
 
     /// A client listens to it from now on.
     pub(super) fn add(&mut self, kind: Kind, name: &[u8], client: &Arc<Client>) {
-        let listeners = self.of_kind[kind as usize].entry(name.to_vec());
+        if kind == Kind::Pattern && self.count(kind, name) == 0 {
+            self.pattern_weight += weight(name);
+        }
+        let listeners = self.of_kind[kind as usize].entry(name.into());
         self.newest += 1;
         listeners
             .or_default()
@@ -66,6 +96,9 @@ impl Topics {
             listeners.remove(&client.id);
             if listeners.is_empty() {
                 names.remove(name);
+                if kind == Kind::Pattern {
+                    self.pattern_weight -= weight(name);
+                }
             }
         }
     }

@@ -277,6 +277,7 @@ fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'stati
         session.client.stop_pushes();
         session.replies.closing = Some("its node cannot receive messages");
     }
+    let is_first = session.subscriptions.is_empty();
     for name in names {
         session.subscriptions.add(kind, name);
         let count = session.subscriptions.count(kind) as i64;
@@ -286,7 +287,10 @@ fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'stati
     if !session.is_on_sentinel_port() && !is_behind {
         session.want_messages();
         session.pending.awaits_events = names.iter().any(|name| may_get_events(kind, name));
-        session.pending.announces = names.iter().any(|name| is_gapless(kind, name));
+        let (calls, pubsub) = (&session.shared.store().calls, &session.shared.pubsub);
+        // Further subscriptions wait for the next tick, or each one of a pipeline would cost a slow round trip.
+        session.pending.announces = names.iter().any(|name| is_gapless(kind, name))
+            && (is_first && calls.renew_table(|| pubsub.table()) || !calls.has_announced());
     }
     session.replies.last_of_several()
 }
