@@ -36,6 +36,9 @@ use files::Files;
 /// The task counts as stalled after this time and two heartbeats without a tick.
 const STALLED: Duration = Duration::from_millis(2500);
 
+/// When that will be, and its thread.
+type StallDeadline = Arc<Mutex<Option<(Duration, platform::Thread)>>>;
+
 /// The node cannot go on.
 #[derive(Debug, Error)]
 pub enum SteeringError {
@@ -63,7 +66,7 @@ enum Input {
 pub struct Helm {
     inputs: mpsc::UnboundedSender<Input>,
     view: watch::Receiver<ClusterView>,
-    stalls_at: Arc<Mutex<Duration>>,
+    stalls_at: StallDeadline,
 }
 
 impl Helm {
@@ -89,9 +92,10 @@ impl Helm {
         }
     }
 
-    /// Whether the thread of the task is blocked, so that the view is outdated and the peers take this node for dead.
+    /// Whether the thread of the task waits for I/O or a lock, so that the view is outdated and the peers take this node for dead.
     pub fn is_stalled(&self) -> bool {
-        now() >= *lock(&self.stalls_at)
+        let stalls_at = *lock(&self.stalls_at);
+        stalls_at.is_some_and(|(at, thread)| now() >= at && thread.is_runnable() != Some(true))
     }
 
     /// What is known of the cluster.
@@ -122,7 +126,7 @@ pub struct Steering {
     purger: Purger,
     files: Files,
     sampler: Sampler,
-    stalls_at: Arc<Mutex<Duration>>,
+    stalls_at: StallDeadline,
 }
 
 impl Steering {
@@ -154,7 +158,7 @@ impl Steering {
         let helm = Helm {
             inputs: to_task,
             view: seen,
-            stalls_at: Arc::new(Mutex::new(Duration::MAX)),
+            stalls_at: Arc::default(),
         };
         store.traffic.helm.get_or_init(|| helm.clone());
         let mut steering = Steering {
@@ -200,7 +204,7 @@ impl Steering {
                     self.look_at_hosts(&peers);
                 }
                 due = ticks.tick() => {
-                    *lock(&self.stalls_at) = now() + STALLED + 2 * heartbeat;
+                    *lock(&self.stalls_at) = Some((now() + STALLED + 2 * heartbeat, platform::Thread::current()));
                     self.files.flush().await;
                     self.tick(&peers);
                     if let Some(vitals) = self.sampler.sample(&self.store, &peers, due.elapsed()) {
