@@ -2,7 +2,7 @@
 //!
 //! The log delivers the messages. The calls here only count their receivers: nodes announce whether they have subscribers, and a
 //! publisher waits for a *receipt* from each that has. That also holds it back while a node lags. A slow node announces its [`Table`]
-//! instead, and is not waited for.
+//! too, and is waited for only if that has receivers. A sick one never is, and is counted from its table.
 
 mod receipts;
 mod table;
@@ -82,17 +82,25 @@ impl Endpoint {
         lock(&self.listeners).ticks_left > 0
     }
 
-    /// Whether there is no need to [`announce`] a subscriber.
-    pub fn has_announced(&self) -> bool {
-        lock(&self.listeners).own == Announced::Yes
-    }
-
     /// Renews this node's table for the next announcement; `encode` is called only on a slow node. Returns whether the table has changed.
     pub fn renew_table(&self, encode: impl FnOnce() -> Option<Vec<u8>>) -> bool {
         let mut listeners = lock(&self.listeners);
         let is_needed = listeners.has_late_counts && self.slowness(self.node).is_some();
         let old = std::mem::replace(&mut listeners.table, is_needed.then(encode).flatten());
         old != listeners.table
+    }
+
+    /// A client has subscribed. Returns whether that must be [announced](announce) before it is confirmed.
+    pub fn note_subscription(&self) -> bool {
+        let mut listeners = lock(&self.listeners);
+        // Withdrawing the table until the next tick costs one round trip, however many subscriptions follow.
+        if !self.is_sick(self.node)
+            && listeners.table.take().is_some()
+            && listeners.own == Announced::Yes
+        {
+            listeners.own = Announced::InFlight;
+        }
+        listeners.own != Announced::Yes
     }
 
     /// Call it once a second. `look` returns whether any client wants messages, and whether one of these has [caught up](catch_up).
@@ -139,7 +147,7 @@ impl Endpoint {
     }
 }
 
-/// Has the publishers of all nodes count the subscribers of this one. It waits for no slow node.
+/// Has the publishers of all nodes count the subscribers of this one. It waits for no sick node.
 pub async fn announce(host: &impl NodeHost) {
     let calls = host.calls();
     let answers = {
@@ -153,7 +161,7 @@ pub async fn announce(host: &impl NodeHost) {
         );
         let call = |peer| {
             let answer = calls.call(peer, &message, timeout);
-            calls.slowness(peer).is_none().then_some(answer)
+            (!calls.is_sick(peer)).then_some(answer)
         };
         Vec::from_iter(calls.peers().into_iter().filter_map(call))
     };

@@ -103,7 +103,7 @@ fn an_unknown_question_gets_an_empty_answer_and_one_task_too_many_a_refusal() {
 }
 
 #[test]
-fn a_publisher_counts_from_the_table_of_a_slow_node_and_does_not_wait() {
+fn a_publisher_counts_from_the_table_of_a_sick_node_and_waits_for_a_slow_one_only_with_receivers() {
     let (endpoint, wire) = endpoint(1);
     let rows = [
         (TopicKind::Channel, &b"ab"[..], 1),
@@ -120,13 +120,18 @@ fn a_publisher_counts_from_the_table_of_a_slow_node_and_does_not_wait() {
     let batch = messages
         .map(|(sharded, channel)| Published::new(sharded, channel, b"").alone())
         .concat();
-    for (announcement, expected) in [
+    for (announcement, is_sick, expected) in [
         (
             Message::Subscriptions(&table),
+            true,
             Poll::Ready(vec![3, 2, 0, 4]),
         ),
-        (Message::Listening(true), Poll::Pending),
+        (Message::Subscriptions(&table), false, Poll::Pending),
+        (Message::Subscriptions(&[]), false, Poll::Ready(vec![0; 4])),
+        (Message::Listening(true), false, Poll::Pending),
     ] {
+        let resource = node::Resource::Network;
+        endpoint.set_slow_nodes([(NodeId(1), Slowness { resource, is_sick })].into());
         let body = [vec![0; 8], announcement.encode()].concat();
         endpoint.receive(NodeId(1), Item::Question(&body), |_| unreachable!());
         let counts = Receipts::new(&endpoint).counts(&wire, &batch, 4);

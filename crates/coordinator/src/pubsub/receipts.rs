@@ -51,7 +51,8 @@ impl Receipts {
     pub async fn counts(mut self, host: &impl Timers, batch: &[u8], len: usize) -> Vec<i64> {
         let (mut counts, mut deadline) = (vec![0; len], None);
         for (node, mut call) in std::mem::take(&mut self.awaited) {
-            let mut receipt = until(self.give_up(host, node, &mut deadline), &mut call).await;
+            let mut receipt =
+                until(self.give_up(host, (node, batch), &mut deadline), &mut call).await;
             if receipt.is_none() {
                 // Another thread may have received it just before the reason to give up.
                 receipt = until(ready(()), call).await;
@@ -71,29 +72,39 @@ impl Receipts {
         lock(&self.calls.listeners).peers.get(&node)?.clone()
     }
 
-    fn is_awaited(&self, node: NodeId) -> bool {
-        let listeners = lock(&self.calls.listeners);
-        match node == self.calls.node {
-            true => listeners.own != Announced::No,
-            false => {
-                listeners.peers.get(&node).is_some_and(Option::is_none) && !self.calls.is_sick(node)
-            }
+    fn is_awaited(&self, node: NodeId, batch: &[u8]) -> bool {
+        if node == self.calls.node {
+            return lock(&self.calls.listeners).own != Announced::No;
         }
+        let announced = lock(&self.calls.listeners).peers.get(&node).cloned();
+        let has_receivers = |table: Arc<Table>| {
+            Published::all(batch)
+                .into_iter()
+                .any(|it| table.receivers(it) > 0)
+        };
+        !self.calls.is_sick(node) && announced.is_some_and(|table| table.is_none_or(has_receivers))
     }
 
     /// Resolves once the node's receipt is no longer worth waiting for.
-    async fn give_up(&self, host: &impl Timers, node: NodeId, deadline: &mut Option<Duration>) {
+    async fn give_up(
+        &self,
+        host: &impl Timers,
+        (node, batch): (NodeId, &[u8]),
+        deadline: &mut Option<Duration>,
+    ) {
         let deadline = *deadline.get_or_insert_with(|| host.monotonic() + RECEIPT_TIMEOUT);
-        while self.is_awaited(node) && host.monotonic() < deadline {
+        while self.is_awaited(node, batch) && host.monotonic() < deadline {
             host.sleep(CHECK_EVERY).await;
         }
         let may_ask = lock(&self.calls.listeners).has_late_counts;
         if may_ask
-            && self.is_awaited(node)
+            && self.is_awaited(node, batch)
             && let Some(answer) = self.calls.call_any(node, &Message::AwaitReceipts.encode())
         {
             let mut answer = Box::pin(answer);
-            while self.is_awaited(node) && within(host, CHECK_EVERY, &mut answer).await.is_none() {}
+            while self.is_awaited(node, batch)
+                && within(host, CHECK_EVERY, &mut answer).await.is_none()
+            {}
         }
     }
 }

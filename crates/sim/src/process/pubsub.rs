@@ -159,7 +159,7 @@ impl Port {
         while self.pause(rng.millis(0, most_ms)).await {
             let with_events = rng.per_mille(300);
             if let Some(number) = self.subscribe(with_events).await {
-                if !self.calls.has_announced() {
+                if self.calls.note_subscription() {
                     pubsub::announce(self).await;
                 }
                 for _ in 0..*rng.pick(&[2, 20, u32::MAX]) {

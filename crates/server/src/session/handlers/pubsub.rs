@@ -288,9 +288,10 @@ fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'stati
         session.want_messages();
         session.pending.awaits_events = names.iter().any(|name| may_get_events(kind, name));
         let (calls, pubsub) = (&session.shared.store().calls, &session.shared.pubsub);
-        // Further subscriptions wait for the next tick, or each one of a pipeline would cost a slow round trip.
+        // On a sick node, further subscriptions wait for the next tick, or each one of a pipeline would cost a slow round trip.
         session.pending.announces = names.iter().any(|name| is_gapless(kind, name))
-            && (is_first && calls.renew_table(|| pubsub.table()) || !calls.has_announced());
+            && (is_first && calls.is_sick(calls.node) && calls.renew_table(|| pubsub.table())
+                || calls.note_subscription());
     }
     session.replies.last_of_several()
 }
