@@ -665,6 +665,9 @@ impl Turn {
             }
             FromPeer::Forwarded { from, id, outcome } => {
                 self.routes.note_answer(from, now);
+                if outcome.is_ok() {
+                    self.routes.note_served(from, id);
+                }
                 self.receive_outcome((from, id), outcome, now, out);
             }
             FromPeer::Piece { from, id, piece } => {

@@ -80,6 +80,8 @@ pub(super) struct Routes {
     probe: Option<u64>,
     /// See [`Routes::note_answer`].
     last_answer: Option<(NodeId, Duration)>,
+    /// The lowest id whose replies have arrived since the last tick, whole or in part, and their sender.
+    first_served: Option<(u64, NodeId)>,
     /// Something has changed that lets those that wait hope.
     is_due: bool,
     /// The term of the last entry that the replica here has applied.
@@ -132,6 +134,13 @@ struct Outstanding {
     is_learnt_whole: Option<bool>,
 }
 
+impl Outstanding {
+    /// Its answer is still to come.
+    fn extend(&mut self, now: Duration, time: Duration) {
+        (self.sent, self.waiting.until) = (now, self.waiting.until.max(now + time));
+    }
+}
+
 impl Routes {
     pub(super) fn new(config: &TurnConfig) -> Routes {
         Routes {
@@ -157,6 +166,7 @@ impl Routes {
             guesses_left: 0,
             probe: None,
             last_answer: None,
+            first_served: None,
             is_due: false,
             applied_term: 0,
             applied: 0,
@@ -398,6 +408,11 @@ impl Routes {
         self.last_answer = Some((from, now)).filter(|_| self.format.has(Feature::LargeReplies));
     }
 
+    /// Later reads may be queued behind these replies, so they do not time out yet.
+    pub(super) fn note_served(&mut self, from: NodeId, id: u64) {
+        self.first_served = self.first_served.into_iter().chain([(id, from)]).min();
+    }
+
     /// A piece of an answer has come. Returns the answer after the last one.
     pub(super) fn join(
         &mut self,
@@ -407,6 +422,7 @@ impl Routes {
         now: Duration,
     ) -> Option<Outcome> {
         self.note_answer(from, now);
+        self.note_served(from, id);
         let outstanding = self.outstanding.get_mut(&id).filter(|it| it.to == from)?;
         outstanding.sent = now;
         // The replica here has computed the replies too, and one copy suffices. But it may have lacked the memory for one of them.
@@ -486,9 +502,7 @@ impl Routes {
     pub(super) fn working(&mut self, node: NodeId, now: Duration) {
         let all = self.outstanding.values_mut();
         for outstanding in all.filter(|one| one.to == node && !one.is_cut_off) {
-            outstanding.sent = now;
-            let until = &mut outstanding.waiting.until;
-            *until = (*until).max(now + self.read_silence);
+            outstanding.extend(now, self.read_silence);
         }
     }
 
@@ -497,6 +511,12 @@ impl Routes {
         // A replica here hears of a leader by itself, unless it was forgotten.
         self.guesses_left = if has_replica { 1 } else { self.placed.len() };
         self.keep_patience(now);
+        if let Some((first, node)) = self.first_served.take() {
+            let later = self.outstanding.range_mut(first..).map(|(_, it)| it);
+            for read in later.filter(|it| it.to == node && !it.may_write) {
+                read.extend(now, self.read_silence);
+            }
+        }
         if self.waiting.is_empty() && self.outstanding.is_empty() {
             return;
         }
