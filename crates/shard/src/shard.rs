@@ -136,6 +136,8 @@ pub struct Shard {
     reads_entries: bool,
     /// The follower for which they were read last.
     last_read_for: u64,
+    /// By follower.
+    paces: BTreeMap<u64, window::Pace>,
     /// See [`Shard::keep_log`].
     archived: Option<u64>,
     map: Option<ClusterMap>,
@@ -245,6 +247,7 @@ impl Shard {
             is_stopped: false,
             reads_entries: false,
             last_read_for: 0,
+            paces: BTreeMap::new(),
             archived: None,
             map_changed: map.is_some(),
             map,

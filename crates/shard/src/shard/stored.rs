@@ -15,10 +15,8 @@ use raft::{ProgressState, Storage};
 use wal::StoredEntry;
 
 use super::Shard;
+use super::window::{READ_BYTES, WINDOW_BYTES};
 use crate::entry;
-
-/// So much is read at once, and so much may be on its way to a follower when more is read for it.
-const READ_BYTES: usize = 2 << 20;
 
 /// Entries of the log that are to be read back from the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,21 +97,23 @@ impl Shard {
         }
         let outline = log.outline();
         let on_disk = |next: u64| next > log.base() && next <= log.stored();
-        let waiting = self.raft.raft.prs().iter().filter(|(_, progress)| {
-            on_disk(progress.next_idx)
-                && !progress.is_paused()
-                && self.unacknowledged_bytes(progress) < READ_BYTES as u64
+        let room = |replica, progress| {
+            self.read_back_window(replica)
+                .saturating_sub(self.unacknowledged_bytes(progress))
+        };
+        let waiting = self.raft.raft.prs().iter().filter(|(replica, progress)| {
+            on_disk(progress.next_idx) && !progress.is_paused() && room(**replica, progress) > 0
         });
         // They take turns: one with a full or hung disk needs the same entries again and again.
         let (&replica, progress) =
             waiting.min_by_key(|(it, _)| (**it <= self.last_read_for, **it))?;
-        let first = progress.next_idx;
+        let (first, bytes) = (progress.next_idx, READ_BYTES.max(room(replica, progress)));
         (self.reads_entries, self.last_read_for) = (true, replica);
         Some(WantedEntries {
             replica: self.config.replica,
             first,
             last: log.stored(),
-            bytes: READ_BYTES,
+            bytes: bytes as usize,
             terms: outline.terms(first..log.stored() + 1),
         })
     }
@@ -126,9 +126,9 @@ impl Shard {
         let log = self.raft.store();
         if let Some(progress) = self.raft.raft.prs().get(replica)
             && let limit = if progress.next_idx <= log.stored() {
-                READ_BYTES as u64
+                self.read_back_window(replica)
             } else {
-                super::window::WINDOW_BYTES
+                WINDOW_BYTES
             }
             && self.unacknowledged_bytes(progress) >= limit
             && let Ok(log_term) = log.term(progress.next_idx - 1)

@@ -3,6 +3,8 @@
 //! Raft limits only the number of appends in flight to a follower, and one append can have many megabytes. Those for a
 //! stalled follower stay in the leader's memory, and fill the send queue that all shards share.
 
+use std::time::Duration;
+
 use raft::ProgressState;
 
 use super::Shard;
@@ -11,8 +13,51 @@ use super::Shard;
 pub(super) const WINDOW_MESSAGES: usize = 64;
 /// With this many bytes in flight, a follower gets no further entries.
 pub(super) const WINDOW_BYTES: u64 = 32 << 20;
+/// The smallest window for entries that are read back from the disk.
+pub(super) const READ_BYTES: u64 = 2 << 20;
+/// That window holds what the follower acknowledges in this time. Other messages to its node wait behind no more.
+const READ_AHEAD: Duration = Duration::from_millis(500);
+
+/// The speed of a follower that gets entries from the disk.
+pub(super) struct Pace {
+    /// The start of the current measurement, and the follower's last entry then.
+    since: (Duration, u64),
+    window_bytes: u64,
+}
 
 impl Shard {
+    /// The limit of the bytes in flight to a follower whose next entry is on the disk. With a fixed small one, a follower that has
+    /// fallen behind would be slower than the others, and never catch up under load.
+    pub(super) fn read_back_window(&self, replica: u64) -> u64 {
+        // These entries are copies, so the shards of a node share one full window by default.
+        let most = (self.catch_up_bytes as u64 / 32).clamp(READ_BYTES, WINDOW_BYTES);
+        let measured = self.paces.get(&replica).map_or(0, |it| it.window_bytes);
+        measured.clamp(READ_BYTES, most)
+    }
+
+    fn measure_pace(&mut self, replica: u64) {
+        let (log, now, matched) = (self.raft.store(), self.now, self.matched(replica));
+        if !(log.base().max(1)..log.stored()).contains(&matched) {
+            self.paces.remove(&replica);
+            return;
+        }
+        let since = (now, matched);
+        let pace = self.paces.entry(replica).or_insert(Pace {
+            since,
+            window_bytes: 0,
+        });
+        let elapsed = now.saturating_sub(pace.since.0);
+        if elapsed >= READ_AHEAD / 2 {
+            let [before, left] = [pace.since.1, matched].map(|it| log.outline().bytes_after(it));
+            let window_bytes =
+                (before.saturating_sub(left) as f64 * READ_AHEAD.div_duration_f64(elapsed)) as u64;
+            *pace = Pace {
+                since,
+                window_bytes,
+            };
+        }
+    }
+
     /// Sets each follower's window. Entries count once the log store has them.
     pub(super) fn adjust_windows(&mut self) {
         if !self.is_leader() {
@@ -35,6 +80,7 @@ impl Shard {
 
     /// A follower has answered an append. Sends it more if that has opened its window.
     pub(super) fn reopen_window(&mut self, replica: u64) {
+        self.measure_pace(replica);
         let is_full = |shard: &Shard| {
             shard
                 .raft

@@ -98,3 +98,20 @@ fn a_follower_with_a_full_disk_does_not_delay_the_catch_up_of_another() {
         world.replicas[&leader].shard.applied()
     );
 }
+
+#[test]
+fn a_follower_that_is_served_from_the_disk_catches_up_under_load() {
+    let (mut world, leader) = World::led(3);
+    let (late, value) = (followers(leader, 3)[0], "x".repeat(1 << 20));
+    let gone = world.kill(late);
+    (0..24).for_each(|ticket| world.write(leader, ticket, &["set", "k", &value]));
+    world.restart(late, gone);
+    world.sync_time = Duration::from_millis(100);
+    // That is 5 MiB for each sync.
+    for ticket in 24..100 {
+        world.write(leader, ticket, &["set", "k", &value]);
+        world.run(Duration::from_millis(20));
+    }
+    let [ahead, behind] = [leader, late].map(|it| world.replicas[&it].shard.last_index());
+    assert_eq!(behind, ahead);
+}
