@@ -2,6 +2,7 @@
 //! events. The orders come from a replay of the committed logs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ pub const DB: u8 = 9;
 pub const KEY_PREFIX: &str = "event:";
 /// No timeout of the ordering between shards has expired in a call that is this quick.
 const QUICK: Duration = Duration::from_millis(400);
+/// A slow node replaces its table of subscriptions each second, and the next one may need as long again to arrive.
+const TABLE_LASTS: Duration = Duration::from_secs(2);
 
 /// A sequence that subscribers must agree on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,6 +69,8 @@ pub struct Publication {
     pub receivers: Option<i64>,
     /// The new value of the counter.
     pub counter: Option<i64>,
+    /// Its node knew of a sick peer when it was sent or acknowledged.
+    pub has_sick_peer: bool,
 }
 
 /// One connection.
@@ -81,6 +86,20 @@ pub struct Subscriber {
     pub streams: Streams,
     /// Lives as long as the connection.
     pub connection: Weak<()>,
+    /// From the first to the last time that its slow node announced it in a table.
+    pub listed: Option<Range<Duration>>,
+}
+
+impl Subscriber {
+    /// Whether a publisher may have counted it from a table, and it was gone when its node came to that message.
+    fn is_counted_in_vain(&self, number: usize, publication: &Publication) -> bool {
+        let received = self.streams.get(&Stream::Messages);
+        self.listed.as_ref().is_some_and(|listed| {
+            publication.ended >= Some(listed.start) && publication.began < listed.end + TABLE_LASTS
+        }) && publication.has_sick_peer
+            && self.connection.strong_count() == 0
+            && !received.is_some_and(|it| it.contains(&Some(number)))
+    }
 }
 
 /// See the module.
@@ -214,10 +233,15 @@ impl PubSub {
                 counts[number].1 += 1;
             }
         }
-        for (it, (least, all)) in self.publications.iter().zip(&counts) {
+        for (number, (it, (least, all))) in self.publications.iter().zip(&counts).enumerate() {
+            let gone = self
+                .subscribers
+                .iter()
+                .filter(|one| one.is_counted_in_vain(number, it));
+            let most = all + gone.count() as i64;
             if it
                 .receivers
-                .is_some_and(|told| told < *least || told > *all)
+                .is_some_and(|told| told < *least || told > most)
             {
                 return Err(format!("{it:?} has reached {all} subscribers"));
             }

@@ -125,6 +125,13 @@ impl Port {
             .await
     }
 
+    fn has_sick_peer(&self) -> bool {
+        self.calls
+            .peers()
+            .into_iter()
+            .any(|it| self.calls.is_sick(it))
+    }
+
     /// Waits for that time. Returns whether clients go on.
     async fn pause(&self, time: Duration) -> bool {
         self.sleep(time).await;
@@ -135,7 +142,7 @@ impl Port {
     async fn tick_listeners(&self) {
         loop {
             self.sleep(Duration::from_secs(1)).await;
-            self.once(|process, _| {
+            self.once(|process, scene| {
                 let Listeners {
                     wanted,
                     connections,
@@ -143,8 +150,16 @@ impl Port {
                 } = &process.front.listeners;
                 let port = &process.front.port;
                 let all = (TopicKind::Pattern, &b"*"[..], connections.len());
-                port.calls
-                    .renew_table(|| Table::encode(std::iter::once(all)));
+                port.calls.renew_table(|| {
+                    let now = scene.now();
+                    for number in connections.keys() {
+                        scene.witness.pubsub.subscribers[*number]
+                            .listed
+                            .get_or_insert(now..now)
+                            .end = now;
+                    }
+                    Table::encode(std::iter::once(all))
+                });
                 port.calls.tick_listeners(port.known.format(), || {
                     (*wanted != [0; 2], !connections.is_empty())
                 });
@@ -204,6 +219,7 @@ impl Port {
                 with_events,
                 streams: BTreeMap::new(),
                 connection: Arc::downgrade(&connection),
+                listed: None,
             });
             process
                 .front
@@ -224,6 +240,7 @@ impl Port {
                 let (began, all) = (scene.now(), &mut scene.witness.pubsub.publications);
                 all.push(Publication {
                     began,
+                    has_sick_peer: process.front.port.has_sick_peer(),
                     ..Publication::default()
                 });
                 all.len() - 1
@@ -251,6 +268,7 @@ impl Port {
                 let it = &mut scene.witness.pubsub.publications[number];
                 *it = Publication {
                     began: it.began,
+                    has_sick_peer: it.has_sick_peer || process.front.port.has_sick_peer(),
                     ended,
                     is_refused,
                     receivers,
