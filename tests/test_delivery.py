@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from support.cluster import voters
-from support.resp import Closed, ReplyError, command
+from support.resp import Closed, Connection, ReplyError, command
 from support.waiting import wait_until
 from support.web import fetch
 from test_long_scripts import ENDLESS, FIRST, LONG, SECOND, TIMEOUTS, call, code, configure
@@ -44,10 +44,12 @@ def workers(cluster, nodes, pop):
     """Keeps 24 clients popping, and then checks that each job was delivered once or is still queued."""
     nodes[0].client().rpush(QUEUE, *range(JOBS))
     delivered, errors, done = [], set(), threading.Event()
+    # An address is read from the node's log, which a restart replaces.
+    addresses = {node: node.redis_address for node in nodes}
 
     def work(node):
         while not done.is_set() and node.is_running:
-            with suppress(Closed, ConnectionError), node.connect(60) as connection:
+            with suppress(Closed, ConnectionError), Connection(addresses[node], 60) as connection:
                 while not done.is_set():
                     try:
                         delivered.append(int(pop(connection)))

@@ -236,9 +236,10 @@ async fn nodes_with_a_secret_find_themselves_and_each_other_and_let_nobody_else_
         port,
         ..plan(1, secret)
     };
-    let one = Node::of(first).await;
+    let mut one = Node::of(first).await;
     one.until_host(0, &HostState::IsSelf).await;
     let mut two = Node::of(plan(2, secret)).await;
+    one.greeted(two.id).await;
     two.greeted(one.id).await;
     for guess in [None, Some("a guess")] {
         let mut stranger = Node::of(plan(3, guess)).await;
