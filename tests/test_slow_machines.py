@@ -250,7 +250,7 @@ def test_the_continuous_backup_goes_on(start, make_node, tmp_path, fault, role, 
     cluster, slow = start(fault, cluster__shards=shards, **archive.settings)
     victim, healthy = choose(cluster, role)
     values = dict.fromkeys("abcdefgh", "written during the fault")
-    cluster.wait_for(lambda it: it["backup"]["newest_point_unix_ms"], "there is a restore point")
+    cluster.wait_for(lambda it: it["backup"] and it["backup"]["newest_point_unix_ms"], "there is a restore point")
     with served(healthy), slow(victim):
         healthy[0].client().mset(values)
         wait_for_point(healthy[0])
