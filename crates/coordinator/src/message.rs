@@ -657,6 +657,8 @@ mod tests {
             Message::KeyCounts([ShardId(7)].into()),
             Message::Listening(true),
             Message::Load(NodeId(7), b"{}"),
+            Message::Subscriptions(b"table"),
+            Message::AwaitReceipts,
         ];
         check("calls", calls.map(|it| it.encode()), |bytes| {
             Some(Message::decode(bytes)?.encode())
