@@ -8,7 +8,7 @@
 //!    the replica has caught up. In memory there is only what serves those that lag a bit; the rest is read back
 //!    ([`super::stored`]).
 //! 2. What is kept may grow to the limit, or to the size of the snapshot if that is more: so whoever receives faster than
-//!    is written gets there. A quarter of it may be used at once, the rest as the snapshot travels. Beyond that writes
+//!    is written gets there. A quarter of what is left of it may be used at once, the rest as the snapshot travels. Beyond that writes
 //!    wait ([`Shard::holds_writes`]), so they go on at the pace of the transfer rather than stop.
 //! 3. Once the replica goes on from the snapshot, the distance must shrink, to nothing in the time that
 //!    the snapshot took: whatever the load, it catches up, as long as it gets on at all.
@@ -68,6 +68,8 @@ struct Filled {
     /// The last entry that it has.
     matched: u64,
     began: Duration,
+    /// The size of the log after the snapshot at that time.
+    behind_at_first: u64,
     /// When one of these last changed.
     moved: Duration,
     /// Since when it goes on from the snapshot, and how far behind it was then.
@@ -89,9 +91,11 @@ impl Filled {
     fn room(&self, now: Duration, limit: usize) -> u64 {
         match self.goes_on {
             None => {
-                let quarter = self.limit(limit) / 4;
+                let (used, limit) = (self.behind_at_first, self.limit(limit));
+                // Writes must not stop if the log had reached the limit before the transfer.
+                let quarter = limit.saturating_sub(used).max(limit / 4) / 4;
                 let (sent, length) = (self.sent.0 as f64, self.sent.1.max(1) as f64);
-                quarter + (3.0 * quarter as f64 * (sent / length).min(1.0)) as u64
+                used + quarter + (3.0 * quarter as f64 * (sent / length).min(1.0)) as u64
             }
             Some((since, behind)) => {
                 let most = CATCHES_UP.max(since.saturating_sub(self.began));
@@ -235,6 +239,7 @@ impl Shard {
             sent: (0, sent.1),
             matched,
             began: now,
+            behind_at_first: self.raft.store().outline().bytes_after(index),
             moved: now,
             goes_on: None,
         };

@@ -192,9 +192,15 @@ impl Shard {
         let all = self.raft.raft.prs().iter();
         let lagging = all.filter(|(replica, progress)| {
             let is_sent = progress.state != ProgressState::Snapshot && progress.matched > 0;
+            // One that is catching up has much to do, and may be silent for longer.
+            let elections = if self.paces.contains_key(replica) {
+                10
+            } else {
+                1
+            };
             is_sent
                 && progress.matched < log.stored()
-                && self.has_answered(**replica, self.config.election)
+                && self.has_answered(**replica, elections * self.config.election)
                 && log.outline().bytes_after(progress.matched) <= limit
         });
         lagging.map(|(_, progress)| progress.matched).min()

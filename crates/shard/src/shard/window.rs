@@ -15,13 +15,17 @@ pub(super) const WINDOW_MESSAGES: usize = 64;
 pub(super) const WINDOW_BYTES: u64 = 32 << 20;
 /// The smallest window for entries that are read back from the disk.
 pub(super) const READ_BYTES: u64 = 2 << 20;
-/// That window holds what the follower acknowledges in this time. Other messages to its node wait behind no more.
+/// That window holds what the follower acknowledges in this time. Other messages to its node wait behind it, so it grows
+/// further only while the follower falls behind.
 const READ_AHEAD: Duration = Duration::from_millis(500);
 
 /// The speed of a follower that gets entries from the disk.
+#[derive(Clone, Copy)]
 pub(super) struct Pace {
-    /// The start of the current measurement, and the follower's last entry then.
-    since: (Duration, u64),
+    /// The start of the current measurement, and the follower's last entry and lag then.
+    since: Duration,
+    matched: u64,
+    lag_bytes: u64,
     window_bytes: u64,
 }
 
@@ -41,21 +45,31 @@ impl Shard {
             self.paces.remove(&replica);
             return;
         }
-        let since = (now, matched);
-        let pace = self.paces.entry(replica).or_insert(Pace {
-            since,
-            window_bytes: 0,
-        });
-        let elapsed = now.saturating_sub(pace.since.0);
-        if elapsed >= READ_AHEAD / 2 {
-            let [before, left] = [pace.since.1, matched].map(|it| log.outline().bytes_after(it));
-            let window_bytes =
-                (before.saturating_sub(left) as f64 * READ_AHEAD.div_duration_f64(elapsed)) as u64;
-            *pace = Pace {
-                since,
-                window_bytes,
-            };
+        let (lag_bytes, window_bytes) = (
+            log.outline().bytes_after(matched),
+            self.read_back_window(replica),
+        );
+        let mut new = Pace {
+            since: now,
+            matched,
+            lag_bytes,
+            window_bytes,
+        };
+        let old = self.paces.entry(replica).or_insert(new);
+        let elapsed = now.saturating_sub(old.since);
+        if elapsed < READ_AHEAD / 2 {
+            return;
         }
+        let acknowledged = log
+            .outline()
+            .bytes_after(old.matched)
+            .saturating_sub(lag_bytes);
+        let paced = (acknowledged as f64 * READ_AHEAD.div_duration_f64(elapsed)) as u64;
+        new.window_bytes = match lag_bytes > old.lag_bytes {
+            true => paced.max(2 * window_bytes),
+            false => paced.max(window_bytes * 7 / 8),
+        };
+        *old = new;
     }
 
     /// Sets each follower's window. Entries count once the log store has them.

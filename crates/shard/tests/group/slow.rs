@@ -101,17 +101,18 @@ fn a_follower_with_a_full_disk_does_not_delay_the_catch_up_of_another() {
 
 #[test]
 fn a_follower_that_is_served_from_the_disk_catches_up_under_load() {
-    let (mut world, leader) = World::led(3);
-    let (late, value) = (followers(leader, 3)[0], "x".repeat(1 << 20));
-    let gone = world.kill(late);
-    (0..24).for_each(|ticket| world.write(leader, ticket, &["set", "k", &value]));
-    world.restart(late, gone);
-    world.sync_time = Duration::from_millis(100);
-    // That is 5 MiB for each sync.
-    for ticket in 24..100 {
-        world.write(leader, ticket, &["set", "k", &value]);
-        world.run(Duration::from_millis(20));
+    for (sync_ms, gap_ms) in [(100, 20), (700, 100)] {
+        let (mut world, leader) = World::led(3);
+        let (late, value) = (followers(leader, 3)[0], "x".repeat(1 << 20));
+        let gone = world.kill(late);
+        (0..24).for_each(|ticket| world.write(leader, ticket, &["set", "k", &value]));
+        world.restart(late, gone);
+        world.sync_time = Duration::from_millis(sync_ms);
+        for ticket in 24..120 {
+            world.write(leader, ticket, &["set", "k", &value]);
+            world.run(Duration::from_millis(gap_ms));
+        }
+        let [ahead, behind] = [leader, late].map(|it| world.replicas[&it].shard.last_index());
+        assert_eq!(behind, ahead, "{sync_ms} ms");
     }
-    let [ahead, behind] = [leader, late].map(|it| world.replicas[&it].shard.last_index());
-    assert_eq!(behind, ahead);
 }

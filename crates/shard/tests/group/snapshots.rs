@@ -320,3 +320,32 @@ fn who_gets_on_slowly_does_not_hold_up_the_others_for_long() {
     // A minute, and a tenth of what follows.
     assert!(held <= Duration::from_secs(120), "{held:?}");
 }
+
+#[test]
+fn writes_go_on_when_the_transfer_of_an_old_snapshot_begins() {
+    for bytes in [LIMIT / 2, 2 * LIMIT] {
+        let (mut world, leader, follower, index) = to_be_filled();
+        (0..bytes / VALUE).for_each(|_| write(&mut world, leader));
+        let now = world.now;
+        let shard = &mut world.replica(leader).shard;
+        shard.note_sent(now, NodeId(follower), index, (1, 100));
+        assert!((1..LIMIT / 2 / VALUE).contains(&flood(&mut world, leader)));
+    }
+}
+
+#[test]
+fn a_pause_of_a_follower_that_is_catching_up_does_not_cost_it_the_log() {
+    let (mut world, leader, follower) = lagging();
+    (0..6 * LIMIT / VALUE).for_each(|_| write(&mut world, leader));
+    world.replica(leader).shard.set_catch_up_bytes(16 * LIMIT);
+    world.read_time = Duration::from_millis(300);
+    world.cut.clear();
+    world.run(Duration::from_millis(800));
+    world.isolate(follower);
+    world.run(Duration::from_secs(1));
+    world.make_snapshot(leader);
+    world.cut.clear();
+    world.run(Duration::from_secs(5));
+    assert_eq!(world.replica(follower).shard.incoming(), None);
+    world.assert_equal();
+}
