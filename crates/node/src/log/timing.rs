@@ -51,6 +51,28 @@ impl Timing {
     pub(super) fn delay(&self, now: Duration) -> DiskDelay {
         let current = self.current(now).filter(|it| it.time > self.last.time);
         let unexplained = |it: &DiskDelay| (it.time.saturating_sub(it.allowance), it.time);
-        std::cmp::max_by_key(self.direct, current.unwrap_or(self.last), unexplained)
+        let sync = current.unwrap_or(self.last);
+        let worse = std::cmp::max_by_key(self.direct, sync, unexplained);
+        // Peers compare their delays with the whole time, which a quick direct write must not hide.
+        let hidden = sync.time.saturating_sub(worse.time);
+        DiskDelay {
+            time: worse.time + hidden,
+            allowance: worse.allowance + hidden,
+            ..worse
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quick_direct_write_does_not_hide_a_slow_sync() {
+        let (mut timing, ms) = (Timing::default(), Duration::from_millis);
+        timing.begin(ms(0));
+        (timing.allowance, timing.direct.time) = (ms(4000), ms(1));
+        let delay = timing.delay(ms(3800));
+        assert_eq!((delay.time, delay.allowance), (ms(3800), ms(3799)));
     }
 }

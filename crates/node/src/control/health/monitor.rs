@@ -163,7 +163,13 @@ impl Monitor {
 
         let rate =
             std::mem::take(&mut vitals.peer_bytes) as f64 / (self.slot * elapsed).as_secs_f64();
-        self.bytes_per_second += (rate - self.bytes_per_second) / 10.0;
+        // A burst that saturates a link must show before its round trips count.
+        let inertia = if rate > self.bytes_per_second {
+            3.0
+        } else {
+            10.0
+        };
+        self.bytes_per_second += (rate - self.bytes_per_second) / inertia;
         if network.nth_longest(3, |it| it.0) / FACTOR <= self.nearest.saturating_add(self.slot / 16)
         {
             self.proven_bytes_per_second = self.proven_bytes_per_second.max(self.bytes_per_second);
