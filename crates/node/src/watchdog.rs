@@ -6,6 +6,8 @@ use std::time::Duration;
 
 /// A core that is stalled for longer counts as failed.
 const STALL_MAX: Duration = Duration::from_secs(10);
+/// A blocked core may wait for the lock of a working one, but not if it was stalled so much earlier.
+const BLOCKED_MAX: Duration = Duration::from_secs(1);
 
 /// What a core has done since the last heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +33,18 @@ impl Watchdog {
                 *at = now;
             }
         }
-        cores.contains(&CoreState::Working) && self.0.iter().all(|at| now < *at + STALL_MAX)
+        let since = |state| {
+            self.0
+                .iter()
+                .zip(cores)
+                .filter(|it| *it.1 == state)
+                .map(|it| *it.0)
+                .min()
+        };
+        let is_explained =
+            |working| since(CoreState::Blocked).is_none_or(|at| working <= at + BLOCKED_MAX);
+        since(CoreState::Working).is_some_and(is_explained)
+            && self.0.iter().all(|at| now < *at + STALL_MAX)
     }
 }
 
@@ -49,6 +62,8 @@ mod tests {
             (9, [Blocked, Working], true),
             (10, [Working, Responsive], false),
             (11, [Responsive, Working], true),
+            (13, [Blocked, Responsive], false),
+            (14, [Blocked, Working], false),
         ] {
             assert_eq!(
                 watchdog.must_report(Duration::from_secs(second), &cores),

@@ -163,7 +163,7 @@ impl Core {
         let mut out = Outputs::default();
         let mut alarms = Alarms::new();
         let probe = &self.store.mailbox(self.index).probe;
-        probe.thread.get_or_init(platform::Thread::current);
+        probe.watch_this_thread();
         loop {
             self.arrival_or(&mut alarms, &mut due).await;
             if self.store.fsync() == Fsync::Always {

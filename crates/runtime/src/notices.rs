@@ -4,7 +4,7 @@
 //! those of an entry that they have seen. In format 1, keyspace events take that way too.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, OnceLock};
 
 use base::{Feature, NodeId, ShardId, lock};
@@ -26,8 +26,6 @@ pub(crate) struct Notices {
     /// Notified when the subscription of a shard is confirmed.
     pub(crate) confirmed: Notify,
     listener: OnceLock<Listener>,
-    /// The number of threads in the listener.
-    delivering: AtomicUsize,
     /// Of each shard without a replica here: the last entry that was told.
     told: Mutex<BTreeMap<ShardId, u64>>,
 }
@@ -155,15 +153,8 @@ impl Store {
 impl Notices {
     fn hear(&self, heard: &[Heard<'_>]) {
         if let Some(listener) = self.listener.get() {
-            self.delivering.fetch_add(1, Ordering::Relaxed);
-            listener(heard);
-            self.delivering.fetch_sub(1, Ordering::Relaxed);
+            crate::watchdog::as_work(|| listener(heard));
         }
-    }
-
-    /// Whether a core may be waiting for the thread that delivers messages, which counts as work.
-    pub(crate) fn is_delivering(&self) -> bool {
-        self.delivering.load(Ordering::Relaxed) > 0
     }
 
     /// Whether that entry was not told yet; it is from now on.

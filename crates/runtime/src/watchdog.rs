@@ -12,14 +12,31 @@ use tracing::warn;
 
 use crate::{Store, SystemClock};
 
+thread_local! {
+    static IS_EXCUSED: Arc<AtomicBool> = Arc::default();
+}
+
+/// Runs something whose waits count as work, such as those for the thread that delivers messages.
+pub(crate) fn as_work(work: impl FnOnce()) {
+    IS_EXCUSED.with(|it| it.store(true, Ordering::Relaxed));
+    work();
+    IS_EXCUSED.with(|it| it.store(false, Ordering::Relaxed));
+}
+
 /// Shows whether a core takes new work. The first one answers at each tick, because timers and peers depend on it.
 #[derive(Debug, Default)]
 pub(crate) struct Probe {
-    pub(crate) thread: OnceLock<Thread>,
+    /// With its [`IS_EXCUSED`].
+    thread: OnceLock<(Thread, Arc<AtomicBool>)>,
     is_pending: AtomicBool,
 }
 
 impl Probe {
+    pub(crate) fn watch_this_thread(&self) {
+        self.thread
+            .get_or_init(|| (Thread::current(), IS_EXCUSED.with(Arc::clone)));
+    }
+
     pub(crate) fn answer(&self) {
         self.is_pending.store(false, Ordering::Relaxed);
     }
@@ -57,7 +74,9 @@ fn probe(store: &Store, core: usize) -> CoreState {
     }
     match mailbox.probe.thread.get().filter(|_| is_stalled) {
         None => CoreState::Responsive,
-        Some(thread) if store.notices.is_delivering() || thread.is_runnable() == Some(true) => {
+        Some((thread, is_excused))
+            if is_excused.load(Ordering::Relaxed) || thread.is_runnable() == Some(true) =>
+        {
             CoreState::Working
         }
         Some(_) => CoreState::Blocked,
