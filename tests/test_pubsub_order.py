@@ -228,3 +228,17 @@ def test_reset_discards_no_message(node):
     with node.connect() as connection:
         connection.send(b"HELLO 3\r\nSUBSCRIBE news\r\nPUBLISH news last\r\nRESET\r\nQUIT\r\n")
         assert b"last" in connection.closed()
+
+
+def test_a_subscriber_that_replaces_its_pattern_misses_no_message_that_waits_for_delivery(node):
+    with node.connect() as costly, node.connect(timeout=60) as subscriber, node.connect() as publisher:
+        costly.send(command("PSUBSCRIBE", *(f"*none:{it}" for it in range(10_000))))
+        assert [costly.reply()[2] for _ in range(10_000)][-1] == 10_000
+        subscriber.call("PSUBSCRIBE", "c*")
+        publisher.send(b"".join(command("PUBLISH", f"channel:{it}", it) for it in range(300)))
+        replies = [subscriber.reply() for _ in range(50)]
+        subscriber.send(command("PSUBSCRIBE", "ch*") + command("PUNSUBSCRIBE", "c*"))
+        assert min(publisher.reply() for _ in range(300)) >= 1
+        while replies[-1][-1] != b"299":
+            replies.append(subscriber.reply())
+    assert {int(it[3]) for it in replies if it[0] == b"pmessage"} == set(range(300))

@@ -28,3 +28,8 @@ def test_a_replica_that_stops_applying_disconnects_its_subscribers(start):
             for _ in range(100):
                 assert writer.call("SET", "key", bytes(1 << 20)) == "OK"
             assert subscriber.closed() == b""
+            wait_for_probes(victim, 503)
+            # A node that is only catching up would keep it waiting for 30 s.
+            with victim.connect(20) as late:
+                assert late.call("SUBSCRIBE", "news")[0] == b"subscribe"
+                assert late.closed() == b""

@@ -44,6 +44,8 @@ pub(crate) struct Listeners {
     own: Announced,
     /// The encoded table of this node, while it is slow.
     table: Option<Vec<u8>>,
+    /// How often it was withdrawn.
+    withdrawals: u64,
     /// Whether the cluster had [`Feature::LateCounts`] at the last tick.
     has_late_counts: bool,
     /// The number of the last [`Delivered`], and of those that exist.
@@ -54,6 +56,14 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
+    /// Peers may still have the table, so the next subscription needs a later announcement than those in flight.
+    fn withdraw(&mut self) {
+        self.withdrawals += 1;
+        if self.own == Announced::Yes {
+            self.own = Announced::InFlight;
+        }
+    }
+
     fn announcement(&self) -> Vec<u8> {
         match (self.own, &self.table) {
             (Announced::No, _) => Message::Listening(false).encode(),
@@ -87,6 +97,9 @@ impl Endpoint {
         let mut listeners = lock(&self.listeners);
         let is_needed = listeners.has_late_counts && self.slowness(self.node).is_some();
         let old = std::mem::replace(&mut listeners.table, is_needed.then(encode).flatten());
+        if old.is_some() && listeners.table.is_none() {
+            listeners.withdraw();
+        }
         old != listeners.table
     }
 
@@ -94,11 +107,8 @@ impl Endpoint {
     pub fn note_subscription(&self) -> bool {
         let mut listeners = lock(&self.listeners);
         // Withdrawing the table until the next tick costs one round trip, however many subscriptions follow.
-        if !self.is_sick(self.node)
-            && listeners.table.take().is_some()
-            && listeners.own == Announced::Yes
-        {
-            listeners.own = Announced::InFlight;
+        if !self.is_sick(self.node) && listeners.table.take().is_some() {
+            listeners.withdraw();
         }
         listeners.own != Announced::Yes
     }
@@ -150,6 +160,7 @@ impl Endpoint {
 /// Has the publishers of all nodes count the subscribers of this one. It waits for no sick node.
 pub async fn announce(host: &impl NodeHost) {
     let calls = host.calls();
+    let withdrawals = lock(&calls.listeners).withdrawals;
     let answers = {
         let mut listeners = lock(&calls.listeners);
         if listeners.own == Announced::No {
@@ -167,7 +178,7 @@ pub async fn announce(host: &impl NodeHost) {
     };
     join_all(answers.into_iter()).await;
     let mut listeners = lock(&calls.listeners);
-    if listeners.own == Announced::InFlight {
+    if listeners.own == Announced::InFlight && listeners.withdrawals == withdrawals {
         listeners.own = Announced::Yes;
     }
 }
@@ -175,7 +186,7 @@ pub async fn announce(host: &impl NodeHost) {
 /// Waits until this node has delivered the messages that were published before the call, and if asked the keyspace events too. A
 /// subscription that begins afterwards gets none of them. The node's topics must include them already.
 ///
-/// Returns false if a leader cannot be reached, or after `CATCH_UP_TIMEOUT`.
+/// Returns false if a leader cannot be reached, if this node is sick and stuck, or after `CATCH_UP_TIMEOUT`.
 pub async fn catch_up(host: &impl NodeHost, with_events: bool) -> bool {
     let pass = async |shard| loop {
         let barrier = Commands::at_once(&BARRIER, Db::default(), &[b"barrier"]);
@@ -187,6 +198,8 @@ pub async fn catch_up(host: &impl NodeHost, with_events: bool) -> bool {
         {
             Ok([Reply::Integer(_)]) => return true,
             _ if shard >= host.shard_count() => return true,
+            // Its replica has stopped applying, and the client should try another node.
+            Ok(_) if host.calls().is_sick(host.calls().node) => return false,
             Ok(_) | Err(Refusal::Busy | Refusal::ScriptBusy) => host.sleep(host.heartbeat()).await,
             Err(_) => return false,
         }

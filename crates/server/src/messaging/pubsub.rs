@@ -149,7 +149,7 @@ impl PubSub {
         if !clients.is_empty() {
             tracing::warn!(
                 clients = clients.len(),
-                "disconnecting subscribers: this node may have missed {missed}, as after a move of a replica, a snapshot or a loss of contact with a leader"
+                "disconnecting subscribers: this node may have missed {missed}, as after a move of a replica, a snapshot, a stall of its disk or a loss of contact with a leader"
             );
         }
     }

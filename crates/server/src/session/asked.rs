@@ -211,6 +211,9 @@ pub(crate) struct Pending {
     pub(super) awaits_events: bool,
     /// Set by a subscription that publishers do not know of yet.
     pub(super) announces: bool,
+    /// Set by a further subscription while messages wait for their delivery. They are only for the earlier subscriptions, which
+    /// therefore end after a [`Step::Join`](super::Step::Join).
+    pub(super) awaits_backlog: bool,
     /// Set for [`Step::Join`](super::Step::Join).
     pub(super) joins: Option<bool>,
     /// Set by that step, with whether the node has caught up. It lasts for one round.

@@ -75,6 +75,11 @@ impl Session {
         let joining = shared.pubsub.join(with_events);
         self.want_messages();
         shared.loading.over().await;
+        if self.pending.awaits_backlog
+            && let Some(done) = shared.pubsub.delivery.backlog_done()
+        {
+            done.await.ok();
+        }
         let deadline = Instant::now() + config.patience;
         let has_caught_up = loop {
             match shared.message_path() {
@@ -92,7 +97,7 @@ impl Session {
 
     /// Takes the result of [`Session::join`].
     pub(crate) fn note_joined(&mut self, joined: (Joining, bool)) {
-        self.pending.joined = Some(joined);
+        (self.pending.joined, self.pending.awaits_backlog) = (Some(joined), false);
     }
 
     /// Has the node receive what this client subscribes to.

@@ -318,6 +318,10 @@ impl Taking<'_> {
         if subscribes(spec, args).is_some_and(|with_events| session.must_join(with_events)) {
             return Outcome::Later;
         }
+        if spec.role == Role::Unsubscribe && session.pending.awaits_backlog {
+            session.pending.joins = Some(false);
+            return Outcome::Later;
+        }
         let before = session.pending.publications.len();
         session
             .client

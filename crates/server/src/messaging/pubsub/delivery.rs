@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use base::lock;
 use commands::glob;
 use resp::{Protocol, encode};
+use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::topics::{Name, weight};
@@ -238,6 +239,25 @@ impl Delivery {
                 }
             }
         }
+    }
+
+    /// Resolves once the messages that wait now are delivered; `None` if there are none.
+    pub(crate) fn backlog_done(self: &Arc<Self>) -> Option<oneshot::Receiver<()>> {
+        let mut backlog = lock(&self.backlog);
+        (backlog.bytes > 0).then_some(())?;
+        let (done, waiter) = oneshot::channel();
+        backlog.batches.push_back(Batch {
+            newest: 0,
+            audience: Audience::All,
+            counts: Vec::new(),
+            rest: Vec::new(),
+            done: Box::new(|_| drop(done)),
+        });
+        Some(waiter)
+    }
+
+    pub(crate) fn has_backlog(&self) -> bool {
+        lock(&self.backlog).bytes > 0
     }
 
     /// Leaves a batch to the thread.

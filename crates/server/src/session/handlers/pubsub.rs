@@ -285,6 +285,7 @@ fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'stati
         session.replies.several.push(Reply::Push(words));
     }
     if !session.is_on_sentinel_port() && !is_behind {
+        session.pending.awaits_backlog |= !is_first && session.shared.pubsub.delivery.has_backlog();
         session.want_messages();
         session.pending.awaits_events = names.iter().any(|name| may_get_events(kind, name));
         let (calls, pubsub) = (&session.shared.store().calls, &session.shared.pubsub);
