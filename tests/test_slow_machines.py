@@ -152,6 +152,19 @@ def wait_until_named(asked, nodes):
     wait_until(is_named, f"{len(nodes)} nodes are named to clients", SECONDS, 0.05)
 
 
+def wait_for_redirect(node, others):
+    """Until the node sends the cluster clients that it still has to the others."""
+    with Connection(node.bound("cluster")) as client:
+
+        def is_redirected():
+            client.send(command("GET", "key"))
+            return str(client.reply()).startswith("MOVED")
+
+        wait_until(is_redirected, "it redirects", SECONDS, 0.05)
+        ports = {it[1] for entry in client.call("CLUSTER", "SLOTS") for it in entry[2:]}
+        assert ports == {it.bound("cluster")[1] for it in others}
+
+
 def slow_nodes(status):
     return {it["name"]: (it["slow"], it["sick"]) for it in status["nodes"] if it.get("slow") or it.get("sick")}
 
@@ -189,6 +202,7 @@ def test_a_sick_node_is_reported_and_avoided_until_it_is_well(start, fault, role
             wait_for_event(observer, warning)
             wait_for_probes(victim, 503)
             assert health(victim).returncode == 3
+            wait_for_redirect(victim, healthy)
             labels = f'node_name="{name}",node_id="{victim.info()["node_id"]}",resource="{resource}"'
             assert slow_series(observer) == {f"piccolo_node_{it}{{{labels}}}" for it in ("slow", "sick")}
             table = run("status", "--address", "{}:{}".format(*observer.redis_address), cwd=observer.folder).stdout

@@ -118,6 +118,7 @@ impl Router {
             self.repeated = Repeated::default();
         }
         let is_replica_read = session.read_only
+            && !topology.is_sick
             && !command.handler.is_write()
             && (span.is_held || span.primary == topology.own().primary);
         let in_transaction = session.queued().is_some() || session.watched() > 0;

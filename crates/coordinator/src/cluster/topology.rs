@@ -54,6 +54,8 @@ pub struct Topology {
     /// In the order of their node ids.
     pub(super) members: Vec<Member>,
     pub(super) own: usize,
+    /// This node only sends its clients to the others, which do not list it.
+    pub(super) is_sick: bool,
     /// Empty while this node cannot serve.
     pub(super) spans: Vec<Span>,
     /// What this node answers for, or did when it could last serve.
@@ -79,6 +81,7 @@ impl Topology {
                 transport,
                 members: vec![member(own, transport, 0)?],
                 own: 0,
+                is_sick: false,
                 spans: Vec::new(),
                 share: Share::default(),
                 unlisted: BTreeSet::new(),
@@ -106,7 +109,9 @@ impl Topology {
         // The health changes only after a timeout.
         let is_isolated = 2 * seen.reachable.len() <= seen.members
             && !leaders.any(|leader| seen.reachable.contains(leader));
-        let serves = own.health != Health::Down && !is_isolated;
+        let is_sick =
+            own.health == Health::Down && seen.is_sick && seen.is_running && seen.has_quorum;
+        let serves = (own.health != Health::Down || is_sick) && !is_isolated;
         let is_listed = |it: &&Announcement| {
             let has_port = it.endpoints.cluster[self.transport as usize].is_some();
             it.node == own.node || serves && has_port && it.health != Health::Down
@@ -125,6 +130,7 @@ impl Topology {
             transport: self.transport,
             members: members.collect(),
             own: nodes.partition_point(|it| it.node < own.node),
+            is_sick,
             spans,
             share: self.share.clone(),
             unlisted: map.owners(),
@@ -234,6 +240,7 @@ impl Topology {
     pub(super) fn replicas_of(&self, primary: usize) -> impl Iterator<Item = usize> {
         (0..self.members.len())
             .filter(move |index| *index != primary && self.members[*index].primary == primary)
+            .filter(|index| !self.is_sick || *index != self.own)
     }
 
     fn spans_of(&self, primary: usize) -> impl Iterator<Item = &Span> {
@@ -264,7 +271,12 @@ fn spans(own: &Announcement, nodes: &[&Announcement], map: &SlotMap) -> Vec<Span
     let stand_in = |shard: ShardId| {
         let rank = |index: &usize| {
             let has_replica = nodes[*index].roles.replicas.contains_key(&shard);
-            (has_replica, leading.contains(index), Reverse(*index))
+            (
+                nodes[*index].health != Health::Down,
+                has_replica,
+                leading.contains(index),
+                Reverse(*index),
+            )
         };
         let best = (0..nodes.len()).max_by_key(rank);
         best.expect("this node is listed")
