@@ -234,6 +234,16 @@ def test_settings_change_while_a_file_system_is_frozen(start, role, fsync):
     wait_until(lambda: "77" in victim.client().config_get("slowlog-max-len").values(), "it has the setting", SECONDS)
 
 
+def test_a_node_that_is_removed_for_its_hung_disk_exits(start):
+    cluster, hang = start("hung_disk", size=4, cluster__shards=4)
+    victim, healthy = choose(cluster, "leader")
+    with served(healthy), hang(victim):
+        wait_for_hand_over(cluster, victim)
+        address = "{}:{}".format(*healthy[0].redis_address)
+        assert run("node", "remove", cluster.name(victim), "--address", address, cwd=victim.folder).returncode == 0
+        assert victim.wait(SECONDS) == 4
+
+
 @pytest.mark.parametrize(("fault", "role"), cases([("hung_disk", "leader")], RESOURCES, ROLES))
 def test_contended_transactions_across_shards_go_on(start, fault, role):
     """The leader of shard 0 is their arbiter."""

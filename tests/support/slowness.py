@@ -12,9 +12,9 @@ from .relays import Relays
 class SlowCluster(Cluster):
     """Three nodes, not yet started. Each fault is a context manager, and ends with its block."""
 
-    def __init__(self, make_node, library, relayed=False, **settings):
+    def __init__(self, make_node, library, relayed=False, size=3, **settings):
         """`library` is built from slow_disk.c. Only `relayed` links can be delayed."""
-        super().__init__(make_node, 3, **settings)
+        super().__init__(make_node, size, **settings)
         self.advertised = {node: free_port() for node in self.nodes if relayed}
         routes = [(port, node.settings["discovery.bind_port"]) for node, port in self.advertised.items()]
         self.relays = Relays(routes) if relayed else None

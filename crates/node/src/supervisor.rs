@@ -336,9 +336,14 @@ impl<D: Disk> Supervisor<D> {
         &self.actions
     }
 
-    /// The write that stores the history of events, if that has changed. Waits for one in progress.
+    /// The write that stores the history of events, if that may have changed. It waits for one in progress.
     pub fn events_write(&self) -> Option<Box<dyn FnOnce() + Send>> {
-        let (digest, bytes) = self.control.encode_events(&lock(&self.stored_events).0)?;
+        let known = self
+            .stored_events
+            .try_lock()
+            .map(|it| it.0)
+            .unwrap_or_default();
+        let (digest, bytes) = self.control.encode_events(&known)?;
         let (disk, dir, stored) = (
             Arc::clone(&self.disk),
             self.dir.clone(),

@@ -251,6 +251,7 @@ pub(crate) fn run(
         runtime.shutdown_background();
         return Err(failure);
     }
+    info!("syncing the log");
     store.stop();
     runtime.block_on(peers.shutdown());
     runtime.shutdown_background();

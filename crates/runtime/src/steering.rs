@@ -429,7 +429,7 @@ impl Drop for Steering {
             }
         }
         if let Some(write) = self.supervisor.events_write() {
-            write();
+            files::write_at_exit(write);
         }
     }
 }

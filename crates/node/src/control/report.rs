@@ -205,7 +205,11 @@ impl Control {
                 .progress
                 .iter()
                 .find(|progress| progress.replica == member.replica)?;
-            Some(leading.last.saturating_sub(progress.matched))
+            // A follower with a hung disk acknowledges nothing to a new leader.
+            let known = own
+                .filter(|_| progress.matched == 0)
+                .map_or(progress.matched, |it| it.applied);
+            Some(leading.last.saturating_sub(known))
         });
         Replica {
             replica: member.replica.0,

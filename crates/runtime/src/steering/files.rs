@@ -111,7 +111,20 @@ impl Files {
 impl Drop for Files {
     fn drop(&mut self) {
         if let Some(writes) = self.take_queued() {
-            writes();
+            write_at_exit(writes);
         }
+    }
+}
+
+/// Waits for the write only so long: a node that is removed for its hung disk must go on to close its connections.
+pub(super) fn write_at_exit(write: impl FnOnce() + Send + 'static) {
+    const TIMEOUT: Duration = Duration::from_secs(3);
+    let (done, written) = std::sync::mpsc::channel();
+    drop(std::thread::Builder::new().spawn(move || {
+        write();
+        done.send(())
+    }));
+    if written.recv_timeout(TIMEOUT).is_err() {
+        tracing::warn!("the disk has not stored the last events or the cluster map in time");
     }
 }
