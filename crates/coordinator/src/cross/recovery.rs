@@ -11,6 +11,7 @@ use commands::cross::protocol::{self, AWAIT, COMMIT, FORGET, HOLDING, RELEASE, R
 use keyspace::{Decision, ShardState, TransactionId};
 
 use super::commit::{seal, with_ids};
+use super::transaction::TIMEOUT_MS;
 use super::{ask, ask_all, request, send, send_all};
 use crate::host::{InFlight, join, join_all};
 use crate::{Event, Freshness, Host, Replicas};
@@ -20,6 +21,8 @@ use crate::{Event, Freshness, Host, Replicas};
 pub struct Recovery {
     /// When each transaction on a shard is to be resolved, unless it has been renewed more often than this.
     due: BTreeMap<(ShardId, TransactionId), (Duration, u64)>,
+    /// Since when a replica here has had each transaction with a long timeout, and with so many renewals.
+    seen: BTreeMap<(ShardId, TransactionId), (Duration, u64)>,
     /// When each decision after a vote is due to be dropped, in case its coordinator does not do that.
     decided: BTreeMap<(ShardId, TransactionId), Duration>,
     /// When decisions are looked at next. That takes a read at each participant, which may be slow.
@@ -61,6 +64,7 @@ impl Recovery {
         let (mut sweep, before) = (Sweep::default(), std::mem::take(&mut self.due));
         // The time of a decision runs while this node follows too.
         let decided_before = std::mem::take(&mut self.decided);
+        let seen_before = std::mem::take(&mut self.seen);
         let probes = now >= self.next_probe;
         if probes {
             self.next_probe = now + Recovery::RETRY;
@@ -74,7 +78,19 @@ impl Recovery {
                 self.decided
                     .insert((shard, *id), due.unwrap_or(now + Recovery::DECISION_KEPT));
             }
+            let holders = view.iter().flat_map(|view| view.locks.holders());
+            for holder in holders.filter(|it| it.timeout_ms > TIMEOUT_MS) {
+                let seen = seen_before
+                    .get(&(shard, holder.id))
+                    .filter(|it| it.1 == holder.renewals);
+                self.seen.insert(
+                    (shard, holder.id),
+                    seen.copied().unwrap_or((now, holder.renewals)),
+                );
+            }
             if view.is_none() {
+                self.seen
+                    .extend(seen_before.iter().filter(|((of, _), _)| *of == shard));
                 self.decided
                     .extend(decided_before.iter().filter(|((of, _), _)| *of == shard));
             }
@@ -94,7 +110,11 @@ impl Recovery {
             // A slow read holds up renewals too. A part of that time counts, or endless reads would keep dead locks for ever.
             let excused = Recovery::INTERVAL * 3 / 4 * u32::from(replicas.has_job(shard));
             for holder in view.locks.holders() {
-                let timeout = now + Duration::from_millis(holder.timeout_ms);
+                // A new leader counts its time as a follower, but leaves the coordinator the usual timeout to find it.
+                let since = self.seen.get(&(shard, holder.id)).map_or(now, |it| it.0);
+                let [own, least] = [holder.timeout_ms, holder.timeout_ms.min(TIMEOUT_MS)]
+                    .map(Duration::from_millis);
+                let timeout = (since + own).max(now + least);
                 let mut due = match before.get(&(shard, holder.id)) {
                     Some((due, renewals)) if *renewals == holder.renewals => *due + excused,
                     _ => timeout,
@@ -305,9 +325,13 @@ mod tests {
     impl Node {
         /// It has a transaction whose home is shard 1.
         fn with_lock() -> Node {
+            Node::with_lock_for(1500)
+        }
+
+        fn with_lock_for(timeout_ms: u64) -> Node {
             let mut keyspace = ShardState::new(1);
             keyspace.set_format(Format::V2);
-            let lock = protocol::lock_argument(id(1), 1500, &Claim::default());
+            let lock = protocol::lock_argument(id(1), timeout_ms, &Claim::default());
             let context = WriteContext {
                 db: Db::default(),
                 stamp: Timestamp::ZERO,
@@ -346,6 +370,18 @@ mod tests {
             recovery.look(&node, Duration::from_millis(*ms)).is_some()
         });
         assert_eq!(first_resolved, Some(2000));
+    }
+
+    #[test]
+    fn a_new_leader_does_not_restart_a_long_timeout() {
+        for (elected, expected) in [(1000, 6000), (5500, 7000), (20_000, 21_500)] {
+            let (mut node, mut recovery) = (Node::with_lock_for(6000), Recovery::default());
+            let first_resolved = (0..30_000).step_by(250).find(|ms| {
+                node.2 = *ms >= elected;
+                recovery.look(&node, Duration::from_millis(*ms)).is_some()
+            });
+            assert_eq!(first_resolved, Some(expected));
+        }
     }
 
     #[test]
