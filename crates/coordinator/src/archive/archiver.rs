@@ -201,6 +201,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             let late = began - due;
             let limit = patience.max(late).min(PAUSE_MAX);
             let seed = self.rng.borrow_mut().draw();
+            let owners = host.routing().owners();
             let taken = Cut::marks_within(host, seed, limit).await;
             let taken = taken.and_then(|(marks, paused)| {
                 let located = |(shard, mark): (_, Mark)| Some((shard, mark.position?, mark));
@@ -215,7 +216,12 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             }
             let Ok(marks) = taken else {
                 // Writes get as much time as the attempt had. They have had it, if it has waited for a slow shard.
-                let rest = (began + 2 * limit).saturating_sub(host.monotonic());
+                let took = host.monotonic().saturating_sub(began);
+                let rest = match host.routing().owners() == owners {
+                    true => (2 * limit).saturating_sub(took),
+                    // A resize has spoilt the attempt, which may have been quick.
+                    false => took.min((2 * limit).saturating_sub(took)),
+                };
                 host.sleep(rest.clamp(POLL, limit)).await;
                 continue;
             };
