@@ -3,8 +3,10 @@
 pub(crate) mod acceptor;
 mod export;
 mod outbox;
+mod steps;
 mod waiting;
 
+use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
@@ -12,10 +14,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use base::Clock;
-use commands::Reply;
-use coordinator::{Hold, refusals};
-use runtime::SystemClock;
+use coordinator::Hold;
 use tokio::sync::futures::Notified;
 use tracing::debug;
 
@@ -24,7 +23,7 @@ use crate::clients::Client;
 use crate::clients::memory::Buffer;
 use crate::ports::buffers::KEPT_BYTES;
 use crate::ports::stream::{Detached, Stream};
-use crate::session::{Asked, OVER_LIMIT, Session, Step};
+use crate::session::{Session, Step};
 use crate::shared::CoreServer;
 use crate::stats::Stats;
 
@@ -50,6 +49,7 @@ const TAKEN_KEPT_BYTES: usize = 64 << 10;
 /// A killed client that reads nothing for this long loses its last replies.
 const LAST_REPLIES: Duration = Duration::from_secs(1);
 
+const KILLED: &str = "closed by the server";
 const CUT_OFF: &str = "the node is cut off, and its client uses Sentinel discovery";
 
 /// A connection that moves from one core to another.
@@ -71,7 +71,23 @@ impl Moving {
 /// Why a core no longer serves a connection.
 enum End {
     Closed(&'static str),
+    Lost(io::Error),
     Moved,
+}
+
+impl From<io::Error> for End {
+    fn from(error: io::Error) -> End {
+        End::Lost(error)
+    }
+}
+
+/// How a connection goes on after a step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    /// It sends its replies, and reads.
+    Read,
+    /// It takes further commands from the input that it has.
+    Take,
 }
 
 impl Connection {
@@ -103,18 +119,20 @@ impl Connection {
                 half_closed: None,
                 input,
                 taken: 0,
+                has_queued_write: false,
+                begins_pipeline: true,
                 number,
                 server,
             };
-            let ended = serving.run(&mut session).await;
+            let Err(end) = serving.run(&mut session).await;
             drop(serving.sender);
-            if !matches!(ended, Ok(End::Moved)) {
+            if !matches!(end, End::Moved) {
                 serving.stream.close();
             }
-            ended.map(|end| (end, serving.stream, serving.input))
+            (end, serving.stream, serving.input)
         };
         match ended {
-            Ok((End::Moved, stream, input)) => match stream.detach() {
+            (End::Moved, stream, input) => match stream.detach() {
                 Ok(stream) => {
                     return Some(Moving {
                         stream,
@@ -125,8 +143,8 @@ impl Connection {
                 }
                 Err(error) => debug!(client = client.id, %error, "connection lost"),
             },
-            Ok((End::Closed(why), ..)) => debug!(client = client.id, why, "the connection ended"),
-            Err(error) => debug!(client = client.id, %error, "connection lost"),
+            (End::Closed(why), ..) => debug!(client = client.id, why, "the connection ended"),
+            (End::Lost(error), ..) => debug!(client = client.id, %error, "connection lost"),
         }
         None
     }
@@ -155,263 +173,157 @@ struct Serving<'k, 'c, 's> {
     /// What was read; the first `taken` bytes of it are done with.
     input: Vec<u8>,
     taken: usize,
+    /// Whether the replies that the outbox has taken last answer a write.
+    has_queued_write: bool,
+    /// Whether all earlier commands were answered when those of the current step were read.
+    begins_pipeline: bool,
     number: usize,
     server: &'s CoreServer,
 }
 
 impl Serving<'_, '_, '_> {
-    async fn run(&mut self, session: &mut Session) -> io::Result<End> {
-        let server = self.server;
-        let buffers = &server.buffers;
+    /// Reads, takes commands, waits for their replies and sends them, until the connection ends.
+    async fn run(&mut self, session: &mut Session) -> Result<Infallible, End> {
+        let (server, output) = (self.server, &mut Vec::new());
         self.client.counters.thread.set(server.core.index());
-        let mut output = Vec::new();
-        let mut more = false;
-        let mut taken_on = 0;
-        let mut has_queued_write = false;
+        let (mut next, mut turn_bytes) = (Next::Read, 0);
         // From now on a kill wakes this task, so `fill` need only look at the flag.
         poll_fn(|context| Poll::Ready(self.killed.as_mut().poll(context).is_ready())).await;
         loop {
-            if taken_on >= TURN_BYTES {
+            if turn_bytes >= TURN_BYTES {
                 // The runtime looks whether others have sent something before it comes back.
-                taken_on = 0;
+                turn_bytes = 0;
                 tokio::task::yield_now().await;
             }
-            if !more {
+            self.begins_pipeline = next == Next::Read;
+            while next == Next::Read {
                 if server.is_moved(self.number) && self.sender.is_settled() {
                     self.compact();
-                    return Ok(End::Moved);
+                    return Err(End::Moved);
                 }
-                let filled = self.fill(session).await?;
-                if !self.sender.is_settled() {
-                    self.client.account.set_awaits_write(has_queued_write);
-                    let Some(has_read) = Box::pin(self.settle(session)).await? else {
-                        return Ok(End::Closed("closed by the server"));
-                    };
-                    more = has_read;
-                }
-                match filled {
-                    Filled::Unsent => continue,
-                    Filled::Input => session.note_activity(),
-                    Filled::Pushes => {
-                        session.client().take_pushes(&mut output);
-                        if !self.send(&output).await? {
-                            return Ok(End::Closed("closed by the server"));
-                        }
-                        output.clear();
-                        if output.capacity() > KEPT_BYTES {
-                            // It goes back to where messages wait, and a burst is seldom followed by another.
-                            output = Vec::new();
-                        }
-                        if !session.must_rediscover() {
-                            continue;
-                        }
+                next = match self.fill(session).await? {
+                    Filled::Input if self.sender.is_settled() => {
+                        session.note_activity();
+                        Next::Take
                     }
-                    Filled::End => {
-                        return Ok(End::Closed("closed by the client or the server"));
-                    }
-                }
+                    filled => self.attend(filled, session, output).await?,
+                };
             }
             if output.capacity() == 0 {
-                output = buffers.take();
+                *output = server.buffers.take();
             }
-            let mut consumed = 0;
-            let rest = &self.input[self.taken..];
-            let step = session.take_commands(rest, &mut consumed, &mut output, server);
-            taken_on += consumed;
-            let waits = matches!(
-                step,
-                Step::Submit(_) | Step::Wait { .. } | Step::Ask(_) | Step::Publish(_)
-            );
-            let (mut taken, from) = if waits {
-                self.take_taken(consumed)
-            } else {
-                self.consume(consumed);
-                (Vec::new(), 0)
-            };
+            let (rest, mut consumed) = (&self.input[self.taken..], 0);
+            let step = session.take_commands(rest, &mut consumed, output, server);
+            turn_bytes += consumed;
             let refusal = match session.is_held(&step) {
                 true => Box::pin(self.await_login(session)).await,
                 false => None,
             };
-            more = match step {
-                // Its commands on data may have run.
-                Step::Ask(Asked::Exec(_)) if refusal.is_some() => {
-                    return self.close_after(&output, CUT_OFF).await;
+            next = match step {
+                Step::NeedsInput => {
+                    self.consume(consumed);
+                    Next::Read
                 }
-                Step::Ask(_) if let Some(refusal) = refusal => {
-                    session.answer_asked(&refusals::reply(refusal), &taken[from..], &mut output);
-                    !self.input.is_empty()
+                Step::Submit(batch) => {
+                    self.serve_batch(batch, (consumed, refusal), session, output)
+                        .await?
                 }
-                Step::NeedsInput => false,
-                Step::Submit(mut batch) => {
-                    let mut must_submit = refusal.is_none();
-                    if let Some(refusal) = refusal {
-                        batch.refuse_all(refusal);
-                    } else if batch.may_write() {
-                        self.client.account.set_awaits_write(true);
-                        if Serving::must_hold_back(self.client, &batch) {
-                            must_submit = Box::pin(self.hold_back(&mut batch)).await;
-                        }
-                    }
-                    if must_submit && let Some((shard, commands)) = batch.take_writes() {
-                        let mut submitted = server.core.submit_now(shard.0 as usize, commands);
-                        let response = match self.before_input(&mut submitted).await {
-                            Some(response) => response,
-                            None => {
-                                Box::pin(self.watching(submitted, session, &taken[from..])).await
-                            }
-                        };
-                        must_submit = !batch.note_response(response);
-                    }
-                    if must_submit {
-                        self.submit(&mut batch, session, &taken[from..]).await;
-                    }
-                    while let Some(mut rest) =
-                        session.answer(batch, &taken[from..], &mut output, server)
-                    {
-                        let read_ahead = server.shared.config.query_limit_bytes;
-                        if !output.is_empty() && !self.send_reading(&output, read_ahead).await? {
-                            return Ok(End::Closed("closed by the server"));
-                        }
-                        output.clear();
-                        output.shrink_to(KEPT_BYTES);
-                        if self.client.flags.killed.get() {
-                            return self.close_after(&[], "closed by the server").await;
-                        }
-                        if !rest.may_write() || Box::pin(self.hold_back(&mut rest)).await {
-                            self.submit(&mut rest, session, &taken[from..]).await;
-                        }
-                        batch = rest;
-                    }
-                    session.finish(&mut output, server).await;
-                    if let Some(why) = session.replies.closing {
-                        return self.close_after(&output, why).await;
-                    }
-                    !self.input.is_empty()
-                }
-                Step::Wait { mut batch, timeout } => {
-                    let is_alone = !more && output.is_empty();
-                    if !output.is_empty() && !self.send(&output).await? {
-                        return Ok(End::Closed("closed by the server"));
-                    }
-                    // Thousands may wait for long: they hold no buffers meanwhile.
-                    buffers.give(std::mem::take(&mut output));
-                    let commands = taken[from..].to_vec();
-                    buffers.give(taken);
-                    if let Some(refusal) = refusal {
-                        batch.refuse_all(refusal);
-                    } else if !self.wait(&mut batch, timeout, session).await? {
-                        return Ok(End::Closed(
-                            "the connection ended while the client was blocked",
-                        ));
-                    }
-                    if session.must_rediscover() {
-                        if is_alone && coordinator::sentinel::may_go_unanswered(&mut batch) {
-                            return self.close_after(&[], CUT_OFF).await;
-                        }
-                        session.state.fence.raise_to_close();
-                    }
-                    session.calls.has_waited();
-                    self.client.account.set_awaits_write(true);
-                    (taken, output) = (Vec::new(), buffers.take());
-                    session.answer(batch, &commands, &mut output, server);
-                    if let Some(why) = session.replies.closing {
-                        self.send(&output).await?;
-                        return Ok(End::Closed(why));
-                    }
-                    !self.input.is_empty()
-                }
-                Step::Ask(Asked::Export(export)) => {
-                    // Boxed, so that it does not enlarge every connection's future.
-                    let sent = Box::pin(self.export(export, std::mem::take(&mut output))).await?;
-                    let reply = sent.as_ref().unwrap_or(&commands::Reply::Ok);
-                    session.answer_asked(reply, &taken[from..], &mut output);
-                    if sent.is_none() {
-                        return Ok(End::Closed("its RDB transfer ended"));
-                    }
-                    !self.input.is_empty()
-                }
-                Step::Ask(asked) => {
-                    let Some(reply) = self.ask(asked, session, &mut output).await? else {
-                        return Ok(End::Closed("the connection ended before the reply"));
-                    };
-                    session.answer_asked(&reply, &taken[from..], &mut output);
-                    if let Some(why) = session.replies.closing {
-                        self.send(&output).await?;
-                        return Ok(End::Closed(why));
-                    }
-                    !self.input.is_empty()
-                }
-                Step::Publish(publications) => {
-                    let counts = match refusal {
-                        Some(refusal) => Err(refusal),
-                        None => server.publish(&publications).await,
-                    };
-                    session.answer_publications(
-                        &publications,
-                        &counts,
-                        &taken[from..],
-                        &mut output,
-                    );
-                    !self.input.is_empty()
-                }
-                Step::Join(with_events) => {
-                    if !Box::pin(self.join(with_events, session, &mut output)).await? {
-                        return Ok(End::Closed("the connection ended before the reply"));
-                    }
-                    true
-                }
-                Step::Flush => true,
-                Step::Pause => {
-                    if !self.send(&output).await? || !self.pause().await? {
-                        return Ok(End::Closed("closed by the server"));
-                    }
-                    output.clear();
-                    true
-                }
-                Step::Close(why @ OVER_LIMIT) => return self.close_after(&output, why).await,
-                Step::Close(why) => {
-                    self.send(&output).await?;
-                    return Ok(End::Closed(why));
+                step => {
+                    self.serve_step(step, (consumed, refusal), session, output)
+                        .await?
                 }
             };
-            buffers.give(taken);
             if self.is_owed_last_replies() {
-                return self.close_after(&output, "closed by the server").await;
+                return Err(self.close_after(output, KILLED).await);
             }
-            let is_leaving = !more && session.must_rediscover();
-            if is_leaving {
-                session.state.fence.raise_to_close();
+            if next == Next::Read && (session.must_rediscover() || session.state.fence.is_raised())
+            {
+                next = Box::pin(self.hold(session, output)).await?;
             }
-            if !more && session.state.fence.is_raised() {
-                match Box::pin(self.hold(session, &mut output)).await? {
-                    Some(false) if is_leaving => return self.close_after(&output, CUT_OFF).await,
-                    Some(has_input) => more = has_input,
-                    None => return self.close_after(&output, "its pipeline was refused").await,
-                }
-            }
-            // Replies wait for those to come, so that all go out in one write, up to a bound.
-            if !more && self.queue(&mut output) {
-                has_queued_write = self.client.account.awaits_write();
-                self.client.account.set_awaits_write(false);
-            } else if !more || output.len() >= session.flush_at() {
-                let unread = self.input.len() - self.taken;
-                let read_ahead = self.read_ahead(session);
-                if !output.is_empty() && !self.send_reading(&output, read_ahead).await? {
-                    return Ok(End::Closed("closed by the server"));
-                }
-                if self.is_owed_last_replies() {
-                    return self.close_after(&[], "closed by the server").await;
-                }
-                self.client.account.set_awaits_write(false);
-                more |= self.input.len() - self.taken > unread;
-                buffers.give(std::mem::take(&mut output));
+            if next != Next::Read || !self.queue(output) {
+                next = self.send_replies(next, session, output).await?;
             }
         }
     }
 
+    /// Sends queued replies and messages that have kept [`Serving::fill`] from waiting.
+    async fn attend(
+        &mut self,
+        filled: Filled,
+        session: &Session,
+        output: &mut Vec<u8>,
+    ) -> Result<Next, End> {
+        let mut next = Next::Read;
+        if !self.sender.is_settled() {
+            next = Box::pin(self.settle(session)).await?;
+        }
+        match filled {
+            Filled::Unsent => Ok(next),
+            Filled::Input => {
+                session.note_activity();
+                Ok(Next::Take)
+            }
+            Filled::Pushes => {
+                self.client.take_pushes(output);
+                self.flush(output).await?;
+                if output.capacity() > KEPT_BYTES {
+                    // It goes back to where messages wait, and a burst is seldom followed by another.
+                    *output = Vec::new();
+                }
+                Ok(if session.must_rediscover() {
+                    Next::Take
+                } else {
+                    next
+                })
+            }
+            Filled::End => Err(End::Closed("closed by the client or the server")),
+        }
+    }
+
+    /// Replies wait for those of the commands that have arrived, so that all go out in one write, up to a bound.
+    async fn send_replies(
+        &mut self,
+        next: Next,
+        session: &Session,
+        output: &mut Vec<u8>,
+    ) -> Result<Next, End> {
+        if next == Next::Take && output.len() < session.flush_at() {
+            return Ok(next);
+        }
+        let (unread, read_ahead) = (self.unread(), self.read_ahead(session));
+        if !output.is_empty() && !self.send_reading(output, read_ahead).await? {
+            return Err(End::Closed(KILLED));
+        }
+        if self.is_owed_last_replies() {
+            return Err(self.close_after(&[], KILLED).await);
+        }
+        self.client.account.set_awaits_write(false);
+        self.server.buffers.give(std::mem::take(output));
+        Ok(if self.unread() > unread {
+            Next::Take
+        } else {
+            next
+        })
+    }
+
+    /// The bytes of the input that are not taken yet.
+    #[inline]
+    fn unread(&self) -> usize {
+        self.input.len() - self.taken
+    }
+
+    /// Sends the output, and clears it.
+    async fn flush(&mut self, output: &mut Vec<u8>) -> Result<(), End> {
+        if !output.is_empty() && !self.send(output).await? {
+            return Err(End::Closed(KILLED));
+        }
+        output.clear();
+        Ok(())
+    }
+
     /// Leaves the replies to the core's outbox, if that takes them.
     #[inline(always)]
-    fn queue(&self, output: &mut Vec<u8>) -> bool {
+    fn queue(&mut self, output: &mut Vec<u8>) -> bool {
         let size = output.len();
         let is_queued = size > 0
             && !self.server.is_moved(self.number)
@@ -421,17 +333,24 @@ impl Serving<'_, '_, '_> {
                 .is_some_and(|socket| self.sender.queue(socket, output));
         if is_queued {
             self.count_output(size);
+            self.has_queued_write = self.client.account.awaits_write();
+            self.client.account.set_awaits_write(false);
         }
         is_queued
     }
 
-    /// Sends what is left of the queued replies. Returns whether input has arrived meanwhile; `None` if the connection is to end.
-    async fn settle(&mut self, session: &Session) -> io::Result<Option<bool>> {
-        let (unsent, unread) = (self.sender.settle(), self.input.len() - self.taken);
+    /// Sends what is left of the queued replies.
+    async fn settle(&mut self, session: &Session) -> Result<Next, End> {
+        self.client.account.set_awaits_write(self.has_queued_write);
+        let (unsent, unread) = (self.sender.settle(), self.unread());
         let is_open =
             unsent.is_empty() || self.write_all(&unsent, self.read_ahead(session)).await?;
         self.client.account.set_awaits_write(false);
-        Ok(is_open.then_some(self.input.len() - self.taken > unread))
+        match is_open {
+            true if self.unread() > unread => Ok(Next::Take),
+            true => Ok(Next::Read),
+            false => Err(End::Closed(KILLED)),
+        }
     }
 
     /// See [`Serving::send_reading`].
@@ -443,96 +362,40 @@ impl Serving<'_, '_, '_> {
     }
 
     /// Sends the last replies to a client that may still be sending. It would resend the commands whose replies it missed.
-    async fn close_after(&mut self, output: &[u8], why: &'static str) -> io::Result<End> {
-        if self.send(output).await? {
-            self.stream.close();
-            Box::pin(self.stream.linger()).await;
+    async fn close_after(&mut self, output: &[u8], why: &'static str) -> End {
+        match self.send(output).await {
+            Ok(true) => self.stream.close(),
+            Ok(false) => return End::Closed(why),
+            Err(error) => return End::Lost(error),
         }
-        Ok(End::Closed(why))
+        Box::pin(self.stream.linger()).await;
+        End::Closed(why)
     }
 
-    /// Holds replies back until the refused pipeline has ended. Returns whether more of it has arrived, or `None` if the
-    /// connection must be closed.
-    async fn hold(
-        &mut self,
-        session: &mut Session,
-        output: &mut Vec<u8>,
-    ) -> io::Result<Option<bool>> {
+    /// Holds replies back until the refused pipeline has ended, or more of it has arrived.
+    async fn hold(&mut self, session: &mut Session, output: &mut Vec<u8>) -> Result<Next, End> {
+        let is_leaving = session.must_rediscover();
+        if is_leaving {
+            session.state.fence.raise_to_close();
+        }
         loop {
             let hold = session.hold(!self.input.is_empty());
             let time = match hold {
                 Hold::For(time) | Hold::MidCommand(time) => time,
-                Hold::Release => return Ok(Some(false)),
-                Hold::Close => return Ok(None),
+                Hold::Release if is_leaving => return Err(self.close_after(output, CUT_OFF).await),
+                Hold::Release => return Ok(Next::Read),
+                Hold::Close => break,
             };
             let filled = tokio::time::timeout(time, self.fill(session)).await;
             match filled.ok().transpose()? {
-                Some(Filled::Input) => return Ok(Some(true)),
+                Some(Filled::Input) => return Ok(Next::Take),
                 Some(Filled::Pushes) => self.client.take_pushes(output),
-                Some(Filled::End) => return Ok(None),
+                Some(Filled::End) => break,
                 None if hold == Hold::For(time) => session.state.fence.lower(),
                 Some(Filled::Unsent) | None => {}
             }
         }
-    }
-
-    /// Carries out [`Step::Join`]; false if the connection is to end.
-    async fn join(
-        &mut self,
-        with_events: bool,
-        session: &mut Session,
-        output: &mut Vec<u8>,
-    ) -> io::Result<bool> {
-        if !output.is_empty() && !self.send(&std::mem::take(output)).await? {
-            return Ok(false);
-        }
-        let joining = Box::pin(session.join(with_events, self.server));
-        let joined = self.block_on(joining, session).await?;
-        Ok(joined.map(|it| session.note_joined(it)).is_some())
-    }
-
-    /// Waits for the reply to [`Step::Ask`]; `None` if the connection is to end without one.
-    async fn ask(
-        &mut self,
-        asked: Asked,
-        session: &mut Session,
-        output: &mut Vec<u8>,
-    ) -> io::Result<Option<Reply<'static>>> {
-        if let Asked::FanOut(call) = asked {
-            let scans = (&self.server.shared.scans, SystemClock.monotonic());
-            let reply = call.run(
-                &*self.server.core,
-                &self.server.pool,
-                &mut session.state,
-                scans,
-            );
-            return Ok(Some(Box::pin(reply).await));
-        }
-        if let Asked::Sentinel(lookup) = asked {
-            let reply = Box::pin(lookup.carry_out(self.server)).await;
-            if session.is_turned_away(&reply) {
-                return self.close_after(output, CUT_OFF).await.map(|_| None);
-            }
-            return Ok(Some(reply));
-        }
-        let blocks = matches!(asked, Asked::Replicas(_));
-        let stops = matches!(asked, Asked::Shutdown(_));
-        if (blocks || stops) && !output.is_empty() {
-            if !self.send(output).await? {
-                return Ok(None);
-            }
-            output.clear();
-        }
-        // On the heap, or every idle connection would have room for the largest of them.
-        let answer = Box::pin(asked.carry_out(self.server));
-        if blocks {
-            let blocked_in = session.block_in_last_command();
-            let reply = self.block_on(answer, session).await?;
-            drop(blocked_in);
-            session.calls.has_waited();
-            return Ok(reply);
-        }
-        Ok(Some(answer.await).filter(|reply| !stops || *reply != Reply::Ok))
+        Err(self.close_after(output, "its pipeline was refused").await)
     }
 
     /// Reads once, at least one byte, unless messages wait for the client before that.

@@ -1,0 +1,252 @@
+//! Carries out the [`Step`]s of a session.
+
+use std::time::Duration;
+
+use base::Clock;
+use commands::Reply;
+use coordinator::{Batch, Refusal, refusals};
+use runtime::SystemClock;
+
+use super::{CUT_OFF, End, KILLED, Next, Serving};
+use crate::ports::buffers::KEPT_BYTES;
+use crate::session::{Asked, OVER_LIMIT, Session, Step};
+
+const UNANSWERED: End = End::Closed("the connection ended before the reply");
+
+/// The bytes of the input that have led to a step, and why its commands must not run.
+type Taken = (usize, Option<Refusal>);
+
+impl Serving<'_, '_, '_> {
+    /// Any step but those that [`Serving::run`] carries out itself.
+    pub(super) async fn serve_step(
+        &mut self,
+        step: Step,
+        taken @ (consumed, refusal): Taken,
+        session: &mut Session,
+        output: &mut Vec<u8>,
+    ) -> Result<Next, End> {
+        match step {
+            Step::Wait { batch, timeout } => {
+                self.serve_blocking((batch, timeout), taken, session, output)
+                    .await?
+            }
+            Step::Ask(asked) => {
+                let (request, from) = self.take_taken(consumed);
+                self.serve_asked(asked, (&request[from..], refusal), session, output)
+                    .await?;
+                self.server.buffers.give(request);
+            }
+            Step::Publish(publications) => {
+                let (request, from) = self.take_taken(consumed);
+                let counts = match refusal {
+                    Some(refusal) => Err(refusal),
+                    None => self.server.publish(&publications).await,
+                };
+                session.answer_publications(&publications, &counts, &request[from..], output);
+                self.server.buffers.give(request);
+            }
+            Step::Close(why @ OVER_LIMIT) => return Err(self.close_after(output, why).await),
+            Step::Close(why) => session.replies.closing = Some(why),
+            step => {
+                self.consume(consumed);
+                match step {
+                    Step::Join(with_events) => {
+                        Box::pin(self.join(with_events, session, output)).await?
+                    }
+                    Step::Pause => {
+                        self.flush(output).await?;
+                        self.pause()
+                            .await?
+                            .then_some(())
+                            .ok_or(End::Closed(KILLED))?;
+                    }
+                    _ => {}
+                }
+                return Ok(Next::Take);
+            }
+        }
+        if let Some(why) = session.replies.closing {
+            self.send(output).await?;
+            return Err(End::Closed(why));
+        }
+        Ok(self.after_wait())
+    }
+
+    #[inline]
+    fn after_wait(&self) -> Next {
+        if self.input.is_empty() {
+            Next::Read
+        } else {
+            Next::Take
+        }
+    }
+
+    /// [`Step::Submit`].
+    pub(super) async fn serve_batch(
+        &mut self,
+        mut batch: Box<Batch>,
+        (consumed, refusal): Taken,
+        session: &mut Session,
+        output: &mut Vec<u8>,
+    ) -> Result<Next, End> {
+        let (server, (taken, from)) = (self.server, self.take_taken(consumed));
+        let (request, mut must_submit) = (&taken[from..], refusal.is_none());
+        if let Some(refusal) = refusal {
+            batch.refuse_all(refusal);
+        } else if batch.may_write() {
+            self.client.account.set_awaits_write(true);
+            if Serving::must_hold_back(self.client, &batch) {
+                must_submit = Box::pin(self.hold_back(&mut batch)).await;
+            }
+        }
+        if must_submit && let Some((shard, commands)) = batch.take_writes() {
+            let mut submitted = server.core.submit_now(shard.0 as usize, commands);
+            let response = match self.before_input(&mut submitted).await {
+                Some(response) => response,
+                None => Box::pin(self.watching(submitted, session, request)).await,
+            };
+            must_submit = !batch.note_response(response);
+        }
+        if must_submit {
+            self.submit(&mut batch, session, request).await;
+        }
+        while let Some(rest) = session.answer(batch, request, output, server) {
+            batch = rest;
+            Box::pin(self.resume(&mut batch, request, session, output)).await?;
+        }
+        session.finish(output, server).await;
+        if let Some(why) = session.replies.closing {
+            return Err(self.close_after(output, why).await);
+        }
+        server.buffers.give(taken);
+        Ok(self.after_wait())
+    }
+
+    /// Sends the replies of a batch that has paused, and submits its other commands.
+    async fn resume(
+        &mut self,
+        rest: &mut Batch,
+        request: &[u8],
+        session: &Session,
+        output: &mut Vec<u8>,
+    ) -> Result<(), End> {
+        let read_ahead = self.server.shared.config.query_limit_bytes;
+        if !output.is_empty() && !self.send_reading(output, read_ahead).await? {
+            return Err(End::Closed(KILLED));
+        }
+        output.clear();
+        output.shrink_to(KEPT_BYTES);
+        if self.client.flags.killed.get() {
+            return Err(self.close_after(&[], KILLED).await);
+        }
+        if !rest.may_write() || self.hold_back(rest).await {
+            self.submit(rest, session, request).await;
+        }
+        Ok(())
+    }
+
+    /// [`Step::Wait`].
+    async fn serve_blocking(
+        &mut self,
+        (mut batch, timeout): (Box<Batch>, Option<Duration>),
+        (consumed, refusal): Taken,
+        session: &mut Session,
+        output: &mut Vec<u8>,
+    ) -> Result<(), End> {
+        let (server, (taken, from)) = (self.server, self.take_taken(consumed));
+        let is_alone = self.begins_pipeline && output.is_empty();
+        self.flush(output).await?;
+        // Thousands may wait for long: they hold no buffers meanwhile.
+        server.buffers.give(std::mem::take(output));
+        let request = taken[from..].to_vec();
+        server.buffers.give(taken);
+        if let Some(refusal) = refusal {
+            batch.refuse_all(refusal);
+        } else if !self.wait(&mut batch, timeout, session).await? {
+            return Err(End::Closed(
+                "the connection ended while the client was blocked",
+            ));
+        }
+        if session.must_rediscover() {
+            if is_alone && coordinator::sentinel::may_go_unanswered(&mut batch) {
+                return Err(self.close_after(&[], CUT_OFF).await);
+            }
+            session.state.fence.raise_to_close();
+        }
+        session.calls.has_waited();
+        self.client.account.set_awaits_write(true);
+        *output = server.buffers.take();
+        session.answer(batch, &request, output, server);
+        Ok(())
+    }
+
+    /// [`Step::Ask`].
+    async fn serve_asked(
+        &mut self,
+        asked: Asked,
+        (request, refusal): (&[u8], Option<Refusal>),
+        session: &mut Session,
+        output: &mut Vec<u8>,
+    ) -> Result<(), End> {
+        // The futures are boxed, or every idle connection would have room for the largest of them.
+        let server = self.server;
+        let reply = match asked {
+            // Its commands on data may have run.
+            Asked::Exec(_) if refusal.is_some() => {
+                return Err(self.close_after(output, CUT_OFF).await);
+            }
+            _ if let Some(refusal) = refusal => refusals::reply(refusal),
+            Asked::Export(export) => {
+                let Some(reply) = Box::pin(self.export(export, std::mem::take(output))).await?
+                else {
+                    session.answer_asked(&Reply::Ok, request, output);
+                    return Err(End::Closed("its RDB transfer ended"));
+                };
+                reply
+            }
+            Asked::FanOut(call) => {
+                let scans = (&server.shared.scans, SystemClock.monotonic());
+                Box::pin(call.run(&*server.core, &server.pool, &mut session.state, scans)).await
+            }
+            Asked::Sentinel(lookup) => {
+                let reply = Box::pin(lookup.carry_out(server)).await;
+                if session.is_turned_away(&reply) {
+                    return Err(self.close_after(output, CUT_OFF).await);
+                }
+                reply
+            }
+            Asked::Replicas(_) => {
+                self.flush(output).await?;
+                let blocked_in = session.block_in_last_command();
+                let reply = self
+                    .block_on(Box::pin(asked.carry_out(server)), session)
+                    .await?;
+                drop(blocked_in);
+                session.calls.has_waited();
+                reply.ok_or(UNANSWERED)?
+            }
+            Asked::Shutdown(_) => {
+                self.flush(output).await?;
+                let reply = Box::pin(asked.carry_out(server)).await;
+                (reply != Reply::Ok).then_some(reply).ok_or(UNANSWERED)?
+            }
+            _ => Box::pin(asked.carry_out(server)).await,
+        };
+        session.answer_asked(&reply, request, output);
+        Ok(())
+    }
+
+    /// [`Step::Join`].
+    async fn join(
+        &mut self,
+        with_events: bool,
+        session: &mut Session,
+        output: &mut Vec<u8>,
+    ) -> Result<(), End> {
+        self.flush(&mut std::mem::take(output)).await?;
+        let joining = Box::pin(session.join(with_events, self.server));
+        let joined = self.block_on(joining, session).await?;
+        session.note_joined(joined.ok_or(UNANSWERED)?);
+        Ok(())
+    }
+}
