@@ -88,6 +88,8 @@ enum Next {
     Read,
     /// It takes further commands from the input that it has.
     Take,
+    /// The same, after sending the replies that it has waited for.
+    SendAndTake,
 }
 
 impl Connection {
@@ -117,6 +119,7 @@ impl Connection {
                 client: &client,
                 killed,
                 half_closed: None,
+                has_new_input: !input.is_empty(),
                 input,
                 taken: 0,
                 has_queued_write: false,
@@ -177,6 +180,8 @@ struct Serving<'k, 'c, 's> {
     has_queued_write: bool,
     /// Whether all earlier commands were answered when those of the current step were read.
     begins_pipeline: bool,
+    /// Whether input that was read during a wait has yet to be parsed. [`Serving::fill`] does not wait then.
+    has_new_input: bool,
     number: usize,
     server: &'s CoreServer,
 }
@@ -195,7 +200,7 @@ impl Serving<'_, '_, '_> {
                 turn_bytes = 0;
                 tokio::task::yield_now().await;
             }
-            self.begins_pipeline = next == Next::Read;
+            self.begins_pipeline = next == Next::Read && !self.has_new_input;
             while next == Next::Read {
                 if server.is_moved(self.number) && self.sender.is_settled() {
                     self.compact();
@@ -214,7 +219,7 @@ impl Serving<'_, '_, '_> {
             }
             let (rest, mut consumed) = (&self.input[self.taken..], 0);
             let step = session.take_commands(rest, &mut consumed, output, server);
-            turn_bytes += consumed;
+            (turn_bytes, self.has_new_input) = (turn_bytes + consumed, false);
             let refusal = match session.is_held(&step) {
                 true => Box::pin(self.await_login(session)).await,
                 false => None,
@@ -240,7 +245,7 @@ impl Serving<'_, '_, '_> {
             {
                 next = Box::pin(self.hold(session, output)).await?;
             }
-            if next != Next::Read || !self.queue(output) {
+            if next != Next::Read || self.has_new_input || !self.queue(output) {
                 next = self.send_replies(next, session, output).await?;
             }
         }
@@ -265,7 +270,10 @@ impl Serving<'_, '_, '_> {
             }
             Filled::Pushes => {
                 self.client.take_pushes(output);
-                self.flush(output).await?;
+                match self.has_new_input {
+                    true => self.try_flush(output).await?,
+                    false => self.flush(output).await?,
+                }
                 if output.capacity() > KEPT_BYTES {
                     // It goes back to where messages wait, and a burst is seldom followed by another.
                     *output = Vec::new();
@@ -280,10 +288,10 @@ impl Serving<'_, '_, '_> {
         }
     }
 
-    /// Replies wait for those of the commands that have arrived, so that all go out in one write, up to a bound.
+    /// Replies that took no wait are kept for those of the commands behind them, so that all go out in one write, up to a bound.
     async fn send_replies(
         &mut self,
-        next: Next,
+        mut next: Next,
         session: &Session,
         output: &mut Vec<u8>,
     ) -> Result<Next, End> {
@@ -291,8 +299,14 @@ impl Serving<'_, '_, '_> {
             return Ok(next);
         }
         let (unread, read_ahead) = (self.unread(), self.read_ahead(session));
-        if !output.is_empty() && !self.send_reading(output, read_ahead).await? {
-            return Err(End::Closed(KILLED));
+        if !output.is_empty() {
+            match self.send_reading(output, read_ahead).await {
+                Ok(true) => {}
+                Ok(false) => return Err(End::Closed(KILLED)),
+                // A client may send a pipeline and close without reading. What has arrived of it still runs.
+                Err(_) if next == Next::SendAndTake || self.has_new_input => next = Next::Take,
+                Err(error) => return Err(End::Lost(error)),
+            }
         }
         if self.is_owed_last_replies() {
             return Err(self.close_after(&[], KILLED).await);
@@ -319,6 +333,14 @@ impl Serving<'_, '_, '_> {
         }
         output.clear();
         Ok(())
+    }
+
+    /// The same before commands that run even if their client has closed without reading.
+    async fn try_flush(&mut self, output: &mut Vec<u8>) -> Result<(), End> {
+        match self.flush(output).await {
+            Err(End::Lost(_)) => Ok(()),
+            flushed => flushed,
+        }
     }
 
     /// Leaves the replies to the core's outbox, if that takes them.
@@ -398,13 +420,14 @@ impl Serving<'_, '_, '_> {
         Err(self.close_after(output, "its pipeline was refused").await)
     }
 
-    /// Reads once, at least one byte, unless messages wait for the client before that.
+    /// Reads once, at least one byte, unless messages wait for the client before that, or it [has input](Serving::has_new_input).
     async fn fill(&mut self, session: &Session) -> io::Result<Filled> {
         self.compact();
         self.client.account.hold(Buffer::Input, self.input.len());
         let needed = session.needed();
         session.note_answered();
         let (client, gets_pushes) = (self.client, session.gets_pushes());
+        let has_new_input = self.has_new_input;
         let Serving {
             sender,
             stream,
@@ -426,10 +449,18 @@ impl Serving<'_, '_, '_> {
                 {
                     return Poll::Ready(Ok(Filled::Pushes));
                 }
+                if has_new_input {
+                    return Poll::Ready(Ok(Filled::Input));
+                }
                 let readable = stream.poll_read_ready(context);
                 readable.map_ok(|()| Filled::Input)
             });
             match filled.await? {
+                Filled::Input if has_new_input => {
+                    // What has arrived since joins the same batch. If the stream has ended or is broken, the next read says so.
+                    drop(Box::pin(self.read_arrived()).await);
+                    return Ok(Filled::Input);
+                }
                 Filled::Input => {}
                 other => return Ok(other),
             }

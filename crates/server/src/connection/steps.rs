@@ -5,11 +5,15 @@ use std::time::Duration;
 use base::Clock;
 use commands::Reply;
 use coordinator::{Batch, Refusal, refusals};
+use platform::Stopwatch;
 use runtime::SystemClock;
 
 use super::{CUT_OFF, End, KILLED, Next, Serving};
 use crate::ports::buffers::KEPT_BYTES;
 use crate::session::{Asked, OVER_LIMIT, Session, Step};
+
+/// A step that is done sooner is not worth a write of its own.
+const SHORT_WAIT: Duration = Duration::from_micros(100);
 
 const UNANSWERED: End = End::Closed("the connection ended before the reply");
 
@@ -25,10 +29,11 @@ impl Serving<'_, '_, '_> {
         session: &mut Session,
         output: &mut Vec<u8>,
     ) -> Result<Next, End> {
+        let since = session.calls.began;
         match step {
             Step::Wait { batch, timeout } => {
                 self.serve_blocking((batch, timeout), taken, session, output)
-                    .await?
+                    .await?;
             }
             Step::Ask(asked) => {
                 let (request, from) = self.take_taken(consumed);
@@ -51,7 +56,7 @@ impl Serving<'_, '_, '_> {
                 self.consume(consumed);
                 match step {
                     Step::Join(with_events) => {
-                        Box::pin(self.join(with_events, session, output)).await?
+                        Box::pin(self.join(with_events, session, output)).await?;
                     }
                     Step::Pause => {
                         self.flush(output).await?;
@@ -69,13 +74,20 @@ impl Serving<'_, '_, '_> {
             self.send(output).await?;
             return Err(End::Closed(why));
         }
-        Ok(self.after_wait())
+        Ok(self.after_wait(session, since))
     }
 
+    /// A client that shares its connection never stops sending, so neither replies nor messages may wait for the end of its input.
     #[inline]
-    fn after_wait(&self) -> Next {
+    fn after_wait(&self, session: &Session, since: Stopwatch) -> Next {
         if self.input.is_empty() {
             Next::Read
+        } else if session.state.fence.is_raised() || session.state.hang_up.is_set() {
+            Next::Take
+        } else if self.has_new_input {
+            Next::Read
+        } else if since.elapsed() >= SHORT_WAIT {
+            Next::SendAndTake
         } else {
             Next::Take
         }
@@ -119,7 +131,7 @@ impl Serving<'_, '_, '_> {
             return Err(self.close_after(output, why).await);
         }
         server.buffers.give(taken);
-        Ok(self.after_wait())
+        Ok(self.after_wait(session, session.calls.began))
     }
 
     /// Sends the replies of a batch that has paused, and submits its other commands.
@@ -226,7 +238,7 @@ impl Serving<'_, '_, '_> {
                 reply.ok_or(UNANSWERED)?
             }
             Asked::Shutdown(_) => {
-                self.flush(output).await?;
+                self.try_flush(output).await?;
                 let reply = Box::pin(asked.carry_out(server)).await;
                 (reply != Reply::Ok).then_some(reply).ok_or(UNANSWERED)?
             }

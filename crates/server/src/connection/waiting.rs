@@ -292,6 +292,11 @@ impl Serving<'_, '_, '_> {
         if self.input.len() - self.taken >= BEHIND_BYTES {
             return Ok(!self.stream.is_read_closed().await?);
         }
+        self.read_arrived().await
+    }
+
+    /// Reads without waiting; false if the client has hung up.
+    pub(super) async fn read_arrived(&mut self) -> io::Result<bool> {
         self.compact();
         let Serving {
             stream,
@@ -304,6 +309,7 @@ impl Serving<'_, '_, '_> {
         }
         let read = poll_fn(|context| Poll::Ready(stream.read_now(context, input)));
         let read = read.await?;
+        self.has_new_input |= read > Some(0);
         server.stats.note_input(read.unwrap_or(0));
         self.client.note_read(read.unwrap_or(0));
         self.client.account.hold(Buffer::Input, input.len());

@@ -30,7 +30,7 @@ pub(crate) struct CallStats {
     /// The queued data commands.
     pub(super) queued: Calls,
     /// When the session last began to take commands.
-    pub(super) began: Stopwatch,
+    pub(crate) began: Stopwatch,
     /// What was taken and has no reply yet, and where in the input that began.
     unanswered: Calls,
     pub(super) unanswered_from: usize,
