@@ -84,7 +84,7 @@ const RECORD: Handler = Handler::Write(|state, args, _| {
 /// Takes a tag and a batch; for shard 0.
 pub static PUBLISH: Command = internal(700, "messages", 3, RECORD);
 
-/// The same within a transaction, on any shard.
+/// The same within a pipeline, or within a transaction on any shard.
 pub static QUEUED: Command = internal(701, "queued-messages", 3, RECORD);
 
 /// Takes a shard and a sequence of its [`Relayed`]; for shard 0. It can be repeated.

@@ -5,6 +5,7 @@
 //! commands go to a pipeline. Replies come back in the order of the commands.
 
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,9 +21,10 @@ use shard::{Commands, Refusal, Response};
 
 use crate::cross::{Client, Context, Pipeline, Shared, blocking};
 use crate::format1::Scatter;
-use crate::host::META;
+use crate::host::{META, join_all};
 use crate::idle_time::IdleTime;
 use crate::local_reads::{LocalReads, Reads};
+use crate::pubsub::Messages;
 use crate::read_index::{ReadHost, ReadIndexes};
 use crate::{Freshness, Host, Replicas, libraries, refusals, scripts};
 
@@ -99,6 +101,8 @@ pub struct Batch {
     halt: Option<Halt>,
     /// Replies that are known already, each with the number of commands before it.
     known: Vec<(usize, Reply<'static>)>,
+    /// In the order of their commands.
+    messages: VecDeque<Messages>,
 }
 
 /// The request to one shard.
@@ -207,7 +211,13 @@ impl Batch {
 
     /// The number of replies to come.
     pub(crate) fn len(&self) -> usize {
-        self.len + self.known.len()
+        self.len
+            + self.known.len()
+            + self
+                .messages
+                .iter()
+                .map(Messages::further_replies)
+                .sum::<usize>()
     }
 
     /// See [`Scatter::holds_back`].
@@ -319,6 +329,13 @@ impl Batch {
         self.known.push((self.len, reply));
     }
 
+    /// The last command publishes these.
+    pub(crate) fn push_messages(&mut self, mut messages: Messages) {
+        messages.command = self.len - 1;
+        self.size_bytes += Messages::BYTES;
+        self.messages.push_back(messages);
+    }
+
     /// If the batch only reads, serves what this node's replicas may. While it returns true, call it again after
     /// [`Batch::await_read_indexes`]. [`Batch::submit`] does the rest.
     pub fn read_locally(&mut self, replicas: &impl Replicas, indexes: &ReadIndexes) -> bool {
@@ -375,6 +392,21 @@ impl Batch {
         if let Some(call) = self.idle_time.take() {
             Box::pin(call.complete(host, self.only_reply())).await;
         }
+        if !self.messages.is_empty() {
+            Box::pin(self.count_receivers(host)).await;
+        }
+    }
+
+    async fn count_receivers(&mut self, host: &impl Host) {
+        let replies = match &self.part {
+            Some(part) => part.outcome.as_deref().unwrap_or_default(),
+            None => &self.pipeline.replies,
+        };
+        let answered = self.messages.iter_mut().map_while(|it| {
+            let reply = replies.get(it.command)?;
+            Some(it.count(host, reply))
+        });
+        join_all(answered).await;
     }
 
     async fn submit_parts(&mut self, host: &impl Host) {
@@ -417,8 +449,10 @@ impl Batch {
     #[inline]
     pub fn take_writes(&mut self) -> Option<(ShardId, Commands)> {
         let part = self.part.as_mut()?;
-        let is_usual =
-            matches!(self.kind, Kind::Plain) && !self.needs_all_slots && self.idle_time.is_none();
+        let is_usual = matches!(self.kind, Kind::Plain)
+            && !self.needs_all_slots
+            && self.idle_time.is_none()
+            && self.messages.is_empty();
         (is_usual && part.commands.has_writes())
             .then(|| (part.shard, std::mem::take(&mut part.commands)))
     }
@@ -429,7 +463,11 @@ impl Batch {
         let part = self.part.as_mut().expect("the request came from it");
         (part.commands, part.outcome) = (response.commands, response.outcome);
         let Ok(replies) = &mut part.outcome else {
-            return true;
+            // A pipeline runs the reads and deletes beside the messages.
+            let is_full = matches!(part.outcome, Err(Refusal::DiskFull));
+            self.halt =
+                (is_full && !self.messages.is_empty() && self.len > 1).then_some(Halt::Again);
+            return self.halt.is_none();
         };
         let halt = Halt::split_off(replies);
         if self.needs_all_slots && !replies.is_empty() {
@@ -516,18 +554,21 @@ impl Batch {
         } else {
             self.shared.client = None;
         }
-        if self.known.is_empty() {
+        if self.known.is_empty() && self.messages.is_empty() {
             return self.take_shard_replies(len, show);
         }
         let mut known = std::mem::take(&mut self.known).into_iter().peekable();
-        let mut shown = 0;
+        let (mut messages, mut shown) = (std::mem::take(&mut self.messages), 0);
         let show = |reply: Option<&mut Reply<'static>>| {
             while let Some((_, mut known)) = known.next_if(|(after, _)| *after <= shown) {
                 show(Some(&mut known));
             }
+            match (messages.pop_front_if(|it| it.command == shown), reply) {
+                (Some(messages), Some(reply)) => messages.show(reply, &mut show),
+                (_, reply) => show(reply),
+            }
             shown += 1;
             // What comes after the last command is shown with it.
-            show(reply);
             while shown == len
                 && let Some((_, mut known)) = known.next()
             {
@@ -537,6 +578,8 @@ impl Batch {
         self.take_shard_replies(len, show);
         if self.pipeline.is_paused {
             self.known = known.map(|(after, reply)| (after - shown, reply)).collect();
+            messages.iter_mut().for_each(|it| it.command -= shown);
+            self.messages = messages;
         }
     }
 

@@ -4,6 +4,7 @@
 //! publisher waits for a *receipt* from each that has. That also holds it back while a node lags. A slow node announces its [`Table`]
 //! too, and is waited for only if that has receivers. A sick one never is, and is counted from its table.
 
+mod batched;
 mod receipts;
 mod table;
 
@@ -19,6 +20,7 @@ use node::Order;
 use node::wire::Kind;
 use shard::{Commands, Refusal};
 
+pub(crate) use self::batched::Messages;
 pub(crate) use self::receipts::await_receipts;
 pub use self::receipts::{Delivered, Receipts};
 pub use self::table::Table;

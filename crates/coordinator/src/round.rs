@@ -6,10 +6,12 @@
 //! other's reader.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use base::{Db, Feature, Format, ShardId, SlotMap};
 use commands::blocking::Wait;
 use commands::import::{IMPORT, IMPORTED};
+use commands::messages::{Published, QUEUED};
 use commands::split::{self, Part, Route};
 use commands::transaction::{EXEC, WATCH};
 use commands::watch::Question;
@@ -21,9 +23,11 @@ use keyspace::{NoTouch, ShardState};
 use shard::Refusal;
 
 use crate::batch::Kind;
+use crate::calls::Endpoint;
 use crate::cross::Client;
 use crate::host::META;
 use crate::idle_time::IdleTime;
+use crate::pubsub::Messages;
 use crate::refusals::{self, text};
 use crate::transaction::Transaction;
 use crate::{Batch, Freshness, LocalCall, Pool, Replicas, Session, View};
@@ -109,6 +113,28 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     #[inline]
     pub fn has_batch(&self) -> bool {
         !self.batch.is_empty()
+    }
+
+    /// Whether one of these may write.
+    pub fn has_writes(&self) -> bool {
+        self.batch.may_write()
+    }
+
+    /// Whether messages can go into the log with other commands.
+    pub fn logs_messages(&self) -> bool {
+        self.shards > 0 && self.replicas.format().has(Feature::OrderedMessages)
+    }
+
+    /// Batches consecutive calls of PUBLISH, each of which gets a reply. The round must [log messages](Round::logs_messages) and have
+    /// [no view](Round::end_reading). Their receivers are counted through `calls`.
+    pub fn publish(&mut self, batch: &[u8], calls: Option<&Arc<Endpoint>>) {
+        let messages = Messages::new(
+            calls,
+            Published::all(batch).into_iter().map(|it| (None, it)),
+        );
+        let args = [QUEUED.spec.name.as_bytes(), messages.tag(), batch];
+        self.add(META, &QUEUED, Db::default(), &args);
+        self.batch.push_messages(messages);
     }
 
     /// Shows the keyspace to `prefetch`, if all keys are in one and it can be read here.
@@ -395,31 +421,31 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     ) -> Taken<'static> {
         let transaction = session.transaction.as_mut().expect("MULTI is open");
         transaction.db = selects.unwrap_or(transaction.db);
-        let logs = self.shards > 0 && self.replicas.format().has(Feature::OrderedMessages);
-        let queued = transaction.queue_local(spec, args, logs);
+        let queued = transaction.queue_local(spec, args, self.logs_messages());
         self.queued(session, queued)
     }
 
     /// `EXEC`. Unless it is refused, also returns the front end's commands. The front end runs them if the reply is an array,
-    /// and inserts their replies; if there are any, the transaction is alone in its batch. Its messages get the `tag` of their
-    /// [`Receipts`](crate::pubsub::Receipts).
+    /// and inserts their replies; if there are any, the transaction is alone in its batch. The receivers of its messages are
+    /// counted through `calls`.
     pub fn exec(
         &mut self,
         session: &mut Session,
-        tag: &[u8],
+        calls: Option<&Arc<Endpoint>>,
     ) -> (Taken<'static>, Option<Vec<LocalCall>>) {
-        let Some(transaction) = session.transaction.take() else {
+        let Some(mut transaction) = session.transaction.take() else {
             return (self.reply(text("ERR EXEC without MULTI")), None);
         };
         let (shard, alone) = (
             transaction.shard.unwrap_or(META),
-            !transaction.calls.is_empty(),
+            transaction.calls.len() > transaction.messages,
         );
         if alone && self.has_batch() || self.batch.holds_back(Some(shard)) {
             session.transaction = Some(transaction);
             return (Taken::Later, None);
         }
         let watched = std::mem::take(&mut session.watch).keys;
+        let mut messages = None;
         let commands = match transaction.authorized(&mut session.access) {
             Err(refusal) => return (self.reply(refusals::exec_aborted(&refusal)), None),
             Ok(_) if self.shards == 1 && self.replicas.is_busy(META) => {
@@ -431,7 +457,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
                 return (self.reply(aborted), None);
             }
             Ok(commands) if transaction.messages > 0 => {
-                transaction.with_messages(&commands, tag).into()
+                let messages = messages.insert(Messages::new(calls, transaction.logged()));
+                transaction.with_messages(&commands, messages.tag()).into()
             }
             Ok(commands) => commands,
         };
@@ -449,6 +476,10 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         self.sealed = alone;
         let args = [EXEC.spec.name.as_bytes(), watched.bytes(), &commands];
         self.add(shard, &EXEC, session.db, &args);
+        if let Some(messages) = messages {
+            self.batch.push_messages(messages);
+            transaction.calls.retain(|call| !call.is_logged);
+        }
         (Taken::Batched, Some(transaction.calls))
     }
 

@@ -77,7 +77,7 @@ impl Session {
         self.transaction.as_ref().map(|transaction| transaction.len)
     }
 
-    /// The number of queued messages that are [logged](crate::LocalCall::is_logged).
+    /// The number of queued messages that go into the log with the transaction.
     #[inline]
     pub fn queued_messages(&self) -> usize {
         self.transaction.as_ref().map_or(0, |it| it.messages)

@@ -39,7 +39,7 @@ pub struct LocalCall {
     /// Its arguments, starting with the name.
     pub args: Vec<Vec<u8>>,
     /// It is a message that goes into the log with the transaction, and has a place among the replies of the shard.
-    pub is_logged: bool,
+    pub(crate) is_logged: bool,
 }
 
 /// The commands queued since MULTI.
@@ -176,6 +176,16 @@ impl Transaction {
         Ok(Cow::Owned(guarded))
     }
 
+    /// The logged messages, each with its position among the replies of the shard.
+    pub(crate) fn logged(&self) -> impl Iterator<Item = (Option<usize>, Published<'_>)> {
+        let mut local = 0;
+        self.calls.iter().filter_map(move |call| {
+            local += usize::from(!call.is_logged);
+            call.is_logged
+                .then(|| (Some(call.position - local), call.message()))
+        })
+    }
+
     /// Puts the logged messages in their places among these.
     pub(crate) fn with_messages(&self, mut commands: &[u8], tag: &[u8]) -> Vec<u8> {
         let (mut all, mut position, mut args) = (Vec::new(), 0, Vec::new());
@@ -198,7 +208,7 @@ impl Transaction {
 
 impl LocalCall {
     /// The message of a call that [is logged](LocalCall::is_logged).
-    pub fn message(&self) -> Published<'_> {
+    fn message(&self) -> Published<'_> {
         // A shard channel is declared like a key.
         Published::new(!self.spec.keys.is_empty(), &self.args[1], &self.args[2])
     }

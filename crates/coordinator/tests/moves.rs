@@ -262,7 +262,7 @@ impl Node<'_> {
                 let args: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
                 let taken = match args[0] {
                     b"multi" => round.multi(&mut session),
-                    b"exec" => round.exec(&mut session, &[]).0,
+                    b"exec" => round.exec(&mut session, None).0,
                     b"watch" => round.watch(&mut session, &args),
                     name => {
                         round.execute(&mut session, commands::by_name(name).unwrap(), &args, ())

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use base::{Clock, Format, NodeId, Rng, ShardId, SlotMap, SlotRange, Timestamp};
 use commands::cross::{self, Guard};
+use commands::messages::Published;
 use commands::{Reply, WriteContext, apply, eviction};
 use coordinator::acl::{Catalog, Users};
 use coordinator::{
@@ -149,7 +150,11 @@ impl Cluster {
                 let args: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
                 let taken = match args[0] {
                     b"multi" => round.multi(session),
-                    b"exec" => round.exec(session, &[]).0,
+                    b"exec" => round.exec(session, None).0,
+                    b"publish" => {
+                        round.publish(&Published::new(false, args[1], args[2]).alone(), None);
+                        Taken::Batched
+                    }
                     b"watch" => round.watch(session, &args),
                     b"ping" => round.reply(Reply::Simple("PONG")),
                     name => round.execute(session, commands::by_name(name).unwrap(), &args, ()),

@@ -289,6 +289,9 @@ impl Session {
                 Some(mark) => taking.rewind(self, &mark),
             }
         };
+        if !self.pending.publications.is_empty() && taking.round.has_batch() {
+            taking.batch_publications(self);
+        }
         self.note_state();
         if taking.commands > 0 {
             self.client.counters.pipelined.add(taking.commands);
@@ -398,7 +401,7 @@ impl Session {
             return rest;
         }
         self.calls.count_answered(taken);
-        (self.pending.joined, self.pending.receipts) = (None, None);
+        (self.pending.joined, self.pending.room) = (None, None);
         self.client.counters.watched_keys.set(self.state.watched());
         if self.pending.exec.is_none() {
             output.append(&mut self.replies.pushes_after);

@@ -11,6 +11,7 @@ use commands::blocking::{Wait, may_serve};
 use commands::cross::commit::{RUN, SEAL};
 use commands::cross::{EXPECT, GUARD, protocol};
 use commands::log::{LogError, decode};
+use commands::messages::{PUBLISH, QUEUED, RELAY};
 use commands::watch::{ASK, Question};
 use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth, returned};
 use keyspace::{Keyspace, ShardState};
@@ -308,7 +309,7 @@ fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
         || protocol::may_grow(command, args)
         || command.id == commands::transaction::EXEC.id
         || command.id == commands::import::IMPORT.id
-        || [commands::messages::PUBLISH.id, commands::messages::RELAY.id].contains(&command.id)
+        || [PUBLISH.id, QUEUED.id, RELAY.id].contains(&command.id)
 }
 
 /// Whether the growth or the reply of a call is predicted.

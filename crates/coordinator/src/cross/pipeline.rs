@@ -540,6 +540,13 @@ impl Run<'_> {
             commands.share_writes(self.bytes.slice_ref(call.bytes));
         }
         let outcome = context.host.submit(shard, commands).await.outcome;
+        // A full disk refuses messages, but perhaps not the commands before them.
+        if matches!(outcome, Err(Refusal::DiskFull))
+            && calls.len() > 1
+            && let Some(before) = calls.iter().position(speculated::publishes)
+        {
+            return Box::pin(self.request(context, shard, &calls[..before.max(1)])).await;
+        }
         let mut replies = outcome.map_err(|refusal| End::Refused(refusal, calls.len()))?;
         if !context.client().stale {
             (context.host.batcher()).note_answer(shard, calls.iter().any(is_write));

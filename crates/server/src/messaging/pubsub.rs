@@ -54,6 +54,8 @@ pub(crate) struct PubSub {
     joining: AtomicUsize,
     /// The bytes of messages that this node may have in flight.
     window: Semaphore,
+    /// The same for messages that are batched with other commands. These may take long, so nobody waits for it.
+    batched_window: Arc<Semaphore>,
 }
 
 /// Whether a subscription waits for the node to catch up, and ends at a gap. Those to Sentinel's events and to invalidations
@@ -103,6 +105,7 @@ impl PubSub {
             gapless: AtomicUsize::new(0),
             joining: AtomicUsize::new(0),
             window: Semaphore::new(publisher::WINDOW_BYTES),
+            batched_window: Arc::new(Semaphore::new(publisher::WINDOW_BYTES)),
         }
     }
 

@@ -8,8 +8,9 @@ use commands::Reply;
 use coordinator::LocalCall;
 use coordinator::cluster::FanOut;
 use coordinator::message::{self, ClientAction, Message};
-use coordinator::pubsub::{self, Receipts};
+use coordinator::pubsub;
 use runtime::AdminCommand;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::export::Export;
 use super::handlers::{self, ClientsQuery, Configure, ReplicaWait, SentinelLookup, Shutdown};
@@ -218,9 +219,9 @@ pub(crate) struct Pending {
     pub(super) joins: Option<bool>,
     /// Set by that step, with whether the node has caught up. It lasts for one round.
     pub(super) joined: Option<(Joining, bool)>,
-    /// Those for the messages of the EXEC that is in flight.
-    pub(super) receipts: Option<Box<Receipts>>,
-    /// Messages that wait to be published, before anything else is done.
+    /// The room for the calls of PUBLISH in the batch that is in flight.
+    pub(super) room: Option<OwnedSemaphorePermit>,
+    /// The messages of the last commands. They join the batch, or are published before anything else is done.
     pub(super) publications: Publications,
     /// The commands of the connection in the EXEC that is in flight.
     pub(super) calls: Vec<LocalCall>,

@@ -7,6 +7,7 @@ use resp::Protocol;
 use tokio::time::{Instant, sleep};
 
 use super::Session;
+use super::taking::Taking;
 use crate::messaging::key_events::may_get_events;
 use crate::messaging::pubsub::{Counts, Joining, Kind, Message, Path, Publications, is_gapless};
 use crate::shared::CoreServer;
@@ -121,6 +122,43 @@ impl Session {
             return Err(not_for_listeners(spec));
         }
         Ok(())
+    }
+}
+
+impl Taking<'_> {
+    /// Whether messages of that size should share the commit of their neighbours. If so, reserves their room.
+    pub(super) fn may_batch_messages(&self, session: &mut Session, bytes: usize) -> bool {
+        let store = self.server.core.store();
+        let pays = match session.shared.message_path() {
+            // Its reads would go to the leader with them.
+            Path::Log => !session.state.stale || self.round.has_writes(),
+            // The log must not refuse what can do without it.
+            Path::Local => {
+                self.round.has_writes() && !store.is_disk_full() && !store.leads_busy_shard()
+            }
+            Path::Broadcast | Path::None => false,
+        };
+        pays && self.round.logs_messages()
+            && session
+                .shared
+                .pubsub
+                .reserve(bytes, &mut session.pending.room)
+    }
+
+    /// Moves the messages of the last commands into the batch. Returns false if they must be published first.
+    #[inline(never)]
+    pub(super) fn batch_publications(&mut self, session: &mut Session) -> bool {
+        // Behind other commands, they have their room already.
+        if !self.round.has_batch()
+            && !self.may_batch_messages(session, session.pending.publications.batch.len())
+        {
+            return false;
+        }
+        let Publications { batch, silences } = std::mem::take(&mut session.pending.publications);
+        session.replies.left_out += silences.iter().filter(|it| **it).count();
+        self.round
+            .publish(&batch, Some(&self.server.core.store().calls));
+        true
     }
 }
 

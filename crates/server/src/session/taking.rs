@@ -140,7 +140,10 @@ impl Taking<'_> {
         session.calls.accepted = None;
         self.silence = session.replies.silence;
         session.replies.begin_command();
-        if !session.pending.publications.is_empty() && handlers::role_of(args[0]) != Role::Publish {
+        if !session.pending.publications.is_empty()
+            && handlers::role_of(args[0]) != Role::Publish
+            && !self.batch_publications(session)
+        {
             return Outcome::Later;
         }
         let Some(command) = command else {
@@ -295,6 +298,13 @@ impl Taking<'_> {
             Role::Exec => return self.exec(session),
             Role::Publish if args[1].len() + args[2].len() > coordinator::COMMAND_BYTES => {
                 return self.refuse(session, refusals::TOO_LARGE);
+            }
+            Role::Publish
+                if self.round.has_batch()
+                    && self.may_batch_messages(session, args[1].len() + args[2].len()) =>
+            {
+                (command.run)(session, args);
+                return Outcome::Published;
             }
             Role::Multi => self.round.multi(&mut session.state),
             Role::Watch => self.round.watch(&mut session.state, args),

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use commands::{DB_OUT_OF_RANGE, Flags, Reply, Role, Spec, Traits};
-use coordinator::pubsub::Receipts;
 use coordinator::{LocalCall, Taken};
 use platform::Stopwatch;
 
 use super::listening::{count_reply, subscribes};
 use super::taking::{Outcome, Taking};
 use super::{Asked, Session};
-use crate::messaging::pubsub::{Message, Publications};
+use crate::messaging::pubsub::Publications;
 use crate::session::handlers::{self, Configure, selected};
 use crate::session::render::render;
 use crate::shared::CoreServer;
@@ -21,11 +20,7 @@ pub(crate) struct PendingExec {
     replies: Vec<Reply<'static>>,
     /// Each with the position of its reply.
     asks: Vec<(usize, Asked)>,
-    /// The positions of the messages that were logged with the transaction, and their receipts.
-    logged: (Vec<usize>, Option<Box<Receipts>>),
-    /// The logged messages as a batch, without their payloads.
-    channels: Vec<u8>,
-    /// The positions of the other messages, and these.
+    /// The positions of the messages that were not logged with the transaction, and these.
     unsent: (Vec<usize>, Publications),
     /// The client wants no reply.
     pub(super) is_silent: bool,
@@ -33,7 +28,7 @@ pub(crate) struct PendingExec {
 
 impl PendingExec {
     pub(super) fn asks_others(&self) -> bool {
-        !self.asks.is_empty() || !self.logged.0.is_empty() || !self.unsent.0.is_empty()
+        !self.asks.is_empty() || !self.unsent.0.is_empty()
     }
 
     pub(super) fn into_reply(self) -> Reply<'static> {
@@ -44,21 +39,11 @@ impl PendingExec {
         for (position, asked) in std::mem::take(&mut self.asks) {
             self.replies[position] = asked.carry_out(server).await;
         }
-        let mut fill = |positions: &[usize], counts| {
-            for (at, position) in positions.iter().enumerate() {
+        if !self.unsent.0.is_empty() {
+            let counts = server.publish(&self.unsent.1).await;
+            for (at, position) in self.unsent.0.iter().enumerate() {
                 self.replies[*position] = count_reply(&counts, at);
             }
-        };
-        if let Some(receipts) = self.logged.1.take() {
-            fill(
-                &self.logged.0,
-                Ok(receipts
-                    .counts(&*server.core, &self.channels, self.logged.0.len())
-                    .await),
-            );
-        }
-        if !self.unsent.0.is_empty() {
-            fill(&self.unsent.0, server.publish(&self.unsent.1).await);
         }
         self.into_reply()
     }
@@ -103,27 +88,13 @@ impl Session {
         let mut all = Vec::with_capacity(replies.len() + calls.len());
         let mut replies = replies.into_iter();
         let (mut changes, mut asks) = (Vec::new(), Vec::new());
-        let (mut logged, mut unsent) = (Vec::new(), Vec::new());
-        let mut channels = Vec::new();
+        let mut unsent = Vec::new();
         for call in calls {
             let (position, spec, args) = (call.position, call.spec, &call.args);
             while all.len() < position
                 && let Some(reply) = replies.next()
             {
                 all.push(reply);
-            }
-            if call.is_logged {
-                let reply = replies.next().unwrap_or(Reply::Null);
-                if reply == Reply::Ok {
-                    logged.push(all.len());
-                    Message {
-                        text: &[],
-                        ..call.message()
-                    }
-                    .put(&mut channels);
-                }
-                all.push(reply);
-                continue;
             }
             unsent.extend((spec.role == Role::Publish).then_some(all.len()));
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
@@ -177,8 +148,6 @@ impl Session {
         PendingExec {
             replies: all,
             asks,
-            channels,
-            logged: (logged, self.pending.receipts.take()),
             unsent: (unsent, std::mem::take(&mut self.pending.publications)),
             is_silent: false,
         }
@@ -226,12 +195,10 @@ impl Taking<'_> {
         {
             return Outcome::Later;
         }
-        let receipts = (session.state.queued_messages() > 0)
-            .then(|| Box::new(Receipts::new(&self.server.core.store().calls)));
-        let tag = receipts.as_ref().map_or(&[][..], |it| &it.tag);
+        let endpoint = Some(&self.server.core.store().calls);
         let slots = || self.server.core.store().slot_map();
         (session.calls.stats.samplers).note_exec(&session.state, slots);
-        let (mut taken, calls) = self.round.exec(&mut session.state, tag);
+        let (mut taken, calls) = self.round.exec(&mut session.state, endpoint);
         session.log_denial(true);
         match (&mut taken, calls) {
             (Taken::Later, _) => {}
@@ -247,7 +214,7 @@ impl Taking<'_> {
             }
             (Taken::Batched, Some(calls)) => {
                 self.inner = Some(std::mem::take(&mut session.calls.queued));
-                (session.pending.calls, session.pending.receipts) = (calls, receipts);
+                session.pending.calls = calls;
             }
         }
         let outcome = session.taken(taken, self.output);

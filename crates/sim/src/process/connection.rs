@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use base::Db;
+use commands::messages::Published;
 use commands::{Reply, Role, Spec};
 use coordinator::acl::{Catalog, Users};
 use coordinator::{Batch, Hold, Pool, Round, Session, Taken};
@@ -142,15 +143,25 @@ impl Connection {
     }
 
     fn round(&mut self, local: &Local<'_>, pool: &Pool) -> Option<Box<Batch>> {
-        let session = &mut self.session;
+        let (session, calls) = (&mut self.session, Some(&self.port.calls));
         let mut round = Round::new(local, pool, |view| view.still_valid());
         loop {
             while let Some(words) = self.input.get(self.taken).filter(|_| !round.is_full()) {
                 let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
                 let taken = match args[0] {
                     b"multi" => round.multi(session),
-                    b"exec" => round.exec(session, &[]).0,
-                    b"publish" => round.queue_local(session, &PUBLISH, &args, None),
+                    b"exec" => round.exec(session, calls).0,
+                    b"publish" if session.queued().is_some() => {
+                        round.queue_local(session, &PUBLISH, &args, None)
+                    }
+                    b"publish" if let Some(refusal) = session.fence.refusal(true) => {
+                        round.reply(refusal)
+                    }
+                    b"publish" if !round.end_reading() => Taken::Later,
+                    b"publish" => {
+                        round.publish(&Published::new(false, args[1], args[2]).alone(), calls);
+                        Taken::Batched
+                    }
                     b"watch" => round.watch(session, &args),
                     // Only ever a connection's first command, with one digit.
                     b"select" => {

@@ -18,7 +18,7 @@ use super::Process;
 use super::host::Port;
 use super::requests::Caller;
 use crate::invariants::pubsub::{DB, KEY_PREFIX, Publication, Subscriber, note};
-use crate::op::Words;
+use crate::op::{Failure, Words};
 use crate::planted::Planted;
 use crate::scene::Scene;
 
@@ -254,7 +254,13 @@ impl Port {
                     Err(refusal) => is_refused = refusal != Refusal::Uncertain,
                 }
             } else {
-                counter = self.transact(number, transaction(number, &mut rng)).await;
+                match self.transact(number, transaction(number, &mut rng)).await {
+                    Reply::Array(replies) if let Some(&Reply::Integer(last)) = replies.last() => {
+                        counter = Some(last);
+                    }
+                    Reply::Integer(count) => receivers = Some(count),
+                    reply => is_refused = Failure::of(&reply) == Some(Failure::Refused),
+                }
             }
             self.once(move |process, scene| {
                 process.front.listeners.published_at = scene.now();
@@ -279,26 +285,19 @@ impl Port {
         }
     }
 
-    /// Returns the new value of the counter.
-    async fn transact(&self, number: usize, commands: Vec<Words>) -> Option<i64> {
+    /// Returns the last reply.
+    async fn transact(&self, number: usize, commands: Vec<Words>) -> Reply<'static> {
         self.once(move |process, _| {
             process.front.connect(Caller::Publisher(number));
             process.front.receive(Caller::Publisher(number), &commands);
         })
         .await;
-        match self
-            .on_process(move |process, _, _| process.front.listeners.replies.remove(&number))
+        self.on_process(move |process, _, _| process.front.listeners.replies.remove(&number))
             .await
-        {
-            Reply::Array(replies) if let Some(&Reply::Integer(counter)) = replies.last() => {
-                Some(counter)
-            }
-            _ => None,
-        }
     }
 }
 
-/// A MULTI or a script, in a database of its own. Half of them use a second key, which may be on another shard.
+/// A MULTI, a script or a pipeline, in a database of its own. Most use a second key, which may be on another shard.
 fn transaction(number: usize, rng: &mut Rng) -> Vec<Words> {
     let (text, key) = (&*number.to_string(), &*format!("{KEY_PREFIX}{number}"));
     let (counter, select) = ("published", ["select", &DB.to_string()]);
@@ -312,10 +311,11 @@ fn transaction(number: usize, rng: &mut Rng) -> Vec<Words> {
             .map(|it| it.iter().map(|word| word.as_bytes().to_vec()).collect())
             .collect()
     };
-    match rng.below(4) {
+    match rng.below(5) {
         0 => words(&[&["eval", SCRIPT, "1", counter, text]]),
         1 => words(&[&["eval", SCRIPT, "2", counter, key, text]]),
         2 => words(&[&[multi][..], &rest].concat()),
+        3 => words(&[&["persist", counter], &["del", key], rest[0]]),
         _ => words(&[[multi, &["set", key, "1"], &["del", key]], rest].concat()),
     }
 }

@@ -219,6 +219,7 @@ fn add_unit(
         units.push((bytes.to_vec(), writes));
     }
     if !is_exec {
+        draft.publishes |= call.command.id == QUEUED.id;
         return add_command(draft, call, shard, slots, uses);
     }
     for watched in transaction::watched(call.args[1]) {

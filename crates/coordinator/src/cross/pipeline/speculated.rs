@@ -6,6 +6,7 @@
 
 use base::{Feature, SlotMap};
 use commands::cross::{self, batch, runs_script};
+use commands::messages::QUEUED;
 use commands::transaction::{EXEC, WATCH};
 use commands::{Reply, growth};
 
@@ -50,6 +51,10 @@ fn flattened<'c>(call: &Call<'c>) -> impl Iterator<Item = Call<'c>> + use<'c> {
     } else {
         call.bytes
     })
+}
+
+pub(super) fn publishes(call: &Call<'_>) -> bool {
+    flattened(call).any(|call| call.command.id == QUEUED.id)
 }
 
 /// Whether a command can be part of a stretch whose commands, also those within an EXEC, pass `fits`.

@@ -11,6 +11,7 @@ use base::{Feature, ShardId, SlotMap};
 use commands::cross::protocol::RENEW;
 use commands::cross::step::{BYTES_MAX, Mode, Progress, Stop, put_forecast};
 use commands::cross::{self, Work};
+use commands::messages::QUEUED;
 use commands::watch::KILLED;
 use commands::{Reply, Role};
 use keyspace::TransactionId;
@@ -370,10 +371,10 @@ fn has_many_flows(calls: &[Call<'_>], slots: &SlotMap) -> bool {
     flows >= (2 * shards.len()).clamp(4, BURST_AFTER as usize)
 }
 
-/// Whether it is a command on keys, and nothing else.
+/// Whether it is a command on keys and nothing else, or a message.
 pub(in crate::cross) fn is_on_keys(call: &Call<'_>) -> bool {
     let spec = &call.command.spec;
     !cross::runs_script(spec)
         && !cross::spans_keyspace(spec)
-        && spec.key_positions(&call.args).next().is_some()
+        && (spec.key_positions(&call.args).next().is_some() || call.command.id == QUEUED.id)
 }

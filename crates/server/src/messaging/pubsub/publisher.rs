@@ -1,4 +1,4 @@
-//! Batches the messages that clients publish: those of one pipeline, and then those of all connections of a thread.
+//! Batches the messages that clients publish without other commands: those of one pipeline, and then those of all connections of a thread.
 //!
 //! A batch costs a request and its receipts, whatever it carries. A connection takes no further command until its messages are
 //! answered, so batching changes neither their order nor that relative to its writes.
@@ -11,7 +11,7 @@ use base::Feature;
 use coordinator::Refusal;
 use coordinator::message::{self, Message as ToPeers};
 use runtime::{Core, Store};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::task::unconstrained;
 
 use super::{Message, PubSub};
@@ -58,7 +58,7 @@ impl Path {
 /// Messages that are to be published, in order.
 #[derive(Default)]
 pub(crate) struct Publications {
-    batch: Vec<u8>,
+    pub(crate) batch: Vec<u8>,
     /// For each message, whether it gets no reply.
     pub(crate) silences: Vec<bool>,
 }
@@ -119,6 +119,19 @@ impl Publications {
             }
             Path::None => Err(Refusal::Unreachable),
         }
+    }
+}
+
+impl PubSub {
+    /// Adds room for messages that are batched with other commands, if there is some.
+    pub(crate) fn reserve(&self, bytes: usize, room: &mut Option<OwnedSemaphorePermit>) -> bool {
+        let acquire = || Arc::clone(&self.batched_window).try_acquire_many_owned(bytes as u32);
+        match ((bytes <= PIPELINE_BYTES).then(acquire), room) {
+            (Some(Ok(more)), Some(room)) => room.merge(more),
+            (Some(Ok(more)), room) => *room = Some(more),
+            _ => return false,
+        }
+        true
     }
 }
 
