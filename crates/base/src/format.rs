@@ -190,6 +190,8 @@ features! {
         StallReports,
         /// Publishers wait for a node that is still delivering, and count the subscribers of a slow one from its table.
         LateCounts,
+        /// One step of a speculation runs many scripts that span shards.
+        ScriptStretches,
     }
 }
 

@@ -117,6 +117,9 @@ pub enum Mode<'a> {
     /// `call` holds commands that probably stay on this shard. The reply is an array with a [`Progress`] for each, up to the first
     /// one that does not, or that needs a step of its own. The number tells the steps of a transaction apart.
     Bulk(u64),
+    /// As `RunAhead`, for commands of a pipeline, of which any may be a script. `script` holds those that EVALSHA may name, each behind
+    /// its length. None can be killed, and a rollback must end the transaction. It needs [`ScriptStretches`](base::Feature::ScriptStretches).
+    Stretch(u64, &'a [u8]),
 }
 
 impl<'a> Mode<'a> {
@@ -129,6 +132,7 @@ impl<'a> Mode<'a> {
             Mode::RunAhead(guesses, forecast) => (3, guesses, forecast),
             Mode::Forecast(limit_bytes) => (4, limit_bytes, &[][..]),
             Mode::Bulk(number) => (5, number, &[][..]),
+            Mode::Stretch(guesses, forecast) => (6, guesses, forecast),
         };
         out.push(kind);
         varint::put(out, number);
@@ -146,6 +150,7 @@ impl<'a> Mode<'a> {
             3 => Mode::RunAhead(number, bytes),
             4 => Mode::Forecast(number),
             5 => Mode::Bulk(number),
+            6 => Mode::Stretch(number, bytes),
             _ => return None,
         })
     }
@@ -248,6 +253,14 @@ impl<'a> Step<'a> {
         })
     }
 
+    /// The seed for the script that follows so many commands of this step.
+    fn command_seed(&self, before: u64) -> u64 {
+        match u64::from(self.position) + before {
+            0 => self.seed,
+            position => Rng::of(self.seed, position).draw(),
+        }
+    }
+
     fn run(&self, state: &ShardState, context: ReadContext) -> Option<Reply<'static>> {
         let time = self.time.unwrap_or(context.now.max(self.not_before));
         let slots = match self.slots {
@@ -283,8 +296,8 @@ impl<'a> Step<'a> {
                 state.speculations.remove(self.seed);
                 Err(Reply::Ok)
             }
-            Mode::RunAhead(guesses, forecast) => {
-                ahead::run(begin()?, self.call, Ahead::new(guesses, forecast)?)?
+            Mode::RunAhead(guesses, forecast) | Mode::Stretch(guesses, forecast) => {
+                ahead::run(begin()?, self, Ahead::new(guesses, forecast)?)?
             }
             Mode::Forecast(limit_bytes) => ahead::forecast(begin()?, self.call, limit_bytes)?,
             Mode::Bulk(number) => return bulk::run(begin()?, self.call, number),
@@ -546,10 +559,7 @@ impl<'k> Speculation<'k> {
             time: place.time,
             now: place.now,
             seed: step.seed,
-            command_seed: match step.position {
-                0 => step.seed,
-                position => Rng::of(step.seed, position.into()).draw(),
-            },
+            command_seed: step.command_seed(0),
             picks: Rng::of(step.seed, place.random),
             ahead: None,
             manner: scripts::Manner::Plain,
@@ -633,6 +643,11 @@ impl<'k> Speculation<'k> {
     /// Whether calls of earlier steps remain to be repeated.
     pub(crate) fn is_replaying(&self) -> bool {
         !self.replayed.is_empty()
+    }
+
+    /// Whether the step runs commands whose first key may be on another shard.
+    pub(crate) fn runs_ahead(&self) -> bool {
+        self.ahead.is_some()
     }
 
     /// Whether an earlier command of the transaction may have changed the script cache.

@@ -168,14 +168,14 @@ pub(crate) fn speculate(
         _ => args[1].to_vec(),
     };
     let is_function = role == Role::Fcall;
-    // Later calls look for the script at the shard of their first key. The first step runs there.
+    // Later calls look for the script at the shard of their first key. The first step runs there, or that of their stretch.
     let is_new = !is_function
         && !is_read
-        && first == base.slots.shard()
+        && (first == base.slots.shard() || run.runs_ahead())
         && !run.is_replaying()
         && (run.follows_script_command() || base.scripts.get(&sha1(&text)).is_none());
     if is_new && check(sha1(&text), &text, true).is_ok() {
-        run.stage_unrecorded(first, &CACHE, db, &[b"cache", &text]);
+        run.stage_unrecorded(base.slots.shard(), &CACHE, db, &[b"cache", &text]);
     }
     let script = Box::new(Stopped {
         first,

@@ -3,6 +3,7 @@
 mod bulk;
 mod import;
 mod steps;
+mod stretch;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -228,7 +229,14 @@ impl Plan {
                 self.sources.push(source);
                 continue;
             }
-            let mut replies = self.speculate_in_bulk(context, rest).await?;
+            let spans = |call| only_shard(call, &context.slots).is_none();
+            let is_stretch = context.is_stretch
+                && cross::runs_script(spec)
+                && has(context, Feature::ScriptStretches);
+            let mut replies = match is_stretch && rest.iter().any(spans) {
+                true => Box::pin(self.speculate_stretch(context, rest)).await?,
+                false => self.speculate_in_bulk(context, rest).await?,
+            };
             if replies.is_empty() {
                 replies = self.speculate(context, rest).await?;
             }

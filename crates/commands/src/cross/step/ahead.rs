@@ -12,10 +12,11 @@ use std::mem::take;
 
 use base::{Db, ShardId, varint};
 
-use super::{Finished, Speculation, Stop};
+use super::{Finished, Mode, Speculation, Step, Stop};
+use crate::argument::is;
 use crate::cross::protocol::number;
 use crate::cross::work::Work;
-use crate::cross::{decode, spans_keyspace};
+use crate::cross::{decode, script_of, spans_keyspace};
 use crate::scripts::{Manner, watch};
 use crate::work::Meter;
 use crate::{Command, Reply, log, wire};
@@ -192,18 +193,36 @@ impl Speculation<'_> {
     }
 }
 
-/// [`Mode::RunAhead`](super::Mode::RunAhead).
+/// [`Mode::RunAhead`] and [`Mode::Stretch`].
 pub(super) fn run<'k>(
     mut run: Speculation<'k>,
-    mut calls: &[u8],
+    step: &Step<'k>,
     ahead: Ahead<'k>,
 ) -> Option<Finished> {
+    let (mut calls, mut scripts) = (step.call, None);
     let steps = ahead.guesses_left.saturating_mul(STEPS_PER_GUESS);
     run.manner = Manner::Bounded(steps.saturating_add(watch::SLICE_STEPS));
+    if let Mode::Stretch(..) = step.mode {
+        (run.manner, scripts) = (
+            Manner::Sliced(watch::SLICE_STEPS),
+            Some(by_digest(step.script)),
+        );
+    }
     run.ahead = Some(ahead);
-    let (mut replies, earlier_bytes) = (Vec::new(), run.bytes.1);
+    let (mut replies, mut traces, earlier_bytes) = (Vec::new(), Vec::new(), run.bytes.1);
+    let (mut begun, mut args) = (0, Vec::new());
     let outcome = loop {
+        if let Some(scripts) = &scripts {
+            let (command, _) = decode(&mut { calls }, &mut args)?;
+            let named = script_of(command, &args).map_or(&[][..], |it| it.1);
+            let found = scripts.iter().find(|(digest, _)| is(named, digest));
+            (run.script, run.command_seed) =
+                (found.map_or(&[][..], |it| it.1), step.command_seed(begun));
+            begun += 1;
+        }
         match run.command(&mut calls)? {
+            outcome if run.is_rolled_back => break outcome,
+            Ok(_) if !calls.is_empty() && run.is_replaying() => break Err(Stop::Diverged),
             Ok(_) if !calls.is_empty() && run.ahead.as_ref()?.is_guessing() => {}
             Ok(reply)
                 if !calls.is_empty()
@@ -211,6 +230,7 @@ pub(super) fn run<'k>(
             {
                 run.bytes.1 += take(&mut run.record).len() + reply.size_bytes();
                 replies.push(reply);
+                traces.append(&mut run.trace);
             }
             outcome => break outcome,
         }
@@ -227,6 +247,7 @@ pub(super) fn run<'k>(
     };
     Some(run.finish(outcome).map(|mut progress| {
         progress.replies = replies;
+        progress.trace.splice(..0, traces);
         if ahead.hits * RESULTS_PER_HIT >= ahead.results {
             progress.guesses = ahead.guesses;
         }
@@ -234,7 +255,14 @@ pub(super) fn run<'k>(
     }))
 }
 
-/// [`Mode::Forecast`](super::Mode::Forecast).
+fn by_digest(mut scripts: &[u8]) -> Vec<(String, &[u8])> {
+    let texts = std::iter::from_fn(|| varint::take_bytes(&mut scripts).ok());
+    texts
+        .map(|text| (script::hex(&script::sha1(text)), text))
+        .collect()
+}
+
+/// [`Mode::Forecast`].
 pub(super) fn forecast(
     mut run: Speculation<'_>,
     mut calls: &[u8],

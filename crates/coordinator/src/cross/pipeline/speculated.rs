@@ -1,6 +1,6 @@
 //! Runs a stretch of a pipeline as one transaction, where its commands can join no batch and would each take a commit.
 //!
-//! A stretch has either scripts, which are speculated in bulk, and then each of its commands names keys of one shard. Or it has
+//! A stretch has either scripts, which are speculated in bulk if each command names keys of one shard, and otherwise run ahead. Or it has
 //! commands that carry data from key to key, and no scripts. If it fails without an effect, as when a script leaves its shard, the next
 //! one is half as long. Below the length that pays, commands run by themselves, and twice as many after each further failure.
 
@@ -21,6 +21,8 @@ const CALLS_MAX: usize = 4096;
 const REQUESTS_MIN: usize = 2 * REQUESTS_MAX;
 /// The same for commands that carry data, whose speculation takes several requests.
 const CARRIERS_MIN: usize = REQUESTS_MAX;
+/// The most commands in a stretch whose scripts span shards.
+const SPANNING_MAX: usize = 256;
 /// So many commands in a row that carry none are left to a batch.
 const GAP_MAX: usize = 64;
 
@@ -85,6 +87,22 @@ fn carrying(calls: &[Call<'_>], slots: &SlotMap) -> (usize, usize) {
     (count, carriers)
 }
 
+/// The length of the stretch with scripts at the start of these commands, if enough of them span shards.
+fn spanning(calls: &[Call<'_>], slots: &SlotMap) -> Option<usize> {
+    let fits = |call: &Call<'_>| runs_script(&call.command.spec) || is_on_keys(call);
+    let count = calls
+        .iter()
+        .take(SPANNING_MAX)
+        .take_while(|call| joins(call, fits))
+        .count();
+    let spans = |call: &&Call<'_>| flattened(call).any(|it| only_shard(&it, slots).is_none());
+    calls[..count]
+        .iter()
+        .filter(spans)
+        .nth(CARRIERS_MIN)
+        .map(|_| count)
+}
+
 impl Run<'_> {
     /// How many of the next `limit` commands should run as such a stretch.
     pub(super) fn speculable<H>(
@@ -93,7 +111,7 @@ impl Run<'_> {
         limit: usize,
     ) -> Option<usize> {
         let (next, client) = (self.replies.len(), context.client());
-        if limit <= REQUESTS_MIN
+        if limit <= CARRIERS_MIN
             || next < self.stretches.from
             || self.halts > 0
             || client.stale
@@ -112,8 +130,15 @@ impl Run<'_> {
         let (count, pays) = if flattened(&calls[0]).any(|call| runs_script(&call.command.spec)) {
             let stays = |call: &&Call<'_>| joins(call, |call| only_shard(call, slots).is_some());
             let count = calls.iter().take_while(stays).count();
-            (count, self.requests(count) > REQUESTS_MIN)
-        } else if carries_data(&calls[0], slots) {
+            let may_span = count < GAP_MAX
+                && client
+                    .format
+                    .is_some_and(|it| it.has(Feature::ScriptStretches));
+            match may_span.then(|| spanning(calls, slots)).flatten() {
+                Some(count) => (count, true),
+                None => (count, self.requests(count) > REQUESTS_MIN),
+            }
+        } else if limit > REQUESTS_MIN && carries_data(&calls[0], slots) {
             let (count, carriers) = carrying(calls, slots);
             (
                 count,

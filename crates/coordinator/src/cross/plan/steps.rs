@@ -2,7 +2,7 @@
 //!
 //! The first steps of a transaction stand alone. After that, shards keep their state, and a step sends only what is new to its shard.
 //! Whenever the number of steps has doubled, a *burst* of steps runs ahead on guessed replies, for as long as that pays. Such a step
-//! repeats all earlier work, so the total stays linear. Many commands with data flow begin with a burst.
+//! repeats all earlier work, so the total stays linear. Many commands with data flow begin with a burst, and so does a script that declares many keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use commands::{Reply, Role};
 use keyspace::TransactionId;
 use shard::Refusal;
 
-use super::{Failure, NOSCRIPT, Plan, TOO_LARGE, has};
+use super::{Failure, NOSCRIPT, Plan, TOO_LARGE, failure_of_step, has};
 use crate::Host;
 use crate::cross::{Call, Context, send, send_all};
 use crate::refusals::text;
@@ -33,7 +33,7 @@ const LOOKAHEAD: usize = 64;
 /// A burst ends after so many forecasts that have not added a quarter to the calls.
 const IDLE_ROUNDS_MAX: u32 = 5;
 /// A step may guess this many replies, and four for each call so far.
-const GUESSES: u64 = 1024;
+pub(super) const GUESSES: u64 = 1024;
 /// The limit of the results in a forecast. Each of its shards gets an equal part.
 const FORECAST_BYTES: u64 = 16 << 20;
 /// With so many calls, a transaction is [long](Plan::is_long).
@@ -149,7 +149,9 @@ impl Plan {
             let chain = &mut self.chain;
             let is_due = chain.steps >= BURST_AFTER.max(2 * chain.burst_at)
                 || (chain.steps, chain.burst_at) == (first_step, 0)
-                    && has_many_flows(calls, &context.slots);
+                    && has_many_flows(calls, &context.slots)
+                // The first step of a script gives the replies for its guesses.
+                || (chain.steps, chain.burst_at) == (first_step + 1, 0) && declares_many_shards(call, &context.slots);
             if is_linear && is_due {
                 chain.burst_at = chain.steps.max(1);
                 burst = Some(Burst {
@@ -291,33 +293,52 @@ impl Plan {
         mut burst: Burst,
         guesses: &BTreeMap<ShardId, Vec<u8>>,
     ) -> Result<Option<Burst>, Failure> {
-        let Some(limit_bytes) = FORECAST_BYTES.checked_div(guesses.len() as u64) else {
+        if guesses.is_empty() {
             return Ok(None);
-        };
+        }
         if self.chain.calls > burst.calls + burst.calls / 4 + GUESSES / 32 {
             (burst.calls, burst.idle_rounds) = (self.chain.calls, 0);
         }
         burst.idle_rounds += 1;
-        burst.forecast.clear();
+        // The command may not need the shard that has failed. If it does, its next step there fails.
+        if self
+            .run_guesses(context, guesses, &mut burst.forecast)
+            .await?
+            .is_some()
+        {
+            burst.idle_rounds = IDLE_ROUNDS_MAX;
+        }
+        Ok(Some(burst))
+    }
+
+    /// Replaces the forecast with the results of these calls. Returns the failure of a shard that has given none.
+    pub(super) async fn run_guesses<H: Host>(
+        &mut self,
+        context: &Context<'_, H>,
+        guesses: &BTreeMap<ShardId, Vec<u8>>,
+        forecast: &mut Vec<u8>,
+    ) -> Result<Option<Failure>, Failure> {
+        forecast.clear();
         let requests = guesses.iter().map(|(shard, calls)| {
-            let mode = Mode::Forecast(limit_bytes);
+            let mode = Mode::Forecast(FORECAST_BYTES / guesses.len() as u64);
             let step = self.step(context, *shard, |step| {
                 (step.mode, step.call) = (mode, calls);
             });
             (*shard, step)
         });
+        let mut failure = None;
         for (shard, outcome) in send_all(context.host, requests.collect()).await {
-            // The command may not need that shard at all. If it does, its next step there fails.
             match outcome {
                 Ok(reply @ Reply::Array(_)) => {
                     let results = self.note(reply)?.record;
-                    put_forecast(&mut burst.forecast, shard, &guesses[&shard], &results);
+                    put_forecast(forecast, shard, &guesses[&shard], &results);
                 }
                 Ok(reply) if reply == KILLED => return Err(Failure::Error(reply)),
-                _ => burst.idle_rounds = IDLE_ROUNDS_MAX,
+                Ok(reply) => failure = Some(failure_of_step(reply)),
+                Err(refusal) => failure = Some(refusal.into()),
             }
         }
-        Ok(Some(burst))
+        Ok(failure)
     }
 
     /// Ends a long speculation whose client has given up, and otherwise renews its locks. The votes show whether it has lost them.
@@ -369,6 +390,19 @@ fn has_many_flows(calls: &[Call<'_>], slots: &SlotMap) -> bool {
         );
     }
     flows >= (2 * shards.len()).clamp(4, BURST_AFTER as usize)
+}
+
+/// Whether it is a script that would change shards more often than a burst takes round trips, if it used its declared keys in turn.
+fn declares_many_shards(call: &Call<'_>, slots: &SlotMap) -> bool {
+    let (spec, mut last) = (&call.command.spec, None);
+    let owners = spec
+        .key_positions(&call.args)
+        .map(|at| slots.owner_of_key(call.args[at]));
+    cross::runs_script(spec)
+        && owners
+            .filter(|it| last.replace(*it) != last)
+            .nth(4)
+            .is_some()
 }
 
 /// Whether it is a command on keys and nothing else, or a message.
