@@ -117,6 +117,66 @@ pub(super) async fn run<H: Host>(
     }
 }
 
+/// How many of the first commands all load scripts, or all look for them. Together they can be repeated.
+pub(super) fn on_caches(calls: &[Call<'_>]) -> usize {
+    let role = |call: &Call<'_>| call.command.spec.called(&call.args).map(|it| it.role);
+    let is_same = |call: &&Call<'_>| {
+        cross::suffices_at_any_shard(&call.command.spec, &call.args)
+            && role(call) == role(&calls[0])
+    };
+    calls.iter().take_while(is_same).count()
+}
+
+/// Runs [such commands](on_caches) with one request to each shard. If it returns no replies, they must run one by one.
+pub(super) async fn run_on_caches<H: Host>(
+    context: &mut Context<'_, H>,
+    calls: &[Call<'_>],
+) -> Result<Vec<Reply<'static>>, Refusal> {
+    let Some(Route::Several(parts, gather)) = route_of_parts(&calls[0], &context.slots) else {
+        return Ok(Vec::new());
+    };
+    let sending = &*context;
+    let sent = parts.iter().map(async |part| {
+        let (mut commands, belief) = (
+            Commands::default(),
+            cross::belief(&sending.slots, part.shard),
+        );
+        commands.push(&EXPECT, Db::default(), &[b"expect", &belief]);
+        calls
+            .iter()
+            .for_each(|call| commands.push_at_once(call.command, call.db, &call.args));
+        let checks = 1 + usize::from(sending.attach(&mut commands, part.shard));
+        let mut replies = sending.host.submit(part.shard, commands).await.outcome?;
+        let is_whole =
+            Halt::split_off(&mut replies).is_none() && replies.len() == checks + calls.len();
+        Ok(is_whole.then(|| replies.into_iter().skip(checks)))
+    });
+    let outcomes: Vec<Result<_, Refusal>> = join_all(sent).await;
+    let has_written = outcomes
+        .iter()
+        .any(|it| matches!(it, Ok(_) | Err(Refusal::Uncertain)));
+    let mut shards = match outcomes.into_iter().collect::<Result<Option<Vec<_>>, _>>() {
+        Ok(Some(shards)) => shards,
+        Ok(None) | Err(Refusal::ScriptBusy) => return Ok(Vec::new()),
+        Err(_) if context.has_lost_shards() => return Ok(Vec::new()),
+        Err(refusal) => {
+            return Err(if has_written {
+                Refusal::Uncertain
+            } else {
+                refusal
+            });
+        }
+    };
+    context.written.extend(parts.iter().map(|part| part.shard));
+    let merge = |_| {
+        let replies = shards
+            .iter_mut()
+            .filter_map(|it| Some((Vec::new(), it.next()?)));
+        gather.gather(replies.collect(), 0)
+    };
+    Ok(calls.iter().map(merge).collect())
+}
+
 /// Returns the reply, or the halt of the command or of the checks before it.
 async fn send_part<H: Host>(
     context: &Context<'_, H>,

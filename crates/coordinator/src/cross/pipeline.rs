@@ -373,6 +373,16 @@ impl Run<'_> {
         {
             return outcome;
         }
+        if self.scopes[next] == Scope::Each
+            && next >= *self.apart_until
+            && let count @ 2.. = each::on_caches(&calls[..limit])
+        {
+            *self.apart_until = next + count;
+            let replies = Box::pin(each::run_on_caches(context, &calls[..count])).await;
+            self.replies
+                .extend(replies.map_err(|refusal| End::Refused(refusal, count))?);
+            return Ok(());
+        }
         if let Some(count) = self.speculable(context, limit) {
             return Box::pin(self.run_speculated(context, count)).await;
         }
