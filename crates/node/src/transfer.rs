@@ -65,7 +65,7 @@ impl Default for Settings {
     fn default() -> Settings {
         Settings {
             chunk_bytes: Settings::CHUNK_BYTES_MAX,
-            window: 4,
+            window: 128,
             receiving: 2,
             sending: 4,
             bytes_per_second: 0,

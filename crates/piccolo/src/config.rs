@@ -35,7 +35,7 @@ pub(crate) use bind_hosts::BindHosts;
 pub(crate) use directives::{RedisArguments, RedisStart};
 pub(crate) use source::load;
 pub(crate) use values::{ByteSize, Endpoint, Host, Secret};
-use values::{GIB, KIB, MIB};
+use values::{GIB, MIB};
 
 /// The settings of a node.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -419,7 +419,7 @@ impl Default for Cluster {
 impl Default for Transfer {
     fn default() -> Transfer {
         Transfer {
-            window: ByteSize::from_bytes(256 * KIB),
+            window: ByteSize::from_bytes(8 * MIB),
             rate_limit: None,
             catch_up_log: ByteSize::from_bytes(1024 * MIB),
         }

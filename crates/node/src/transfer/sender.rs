@@ -10,8 +10,8 @@ use wal::{Disk, SnapshotError, SnapshotId, SnapshotReader, Snapshots};
 
 use super::{Chunk, Content, Fetch, Kind, Letter, MessageError, Settings};
 
-/// Of one node no more questions wait than this; those beyond are dropped, and asked again.
-const WAITING_MAX: usize = 32;
+/// Of one node no more questions wait than this; those beyond are dropped, and asked again. It is the largest window.
+const WAITING_MAX: usize = 1024;
 
 /// Answers those who fetch snapshots of this node. After [`Sender::fetch`], [`Sender::poll`] is to be
 /// called.

@@ -42,10 +42,7 @@ impl Link {
 /// Sends a snapshot over the link: the longest time that anything else would have had to wait there, and how long all
 /// of it took compared with what the link needs for its bytes.
 fn send(bytes_per_milli: usize, delay: Duration, keys: u32) -> (Duration, f64) {
-    let mut world = World::new(Settings {
-        window: 16,
-        ..Settings::default()
-    });
+    let mut world = World::new(Settings::default());
     let mut keyspace = content(keys, 1);
     world.make(id(0, 10), &mut keyspace);
     let mut link = Link {
@@ -114,4 +111,10 @@ fn heartbeats_wait_for_less_than_an_election_takes() {
             );
         }
     }
+}
+
+#[test]
+fn a_transfer_fills_a_fast_link_to_another_region() {
+    let (longest, took) = send(50_000, 30 * MILLI, 200_000);
+    assert!(longest < 250 * MILLI && took < 2.0, "{longest:?}, {took}");
 }

@@ -21,6 +21,7 @@ pub(crate) const DIR: &str = "snapshots";
 pub(crate) fn settings() -> Settings {
     Settings {
         chunk_bytes: 20_011,
+        window: 4,
         ..Settings::default()
     }
 }

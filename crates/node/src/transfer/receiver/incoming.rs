@@ -447,7 +447,7 @@ impl<D: Disk> Receiving<D> {
                 continue;
             }
             if let Some(at) = asked.at {
-                pace.halve(at, now, settings);
+                pace.lost(at, now, settings);
             }
             asked.at = Some(now);
             let mut body = Vec::new();

@@ -13,11 +13,15 @@ use super::super::Settings;
 const WAIT_MOST: Duration = Duration::from_millis(60);
 /// The way to the other node may change: what pieces took before the last so long, or twice that, does not count.
 const OF_LATE: Duration = Duration::from_secs(30);
+/// Nodes up to 0.3.0 drop requests once 32 are waiting, which two transfers share.
+const SAFE_PIECES: u64 = 16;
 
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Pace {
     window: u64,
+    /// The limit of the window since a piece was lost, until the next span of [`OF_LATE`].
+    ceiling: u64,
     /// The shortest time that a piece took, in the present and in the last span of [`OF_LATE`].
     least: [Duration; 2],
     /// When the present one began.
@@ -30,6 +34,7 @@ impl Pace {
     pub(super) fn new(settings: &Settings) -> Pace {
         Pace {
             window: smallest(settings),
+            ceiling: u64::MAX,
             least: [Duration::MAX; 2],
             since: Duration::ZERO,
             halved: Duration::ZERO,
@@ -58,20 +63,28 @@ impl Pace {
         let took = now.saturating_sub(asked);
         if now.saturating_sub(self.since) >= OF_LATE {
             self.least = [Duration::MAX, self.least[0]];
-            self.since = now;
+            (self.since, self.ceiling) = (now, u64::MAX);
         }
         self.least[0] = self.least[0].min(took);
         let waited = took - self.least[0].min(self.least[1]);
         if waited > WAIT_MOST {
             self.halve(asked, now, settings);
         } else if waited <= WAIT_MOST / 2 {
-            let most = u64::from(settings.chunk_bytes) * settings.window as u64;
+            let most = self
+                .ceiling
+                .min(u64::from(settings.chunk_bytes) * settings.window as u64);
             self.window = (self.window + u64::from(bytes)).min(most.max(smallest(settings)));
         }
     }
 
     /// A piece that was asked for at that time did not come.
-    pub(super) fn halve(&mut self, asked: Duration, now: Duration, settings: &Settings) {
+    pub(super) fn lost(&mut self, asked: Duration, now: Duration, settings: &Settings) {
+        self.halve(asked, now, settings);
+        self.ceiling = SAFE_PIECES * u64::from(settings.chunk_bytes);
+        self.window = self.window.min(self.ceiling);
+    }
+
+    fn halve(&mut self, asked: Duration, now: Duration, settings: &Settings) {
         if asked >= self.halved {
             self.window = (self.window / 2).max(smallest(settings));
             self.halved = now;
