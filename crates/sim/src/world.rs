@@ -11,6 +11,7 @@ mod health;
 mod lives;
 mod memory;
 mod pipelines;
+pub mod round_trips;
 pub mod scale;
 mod space;
 mod table;

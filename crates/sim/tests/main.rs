@@ -10,6 +10,7 @@ mod planted;
 mod pubsub;
 mod regressions;
 mod resize;
+mod round_trips;
 mod seeds;
 mod settings;
 mod slow;

@@ -148,7 +148,16 @@ impl Generator {
             return session;
         }
         let count = *self.rng.pick(&[1, 1, 1, 2, 4, 8]);
-        session.requests = (0..count).filter_map(|_| self.request(true)).collect();
+        // Several scripts in a row are speculated together.
+        let scripts = if count == 8 && self.values.is_multiple_of(4) {
+            12
+        } else {
+            0
+        };
+        session.requests = (0..scripts).filter_map(|_| self.script()).collect();
+        session
+            .requests
+            .extend((scripts / 2..count).filter_map(|_| self.request(true)));
         if self.rng.per_mille(100) {
             (session.requests).retain(|request| !matches!(request, Request::Multi(_)));
             session.watched = (0..=self.rng.below(2)).map(|_| self.key("")).collect();
@@ -188,7 +197,9 @@ impl Generator {
     fn script(&mut self) -> Option<Request> {
         let calls = (0..=self.rng.below(4)).filter_map(|_| self.call(false));
         let calls: Vec<String> = calls.filter(|call| !call.starts_with("eval")).collect();
-        let keys = (0..self.rng.below(3)).map(|_| self.key("")).collect();
+        let keys = (0..*self.rng.pick(&[0, 1, 2, 2, 7]))
+            .map(|_| self.key(""))
+            .collect();
         let mut name = (*self.rng.pick(&["eval", "eval", "evalsha", "fcall"])).to_owned();
         let is_write = |call: &String| Request::Call(call.clone()).is_write();
         if !calls.iter().any(is_write) && self.rng.per_mille(500) {

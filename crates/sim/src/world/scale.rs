@@ -135,7 +135,7 @@ pub fn run(nodes: u8, shards: u32, seed: u64) -> Result<ScaleReport, Violation> 
     })
 }
 
-fn plan(founders: u8, machines: u8, shards: u32, seed: u64) -> Plan {
+pub(super) fn plan(founders: u8, machines: u8, shards: u32, seed: u64) -> Plan {
     Plan {
         founders,
         machines,
@@ -165,7 +165,7 @@ fn plan(founders: u8, machines: u8, shards: u32, seed: u64) -> Plan {
 
 impl World {
     /// Returns what all nodes sent.
-    fn run_for(&mut self, time: Duration) -> Result<Traffic, Violation> {
+    pub(super) fn run_for(&mut self, time: Duration) -> Result<Traffic, Violation> {
         let (until, before) = (self.scene.now() + time, self.scene.network.traffic);
         // Time passes only with events. This one has no effect, as there is no such client.
         self.scene.after(time, Event::Client(u32::MAX));
@@ -179,7 +179,7 @@ impl World {
         Ok(self.scene.network.traffic.since(before))
     }
 
-    fn run_until_balanced(&mut self, nodes: u8) -> Result<Duration, Violation> {
+    pub(super) fn run_until_balanced(&mut self, nodes: u8) -> Result<Duration, Violation> {
         let start = self.scene.now();
         while let Some(what) = self.imbalance(nodes) {
             if self.scene.now() > start + PHASE_LIMIT {

@@ -1,0 +1,134 @@
+//! The round trips between nodes that a pipeline takes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use commands::{Flags, Reply};
+use sim::network::Machine;
+use sim::op::Words;
+use sim::plan::Plan;
+use sim::table::{self, Request};
+use sim::workload::Work;
+use sim::world::round_trips::Cluster;
+
+const SCRIPTS: &str = "eval_ro evalsha_ro fcall_ro";
+const INCREMENT: &str =
+    "local~sum=0~for~_,key~in~ipairs(KEYS)~do~sum=sum+redis.call('incr',key)~end~return~sum";
+const TRANSFER: &str = "local~a,b=redis.call('get',KEYS[1]),redis.call('get',KEYS[2])~\
+    redis.call('set',KEYS[1],a-1)~return~redis.call('set',KEYS[2],b+1)";
+
+/// Calls end with `;`, `~` is a space within an argument, and `#` is the number of the repetition.
+fn repeated(count: usize, calls: &str) -> Vec<Words> {
+    let all = String::from_iter((0..count).map(|at| calls.replace('#', &at.to_string())));
+    let words = |call: &str| {
+        call.split(' ')
+            .map(|it| it.replace('~', " ").into())
+            .collect()
+    };
+    all.split_terminator(';').map(words).collect()
+}
+
+/// The most round trips from any of these machines, once they know how fast the shards answer.
+fn most(cluster: &mut Cluster, machines: &[Machine], commands: &[Words]) -> u32 {
+    let counts = machines.iter().map(|machine| {
+        let [_, (count, replies)] =
+            [(); 2].map(|()| cluster.send(*machine, commands).expect("it is answered"));
+        assert_eq!(
+            (replies.len(), replies.iter().find(|it| it.is_error())),
+            (commands.len(), None)
+        );
+        count
+    });
+    counts.max().expect("there are machines")
+}
+
+#[test]
+fn messages_share_the_commit_of_their_pipeline() {
+    let cluster = &mut Cluster::new(3, 1).unwrap();
+    for calls in ["set k# v;publish c #;", "multi;set k# v;publish c #;exec;"] {
+        let counts =
+            [true, false].map(|lead| most(cluster, &cluster.machines(lead), &repeated(50, calls)));
+        assert_eq!(counts, [1, 2], "{calls}");
+    }
+}
+
+#[test]
+fn pipelines_across_shards_take_few_round_trips() {
+    let cluster = &mut Cluster::new(6, 4).unwrap();
+    let keys = String::from_iter((0..40).map(|at| format!(" n{at}")));
+    let counts = [
+        repeated(50, "set k# v;publish c #;"),
+        repeated(50, "multi;set k# v;publish c #;exec;"),
+        repeated(1, &format!("eval {INCREMENT} 40{keys};")),
+        repeated(50, &format!("eval {INCREMENT} 2 a# b#;")),
+        repeated(50, &format!("eval {TRANSFER} 2 a# b#;")),
+        repeated(20, "script load return~#;"),
+    ]
+    .map(|commands| most(cluster, &[0, 1, 2, 3, 4, 5].map(Machine), &commands));
+    assert_eq!(counts, [6, 6, 8, 9, 9, 2]);
+}
+
+/// One call of each data command that does not block.
+fn calls() -> BTreeMap<&'static str, Words> {
+    let work = (1..=60).flat_map(|seed| table::generate(&Plan::of(seed)));
+    let requests = work.flat_map(|planned| match planned.work {
+        Work::Table(session) => session.requests,
+        _ => Vec::new(),
+    });
+    let named = requests
+        .flat_map(|it| Request::commands(&it))
+        .filter_map(|words| {
+            let spec = &commands::by_name(&words[0])?.spec;
+            (!spec.flags.contains(Flags::BLOCKING)).then_some((spec.name, words))
+        });
+    named.collect()
+}
+
+/// The commands of which a pipeline takes more round trips when it is longer: repeated, and alternating with a write.
+fn growing(nodes: u8, shards: u32, lead: bool) -> [String; 2] {
+    let mut cluster = Cluster::new(nodes, shards).expect("it forms");
+    let (machine, calls) = (cluster.machines(lead)[0], calls());
+    assert!(calls.len() > 180, "{}", calls.len());
+    let loaded = cluster.send(machine, &table::loads().map(|it| table::words(&it)));
+    assert!(
+        !loaded
+            .expect("it is answered")
+            .1
+            .iter()
+            .any(Reply::is_error)
+    );
+    ["", "set k v;"].map(|write| {
+        let mut names = BTreeSet::new();
+        for (name, call) in &calls {
+            let unit = [vec![call.clone()], repeated(1, write)].concat();
+            let [short, long] = [8, 16].map(|count| {
+                cluster
+                    .send(machine, &vec![unit.clone(); count].concat())
+                    .expect("it is answered")
+                    .0
+            });
+            names.extend((long >= short + 4).then_some(*name));
+        }
+        Vec::from_iter(names).join(" ")
+    })
+}
+
+#[test]
+fn only_these_commands_take_round_trips_of_their_own_on_a_leader() {
+    assert_eq!(growing(3, 1, true), ["", SCRIPTS]);
+}
+
+#[test]
+fn only_these_commands_take_round_trips_of_their_own_on_a_follower() {
+    assert_eq!(growing(3, 1, false), [SCRIPTS; 2]);
+}
+
+#[test]
+fn only_these_commands_take_round_trips_of_their_own_with_shards() {
+    assert_eq!(
+        growing(6, 4, false),
+        [
+            "dbsize evalsha evalsha_ro fcall fcall_ro flushall flushdb function keys randomkey scan swapdb",
+            "dbsize evalsha evalsha_ro fcall fcall_ro flushall flushdb function keys randomkey scan script swapdb"
+        ]
+    );
+}
