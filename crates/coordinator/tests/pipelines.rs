@@ -639,3 +639,22 @@ fn function_commands_wait_for_a_transaction_that_changes_libraries() {
         );
     }
 }
+
+#[test]
+fn a_message_that_a_full_disk_refuses_leaves_the_deletes_before_it_and_all_reads_alone() {
+    for shards in [1, 2] {
+        let mut cluster = Cluster::new();
+        cluster.routing.replace(Rc::new(SlotMap::even(shards)));
+        cluster.shards.borrow_mut()[0]
+            .slots
+            .set_initial(ShardId(0), shards);
+        assert_eq!(cluster.send("mset {b}1 x {b}2 y;publish c m"), ["Ok", "0"]);
+        cluster.fault = Box::new(|_, _, _, commands| {
+            let mut publishes = false;
+            commands.for_each(|command, _, _| publishes |= command.spec.name == "queued-messages");
+            publishes.then_some(Refusal::DiskFull)
+        });
+        let replies = cluster.send("del {b}1;ping;publish c m;get {b}2;del {b}2");
+        assert_eq!(replies, ["1", "PONG", "MISCONF", "y", "MISCONF"]);
+    }
+}

@@ -617,3 +617,96 @@ fn sort_copies_only_what_its_patterns_need() {
         assert!(bytes < 40_000, "{call}: {bytes}");
     }
 }
+
+/// A call of the script on two keys of different shards.
+fn spanning(script: &str, at: usize) -> String {
+    format!(
+        "eval {} 2 {} {};",
+        script.replace(' ', "~"),
+        key(at),
+        key(at + 1)
+    )
+}
+
+const SWAP: &str = "local a,b=redis.call('get',KEYS[1]),redis.call('get',KEYS[2]) \
+    redis.call('set',KEYS[1],b+1) redis.call('set',KEYS[2],a+2) return a";
+
+#[test]
+fn pipelined_scripts_that_span_shards_commit_together() {
+    let setup = each(301, |at| format!("set {} {at};", key(at)));
+    let check = each(301, |at| format!("get {};", key(at)));
+    let digest = Cluster::new().send(&format!("script load {}", SWAP.replace(' ', "~")));
+    let by_digest = |at| spanning(&digest[0], 3 * at).replace("eval", "evalsha");
+    let among = |script| {
+        [
+            each(20, |at| spanning(SWAP, 3 * at)),
+            spanning(script, 0),
+            each(20, |at| spanning(SWAP, 3 * at)),
+        ]
+        .concat()
+    };
+    for (calls, most) in [
+        (each(100, |at| spanning(SWAP, 3 * at)), 20),
+        (spanning(SWAP, 1) + &each(100, by_digest), 30),
+        (
+            each(50, |at| {
+                format!(
+                    "multi;{}incr {};exec;publish c m;",
+                    spanning(SWAP, 3 * at),
+                    key(3 * at)
+                )
+            }),
+            20,
+        ),
+        // Each needs the result of the one before.
+        (each(100, |at| spanning(SWAP, at)), 300),
+        (each(100, |_| spanning(SWAP, 0)), 300),
+        (
+            among("redis.call('incr',KEYS[1]) redis.call('incr',KEYS[2]) error('x')"),
+            30,
+        ),
+        (
+            among("redis.call('incr',KEYS[1]) redis.call('incr',KEYS[2]) string.rep('x',2e9)"),
+            200,
+        ),
+        (
+            among("return redis.call('incrby',KEYS[2],redis.call('dbsize'))"),
+            200,
+        ),
+    ] {
+        let traffic = compared(
+            [&setup, &calls, &(check.clone() + &by_digest(1))],
+            |_, _, _| {},
+        );
+        assert!(traffic.requests < most, "{traffic:?} {most}");
+    }
+}
+
+#[test]
+fn such_scripts_keep_their_own_random_numbers_from_step_to_step() {
+    let cluster = Cluster::new();
+    let script =
+        "local n=math.random(1e9) redis.call('set',KEYS[1],n) redis.call('set',KEYS[2],n) return n";
+    let mut replies = cluster.send(&each(50, |at| spanning(script, 2 * at)));
+    assert_eq!(cluster.transactions.get(), 1);
+    for side in 0..2 {
+        assert_eq!(
+            cluster.send(&each(50, |at| format!("get {};", key(2 * at + side)))),
+            replies
+        );
+    }
+    replies.sort();
+    replies.dedup();
+    assert_eq!(replies.len(), 50);
+}
+
+#[test]
+fn pipelined_scripts_are_loaded_together() {
+    let (cluster, load) = (Cluster::new(), |at| format!("script load return~{at};"));
+    let digests = cluster.send(&(each(20, load) + "script load return~(;"));
+    assert_eq!((cluster.requests.take().len(), &*digests[20]), (2, "ERR"));
+    let calls = each(20, |at| format!("script exists {} 00;", digests[at]));
+    assert_eq!(cluster.send(&calls), ["1 0"; 20]);
+    let calls = each(20, |at| format!("evalsha {} 1 {};", digests[at], key(at)));
+    assert_eq!(cluster.send(&calls).concat(), each(20, |at| at.to_string()));
+}
