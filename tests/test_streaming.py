@@ -21,7 +21,11 @@ def pipeline(connection, commands, replies=None):
 
 
 def entries(cluster):
-    return cluster.status(cluster.leader())["shards"][0]["last"]
+    """The length of shard 0's log. Status lags, so a large write shows when it is current."""
+    leader = cluster.leader()
+    size = leader.client().rpush("{b}marker", bytes(1 << 20)) << 20
+    status = cluster.wait_for(lambda it: (it["shards"][0]["data_bytes"] or 0) >= size, "it is current", node=leader)
+    return status["shards"][0]["last"]
 
 
 @pytest.mark.parametrize(
