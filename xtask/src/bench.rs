@@ -7,6 +7,7 @@
 //! - [`SUBJECTS`] lists the measurements.
 //! - [`comparison`] alternates the rounds of Piccolo, a baseline and the peers, which [`sides`] starts and [`load`] drives.
 //! - [`results`] keeps their samples and prints the tables, and [`chart`] draws them.
+//! - [`relays`] and [`syncs`] slow down the links and the disks.
 //! - [`bare`] is a server that does nothing, which shows what is within reach.
 //! - [`machine`]: what the figures depend on. [`table`]: medians and cells.
 
@@ -24,6 +25,7 @@ mod latency;
 pub(crate) mod load;
 mod machine;
 mod memory;
+mod relays;
 mod replicated;
 mod restart;
 mod results;
@@ -31,6 +33,7 @@ pub(crate) mod sides;
 mod slow;
 mod snapshots;
 mod speed;
+mod syncs;
 mod table;
 mod tls;
 mod types;

@@ -1,8 +1,6 @@
 //! Three nodes of Piccolo or etcd, of which one becomes slow. Each sample has a new cluster, with clients on the other two nodes.
 
 mod clients;
-mod relays;
-mod syncs;
 
 use std::thread;
 use std::time::Duration;
@@ -11,10 +9,10 @@ use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
 use self::clients::{CLIENTS, Load, Request};
-use self::relays::Relays;
-use self::syncs::Tracer;
 use super::Bench;
 use super::cluster::{Cluster, Ports};
+use super::relays::Relays;
+use super::syncs::{self, Tracer};
 use super::table::{Target, spread};
 use crate::ask::Connection;
 use crate::run::{output, program};
