@@ -25,6 +25,7 @@ mod latency;
 pub(crate) mod load;
 mod machine;
 mod memory;
+mod regional;
 mod relays;
 mod replicated;
 mod restart;
@@ -36,10 +37,12 @@ mod speed;
 mod syncs;
 mod table;
 mod tls;
+mod transfers;
 mod types;
 mod unions;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Instant;
 use std::{env, fs};
 
@@ -63,7 +66,7 @@ enum Kind {
 }
 
 /// The names for `--only`, in the order in which they run.
-const SUBJECTS: [(&str, Kind); 24] = [
+const SUBJECTS: [(&str, Kind); 27] = [
     ("speed", Kind::Compared("One node", speed::run)),
     (
         "replicated",
@@ -97,6 +100,9 @@ const SUBJECTS: [(&str, Kind); 24] = [
     ("capacity", Kind::Printed(capacity::run)),
     ("failover", Kind::Printed(failover::run)),
     ("slow", Kind::Printed(slow::run)),
+    ("shared", Kind::Printed(regional::shared::run)),
+    ("regional", Kind::Printed(regional::sweep::run)),
+    ("transfers", Kind::Printed(transfers::run)),
     ("snapshots", Kind::Printed(snapshots::run)),
     ("backup", Kind::Printed(backup::run)),
     ("growth", Kind::Printed(growth::run)),
@@ -228,6 +234,9 @@ struct Bench<'a> {
     baseline: Option<PathBuf>,
     /// None where nothing is compared with it.
     redis: Option<PathBuf>,
+    valkey: Option<PathBuf>,
+    /// Where samples and charts are saved.
+    results: PathBuf,
     /// Holds the folder of each comparison.
     home: PathBuf,
 }
@@ -244,6 +253,11 @@ impl Bench<'_> {
     fn redis(&self) -> Result<&Path> {
         let redis = self.redis.as_deref();
         redis.context("redis-server was not looked for")
+    }
+
+    fn valkey(&self) -> Result<&Path> {
+        let valkey = self.valkey.as_deref();
+        valkey.context("valkey-server was not looked for")
     }
 
     fn keys(&self, default: u64) -> u64 {
@@ -274,6 +288,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         },
         baseline: None,
         redis: None,
+        valkey: None,
+        results,
         home,
     };
     let links = bench.folder()?;
@@ -309,7 +325,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
                     print!("{section}");
                 }
                 // A chart must not silently lack the rows after a failure.
-                outcome.and_then(|()| section.save(&results, name))
+                outcome.and_then(|()| section.save(&bench.results, name))
             }
         };
         println!();
@@ -337,12 +353,15 @@ fn programs(bench: &mut Bench<'_>, workspace: &Workspace, links: &Path) -> Resul
         bench.baseline = Some(programs[1].path.clone());
     }
     let mut subjects = bench.options.subjects();
-    if subjects.any(|(name, kind)| name == "growth" || matches!(kind, Kind::Compared(..))) {
+    if subjects.any(|(name, kind)| {
+        matches!(name, "growth" | "shared" | "regional") || matches!(kind, Kind::Compared(..))
+    }) {
         let redis =
             given("PICCOLO_ORACLE_8")?.map_or_else(|| Tools::redis_server_8(workspace), Ok)?;
         let valkey =
             given("PICCOLO_VALKEY")?.map_or_else(|| Tools::valkey_server(workspace), Ok)?;
         bench.redis = Some(redis.clone());
+        bench.valkey = Some(valkey.clone());
         programs.extend([Program::peer(redis)?, Program::peer(valkey)?]);
     }
     Ok(programs)
@@ -356,6 +375,17 @@ fn given(variable: &str) -> Result<Option<PathBuf>> {
             .with_context(|| format!("{variable}: cannot find {}", path.display()))
     })
     .transpose()
+}
+
+/// The command that runs a script of `tests/programs` with Node.js.
+fn node_script(name: &str) -> Result<Command> {
+    let workspace = Workspace::load()?;
+    let modules =
+        given("PICCOLO_NODE_MODULES")?.map_or_else(|| Tools::node_modules(&workspace), Ok)?;
+    let mut node = program("node");
+    node.env("NODE_PATH", modules)
+        .arg(workspace.root.join("tests/programs").join(name));
+    Ok(node)
 }
 
 /// Prints the saved tables of the selected subjects, and draws their chart.

@@ -71,16 +71,17 @@ cargo xtask COMMAND
   bench    Piccolo against Redis, Valkey and etcd, as tables for docs/benchmarks.md; needs an idle machine
              --only NAMES     subjects, separated by commas: speed, replicated, publish, lua, memory, peak,
                               latency, values, aof, mix, bullmq, keys (these together: overview), types,
-                              unions, disk, tls, restart, cluster, capacity, failover, slow, snapshots, backup, growth
+                              unions, disk, tls, restart, cluster, capacity, failover, slow, shared, regional,
+                              transfers, snapshots, backup, growth
              --rounds N       rounds per comparison; the median is reported [default: 5]
              --seconds S      duration of a throughput round [default: 3]
              --keys N         number of keys [default: 1000000; memory, restart, snapshots: 5000000;
-                              replicated, types, tls: 100000; cluster: 20000; capacity, disk: 200000;
+                              replicated, types, tls: 100000; cluster: 20000; capacity, disk, transfers: 200000;
                               unions: 3000000 members; backup: 100000 written, 10000000 restored]
              --binary PATH    uses this binary instead of building a release
              --profile NAME   builds with release or dist [default: release]
              --baseline PATH  measures this other build in the same rounds
-             --results DIR    where samples are saved [default: target/bench/results]
+             --results DIR    where samples and regional.svg are saved [default: target/bench/results]
              --chart FILE     measures nothing: prints the saved tables and draws them as an SVG
              --layouts N:S,...     capacity: clusters of N nodes and S shards [default: 3:2,6:2,9:3]
              --loads NAMES         capacity: set, set-pipeline, get-pipeline, mset, jobs, 16-shards [default: all]

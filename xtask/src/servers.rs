@@ -158,7 +158,8 @@ impl Recipe {
         recipe
     }
 
-    fn command(&self, port: u16) -> Command {
+    /// The command that starts it on this port.
+    pub(crate) fn command(&self, port: u16) -> Command {
         let mut command = program(&self.program);
         let (last, before) = self
             .port_arguments

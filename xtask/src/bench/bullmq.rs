@@ -6,21 +6,14 @@ use super::comparison::Comparison;
 use super::results::{Metric, Unit};
 use super::sides::Layout;
 use super::table::thousands;
-use crate::run::{output, program};
+use crate::run::output;
 use crate::servers::Fsync;
-use crate::tools::Tools;
-use crate::workspace::Workspace;
 
 /// Jobs in a round, for each of its `--seconds`.
 const JOBS_PER_SECOND: f64 = 3000.0;
 
 /// One node, and three.
 pub(super) fn run(comparison: &mut Comparison<'_>) -> Result<()> {
-    let workspace = Workspace::load()?;
-    let modules = match super::given("PICCOLO_NODE_MODULES")? {
-        Some(modules) => modules,
-        None => Tools::node_modules(&workspace)?,
-    };
     let jobs = (JOBS_PER_SECOND * comparison.bench.options.seconds).ceil() as u64;
     comparison.conditions = format!(
         "One Node.js process adds {} jobs per round, ten at a time, and completes them with a concurrency of ten.",
@@ -40,10 +33,8 @@ pub(super) fn run(comparison: &mut Comparison<'_>) -> Result<()> {
         let mut queues = 0;
         comparison.measure(Metric::new(name, Unit::Jobs), &sides, |side| {
             queues += 1;
-            let mut node = program("node");
-            node.env("NODE_PATH", &modules)
-                .arg(workspace.root.join("tests/programs/bullmq_rate.js"))
-                .args(["127.0.0.1", &side.leader()?.port.to_string()])
+            let mut node = super::node_script("bullmq_rate.js")?;
+            node.args(["127.0.0.1", &side.leader()?.port.to_string()])
                 .args([format!("bull{queues}"), jobs.to_string()]);
             let rate = output(&mut node)?.trim().parse::<f64>();
             Ok(rate.context("bullmq_rate.js printed no rate")?.into())

@@ -3,6 +3,8 @@
 //! The axis is logarithmic around the better peer, so a loss by some factor is as long as a win by that factor. Costs are inverted:
 //! a bar to the right is always a win. The chart paints its own background, so it is readable on a page of any colour.
 
+pub(super) mod curves;
+
 use super::results::{Role, Row, Section};
 use super::table::median;
 
@@ -128,7 +130,12 @@ pub(super) fn draw(sections: &[Section]) -> String {
     };
     let title = "Piccolo relative to the better of Redis and Valkey";
     let reading = "Right of the line Piccolo is better, left of it worse. Latency, CPU and memory ratios are inverted.";
-    let height = y + MARGIN;
+    let notes = text("note", MARGIN, 44.0, reading) + &text("note", MARGIN, 60.0, legend);
+    document(title, y + MARGIN, &[notes, grid, body].concat())
+}
+
+/// A page with its background and title.
+fn document(title: &str, height: f64, body: &str) -> String {
     [
         format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" viewBox=\"0 0 {WIDTH} {height}\" role=\"img\">\n\
@@ -138,10 +145,7 @@ pub(super) fn draw(sections: &[Section]) -> String {
             height - 1.0
         ),
         text("title", MARGIN, 26.0, title),
-        text("note", MARGIN, 44.0, reading),
-        text("note", MARGIN, 60.0, legend),
-        grid,
-        body,
+body.to_owned(),
         "</svg>\n".to_owned(),
     ]
     .concat()

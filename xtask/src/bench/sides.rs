@@ -232,14 +232,15 @@ fn primary(binary: &Path, directory: &Path) -> Result<Vec<Server>> {
     }
     for replica in &nodes[1..] {
         let mut connection = Connection::open(replica.port, TIMEOUT)?;
-        wait_until("the replicas are in sync", || {
-            Ok(
-                connection.info("replication", "master_link_status")? == "up"
-                    && connection.info("persistence", "aof_rewrite_in_progress")? == "0",
-            )
-        })?;
+        wait_until("the replicas are in sync", || is_in_sync(&mut connection))?;
     }
     Ok(nodes)
+}
+
+/// Whether a replica of Redis or Valkey has finished its first synchronization.
+pub(super) fn is_in_sync(replica: &mut Connection) -> Result<bool> {
+    Ok(replica.info("replication", "master_link_status")? == "up"
+        && replica.info("persistence", "aof_rewrite_in_progress")? == "0")
 }
 
 /// Starts three nodes, and waits until they are healthy and their leaders are balanced.

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use self::clients::{CLIENTS, Load, Request};
 use super::Bench;
 use super::cluster::{Cluster, Ports};
-use super::relays::Relays;
+use super::relays::{Link, Relays};
 use super::syncs::{self, Tracer};
 use super::table::{Target, spread};
 use crate::ask::Connection;
@@ -103,7 +103,7 @@ fn sample(bench: &Bench<'_>, (_, role, fault, figure): Row, is_etcd: bool) -> Re
     let directory = bench.folder()?;
     let mut ports = Ports::free(NODES)?;
     let relays = matches!(fault, Fault::Links(_))
-        .then(|| Relays::start(&mut ports))
+        .then(|| Relays::start(&mut ports, Link::default()))
         .transpose()?;
     let homes: Vec<_> = ports.iter().map(|it| it.home(directory.path())).collect();
     let cluster = if is_etcd {

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::super::sides::is_in_sync;
 use super::super::{Bench, machine};
 use crate::ask::Connection;
 use crate::run::program;
-use crate::servers::{NO_HTTP, end_of, free_port};
+use crate::servers::{Fsync, NO_HTTP, Recipe, end_of, free_port};
 
 const NODES: usize = 3;
 /// How long a cluster may take until all its nodes serve.
@@ -105,6 +106,43 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// A Valkey primary, which is the first node, and replicas that dial its advertised port. All sync each write.
+    pub(in crate::bench) fn valkey_at(
+        binary: &Path,
+        folder: &Path,
+        ports: &[Ports],
+        environment: &[(&str, PathBuf)],
+    ) -> Result<Cluster> {
+        let primary = ports[0];
+        let start = |ports: &Ports| {
+            let role = match ports.client == primary.client {
+                true => "--repl-diskless-sync-delay 0".to_owned(),
+                false => format!("--replicaof 127.0.0.1 {}", primary.advertised),
+            };
+            let recipe =
+                Recipe::redis(binary, ports.home(folder), Fsync::Always).with_arguments(&role);
+            let mut command = recipe.command(ports.client);
+            command.envs(environment.iter().cloned());
+            Node::start(command, &recipe.folder, ports.client)
+        };
+        let mut cluster = Cluster {
+            name: "valkey",
+            protocol: "resp",
+            nodes: Vec::new(),
+        };
+        for ports in ports {
+            cluster.nodes.push(start(ports)?);
+            cluster.wait(|node| {
+                let mut connection = Connection::open(node.port, ANSWER)?;
+                Ok(node.port == primary.client || is_in_sync(&mut connection)?)
+            })?;
+        }
+        // A replica receives no writes before its first acknowledgement, which can take a second.
+        let wait = format!("WAITAOF 1 {} 0", ports.len() - 1);
+        Connection::open(primary.client, FORMING)?.ask_all(&["FLUSHALL".to_owned(), wait])?;
+        Ok(cluster)
+    }
+
     /// etcd with its defaults but for names, ports and folders.
     ///
     /// # Errors
@@ -192,10 +230,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// The index of the node that leads the only Raft group.
+    /// The index of the node that leads the only Raft group, or of the primary.
     pub(in crate::bench) fn leader(&self) -> Result<usize> {
         for (index, node) in self.nodes.iter().enumerate() {
-            let leads = match self.protocol {
+            let leads = match self.name {
+                "valkey" => index == 0,
                 "etcd" => http_get(node.port, "/metrics")?.contains("\netcd_server_is_leader 1"),
                 _ => Connection::open(node.port, FORMING)?.info("piccolo", "shards_led")? == "1",
             };
@@ -318,6 +357,15 @@ impl Ports {
             })
         };
         (0..nodes).map(of_node).collect()
+    }
+
+    /// One port for clients and peers.
+    pub(in crate::bench) fn single(port: u16) -> Ports {
+        Ports {
+            client: port,
+            peer: port,
+            advertised: port,
+        }
     }
 
     /// The node's working directory.
