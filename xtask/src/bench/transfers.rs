@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{BufWriter, Read, Write};
 use std::path::Path;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -28,13 +29,15 @@ const VALUE_BYTES: usize = 1000;
 const SLOTS: f64 = 16_384.0;
 /// For one command of `piccolo`, as an argument of `timeout`.
 const COMMAND_TIMEOUT: &str = "300s";
-const ROWS: [&str; 4] = [
+const ROWS: [&str; 5] = [
     "import, with the link before the client port",
     "import, with the links between the nodes",
     "catch-up of a wiped follower",
-    "resize from one shard to two",
+    "slot moves from one shard to a second",
+    "the whole resize, with its plan and the new shard's election",
 ];
 
+#[derive(Clone, Copy)]
 struct Transfer {
     seconds: f64,
     /// The keys and values that had to cross a link.
@@ -119,7 +122,7 @@ fn with_distant_client(bench: &Bench<'_>, import: &[&str], keys: u64) -> Result<
     Ok(imported)
 }
 
-fn with_distant_nodes(bench: &Bench<'_>, import: &[&str], keys: u64) -> Result<[Transfer; 3]> {
+fn with_distant_nodes(bench: &Bench<'_>, import: &[&str], keys: u64) -> Result<[Transfer; 4]> {
     let directory = bench.folder()?;
     let mut ports = Ports::free(NODES)?;
     let relays = Relays::start(&mut ports, LINK)?;
@@ -141,13 +144,38 @@ fn with_distant_nodes(bench: &Bench<'_>, import: &[&str], keys: u64) -> Result<[
     })?;
     verify(bench, &cluster, keys)?;
 
+    let mut seconds = 0.0;
     let resized = Transfer::measure(&relays, || {
-        let plan = piccolo(bench, leader, &["shard", "resize", "2", "--json"])?;
+        let plan = thread::scope(|scope| {
+            let moving = scope.spawn(|| time_of_moves(leader));
+            let plan = piccolo(bench, leader, &["shard", "resize", "2", "--json"])?;
+            seconds = moving.join().expect("it does not panic")?;
+            anyhow::Ok(plan)
+        })?;
         let slots = figure(&serde_json::from_str(&plan)?, "/slots")?;
         Ok((keys as f64 * slots / SLOTS) as u64)
     })?;
     verify(bench, &cluster, keys)?;
-    Ok([imported, caught_up, resized])
+    Ok([
+        imported,
+        caught_up,
+        Transfer { seconds, ..resized },
+        resized,
+    ])
+}
+
+/// For how many seconds the status shows that slots move.
+fn time_of_moves(port: u16) -> Result<f64> {
+    let mut connection = Connection::open(port, TIMEOUT)?;
+    let mut is_moving = || {
+        anyhow::Ok(
+            matches!(connection.ask("PICCOLO STATUS")?, Answer::Bulk(it) if it.contains("\"moving slots\"")),
+        )
+    };
+    wait_until("slots move", &mut is_moving)?;
+    let start = Instant::now();
+    wait_until("the slots have moved", || Ok(!is_moving()?))?;
+    Ok(start.elapsed().as_secs_f64())
 }
 
 /// Checks that every node counts all keys, and that the replicas are equal.
