@@ -91,7 +91,7 @@ pub use scripts::guarded::guard_of;
 pub use scripts::no_writes::declares_no_writes;
 pub use scripts::observer::{Observing, ScriptEvent, ScriptObserver};
 pub use scripts::trace::Traced;
-pub use scripts::watch;
+pub use scripts::{drop_compiled_scripts, watch};
 pub use spec::{
     Argument, ArgumentKind, Begin, ByCall, Categories, Cost, Estimate, Find, Flags, Growth,
     KeyFlags, KeySpec, Reach, Returns, Role, Shortcut, Spec, Steps, Traits, unknown_command,

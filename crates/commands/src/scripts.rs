@@ -47,6 +47,12 @@ thread_local! {
     static INTERPRETER: RefCell<Interpreter> = RefCell::new(Interpreter::new());
 }
 
+/// Frees the scripts and libraries that the calling thread has compiled.
+pub fn drop_compiled_scripts() {
+    functions::drop_loaded();
+    INTERPRETER.set(Interpreter::new());
+}
+
 const EVAL: Spec = Spec {
     name: "eval",
     arity: -3,

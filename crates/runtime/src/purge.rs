@@ -33,6 +33,11 @@ const FULL_EVERY_IF_SHORT: Duration = Duration::from_millis(500);
 /// For this long after the data shrank, each tick collects, so that no single purge stalls a core.
 const FOLLOW_FOR: Duration = Duration::from_secs(10);
 
+/// Returns those free pages of the calling thread's heap that are cheap to find.
+pub(crate) fn collect_some() {
+    mi_collect(false);
+}
+
 /// Returns all free pages of the calling thread's heap.
 pub(crate) fn collect_all() {
     mi_collect(true);
@@ -56,7 +61,7 @@ impl Purge {
     pub(crate) fn run(self) {
         match self.is_full {
             true => collect_all(),
-            false => mi_collect(false),
+            false => collect_some(),
         }
     }
 

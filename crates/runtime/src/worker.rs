@@ -1,6 +1,7 @@
 //! The thread that runs a shard's slow [`Job`]s while the cores go on with clients, peers and heartbeats.
 //!
-//! A shard has at most one job at a time. Its thread starts with the first job and ends when it has been idle for a while.
+//! A shard has at most one job at a time. Its thread starts with the first job and then stays: if it ended, any thread could inherit the
+//! pages of the data that it has allocated, and a [purge](crate::purge) would miss them.
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -20,9 +21,9 @@ const LINGER: Duration = Duration::from_millis(500);
 
 type Task = Box<dyn FnOnce() + Send>;
 
-/// The queue of the thread, while there is one.
-#[derive(Clone, Default)]
-pub(crate) struct Worker(Arc<Mutex<Option<Sender<Task>>>>);
+/// The queue of the thread, once there is one.
+#[derive(Default)]
+pub(crate) struct Worker(Mutex<Option<Sender<Task>>>);
 
 impl Worker {
     /// Has the thread, if there is one, return its free memory.
@@ -37,9 +38,9 @@ impl Worker {
         if let Some(queue) = &*queue {
             return send(queue, task);
         }
-        let ((sender, tasks), worker) = (channel(), self.clone());
+        let (sender, tasks) = channel();
         let thread = std::thread::Builder::new().name("worker".into());
-        match thread.spawn(move || worker.serve(&tasks)) {
+        match thread.spawn(move || serve(&tasks)) {
             Ok(_) => send(queue.insert(sender), task),
             Err(error) => {
                 warn!(%error, "cannot start a worker thread; a slow command delays other clients and heartbeats");
@@ -47,21 +48,21 @@ impl Worker {
             }
         }
     }
+}
 
-    fn serve(&self, tasks: &Receiver<Task>) {
+fn serve(tasks: &Receiver<Task>) {
+    while let Ok(first) = tasks.recv() {
+        first();
         while let Ok(task) = tasks.recv_timeout(LINGER) {
             task();
         }
-        *lock(&self.0) = None;
-        // These arrived between the timeout and the closing of the queue.
-        tasks.try_iter().for_each(|task| task());
+        commands::drop_compiled_scripts();
+        crate::purge::collect_some();
     }
 }
 
 fn send(queue: &Sender<Task>, task: Task) {
-    queue
-        .send(task)
-        .expect("the thread closes its queue before it ends");
+    queue.send(task).expect("the thread outlives its queue");
 }
 
 /// Starts the job of a shard. The caller holds the shard's turn.

@@ -177,6 +177,10 @@ thread_local! {
     static LOADED: RefCell<BTreeMap<Vec<u8>, Rc<Loaded>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
+pub(super) fn drop_loaded() {
+    LOADED.take();
+}
+
 const NO_ROOM: Reply<'static> = Reply::refusal(
     "ERR libraries and cached scripts have reached the limit of 64 MiB; free space with FUNCTION DELETE or SCRIPT FLUSH",
 );
