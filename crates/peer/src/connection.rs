@@ -11,7 +11,7 @@ use std::time::Duration;
 use base::{NodeId, lock};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::task::yield_now;
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
 use crate::greeting::{Greeting, Side};
@@ -25,6 +25,9 @@ use crate::shared::{Ends, Mail, Shared};
 const FAREWELL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How many bytes a connection takes in before the others of this thread have their turn.
+///
+/// It gets as much again for each millisecond that they take, up to 64. Otherwise a busy thread would leave megabytes in the socket for seconds,
+/// and the heartbeats behind them.
 const READ_BUDGET: usize = 256 * 1024;
 
 /// How a connection went.
@@ -143,8 +146,9 @@ impl Connection<'_> {
                 return why;
             }
             if budget == 0 {
+                let paused = Instant::now();
                 yield_now().await;
-                budget = READ_BUDGET;
+                budget = READ_BUDGET * (1 + paused.elapsed().as_millis().min(64) as usize);
             }
         }
     }

@@ -3,7 +3,6 @@
 use base::layout::Unversioned;
 use base::{Incarnation, Lineage, NodeId};
 use tokio::io::{AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
-use tokio::time::Instant;
 
 use super::*;
 use crate::frame::{self, Decoder, Kind, PAYLOAD_LIMIT};
@@ -240,10 +239,9 @@ impl AsyncRead for Flood {
     }
 }
 
-#[tokio::test]
-async fn a_flood_leaves_the_others_their_turn() {
+/// How many turns another task, which takes so long for each, gets during a flood.
+async fn turns_beside(payloads: usize, turn: Duration) -> usize {
     let shared = shared();
-    let payloads = 100_000;
     let flood = Flood {
         payloads,
         next: greeting(2),
@@ -263,8 +261,21 @@ async fn a_flood_leaves_the_others_their_turn() {
     });
     let mut turns = 0;
     while !task.is_finished() {
-        tokio::task::yield_now().await;
+        tokio::time::advance(turn).await;
         turns += 1;
     }
-    assert!(turns > payloads * 1000 / READ_BUDGET / 2, "{turns}");
+    turns
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_leaves_the_others_their_turn() {
+    let turns = turns_beside(100_000, Duration::ZERO).await;
+    assert!(turns > 100_000 * 1000 / READ_BUDGET / 2, "{turns}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_thread_empties_a_full_socket_within_an_election_timeout() {
+    let turn = Duration::from_millis(30);
+    let turns = turns_beside(32_000, turn).await;
+    assert!(turn * turns as u32 <= 5 * HEARTBEAT, "{turns}");
 }
