@@ -251,11 +251,11 @@ class Node:
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def busy_workers(self):
-        """How many shards have a worker thread that has run slow commands for a while. An idle one ends soon."""
+        """How many shards have a worker thread that is running, and has run slow commands for a while."""
         count = 0
         for task in Path(f"/proc/{self.process.pid}/task").iterdir():
             with suppress(FileNotFoundError, ProcessLookupError):
-                count += (task / "comm").read_text() == "worker\n" and self.cpu_seconds(task.name) >= 0.05
+                count += " (worker) R " in (task / "stat").read_text() and self.cpu_seconds(task.name) >= 0.05
         return count
 
     # Talking to it.
