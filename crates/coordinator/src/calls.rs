@@ -111,6 +111,10 @@ impl Endpoint {
         lock(&self.slow).get(&node).copied()
     }
 
+    pub(crate) fn has_slow_node(&self) -> bool {
+        !lock(&self.slow).is_empty()
+    }
+
     /// See [`Slowness::is_sick`].
     pub fn is_sick(&self, node: NodeId) -> bool {
         self.slowness(node).is_some_and(|it| it.is_sick)

@@ -39,6 +39,8 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 /// The bounds of the time for which a cut may pause writes.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(1500);
+/// While a node is slow, a point may be this late before its pause grows.
+const SLOW_GRACE: Duration = Duration::from_secs(10);
 /// The most cuts that wait for the store. Older ones get no point.
 const CUTS_MAX: usize = 720;
 /// The time that a replica has for the entries between two cuts.
@@ -199,7 +201,11 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             let due = self.late_since.get().unwrap_or(began);
             self.late_since.set(Some(due));
             let late = began - due;
-            let limit = patience.max(late).min(PAUSE_MAX);
+            // While the cut queues behind a slow node's locks, all writes queue behind the cut.
+            let limit = PAUSE_MAX.min(match host.calls().has_slow_node() {
+                true => (patience / 2).max(late.saturating_sub(SLOW_GRACE)),
+                false => patience.max(late),
+            });
             let seed = self.rng.borrow_mut().draw();
             let owners = host.routing().owners();
             let taken = Cut::marks_within(host, seed, limit).await;
@@ -222,7 +228,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
                     // A resize has spoilt the attempt, which may have been quick.
                     false => took.min((2 * limit).saturating_sub(took)),
                 };
-                host.sleep(rest.clamp(POLL, limit)).await;
+                host.sleep(rest.min(limit).max(POLL)).await;
                 continue;
             };
             self.last_cut.set(Some(began));
