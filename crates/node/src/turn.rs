@@ -910,7 +910,7 @@ impl Turn {
             return;
         }
         self.routes.answered_here(response.ticket);
-        if response.outcome.is_err() {
+        if matches!(response.outcome, Err(refusal) if refusal != Refusal::DiskFull) {
             response.commands.clear();
         }
         out.responses.push(response);

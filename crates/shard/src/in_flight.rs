@@ -51,7 +51,7 @@ impl Waiting {
                             }
                             refusal => refusal,
                         };
-                        if !matches!(refusal, Refusal::NotLeader { .. }) {
+                        if !matches!(refusal, Refusal::NotLeader { .. } | Refusal::DiskFull) {
                             commands.clear();
                         }
                         Response {

@@ -46,7 +46,7 @@ pub struct Response {
     /// grown over [`Response::LIMIT_BYTES`]. Before format 3, so has one with writes, all of which took effect even so.
     pub outcome: Result<Vec<Reply<'static>>, Refusal>,
     /// The request's commands, so that those that halted can be sent elsewhere, and their memory can be used again. They are
-    /// emptied after any refusal but [`Refusal::NotLeader`].
+    /// emptied after any refusal but [`Refusal::NotLeader`] and [`Refusal::DiskFull`].
     pub commands: Commands,
 }
 

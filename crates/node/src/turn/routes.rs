@@ -699,7 +699,7 @@ impl Waiting {
 /// A request's answer.
 fn answered(request: Request, outcome: Outcome) -> Response {
     let mut commands = request.commands;
-    if outcome.is_err() {
+    if outcome.as_ref().is_err_and(|it| *it != Refusal::DiskFull) {
         commands.clear();
     }
     Response {
