@@ -86,3 +86,27 @@ def test_pipelined_messages_share_commits_and_keep_their_order_and_counts(make_c
         assert pipeline(publisher, silent, 2) == ["OK", 4]
         replies = pipeline(publisher, [incr, publish, ["PUBLISH"], ["MULTI"], ["ECHO", 1], publish, incr, ["EXEC"]])
         assert (replies[:2], type(replies[2]), replies[-1]) == ([5, 2], ReplyError, [b"1", 2, 6])
+
+
+def test_each_command_gets_its_reply_on_a_full_disk(make_cluster, small_disk):
+    size = 3
+    cluster, disks = make_cluster(size, storage__segment_size="1MiB"), [small_disk(32) for _ in range(size)]
+    for node, disk in zip(cluster.nodes, disks, strict=True):
+        node.settings["node.data_dir"] = str(disk.folder / "data")
+    cluster.start().leader().client().rpush("q", *["a"] * size)
+    for disk in disks:
+        disk.fill()
+    with cluster.leader().connect() as connection:
+        for value in [bytes(64 << 10), bytes(1000), ""]:
+            assert any(pipeline(connection, [["SET", "k", value]]) != ["OK"] for _ in range(5000))
+    for node in cluster.nodes:
+        for commands, expected in [
+            ([["DEL", "none"], ["PUBLISH", "c", 1]], [0, "MISCONF"]),
+            ([["DEL", "none"], ["WATCH", "k"]], [0, "OK"]),
+            ([["EVAL_RO", "return 1", 0]], [1]),
+            ([["BLPOP", "q", 0]], [[b"q", b"a"]]),
+        ]:
+            with node.connect() as connection:
+                replies = pipeline(connection, [*commands, ["SET", "k", bytes(1000)]])
+            codes = [str(it).split()[0] if isinstance(it, ReplyError) else it for it in replies]
+            assert codes == [*expected, "MISCONF"]
