@@ -381,7 +381,9 @@ impl World {
             .turn
             .run(&mut node.inputs, &mut node.outside, &mut node.out);
         for response in node.out.responses.drain(..) {
-            assert!(response.outcome.is_ok() || response.commands.is_empty());
+            if let Err(refusal) = response.outcome {
+                assert_eq!(response.commands.is_empty(), refusal != Refusal::DiskFull);
+            }
             let former = node.answers.insert(response.ticket.0, response.outcome);
             assert!(former.is_none(), "a request was answered twice");
         }
