@@ -152,6 +152,24 @@ fn new_shards_spread_over_all_nodes_and_a_reused_id_begins_above_the_old_shard()
 }
 
 #[test]
+fn moves_are_large_unless_their_slots_are_nearly_empty() {
+    for (nodes, slot_bytes, expected) in [(3, 16 << 10, 2), (6, 16 << 10, 2), (3, 100, 8)] {
+        let mut cluster = Cluster::new(nodes, 1, 2);
+        let start = ResizeChange::Start {
+            shards: 2,
+            moves: cluster.plan(2, &vec![slot_bytes; Slot::COUNT]),
+            rules: Rules::default(),
+        };
+        cluster.apply(start).unwrap();
+        let mut moves = 0;
+        while cluster.step() {
+            moves += usize::from(cluster.0.resize().is_some_and(|it| it.moving().is_some()));
+        }
+        assert_eq!(moves, expected, "{nodes} nodes, {slot_bytes} bytes");
+    }
+}
+
+#[test]
 fn no_node_holds_much_more_during_a_resize_than_before_or_after_it() {
     let slot_bytes = vec![64 << 10; Slot::COUNT];
     let held = |map: &ClusterMap| -> Vec<usize> {

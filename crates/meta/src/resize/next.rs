@@ -1,15 +1,22 @@
 //! The next step of a resize. Like the balancer, it keeps nothing between two calls.
 
+use std::collections::BTreeSet;
+
 use base::{NodeId, ShardId, Slot};
 
 use super::{Resize, ResizeChange, SlotMove, Work};
 use crate::plan::new_shards::{is_gone, place_new_shards};
 use crate::{ClusterMap, Observed, PlanConfig, Role};
 
-/// A move has about this size, unless one slot is larger. A new target waits for its end.
-const MOVE_BYTES: u64 = 8 << 20;
-/// The same in slots, except for a family, which may have next to nothing in each.
+/// A move has about this size, unless one slot is larger. A new target waits for its end, and a long link idles for some round
+/// trips after it.
+const MOVE_BYTES: u64 = 64 << 20;
+/// Moves that must keep in step have this size, or this share of the largest one if that is more.
+const STEP_BYTES: u64 = 8 << 20;
+const STEP_DIVISOR: u64 = 32;
+/// The limit of a move of nearly empty slots, whose estimate is soon outdated. A family may have next to nothing in each, and has none.
 const MOVE_SLOTS: u64 = 1024;
+const NEARLY_EMPTY_SLOT_BYTES: u64 = 8 << 10;
 /// A smaller part is not worth its two changes of the map.
 const LEAST_MOVE_BYTES: u64 = 1 << 20;
 
@@ -58,7 +65,12 @@ impl ClusterMap {
             begin(Work::Equip)
         } else if let Some(whole) = resize.remaining.first() {
             let largest = resize.remaining.iter().map(|it| it.bytes).max();
-            begin(Work::Move(front(*whole, largest.unwrap_or(0))))
+            let largest = largest.unwrap_or(0);
+            let bytes = match self.has_exchanging_node(&resize.remaining) {
+                true => (largest / STEP_DIVISOR).clamp(STEP_BYTES, MOVE_BYTES),
+                false => MOVE_BYTES,
+            };
+            begin(Work::Move(front(*whole, bytes, largest)))
         } else if self.shards == resize.shards {
             Next::Change(ResizeChange::Finish)
         } else if resize.is_retired {
@@ -84,6 +96,18 @@ impl ClusterMap {
         nodes.find(is_full).map(|node| Wait::DiskFull(to, node))
     }
 
+    /// Whether a node gains data by one of the moves, and loses some by another.
+    fn has_exchanging_node(&self, moves: &[SlotMove]) -> bool {
+        let nodes_of = |shard| BTreeSet::from_iter(self.placements_of(shard).map(|it| it.1.node));
+        let (mut gaining, mut losing) = (BTreeSet::new(), BTreeSet::new());
+        moves.iter().any(|it| {
+            let (from, to) = (nodes_of(it.from), nodes_of(it.to));
+            gaining.extend(to.difference(&from).copied());
+            losing.extend(from.difference(&to).copied());
+            (from.union(&to)).any(|node| gaining.contains(node) && losing.contains(node))
+        })
+    }
+
     /// The number of shards to keep, if unused ones are no longer wanted, or one has lost its majority before it had a leader.
     fn without_unused(
         &self,
@@ -107,13 +131,13 @@ impl ClusterMap {
 
 /// The part of a move that is done at once.
 ///
-/// Moves take turns, and each advances by the same fraction as the largest one. A node that both gives and receives slots
+/// Moves take turns, and each advances by the same fraction as the largest one, which advances by `bytes`. A node that both gives and receives slots
 /// therefore never holds much more than before or after the resize.
-fn front(whole: SlotMove, largest_bytes: u64) -> SlotMove {
+fn front(whole: SlotMove, bytes: u64, largest_bytes: u64) -> SlotMove {
     let all = u64::from(whole.slots());
-    let in_step = all * MOVE_BYTES / largest_bytes.max(1);
+    let in_step = all * bytes / largest_bytes.max(1);
     let least = all * LEAST_MOVE_BYTES / whole.bytes.max(1);
-    let most = if whole.family.is_empty() {
+    let most = if whole.family.is_empty() && whole.bytes < all * NEARLY_EMPTY_SLOT_BYTES {
         MOVE_SLOTS
     } else {
         all
