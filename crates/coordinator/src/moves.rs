@@ -1,13 +1,17 @@
 //! Moves slots between shards while clients use them. `commands::cross::handover` has the part that runs on a shard. See ADR 34.
 //!
 //! A move goes batch by batch, and each batch is a transaction whose home is the target:
-//! 1. A slot that is larger than a batch is copied to the target while writes go on.
+//! 1. A large batch is copied to the target while writes go on. Its size, and that of the pages in flight, follow the [`Pace`].
 //! 2. The source locks the slots. Commands for them wait from here on.
 //! 3. The keys, or what has changed since step 1, go to the target. The entry with the last of them is the commit.
 //! 4. The source drops the slots, and sends the waiting commands to the target.
 //!
 //! The mover keeps nothing durable. If it dies, [`Recovery`](crate::Recovery) finishes or aborts its batch, and any node can
 //! repeat the move.
+
+mod pace;
+
+use std::time::Duration;
 
 use base::{KeyFilter, Rng, ShardId, SlotRange, Timestamp};
 use commands::cross::handover::{
@@ -22,11 +26,10 @@ use keyspace::{PageCursor, TransactionId};
 use shard::{Commands, Refusal};
 
 use crate::cross::ask;
-use crate::host::{META, call};
+use crate::host::{InFlight, META, call};
 use crate::{Host, libraries, refusals};
+pub use pace::Pace;
 
-/// The data of a batch, and the size of a page.
-pub const BATCH_BYTES: usize = 512 << 10;
 /// After this many failed attempts in a row, the move returns the reason.
 const ATTEMPTS_MAX: u32 = 4;
 /// How long the lock outlives a dead mover, plus 1 ms for so many bytes of the batch. It doubles when a live mover has lost it.
@@ -58,7 +61,7 @@ pub struct Moved {
 }
 
 /// Moves these keys of the slots that the source still owns, and returns when it has dropped the last of them. Several nodes may do so at
-/// once. `seed` is random, and `batch_bytes` is [`BATCH_BYTES`] except in tests.
+/// once. `seed` is random.
 ///
 /// # Errors
 /// The reason, for people. Some batches may have moved; repeat the call to go on.
@@ -67,13 +70,14 @@ pub async fn move_slots(
     order: Move,
     keys: &KeyFilter,
     seed: u64,
-    batch_bytes: usize,
+    pace: &mut Pace,
 ) -> Result<Moved, String> {
+    pace.begin(keys.prefix());
     let mut mover = Mover {
         host,
         order,
         keys,
-        batch_bytes: batch_bytes.max(1),
+        pace,
         rng: Rng::new(seed),
         epoch: 0,
         failures: 0,
@@ -111,7 +115,7 @@ struct Mover<'h, H> {
     host: &'h H,
     order: Move,
     keys: &'h KeyFilter,
-    batch_bytes: usize,
+    pace: &'h mut Pace,
     rng: Rng,
     /// The target's epoch.
     epoch: u64,
@@ -133,7 +137,13 @@ impl<H: Host> Mover<'_, H> {
         } = self.order;
         let (mut moved, mut has_scripts) = (Moved::default(), false);
         loop {
-            let mut argument = handover::survey_argument(range, self.batch_bytes);
+            let batch_bytes = match self.failures {
+                0 => self.pace.batch_bytes(),
+                _ => self.pace.unit_bytes(),
+            };
+            let is_smallest =
+                batch_bytes.max(self.pace.page_bytes(false)) == self.pace.unit_bytes();
+            let mut argument = handover::survey_argument(range, batch_bytes);
             self.keys.encode(&mut argument);
             let source = ask_survey(self.host, from, &argument).await;
             let source = source.map_err(Failure::Reply)?;
@@ -146,6 +156,10 @@ impl<H: Host> Mover<'_, H> {
                         self.copy_scripts(&source).await?;
                     }
                     let keys = self.attempt(batch, source.version).await;
+                    match keys {
+                        Ok(keys) => self.pace.note_batch(batch, keys as usize),
+                        Err(_) => self.pace.note_failure(batch.1),
+                    }
                     keys.map(|keys| Some((keys, batch.1 as u64)))
                 }
             };
@@ -160,7 +174,7 @@ impl<H: Host> Mover<'_, H> {
                     return Err(Failure::Refused(refusal));
                 }
                 // Further attempts would only lock the slots and fill the target's log.
-                Err(Failure::Reply(reply)) if reply == LACKS_MEMORY => {
+                Err(Failure::Reply(reply)) if reply == LACKS_MEMORY && is_smallest => {
                     return Err(Failure::Reply(reply));
                 }
                 Err(failure) => {
@@ -222,12 +236,23 @@ impl<H: Host> Mover<'_, H> {
             from,
             range,
         };
+        let outcome = self.transfer(batch, bytes, version).await;
+        // Staged pages, perhaps those of a dead mover, would keep the memory from the target's clients and from a smaller batch.
+        if matches!(&outcome, Err(Failure::Reply(reply)) if *reply == LACKS_MEMORY) {
+            let no_pages = [&self.name(batch)[..], &numbers([0]), &[]];
+            call(self.host, to, &STAGE, &no_pages).await;
+        }
+        outcome
+    }
+
+    /// The steps of an [attempt](Mover::attempt).
+    async fn transfer(&mut self, batch: Batch, bytes: usize, version: u64) -> Result<u64, Failure> {
+        let Batch { id, from, .. } = batch;
         self.staged = 0;
         // SWAPDB spoils an early copy, so the last attempt does without.
-        let is_large = bytes > 2 * self.batch_bytes && self.failures + 1 < ATTEMPTS_MAX;
+        let is_large = bytes > 2 * self.pace.unit_bytes() && self.failures + 1 < ATTEMPTS_MAX;
         if is_large {
-            let (last, _) = self.copy(batch, false, None).await?;
-            self.stage(batch, &last, true).await?;
+            self.copy(batch, false, None).await?;
         }
         let timeout_ms = (TIMEOUT_MS + (bytes / BYTES_PER_MS) as u64) << self.expirations;
         let (early, since) = (self.staged, is_large.then_some(version));
@@ -287,55 +312,65 @@ impl<H: Host> Mover<'_, H> {
         since: Option<u64>,
     ) -> Result<End, Failure> {
         let args = [&self.name(batch)[..], &numbers([timeout_ms])];
-        let reply = self.ask(batch.from, &LEAVE, &args).await?;
-        match Outcome::of(&LEAVE, reply) {
-            Outcome::Yes(..) => {}
+        let ((), took, reply) = timed(self.host, batch.from, request(&LEAVE, &args), ()).await;
+        match Outcome::of(&LEAVE, reply?) {
+            Outcome::Yes(..) => self.pace.note_commit(took),
             Outcome::Conflict => self.wait(batch.from, batch.id, true).await?,
             other => return Err(Failure::Reply(other.reply())),
         }
         self.copy(batch, true, since).await
     }
 
-    /// Stages all pages of a pass but the last.
+    /// Stages the pages of a pass, except the last one under the lock. It reads the next page while earlier ones are in flight, and
+    /// the target refuses one that overtakes another.
     async fn copy(
         &mut self,
         batch: Batch,
         is_locked: bool,
         since: Option<u64>,
     ) -> Result<End, Failure> {
-        let pass = Pass {
-            is_locked,
-            since,
-            page_bytes: self.batch_bytes,
-        };
-        let mut cursor = PageCursor::default().encode();
+        let (host, name) = (self.host, self.name(batch));
+        let (mut cursor, mut end) = (Some(PageCursor::default().encode()), End::default());
+        let (mut requests, mut in_flight_bytes) = (InFlight::from_iter([]), 0);
         loop {
-            let args = [&self.name(batch)[..], &pass.encode(), &cursor];
-            let mut reply = self.ask(batch.from, &PAGE, &args).await?;
-            let Reply::Array(parts) = &mut reply else {
-                return Err(Failure::Reply(reply));
-            };
-            match &mut parts[..] {
-                [Reply::Bulk(page), Reply::Bulk(next)] => {
-                    cursor = next.to_vec();
-                    self.stage(batch, page, !is_locked).await?;
-                }
-                [Reply::Bulk(page), Reply::Null, Reply::Bulk(departure)] => {
-                    return Ok((std::mem::take(page).into_owned(), departure.to_vec()));
-                }
-                _ => return Err(Failure::Reply(reply)),
+            if let Some(cursor) = cursor.take_if(|_| in_flight_bytes < self.pace.window_bytes()) {
+                let pass = Pass {
+                    is_locked,
+                    since,
+                    page_bytes: self.pace.page_bytes(is_locked),
+                };
+                let read = request(&PAGE, &[&name, &pass.encode(), &cursor]);
+                requests.push(timed(host, batch.from, read, None));
+            }
+            if requests.is_empty() {
+                return Ok(end);
+            }
+            for (staged_bytes, took, reply) in requests.next().await {
+                let page = match (staged_bytes, reply?) {
+                    (Some(bytes), Reply::Ok) => {
+                        in_flight_bytes -= bytes;
+                        self.pace.note_page(bytes, took);
+                        continue;
+                    }
+                    (Some(_), reply) => return Err(Failure::Reply(reply)),
+                    (None, reply) => match read_page(reply)? {
+                        (page, Behind::Cursor(next)) => {
+                            cursor = Some(next);
+                            page
+                        }
+                        (page, Behind::Departure(departure)) if is_locked => {
+                            end = (page, departure);
+                            continue;
+                        }
+                        (page, Behind::Departure(_)) => page,
+                    },
+                };
+                let place = numbers([self.staged].into_iter().chain((!is_locked).then_some(1)));
+                let stage = request(&STAGE, &[&name, &place, &page]);
+                requests.push(timed(host, batch.id.home, stage, Some(page.len())));
+                (self.staged, in_flight_bytes) = (self.staged + 1, in_flight_bytes + page.len());
             }
         }
-    }
-
-    async fn stage(&mut self, batch: Batch, page: &[u8], is_early: bool) -> Result<(), Failure> {
-        let place = numbers([self.staged].into_iter().chain(is_early.then_some(1)));
-        let args = [&self.name(batch)[..], &place, page];
-        match self.ask(batch.id.home, &STAGE, &args).await? {
-            Reply::Ok => self.staged += 1,
-            reply => return Err(Failure::Reply(reply)),
-        }
-        Ok(())
     }
 
     /// Waits until a transaction is gone from a shard, or with `or_granted` until this mover's has its lock there.
@@ -373,12 +408,57 @@ impl<H: Host> Mover<'_, H> {
         command: &Command,
         args: &[&[u8]],
     ) -> Result<Reply<'static>, Failure> {
-        let args = [&[command.spec.name.as_bytes()], args].concat();
-        let commands = Commands::at_once(command, base::Db::default(), &args);
-        let outcome = self.host.submit(shard, commands).await.outcome;
-        let mut replies = outcome.map_err(Failure::Refused)?;
-        Ok(replies.pop().unwrap_or(Reply::Null))
+        send(self.host, shard, request(command, args)).await
     }
+}
+
+/// What follows a page.
+enum Behind {
+    Cursor(Vec<u8>),
+    Departure(Vec<u8>),
+}
+
+/// Reads the reply to [`PAGE`].
+fn read_page(mut reply: Reply<'static>) -> Result<(Vec<u8>, Behind), Failure> {
+    let Reply::Array(parts) = &mut reply else {
+        return Err(Failure::Reply(reply));
+    };
+    let (page, behind) = match &mut parts[..] {
+        [Reply::Bulk(page), Reply::Bulk(next)] => (page, Behind::Cursor(next.to_vec())),
+        [Reply::Bulk(page), Reply::Null, Reply::Bulk(departure)] => {
+            (page, Behind::Departure(departure.to_vec()))
+        }
+        _ => return Err(Failure::Reply(reply)),
+    };
+    Ok((std::mem::take(page).into_owned(), behind))
+}
+
+/// A call of an internal command. `args` lacks its name.
+fn request(command: &Command, args: &[&[u8]]) -> Commands {
+    let args = [&[command.spec.name.as_bytes()], args].concat();
+    Commands::at_once(command, base::Db::default(), &args)
+}
+
+async fn send(
+    host: &impl Host,
+    shard: ShardId,
+    commands: Commands,
+) -> Result<Reply<'static>, Failure> {
+    let outcome = host.submit(shard, commands).await.outcome;
+    let mut replies = outcome.map_err(Failure::Refused)?;
+    Ok(replies.pop().unwrap_or(Reply::Null))
+}
+
+/// As [`send`], and returns `tag` and the time until the reply with it.
+async fn timed<T>(
+    host: &impl Host,
+    shard: ShardId,
+    commands: Commands,
+    tag: T,
+) -> (T, Duration, Result<Reply<'static>, Failure>) {
+    let start = host.monotonic();
+    let reply = send(host, shard, commands).await;
+    (tag, host.monotonic().saturating_sub(start), reply)
 }
 
 /// Asks a shard, and adopts its slot map on this node. With `batch_bytes` 0 the survey has scripts instead of a batch.

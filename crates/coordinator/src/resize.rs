@@ -17,13 +17,14 @@ use node::{ResizeTask, ResizeWork};
 use crate::Host;
 use crate::archive::ArchiveHost;
 use crate::host::{META, call, join_all};
-use crate::moves::{Move, move_slots};
+use crate::moves::{Move, Pace, move_slots};
 use crate::pubsub::catch_up_all;
 
 /// The pause after a task has failed.
 pub const RETRY: Duration = Duration::from_millis(200);
 
-/// A move takes `keys`, and `slots` are those of the cluster map. `settings` are the newest that this node knows, and `seed` is random. Slots move in batches of `batch_bytes`.
+/// A move takes `keys`, and `slots` are those of the cluster map. `settings` are the newest that this node knows, and `seed` is random.
+/// The caller keeps `pace` from task to task.
 ///
 /// # Errors
 /// Why the task has to be tried again.
@@ -32,11 +33,12 @@ pub async fn run_task(
     (task, keys, slots): (ResizeTask, &KeyFilter, &SlotMap),
     settings: &Settings,
     seed: u64,
-    batch_bytes: usize,
+    pace: &mut Pace,
 ) -> Result<(), String> {
     let ResizeTask { number, shards, .. } = task;
     match task.work {
         ResizeWork::Equip => {
+            pace.reset();
             limit(host, 0..shards, number, shards, slots).await?;
             catch_up_all(host).await;
             copy_shared_state(host, shards, settings).await
@@ -49,9 +51,7 @@ pub async fn run_task(
                 to,
                 range,
             };
-            move_slots(host, wanted, keys, seed, batch_bytes)
-                .await
-                .map(drop)
+            move_slots(host, wanted, keys, seed, pace).await.map(drop)
         }
         ResizeWork::Retire { keep } => {
             // In this order: while a leaving shard holds a transaction, its home may yet record a decision about it.

@@ -14,7 +14,7 @@ use base::{Clock, Format, KeyFilter, Prefix, Rng, ShardId, Slot, SlotMap, Timest
 use commands::cross::{self, Guard};
 use commands::{Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
-use coordinator::moves::{BATCH_BYTES, Move, move_slots};
+use coordinator::moves::{Move, Pace, move_slots};
 use coordinator::{Batcher, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View};
 use keyspace::{Budget, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
@@ -36,6 +36,11 @@ struct Cluster {
     truth: RefCell<SlotMap>,
     /// The prefixes that move apart from other keys.
     families: &'static [&'static str],
+    /// The time of each request, and of all so far.
+    latency: Duration,
+    elapsed: Cell<Duration>,
+    /// The memory of each shard but the first for its data and its staged pages.
+    memory_bytes: Option<usize>,
 }
 
 struct Node<'c> {
@@ -70,6 +75,9 @@ impl Cluster {
             moves: Cell::new(0),
             truth: RefCell::default(),
             families: &[],
+            latency: Duration::ZERO,
+            elapsed: Cell::default(),
+            memory_bytes: None,
         }
     }
 
@@ -119,7 +127,8 @@ impl Cluster {
             range,
         };
         // It fails while the client holds locks.
-        let moved = from != to && finish(move_slots(&mover, order, &keys, number, 100)).is_ok();
+        let pace = &mut Pace::new(100);
+        let moved = from != to && finish(move_slots(&mover, order, &keys, number, pace)).is_ok();
         self.moves.set(number);
         assert!(!moved || place(&self.truth.borrow()).1 == to);
         let shards = self.shards.borrow();
@@ -131,7 +140,7 @@ impl Cluster {
 
 impl Timers for Node<'_> {
     fn monotonic(&self) -> Duration {
-        Duration::ZERO
+        self.cluster.elapsed.get()
     }
 
     fn sleep(&self, _: Duration) -> impl Future<Output = ()> {
@@ -144,7 +153,15 @@ impl Host for Node<'_> {
         if self.cluster.below(1000) < self.moves_per_mille {
             self.cluster.move_some();
         }
+        self.cluster.elapsed.update(|it| it + self.cluster.latency);
         let keyspace = &mut self.cluster.shards.borrow_mut()[shard.0 as usize];
+        if let Some(bytes) = self.cluster.memory_bytes.filter(|_| shard != ShardId(0)) {
+            let staged = keyspace.staging.bytes() + keyspace.staging.decoded_bytes();
+            keyspace.set_budget(Budget {
+                hard_bytes: bytes.saturating_sub(staged),
+                ..Budget::UNLIMITED
+            });
+        }
         let (mut guard, mut replies) = (Guard::default(), Vec::new());
         commands.for_each(|command, db, args| {
             let (is_write, stamp) = (command.handler.is_write(), NOW);
@@ -442,7 +459,7 @@ fn an_emptied_shard_leaves_its_scripts_to_the_target() {
             },
             &KeyFilter::ALL,
             1,
-            100,
+            &mut Pace::new(100),
         ))
     };
     move_all(1, 0, 1).unwrap();
@@ -475,11 +492,59 @@ fn a_move_waits_for_memory_and_leaves_its_slots_in_use() {
             to: ShardId(1),
             range: base::SlotRange::ALL,
         };
-        finish(move_slots(&node, order, &KeyFilter::ALL, 1, BATCH_BYTES))
+        finish(move_slots(
+            &node,
+            order,
+            &KeyFilter::ALL,
+            1,
+            &mut Pace::default(),
+        ))
     };
     node.call("setrange key 99999 x");
     let reason = move_with(1 << 20).unwrap_err();
     assert!(reason.contains("is at its memory limit"), "{reason}");
     assert_eq!(node.call("append key x"), Reply::Integer(100_001));
     assert_eq!(move_with(2 << 20).unwrap().keys, 1);
+}
+
+/// Moves 8 MB in units of 32 KiB to a shard with that much memory, and returns the number of batches.
+fn batches_of_a_move(latency: Duration, memory_bytes: Option<usize>) -> usize {
+    let cluster = Cluster {
+        latency,
+        memory_bytes,
+        ..Cluster::new(1)
+    };
+    let node = Node {
+        cluster: &cluster,
+        slots: &cluster.truth,
+        moves_per_mille: 0,
+        batcher: Batcher::default(),
+    };
+    let value = |key: u64| format!("{key:01000}");
+    for key in 0..8000 {
+        node.call(&format!("set k{key} {}", value(key)));
+    }
+    let order = Move {
+        number: 1,
+        from: ShardId(0),
+        to: ShardId(1),
+        range: base::SlotRange::ALL,
+    };
+    let pace = &mut Pace::new(32 << 10);
+    let moved = finish(move_slots(&node, order, &KeyFilter::ALL, 1, pace));
+    assert_eq!(moved.unwrap().keys, 8000);
+    for key in 0..8000 {
+        let expected = Reply::Bulk(value(key).into_bytes().into());
+        assert_eq!(node.call(&format!("get k{key}")), expected);
+    }
+    cluster.shards.borrow()[1].locks.decisions.len()
+}
+
+#[test]
+fn batches_grow_on_a_long_link_as_far_as_the_target_has_memory() {
+    let far = Duration::from_millis(40);
+    assert!(batches_of_a_move(Duration::ZERO, None) > 240);
+    assert_eq!(batches_of_a_move(far, None), 3);
+    let tight = batches_of_a_move(far, Some(11 << 20));
+    assert!((4..40).contains(&tight), "{tight}");
 }

@@ -68,6 +68,8 @@ pub struct ClusterView {
     pub moving_keys: base::KeyFilter,
     /// The slot map of the cluster map that has this task.
     pub task_slots: base::SlotMap,
+    /// While there is a resize: the least data size at which a node evicts keys or refuses writes.
+    pub data_limit_bytes: u64,
     /// The driver is to measure the data, and to answer with [`ControlInput::Measured`].
     pub wants_sizes: bool,
     /// The rules of key families.
@@ -207,6 +209,7 @@ impl<D: Disk> Supervisor<D> {
                 resize_task: None,
                 moving_keys: base::KeyFilter::ALL,
                 task_slots: base::SlotMap::default(),
+                data_limit_bytes: u64::MAX,
                 wants_sizes: false,
                 rules: meta::Rules::default(),
             },
@@ -330,6 +333,7 @@ impl<D: Disk> Supervisor<D> {
             && let Some(resize) = map.resize()
         {
             self.view.task_slots.clone_from(&map.slots);
+            self.view.data_limit_bytes = self.control.least_data_limit();
             self.view.moving_keys.clone_from(&resize.moving_keys);
         }
         self.actions.extend(actions);

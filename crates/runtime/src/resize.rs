@@ -5,7 +5,7 @@ use std::rc::Rc;
 use base::usage::{StemSizes, Usage};
 use base::{Feature, Prefix};
 use coordinator::Replicas;
-use coordinator::moves::BATCH_BYTES;
+use coordinator::moves::Pace;
 use coordinator::resize::{RETRY, measure, run_task};
 use meta::Task;
 use node::ControlInput;
@@ -20,12 +20,13 @@ pub async fn run_resizes(core: Rc<Core>) {
             None => tokio::time::sleep(RETRY).await,
         }
     };
-    let (mut view, mut done) = (helm.view(), None);
+    let (mut view, mut done, mut pace) = (helm.view(), None, Pace::default());
     loop {
         let is_due = |task: &Task| Some(*task) != done;
         let due =
             view.wait_for(|view| view.wants_sizes || view.resize_task.as_ref().is_some_and(is_due));
         let Ok((task, keys, slots)) = due.await.map(|it| {
+            pace.set_data_limit(it.data_limit_bytes);
             (
                 it.resize_task.filter(is_due),
                 it.moving_keys.clone(),
@@ -41,7 +42,7 @@ pub async fn run_resizes(core: Rc<Core>) {
             continue;
         };
         let (settings, seed) = (core.store().settings(), core.random());
-        let outcome = run_task(&*core, (task, &keys, &slots), &settings, seed, BATCH_BYTES).await;
+        let outcome = run_task(&*core, (task, &keys, &slots), &settings, seed, &mut pace).await;
         done = outcome.is_ok().then_some(task);
         let number = task.number;
         helm.tell(ControlInput::TaskDone { number, outcome });

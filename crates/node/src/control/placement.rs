@@ -48,6 +48,11 @@ impl Control {
         map.map_or_else(BTreeMap::new, |map| self.data_limits(map, 3))
     }
 
+    /// The least of the [`Self::memory_guards`].
+    pub(crate) fn least_data_limit(&self) -> u64 {
+        self.memory_guards().into_values().min().unwrap_or(u64::MAX)
+    }
+
     fn data_limits(&self, map: &ClusterMap, replicas: usize) -> BTreeMap<NodeId, u64> {
         let maxmemory = maxmemory(map);
         let limits = self.statuses().filter_map(|(node, status)| {

@@ -3,7 +3,7 @@
 use std::task::Poll;
 use std::time::Duration;
 
-use coordinator::moves::BATCH_BYTES;
+use coordinator::moves::Pace;
 use coordinator::resize::{RETRY, run_task};
 use node::{ControlInput, ResizeTask};
 
@@ -33,10 +33,10 @@ impl Process {
         let slots = self.supervisor.view().task_slots.clone();
         let seed = self.chance.draw();
         // Simulated data is small. Batches that are smaller still make slots take several pages, and an early copy.
-        let batch_bytes = *self.chance.pick(&[24, 24, 100, 400, BATCH_BYTES]);
-        let run = async move {
-            run_task(&port, (task, &keys, &slots), &settings, seed, batch_bytes).await
-        };
+        let mut pace = Pace::new(*self.chance.pick(&[24, 24, 100, 400, Pace::UNIT_BYTES]));
+        pace.set_data_limit(self.supervisor.view().data_limit_bytes);
+        let run =
+            async move { run_task(&port, (task, &keys, &slots), &settings, seed, &mut pace).await };
         driver.running = Some((task, Box::pin(run)));
         true
     }

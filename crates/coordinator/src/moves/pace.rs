@@ -1,0 +1,224 @@
+//! Sizes the batches and pages of slot moves by the links and disks that they cross.
+//!
+//! A batch takes about six commits besides its data, so its size is proportional to the time of a commit. The pages in flight grow
+//! until they queue somewhere, which shows in their latency. Sizes are multiples of a unit, and are one unit on a fast, near cluster.
+
+use std::time::Duration;
+
+use base::{Prefix, SlotRange};
+
+/// A batch gets one unit for each such part of a commit's time.
+const TIME_PER_UNIT: Duration = Duration::from_micros(250);
+/// It gets at most one key for each such part, because the target installs them in one step.
+const TIME_PER_KEY: Duration = Duration::from_nanos(250);
+const BATCH_UNITS_MAX: usize = 128;
+/// Staged pages count towards the target's memory limit, so a batch or a window is at most this fraction of it.
+const DATA_LIMIT_DIVISOR: u64 = 128;
+/// A single slot with fewer keys tells nothing about the size of the others' keys.
+const SAMPLE_KEYS: usize = 64;
+const WINDOW_UNITS_MIN: usize = 2;
+const WINDOW_UNITS_MAX: usize = 32;
+/// A window of large pages has this many.
+const WINDOW_PAGES: usize = 4;
+/// Under the lock, a page may list ten times as many keys.
+const LOCKED_PAGE_UNITS: usize = 2;
+
+/// What the moves of one resize have measured.
+#[derive(Clone, Copy, Debug)]
+pub struct Pace {
+    unit_bytes: usize,
+    /// The shortest commit without data.
+    fastest_commit: Option<Duration>,
+    /// The shortest commit of a full page.
+    fastest_page: Option<Duration>,
+    /// The usual size of a key with its value in that family; 0 if unknown.
+    key_bytes: (Prefix, usize),
+    /// The most that the memory of the nodes allows.
+    memory_units: usize,
+    /// Lower after a batch has failed.
+    ceiling_units: usize,
+    window_bytes: usize,
+}
+
+impl Default for Pace {
+    fn default() -> Pace {
+        Pace::new(Pace::UNIT_BYTES)
+    }
+}
+
+impl Pace {
+    /// The unit of the default.
+    pub const UNIT_BYTES: usize = 512 << 10;
+
+    /// Only tests have another unit than the default.
+    pub fn new(unit_bytes: usize) -> Pace {
+        let unit_bytes = unit_bytes.max(1);
+        Pace {
+            unit_bytes,
+            fastest_commit: None,
+            fastest_page: None,
+            key_bytes: (Prefix::EMPTY, 0),
+            memory_units: BATCH_UNITS_MAX,
+            ceiling_units: BATCH_UNITS_MAX,
+            window_bytes: WINDOW_UNITS_MIN * unit_bytes,
+        }
+    }
+
+    /// A node evicts keys or refuses writes with so much data.
+    pub fn set_data_limit(&mut self, bytes: u64) {
+        let units = bytes / DATA_LIMIT_DIVISOR / Pace::UNIT_BYTES as u64;
+        self.memory_units = units.min(BATCH_UNITS_MAX as u64) as usize;
+    }
+
+    /// Forgets all measurements.
+    pub(crate) fn reset(&mut self) {
+        *self = Pace {
+            memory_units: self.memory_units,
+            ..Pace::new(self.unit_bytes)
+        };
+    }
+
+    /// The next batches are of that family.
+    pub(super) fn begin(&mut self, family: Prefix) {
+        if self.key_bytes.0 != family {
+            self.key_bytes = (family, 0);
+        }
+    }
+
+    /// The size of the smallest batch and page.
+    pub(super) fn unit_bytes(&self) -> usize {
+        self.unit_bytes
+    }
+
+    pub(super) fn batch_bytes(&self) -> usize {
+        let commit = self.fastest_commit.unwrap_or_default();
+        let units = commit.div_duration_f64(TIME_PER_UNIT) as usize;
+        let keys = commit.div_duration_f64(TIME_PER_KEY) as usize;
+        (units.min(self.ceiling_units).min(self.memory_units) * self.unit_bytes)
+            .min(keys.saturating_mul(self.key_bytes.1))
+            .max(self.unit_bytes)
+    }
+
+    pub(super) fn page_bytes(&self, is_locked: bool) -> usize {
+        let bytes = (self.window_bytes / WINDOW_PAGES).max(self.unit_bytes);
+        match is_locked {
+            true => bytes.min(LOCKED_PAGE_UNITS * self.unit_bytes),
+            false => bytes,
+        }
+    }
+
+    /// With so many bytes of pages in flight, no further page is read.
+    pub(super) fn window_bytes(&self) -> usize {
+        self.window_bytes
+    }
+
+    pub(super) fn note_commit(&mut self, took: Duration) {
+        self.fastest_commit = Some(self.fastest_commit.map_or(took, |it| it.min(took)));
+    }
+
+    /// The target has committed a page.
+    pub(super) fn note_page(&mut self, bytes: usize, took: Duration) {
+        if bytes < self.unit_bytes {
+            return;
+        }
+        let fastest = self.fastest_page.map_or(took, |it| it.min(took));
+        self.fastest_page = Some(fastest);
+        let window = match took < 2 * fastest {
+            true => self.window_bytes + bytes,
+            false => self.window_bytes.saturating_sub(bytes / 2),
+        };
+        let most = self.memory_units.clamp(WINDOW_UNITS_MIN, WINDOW_UNITS_MAX);
+        self.window_bytes =
+            window.clamp(WINDOW_UNITS_MIN * self.unit_bytes, most * self.unit_bytes);
+    }
+
+    /// A batch has moved.
+    pub(super) fn note_batch(&mut self, (slots, bytes): (SlotRange, usize), keys: usize) {
+        if keys >= if slots.count() > 1 { 1 } else { SAMPLE_KEYS } {
+            // A few large values must not make the next batch take too many small ones.
+            let (before, average) = (self.key_bytes.1, bytes / keys);
+            self.key_bytes.1 = if before > 0 {
+                average.min(2 * before)
+            } else {
+                average
+            };
+        }
+        self.ceiling_units =
+            BATCH_UNITS_MAX.min(self.ceiling_units + self.ceiling_units.div_ceil(4));
+    }
+
+    /// A batch of that size has failed, perhaps for its size or that of its pages.
+    pub(super) fn note_failure(&mut self, bytes: usize) {
+        if bytes > self.unit_bytes {
+            self.ceiling_units = self.ceiling_units.min(bytes / self.unit_bytes / 4);
+            self.ceiling_units = self.ceiling_units.max(1);
+        }
+        self.window_bytes = WINDOW_UNITS_MIN * self.unit_bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn after_batch(commit: Duration, key_bytes: usize) -> Pace {
+        let mut pace = Pace::default();
+        pace.note_commit(commit);
+        pace.note_commit(10 * commit);
+        pace.note_batch((SlotRange::ALL, 100 * key_bytes), 100);
+        pace
+    }
+
+    #[test]
+    fn a_batch_grows_with_the_time_of_a_commit_and_the_size_of_its_keys() {
+        let size =
+            |micros, key_bytes| after_batch(Duration::from_micros(micros), key_bytes).batch_bytes();
+        assert_eq!(Pace::default().batch_bytes(), MIB / 2);
+        assert_eq!([size(400, 1000), size(1000, 100)], [MIB / 2; 2]);
+        assert_eq!([size(3000, 1000), size(3000, 100)], [6 * MIB, 1_200_000]);
+        assert_eq!([size(40_000, 1000), size(900_000, 100)], [64 * MIB; 2]);
+    }
+
+    #[test]
+    fn neither_large_values_nor_another_family_hide_small_keys() {
+        let mut pace = after_batch(Duration::from_millis(40), 50);
+        pace.note_batch((SlotRange::new(7, 7).unwrap(), 9 * MIB), 3);
+        assert_eq!(pace.batch_bytes(), 8_000_000);
+        pace.note_batch((SlotRange::ALL, 9 * MIB), 3);
+        assert_eq!(pace.batch_bytes(), 16_000_000);
+        pace.begin(Prefix::new(b"jobs:").unwrap());
+        assert_eq!(pace.batch_bytes(), MIB / 2);
+    }
+
+    #[test]
+    fn batches_and_windows_stay_a_small_part_of_the_memory_limit() {
+        let mut pace = after_batch(Duration::from_millis(40), 1000);
+        pace.set_data_limit(256 << 20);
+        (0..40).for_each(|_| pace.note_page(MIB, Duration::from_millis(80)));
+        assert_eq!([pace.batch_bytes(), pace.window_bytes()], [2 * MIB; 2]);
+    }
+
+    #[test]
+    fn a_failure_shrinks_batches_until_enough_have_moved() {
+        let mut pace = after_batch(Duration::from_millis(40), 1000);
+        pace.note_failure(64 * MIB);
+        assert_eq!(pace.batch_bytes(), 16 * MIB);
+        (0..7).for_each(|_| pace.note_batch((SlotRange::ALL, 1000), 1));
+        assert_eq!(pace.batch_bytes(), 64 * MIB);
+    }
+
+    #[test]
+    fn the_window_grows_until_pages_queue() {
+        let mut pace = Pace::default();
+        let mut acknowledge = |millis| {
+            for _ in 0..40 {
+                pace.note_page(pace.page_bytes(false), Duration::from_millis(millis));
+            }
+            (pace.window_bytes(), pace.page_bytes(false))
+        };
+        assert_eq!(acknowledge(80), (16 * MIB, 4 * MIB));
+        assert_eq!(acknowledge(160), (MIB, MIB / 2));
+    }
+}
