@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
+use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, bail};
 use base::{DbSet, varint};
@@ -12,12 +13,14 @@ use resp::Value;
 use resp::client::request;
 
 use super::position::Position;
+use super::window::Scale;
 use super::{Side, databases};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
 use crate::progress;
 use crate::tally::{Tally, shown};
 
+/// The limits of the smallest [`Scale`].
 const BATCH_BYTES: usize = 512 << 10;
 const BATCH_COMMANDS: usize = 2000;
 
@@ -98,6 +101,7 @@ pub(super) struct Batches<'s> {
     pub(super) is_redo: bool,
     commands: Vec<Vec<u8>>,
     bytes: usize,
+    scale: Scale,
     /// Messages to publish once the batch is committed.
     messages: (Vec<u8>, usize),
 }
@@ -122,6 +126,7 @@ impl<'s> Batches<'s> {
             is_redo: false,
             commands: Vec::new(),
             bytes: 0,
+            scale: Scale::new(),
             messages: Default::default(),
         };
         batches.refresh()?;
@@ -152,7 +157,7 @@ impl<'s> Batches<'s> {
 
     /// Fences every other importer.
     pub(super) fn claim(&mut self) -> Result<()> {
-        let (name, token) = (self.name.clone(), self.token.clone());
+        let (name, token, start) = (self.name.clone(), self.token.clone(), Instant::now());
         self.shards = self.call(&[
             b"PICCOLO",
             b"IMPORT",
@@ -160,6 +165,7 @@ impl<'s> Batches<'s> {
             b"CLAIM",
             token.as_bytes(),
         ])?;
+        self.scale.note_commit(start.elapsed(), false);
         Ok(())
     }
 
@@ -199,9 +205,22 @@ impl<'s> Batches<'s> {
         self.messages.1 += 1;
     }
 
+    /// For a batch of any commands. With several shards it does not grow, because the data that flows between them is limited per batch.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes + self.messages.0.len() >= BATCH_BYTES
-            || self.commands.len() + self.messages.1 >= BATCH_COMMANDS
+        match self.shards.len() {
+            1 => self.is_full_of_keys(),
+            _ => self.reaches(1),
+        }
+    }
+
+    /// For a batch whose commands have one key each.
+    pub(super) fn is_full_of_keys(&self) -> bool {
+        self.reaches(self.scale.factor)
+    }
+
+    fn reaches(&self, factor: usize) -> bool {
+        self.bytes + self.messages.0.len() >= factor * BATCH_BYTES
+            || self.commands.len() + self.messages.1 >= factor * BATCH_COMMANDS
     }
 
     /// Sends the batch until every shard has it. `options` are those of `PICCOLO IMPORT`.
@@ -215,6 +234,7 @@ impl<'s> Batches<'s> {
         let head = [
             "PICCOLO", "IMPORT", &name, "APPLY", &token, &after, &sequence, options, &position,
         ];
+        let was_full = self.is_full_of_keys();
         let commands = std::mem::take(&mut self.commands);
         self.bytes = 0;
         let commands = commands.iter().map(Vec::as_slice);
@@ -223,8 +243,9 @@ impl<'s> Batches<'s> {
             .into_iter()
             .chain(commands)
             .collect();
-        let known = self.refusals();
+        let (known, start) = (self.refusals(), Instant::now());
         self.shards = self.call(&args)?;
+        self.scale.note_commit(start.elapsed(), was_full);
         for (reason, (_, key)) in self.refusals() {
             if !known.contains_key(&reason) {
                 progress::note(&format!("warning: not imported: {reason}: {}", shown(&key)));

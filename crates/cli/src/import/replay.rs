@@ -178,7 +178,7 @@ impl<'s> Replay<'s> {
                     }
                 },
             }
-            if self.batches.is_full() {
+            if self.batches.is_full_of_keys() {
                 self.commit(false)?;
                 progress.read(before + file.offset());
                 progress.show(&self.tally);
@@ -198,7 +198,7 @@ impl<'s> Replay<'s> {
         self.batches.push(db, &[b"UNLINK", key]);
         let split = split(key, value, &mut |words| {
             self.batches.push(db, words);
-            match self.batches.is_full() {
+            match self.batches.is_full_of_keys() {
                 true => self.commit(false),
                 false => Ok(()),
             }

@@ -20,8 +20,8 @@ use crate::tally::Tally;
 use crate::url::{Scheme, Url};
 
 /// A piece of work has at most so many keys, and values of about so many bytes.
-const PIECE_KEYS: usize = 500;
-const PIECE_BYTES: usize = 1 << 20;
+pub(super) const PIECE_KEYS: usize = 500;
+pub(super) const PIECE_BYTES: usize = 1 << 20;
 
 /// A piece of what is to be done.
 pub(crate) enum Work {
@@ -35,6 +35,24 @@ pub(crate) enum Work {
     Entries { db: u64, entries: Vec<Entry> },
     /// A library of functions.
     Functions { name: Vec<u8>, code: Vec<u8> },
+}
+
+impl Work {
+    /// The size of the values that it holds.
+    pub(super) fn size_bytes(&self) -> usize {
+        match self {
+            Work::Entries { entries, .. } => entries.iter().map(|it| it.value.len()).sum(),
+            Work::Names { .. } | Work::Functions { .. } => 0,
+        }
+    }
+
+    /// The server and database from which its values must be fetched.
+    pub(super) fn origin(&self) -> Option<(usize, u64)> {
+        match self {
+            Work::Names { server, db, .. } => Some((*server, *db)),
+            Work::Entries { .. } | Work::Functions { .. } => None,
+        }
+    }
 }
 
 /// A key with its value, as a file has them.

@@ -1,8 +1,6 @@
 //! Restores keys, piece by piece.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, Sender};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use anyhow::{Result, anyhow, bail};
@@ -14,7 +12,7 @@ use super::source::{Server, Work};
 use super::split::is_large;
 use super::staging::{Setback, Staging};
 use super::verify::{Found, Reader, now_millis};
-use super::{News, Side, databases, dumps};
+use super::{Side, databases, dumps};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
 use crate::progress;
@@ -105,26 +103,8 @@ impl<'s> Worker<'s> {
         })
     }
 
-    /// Takes what waits until there is no more.
-    pub(super) fn run(
-        mut self,
-        waiting: &Arc<Mutex<Receiver<Work>>>,
-        news: &Sender<News>,
-    ) -> Result<()> {
-        loop {
-            let work = waiting.lock().expect("no thread panics").recv();
-            let Ok(work) = work else { return Ok(()) };
-            if self.stop.load(Ordering::Relaxed) {
-                return Ok(());
-            }
-            let mut tally = Tally::default();
-            self.take(work, &mut tally)?;
-            // Whoever counts has gone only when all has ended.
-            news.send(News::Done(tally)).ok();
-        }
-    }
-
-    fn take(&mut self, work: Work, tally: &mut Tally) -> Result<()> {
+    /// Restores one piece.
+    pub(super) fn take(&mut self, work: Work, tally: &mut Tally) -> Result<()> {
         match work {
             Work::Names { db, keys, .. } if db >= self.databases => {
                 keys.iter()
