@@ -1,7 +1,10 @@
 //! What a cluster gains by growing. On one machine the total throughput cannot rise, so this measures *capacity*: requests per
 //! CPU second of the busiest node, relative to three nodes with one shard. It is a model of separate machines.
+//!
+//! The model penalizes many processes on few cores. Its *control* shows by how much: three independent clusters, which scale perfectly.
 
 mod clients;
+mod routes;
 
 use std::fmt;
 use std::path::Path;
@@ -11,15 +14,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use self::clients::{Clients, Request, Round};
+use self::clients::{Clients, Request, Round, Servers};
+use self::routes::Routes;
 use super::Bench;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Ports};
 use super::comparison::order;
 use super::load::VALUE_BYTES;
 use super::sides::TIMEOUT;
 use super::table::{Target, median, spread, thousands};
 use crate::ask::{Answer, Connection};
 use crate::run::{output, program};
+use crate::servers::free_port;
 
 const KEYS: u64 = 200_000;
 const CLIENTS_PER_NODE: usize = 48;
@@ -27,7 +32,7 @@ const CLIENTS_PER_NODE: usize = 48;
 const OBSERVED_SECONDS: f64 = 2.0;
 /// The layout that all others are compared with.
 const REFERENCE: Layout = Layout(3, 1);
-/// The layout that has targets.
+/// The layout that has a control, and targets.
 const LARGEST: Layout = Layout(9, 3);
 /// The life of a job in one script. Like BullMQ's, it does not declare the job's own key.
 const JOB: &str = "\
@@ -38,14 +43,18 @@ const JOB: &str = "\
     redis.call('LREM', KEYS[3], 1, id) \
     return redis.call('DEL', ARGV[1] .. id)";
 
-/// The names for `--loads`, with the least capacity at [`LARGEST`].
+/// The names for `--loads`, with the least share of the control at [`LARGEST`], for ordinary clients and uniform keys.
 const LOADS: [(&str, f64); 5] = [
-    ("set", 1.3),
-    ("set-pipeline", 1.0),
-    ("get-pipeline", 1.0),
-    ("mset", 1.0),
+    ("set", 0.7),
+    ("set-pipeline", 0.5),
+    ("get-pipeline", 0.55),
+    ("mset", 0.51),
     ("jobs", 1.0),
 ];
+/// The same for cluster clients and all loads.
+const CLUSTER_CLIENTS_LEAST: f64 = 0.9;
+/// The share of these targets that holds for Zipf keys.
+const ZIPF_SHARE: f64 = 0.8;
 /// The name for `--loads` of the comparisons on three nodes with 16 shards.
 const SIXTEEN: &str = "16-shards";
 const DISTRIBUTIONS: [&str; 2] = ["uniform", "zipf"];
@@ -104,11 +113,67 @@ impl Selection {
     }
 }
 
-/// A cluster in a table.
+/// What a row of the table measures.
 struct Side {
     name: String,
     layout: Layout,
-    cluster: Cluster,
+    /// Only the control has several, each with its share of the keys.
+    clusters: Vec<Cluster>,
+    /// Present for cluster clients.
+    routes: Option<Routes>,
+}
+
+impl Side {
+    fn new(name: String, layout: Layout, clusters: Vec<Cluster>) -> Side {
+        Side {
+            name,
+            layout,
+            clusters,
+            routes: None,
+        }
+    }
+
+    fn is_control(&self) -> bool {
+        self.clusters.len() > 1
+    }
+
+    fn servers(&self) -> Servers<'_> {
+        Servers {
+            clusters: &self.clusters,
+            routes: self.routes.as_ref(),
+        }
+    }
+}
+
+/// The control of [`LARGEST`], and that layout with cluster clients.
+fn companions(bench: &Bench<'_>, folder: &Path, workload: &Workload) -> Result<[Side; 2]> {
+    let (build, Layout(nodes, shards)) = (&bench.piccolo, LARGEST);
+    eprintln!("capacity: preparing the control, and {LARGEST} for cluster clients");
+    let independent = (0..shards).map(|_| {
+        let (ports, keys) = (Ports::free(nodes / shards)?, workload.keys / shards as u64);
+        Ok(filled(build, folder, &ports, 1, keys)?.0)
+    });
+    let name = format!("{shards} times {REFERENCE} (control)");
+    let control = Side::new(name, LARGEST, independent.collect::<Result<_>>()?);
+    let mut ports = Ports::free(nodes)?;
+    for node in &mut ports {
+        node.cluster = Some(free_port()?);
+    }
+    let (cluster, _) = filled(build, folder, &ports, shards, workload.keys)?;
+    let port = ports[0].cluster.expect("it was set above");
+    let direct = Side {
+        routes: Some(Routes::ask(port, (0..workload.keys).map(key_name))?),
+        ..Side::new(
+            format!("{LARGEST}, cluster clients"),
+            LARGEST,
+            vec![cluster],
+        )
+    };
+    Ok([control, direct])
+}
+
+fn key_name(number: u64) -> String {
+    format!("key:{number:012}")
 }
 
 /// Prints the tables. A row in which a request fails shows the error, and fails the subject after the other rows have run.
@@ -120,35 +185,30 @@ pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
         .collect();
     let selection = &bench.options.capacity;
     let folder = bench.folder()?;
-    let (reference, digest) = filled(bench, builds[0], folder.path(), REFERENCE.0, 1)?;
-    let workload = Workload {
-        digest,
-        keys: bench.keys(KEYS),
-    };
-    let mut sides = vec![Side {
-        name: REFERENCE.to_string(),
-        layout: REFERENCE,
-        cluster: reference,
-    }];
+    let keys = bench.keys(KEYS);
+    let start =
+        |build, nodes, shards| filled(build, folder.path(), &Ports::free(nodes)?, shards, keys);
+    let (reference, digest) = start(builds[0], REFERENCE.0, 1)?;
+    let workload = Workload { digest, keys };
+    let mut sides = vec![Side::new(REFERENCE.to_string(), REFERENCE, vec![reference])];
     let mut failures = 0;
     if selection.loads.iter().any(|load| *load != SIXTEEN) {
         for (number, build) in builds.iter().enumerate() {
             for &layout in &selection.layouts {
                 let name = format!("{layout}{}", if number > 0 { ", baseline" } else { "" });
                 eprintln!("capacity: preparing {name}");
-                let (cluster, _) = filled(bench, build, folder.path(), layout.0, 1)?;
+                let (cluster, _) = start(build, layout.0, 1)?;
                 resize(build, &cluster, layout.1, &workload).with_context(|| name.clone())?;
-                sides.push(Side {
-                    name,
-                    layout,
-                    cluster,
-                });
+                sides.push(Side::new(name, layout, vec![cluster]));
             }
+        }
+        if selection.layouts.contains(&LARGEST) {
+            sides.extend(companions(bench, folder.path(), &workload)?);
         }
         println!(
             "Capacity: requests per CPU second of the busiest node, relative to {REFERENCE}; {} keys, {CLIENTS_PER_NODE} clients per node.\n\n\
-             | load | keys | nodes:shards | requests/s | per CPU second | CPU of each node, % of a core | capacity | target | reached |\n\
-             | --- | --- | --- | --: | --: | --- | --: | --- | --- |",
+             | load | keys | nodes:shards | requests/s | per CPU second | CPU of each node, % of a core | capacity | share of the control | target | reached |\n\
+             | --- | --- | --- | --: | --: | --- | --: | --: | --- | --- |",
             thousands(workload.keys)
         );
         for load in LOADS.iter().filter(|it| selection.loads.contains(&it.0)) {
@@ -160,8 +220,8 @@ pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
         println!();
     }
     if selection.loads.contains(&SIXTEEN) {
-        let (many, _) = filled(bench, builds[0], folder.path(), REFERENCE.0, 16)?;
-        sixteen_shards(bench, &many, &sides[0].cluster, &workload)?;
+        let (many, _) = start(builds[0], REFERENCE.0, 16)?;
+        sixteen_shards(bench, &many, &sides[0].clusters[0], &workload)?;
     }
     ensure!(failures == 0, "requests failed in {failures} rows");
     Ok(())
@@ -174,7 +234,8 @@ struct Workload {
 }
 
 impl Workload {
-    fn request(&self, load: &str, distribution: &str) -> Request {
+    /// `clusters` share the keys.
+    fn request(&self, load: &str, distribution: &str, clusters: usize) -> Request {
         let (key, value) = ("key:############", "v".repeat(VALUE_BYTES as usize));
         let multi = |key: &str| {
             let set = format!("SET {key} {value}");
@@ -193,26 +254,30 @@ impl Workload {
             "tagged-multi" => multi(&format!("{{?}}{key}")),
             other => unreachable!("there is no load {other}"),
         };
-        Request::new(&commands, self.keys, distribution == "zipf")
+        Request::new(
+            &commands,
+            self.keys / clusters as u64,
+            distribution == "zipf",
+        )
     }
 }
 
-/// A new cluster that has all keys and the script, and the script's digest.
+/// A new cluster that has so many keys and the script, and the script's digest.
 fn filled(
-    bench: &Bench<'_>,
     build: &Path,
     folder: &Path,
-    nodes: usize,
+    ports: &[Ports],
     shards: usize,
+    keys: u64,
 ) -> Result<(Cluster, String)> {
     let setting = format!("cluster.shards={shards}");
-    let cluster = Cluster::of_size(build, folder, nodes, &[&setting])?;
+    let cluster = Cluster::piccolo_at(build, folder, ports, &[&setting], &[])?;
     wait_until_balanced(&cluster, shards)?;
     let mut connection = Connection::open(cluster.nodes[0].port, TIMEOUT)?;
-    let (keys, value) = (bench.keys(KEYS), "v".repeat(VALUE_BYTES as usize));
+    let value = "v".repeat(VALUE_BYTES as usize);
     for first in (0..keys).step_by(1000) {
         let numbers = first..keys.min(first + 1000);
-        let sets = numbers.map(|number| format!("SET key:{number:012} {value}"));
+        let sets = numbers.map(|number| format!("SET {} {value}", key_name(number)));
         connection.ask_all(&sets.collect::<Vec<_>>())?;
     }
     match connection.call(&[b"SCRIPT", b"LOAD", JOB.as_bytes()])? {
@@ -223,13 +288,14 @@ fn filled(
 
 /// Runs the job load, and resizes while one client per node keeps it up.
 fn resize(build: &Path, cluster: &Cluster, shards: usize, workload: &Workload) -> Result<()> {
-    let (nodes, mut jobs) = (cluster.nodes.len(), workload.request("jobs", "uniform"));
-    Clients::start(cluster, CLIENTS_PER_NODE * nodes, &mut jobs)?.measure(OBSERVED_SECONDS)?;
+    let (nodes, mut jobs) = (cluster.nodes.len(), workload.request("jobs", "uniform", 1));
+    let servers = Servers::of(cluster);
+    Clients::start(servers, CLIENTS_PER_NODE * nodes, &mut jobs)?.measure(OBSERVED_SECONDS)?;
     let mut command = program(build);
     command.args(["shard", "resize", &shards.to_string()]);
     command.args(["--address", &cluster.nodes[0].address]);
     let printed = thread::scope(|scope| {
-        let mut clients = Clients::start(cluster, nodes, &mut jobs)?;
+        let mut clients = Clients::start(servers, nodes, &mut jobs)?;
         let resize = scope.spawn(|| output(&mut command));
         clients.run_while(|_| !resize.is_finished())?;
         clients.finish()?;
@@ -270,15 +336,15 @@ fn wait_until_balanced(cluster: &Cluster, shards: usize) -> Result<()> {
 /// Measures each cluster with its number of clients and its request, in alternating rounds. One that fails takes no further part.
 fn alternate(
     bench: &Bench<'_>,
-    sides: &mut [(&Cluster, usize, Request)],
+    sides: &mut [(Servers<'_>, usize, Request)],
 ) -> Vec<Result<Vec<Round>>> {
     let mut results: Vec<Result<Vec<Round>>> = sides.iter().map(|_| Ok(Vec::new())).collect();
     for index in order(bench.options.rounds, sides.len()) {
-        let (cluster, clients, request) = &mut sides[index];
+        let (servers, clients, request) = &mut sides[index];
         let Ok(rounds) = &mut results[index] else {
             continue;
         };
-        let clients = Clients::start(cluster, *clients, request);
+        let clients = Clients::start(*servers, *clients, request);
         match clients.and_then(|clients| clients.measure(bench.options.seconds)) {
             Ok(round) => rounds.push(round),
             Err(error) => results[index] = Err(error),
@@ -314,18 +380,23 @@ fn rows(
     (load, least): (&str, f64),
     distribution: &str,
 ) -> usize {
+    let request = |side: &Side| workload.request(load, distribution, side.clusters.len());
+    let takes_part = |side: &&Side| side.routes.is_none() || request(side).is_routable();
+    let sides: Vec<&Side> = sides.iter().filter(takes_part).collect();
     let driven = sides.iter().map(|side| {
-        let request = workload.request(load, distribution);
-        (&side.cluster, CLIENTS_PER_NODE * side.layout.0, request)
+        let clients = CLIENTS_PER_NODE * side.layout.0;
+        (side.servers(), clients, request(side))
     });
     let results = alternate(bench, &mut driven.collect::<Vec<_>>());
     let reference = results[0].as_deref().unwrap_or_default();
+    let control = sides.iter().position(|side| side.is_control());
+    let control = control.map_or(&[][..], |at| results[at].as_deref().unwrap_or_default());
     for (side, result) in sides.iter().zip(&results) {
         print!("| {load} | {distribution} | {} | ", side.name);
         let rounds = match result {
             Ok(rounds) => rounds,
             Err(error) => {
-                println!("| | | **failed**: {error:#} | | |");
+                println!("| | | **failed**: {error:#} | | | |");
                 continue;
             }
         };
@@ -333,15 +404,22 @@ fn rows(
         let shares: Vec<String> = (0..side.layout.0)
             .map(|node| format!("{:.0}", share(node)))
             .collect();
-        let ratios = ratios(rounds, reference, capacity);
+        let mut least = side
+            .routes
+            .as_ref()
+            .map_or(least, |_| CLUSTER_CLIENTS_LEAST);
+        if distribution == "zipf" {
+            least = (100.0 * ZIPF_SHARE * least).round() / 100.0;
+        }
         println!(
-            "{} | {} | {} | {} |",
+            "{} | {} | {} | {} | {} |",
             thousands(middle(rounds, rate) as u64),
             thousands(middle(rounds, capacity) as u64),
             shares.join(" "),
-            match side.layout {
-                LARGEST => Target::AtLeast(least).cells(&ratios),
-                _ => format!("{} | |", spread(&ratios, 2).unwrap_or_default()),
+            spread(&ratios(rounds, reference, capacity), 2).unwrap_or_default(),
+            match side.layout == LARGEST && !side.is_control() {
+                true => Target::AtLeast(least).cells(&ratios(rounds, control, capacity)),
+                false => "| |".to_owned(),
             }
         );
     }
@@ -356,7 +434,13 @@ fn sixteen_shards(
     workload: &Workload,
 ) -> Result<()> {
     let row = |name, sides: [(&Cluster, &str); 2], clients, figure: fn(&Round) -> f64, target| {
-        let mut sides = sides.map(|(it, load)| (it, clients, workload.request(load, "uniform")));
+        let mut sides = sides.map(|(it, load)| {
+            (
+                Servers::of(it),
+                clients,
+                workload.request(load, "uniform", 1),
+            )
+        });
         let results = alternate(bench, &mut sides).into_iter();
         let results = results.collect::<Result<Vec<_>>>().context(name)?;
         println!(

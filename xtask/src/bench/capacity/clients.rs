@@ -1,4 +1,4 @@
-//! Clients of all nodes of a cluster on one epoll, each with one request in flight. They count the CPU time of each node.
+//! Clients of all nodes of some clusters on one epoll, each with one request in flight. They count the CPU time of each node.
 
 use std::io::{Read, Write};
 use std::mem::MaybeUninit;
@@ -10,6 +10,7 @@ use rustix::event::{Timespec, epoll};
 
 use super::super::cluster::Cluster;
 use super::super::table::median;
+use super::routes::Routes;
 
 /// The digits of a key's number.
 const DIGITS: &[u8] = b"############";
@@ -25,6 +26,8 @@ pub(super) struct Request {
     bytes: Vec<u8>,
     commands: u64,
     numbers_at: Vec<usize>,
+    /// The numbers that were drawn last.
+    numbers: Vec<u64>,
     digits_at: Vec<usize>,
     keys: u64,
     is_zipf: bool,
@@ -48,6 +51,7 @@ impl Request {
         Request {
             commands: commands.len() as u64,
             numbers_at: find(DIGITS),
+            numbers: Vec::new(),
             digits_at: find(b"?"),
             bytes,
             keys,
@@ -70,8 +74,10 @@ impl Request {
     }
 
     fn next(&mut self) -> &[u8] {
+        self.numbers.clear();
         for index in 0..self.numbers_at.len() {
             let (at, mut number) = (self.numbers_at[index], self.below(self.keys));
+            self.numbers.push(number);
             for digit in self.bytes[at..at + DIGITS.len()].iter_mut().rev() {
                 *digit = b'0' + (number % 10) as u8;
                 number /= 10;
@@ -82,6 +88,42 @@ impl Request {
             self.bytes[*at] = digit;
         }
         &self.bytes
+    }
+
+    /// Whether it repeats one command with one key, as [`Client::send`] needs for a cluster client.
+    pub(super) fn is_routable(&self) -> bool {
+        self.numbers_at.len() as u64 == self.commands
+    }
+}
+
+/// What clients connect to.
+#[derive(Clone, Copy)]
+pub(super) struct Servers<'a> {
+    pub(super) clusters: &'a [Cluster],
+    /// With these, each client is a cluster client. Otherwise it uses one node.
+    pub(super) routes: Option<&'a Routes>,
+}
+
+impl Servers<'_> {
+    pub(super) fn of(cluster: &Cluster) -> Servers<'_> {
+        Servers {
+            clusters: std::slice::from_ref(cluster),
+            routes: None,
+        }
+    }
+
+    /// The ports of each client, in turn.
+    fn ports(self) -> Vec<Vec<u16>> {
+        let nodes = self.clusters.iter().flat_map(|it| &it.nodes);
+        match self.routes {
+            Some(routes) => vec![routes.ports.clone()],
+            None => nodes.map(|node| vec![node.port]).collect(),
+        }
+    }
+
+    fn cpu_seconds(self) -> Result<Vec<f64>> {
+        let all = self.clusters.iter().map(Cluster::cpu_seconds);
+        Ok(all.collect::<Result<Vec<_>>>()?.concat())
     }
 }
 
@@ -96,25 +138,46 @@ pub(super) struct Round {
     pub(super) latency: f64,
 }
 
-struct Client {
+struct Connection {
     stream: TcpStream,
-    sent_at: Instant,
     /// Replies still to come, counting the elements of arrays.
     awaited: u64,
     received: Vec<u8>,
 }
 
+struct Client {
+    connections: Vec<Connection>,
+    sent_at: Instant,
+}
+
 impl Client {
     /// A request is small enough for an empty socket, so this does not block.
-    fn send(&mut self, request: &mut Request) -> Result<()> {
-        (self.sent_at, self.awaited) = (Instant::now(), request.commands);
-        Ok(self.stream.write_all(request.next())?)
+    fn send(&mut self, request: &mut Request, routes: Option<&Routes>) -> Result<()> {
+        self.sent_at = Instant::now();
+        request.next();
+        let Some(routes) = routes else {
+            self.connections[0].awaited = request.commands;
+            return Ok(self.connections[0].stream.write_all(&request.bytes)?);
+        };
+        let commands = (request.bytes).chunks(request.bytes.len() / request.numbers.len());
+        for (owner, connection) in self.connections.iter_mut().enumerate() {
+            let all = commands.clone().zip(&request.numbers);
+            let own = all.filter(|(_, number)| routes.owners[**number as usize] == owner);
+            let own: Vec<&[u8]> = own.map(|(command, _)| command).collect();
+            connection.awaited = own.len() as u64;
+            connection.stream.write_all(&own.concat())?;
+        }
+        Ok(())
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.connections.iter().any(|it| it.awaited > 0)
     }
 }
 
-/// Connections that send one kind of request.
+/// Clients that send one kind of request.
 pub(super) struct Clients<'a> {
-    cluster: &'a Cluster,
+    servers: Servers<'a>,
     request: &'a mut Request,
     poll: rustix::fd::OwnedFd,
     clients: Vec<Client>,
@@ -123,29 +186,36 @@ pub(super) struct Clients<'a> {
 impl<'a> Clients<'a> {
     /// Connects to the nodes in turn, and sends the first requests.
     pub(super) fn start(
-        cluster: &'a Cluster,
+        servers: Servers<'a>,
         count: usize,
         request: &'a mut Request,
     ) -> Result<Clients<'a>> {
         let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut clients = Vec::new();
-        for node in cluster.nodes.iter().cycle().take(count) {
-            let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port))?;
-            stream.set_nodelay(true)?;
-            let index = epoll::EventData::new_u64(clients.len() as u64);
-            epoll::add(&poll, &stream, index, epoll::EventFlags::IN)?;
+        for ports in servers.ports().iter().cycle().take(count) {
+            let connect = |(at, port): (usize, &u16)| {
+                let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, *port))?;
+                stream.set_nodelay(true)?;
+                let index = epoll::EventData::new_u64((clients.len() * ports.len() + at) as u64);
+                epoll::add(&poll, &stream, index, epoll::EventFlags::IN)?;
+                Ok(Connection {
+                    stream,
+                    awaited: 0,
+                    received: Vec::new(),
+                })
+            };
+            let connections = ports.iter().enumerate().map(connect);
+            let connections = connections.collect::<Result<_>>()?;
             clients.push(Client {
-                stream,
+                connections,
                 sent_at: Instant::now(),
-                awaited: 0,
-                received: Vec::new(),
             });
         }
         for client in &mut clients {
-            client.send(request)?;
+            client.send(request, servers.routes)?;
         }
         Ok(Clients {
-            cluster,
+            servers,
             request,
             poll,
             clients,
@@ -156,9 +226,9 @@ impl<'a> Clients<'a> {
     pub(super) fn measure(mut self, seconds: f64) -> Result<Round> {
         let warm_up = (seconds / 4.0).min(0.5);
         self.run_while(|elapsed| elapsed < warm_up)?;
-        let (before, start) = (self.cluster.cpu_seconds()?, Instant::now());
+        let (before, start) = (self.servers.cpu_seconds()?, Instant::now());
         let latencies = self.run_while(|elapsed| elapsed < seconds)?;
-        let after = self.cluster.cpu_seconds()?;
+        let after = self.servers.cpu_seconds()?;
         let round = Round {
             requests: (latencies.len() as u64 * self.request.commands) as f64,
             seconds: start.elapsed().as_secs_f64(),
@@ -171,11 +241,11 @@ impl<'a> Clients<'a> {
 
     /// Keeps all clients busy while the condition holds for the seconds elapsed. Returns the latencies.
     pub(super) fn run_while(&mut self, holds: impl Fn(f64) -> bool) -> Result<Vec<f64>> {
-        let (start, mut latencies) = (Instant::now(), Vec::new());
+        let (start, mut latencies, routes) = (Instant::now(), Vec::new(), self.servers.routes);
         while holds(start.elapsed().as_secs_f64()) {
             self.receive(|client, request| {
                 latencies.push(client.sent_at.elapsed().as_secs_f64());
-                client.send(request)
+                client.send(request, routes)
             })?;
         }
         Ok(latencies)
@@ -183,7 +253,7 @@ impl<'a> Clients<'a> {
 
     /// Awaits the requests in flight, because the slowest are the likeliest to fail.
     pub(super) fn finish(mut self) -> Result<()> {
-        while let Some(client) = self.clients.iter().find(|client| client.awaited > 0) {
+        while let Some(client) = self.clients.iter().find(|client| client.is_waiting()) {
             let waited = client.sent_at.elapsed();
             ensure!(waited < SILENCE, "no reply within {waited:.0?}");
             self.receive(|_, _| Ok(()))?;
@@ -199,13 +269,15 @@ impl<'a> Clients<'a> {
         let tick = Timespec::try_from(TICK)?;
         let (events, _) = epoll::wait(&self.poll, &mut events, Some(&tick))?;
         for event in events {
-            let client = &mut self.clients[event.data.u64() as usize];
-            let length = client.stream.read(&mut buffer)?;
+            let (index, each) = (event.data.u64() as usize, self.clients[0].connections.len());
+            let client = &mut self.clients[index / each];
+            let connection = &mut client.connections[index % each];
+            let length = connection.stream.read(&mut buffer)?;
             ensure!(length > 0, "a node closed a connection");
-            client.received.extend_from_slice(&buffer[..length]);
-            let counted = count(&client.received, &mut client.awaited)?;
-            client.received.drain(..counted);
-            if client.awaited == 0 {
+            connection.received.extend_from_slice(&buffer[..length]);
+            let counted = count(&connection.received, &mut connection.awaited)?;
+            connection.received.drain(..counted);
+            if !client.is_waiting() {
                 answered(client, self.request)?;
             }
         }

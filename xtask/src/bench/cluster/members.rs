@@ -92,6 +92,9 @@ impl Cluster {
             ] {
                 command.args(["--set", &setting]);
             }
+            if let Some(port) = ports.cluster {
+                command.args(["--set", &format!("redis.cluster_port={port}")]);
+            }
             for setting in settings {
                 command.args(["--set", setting]);
             }
@@ -344,6 +347,8 @@ pub(in crate::bench) struct Ports {
     pub(in crate::bench) peer: u16,
     /// The port that other nodes dial: `peer`, or that of a relay.
     pub(in crate::bench) advertised: u16,
+    /// For Redis Cluster clients.
+    pub(in crate::bench) cluster: Option<u16>,
 }
 
 impl Ports {
@@ -354,6 +359,7 @@ impl Ports {
                 client,
                 peer,
                 advertised: peer,
+                cluster: None,
             })
         };
         (0..nodes).map(of_node).collect()
@@ -365,6 +371,7 @@ impl Ports {
             client: port,
             peer: port,
             advertised: port,
+            cluster: None,
         }
     }
 

@@ -1,0 +1,68 @@
+//! Where a Redis Cluster client sends the commands for each key.
+
+use anyhow::{Context, Result, bail};
+use crc::{CRC_16_XMODEM, Crc};
+
+use super::super::sides::TIMEOUT;
+use crate::ask::{Answer, Connection};
+
+const SLOTS: usize = 16_384;
+
+/// The primaries of a cluster, and the keys that they own.
+pub(super) struct Routes {
+    /// Their cluster ports.
+    pub(super) ports: Vec<u16>,
+    /// By the number of a key, an index into `ports`.
+    pub(super) owners: Vec<usize>,
+}
+
+impl Routes {
+    /// Asks the node with that cluster port.
+    pub(super) fn ask(port: u16, keys: impl Iterator<Item = String>) -> Result<Routes> {
+        match Connection::open(port, TIMEOUT)?.ask("CLUSTER NODES")? {
+            Answer::Bulk(nodes) => Routes::parse(&nodes, keys)
+                .with_context(|| format!("unexpected reply to CLUSTER NODES: {nodes}")),
+            other => bail!("CLUSTER NODES was answered with {other:?}"),
+        }
+    }
+
+    fn parse(nodes: &str, keys: impl Iterator<Item = String>) -> Option<Routes> {
+        let (mut ports, mut slots) = (Vec::new(), vec![None; SLOTS]);
+        for line in nodes.lines() {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            let Some(ranges @ [_, ..]) = fields.get(8..) else {
+                continue;
+            };
+            for range in ranges {
+                let (first, last) = range.split_once('-').unwrap_or((range, range));
+                let range = first.parse::<usize>().ok()?..=last.parse().ok()?;
+                slots.get_mut(range)?.fill(Some(ports.len()));
+            }
+            let (_, port) = fields[1].split_once('@')?.0.rsplit_once(':')?;
+            ports.push(port.parse().ok()?);
+        }
+        let crc = Crc::<u16>::new(&CRC_16_XMODEM);
+        let owners = keys.map(|key| slots[usize::from(crc.checksum(key.as_bytes())) % SLOTS]);
+        Some(Routes {
+            owners: owners.collect::<Option<_>>()?,
+            ports,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_go_to_the_primaries_of_their_slots() {
+        let nodes = "a 127.0.0.1:1@0 myself,slave b 0 0 1 connected\n\
+                     b 127.0.0.1:2@0 master - 0 0 1 connected 0-5060 12182\n\
+                     c 127.0.0.1:3@0 master - 0 0 1 connected 5061-12181\n";
+        // In the slots 12182, 5061, 866 and 15495.
+        let keys = ["foo", "bar", "hello", "a"].map(str::to_owned);
+        let routes = Routes::parse(nodes, keys[..3].iter().cloned()).unwrap();
+        assert_eq!((routes.ports, routes.owners), (vec![2, 3], vec![0, 1, 0]));
+        assert!(Routes::parse(nodes, keys.into_iter()).is_none());
+    }
+}
