@@ -176,8 +176,9 @@ def peak_memory(source, node):
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="there is no /proc")
 @pytest.mark.parametrize("kind", ["rdb.gz", "aof", "server"])
 @pytest.mark.heavy
-def test_memory_is_flat(kind, make_redis, node, tmp_path):
-    peaks = []
+def test_memory_is_flat(kind, make_redis, make_node, tmp_path):
+    # A slow sync during one of the imports would enlarge its requests.
+    node, peaks = make_node(storage__fsync="never").start(), []
     for keys in (1_000_000, 10_000_000) if FULL else (10_000, 100_000):
         source = tmp_path / f"data.{kind}"
         chunks = (range(start, start + 10_000) for start in range(0, keys, 10_000))

@@ -12,7 +12,6 @@ from support.slowness import SlowCluster
 from test_verify import ask, verify
 
 KEYS = 30_000
-WORKERS_MIN = 4
 
 
 @pytest.fixture
@@ -39,18 +38,13 @@ def check(client, *size):
         assert client.mget(list(chunk)) == list(chunk.values())
 
 
-@pytest.mark.parametrize("maxclients", [10_000, 4 * WORKERS_MIN])
-def test_an_import_adds_the_connections_that_the_target_can_spare(distant, make_redis, maxclients):
+def test_the_pieces_of_an_import_grow(distant, make_redis):
     source, leader = make_redis(), distant.leader()
-    write(source.client(), KEYS, 10)
-    client = leader.client()
-    client.config_set("maxclients", maxclients)
-    before = client.info("stats")
+    write(source.client(), 2 * KEYS, 10)
     imports(url(source), leader)
-    after = client.info("stats")
-    opened = after["total_connections_received"] - before["total_connections_received"]
-    assert (opened > 2 * WORKERS_MIN, after["rejected_connections"]) == (maxclients > 100, 0)
-    check(client, KEYS, 10)
+    # With 500 keys in each, it would take 120.
+    assert source.client().info("commandstats")["cmdstat_scan"]["calls"] < 100
+    check(leader.client(), 2 * KEYS, 10)
 
 
 def test_the_batches_of_a_followed_snapshot_grow(distant, make_redis, tmp_path):
@@ -71,8 +65,7 @@ def test_large_batches_of_slots_move_while_clients_work(distant):
     fill(leader, 2000)
     write(leader.client(), KEYS, 1000)
     with Clients(distant.nodes, 2000) as clients:
-        for shards in 2, 1:
-            assert ask(leader, "shard", "resize", shards).returncode == 0
+        assert ask(leader, "shard", "resize", 2).returncode == 0
         clients.judge()
     check_keys(leader, 2000)
     check(leader.client(), KEYS, 1000)

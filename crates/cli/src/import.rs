@@ -57,19 +57,19 @@ use clap::Args;
 
 use crate::admin::{Ended, NodeToAsk, interrupt};
 use crate::connection_args::SourceTlsArgs;
-use crate::control::{Control, Target};
+use crate::control::Target;
 use crate::progress::Progress;
 use crate::tally::Tally;
 pub use directories::{Origin, Transcode};
 use files::Files;
 pub use restore::{RestoreArgs, restore};
-use source::{Source, Work};
+use source::{SCALE_MAX, Source};
 use verify::Comparison;
-use window::Crew;
+use window::Scale;
 use worker::Worker;
 
-/// So many pieces wait for a worker.
-const WAITING_PIECES: usize = 4;
+/// So many connections restore keys at the same time.
+const WORKERS: usize = 4;
 /// How often it is looked whether there is something to show.
 const GLANCE: Duration = Duration::from_millis(100);
 
@@ -324,93 +324,30 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
 
 /// Copies the keys one by one. `again` says what to do after a failure.
 fn copy(source: &Source, target: &Target, replaces: bool, again: &str) -> Result<Tally> {
-    let stop = AtomicBool::new(false);
-    let (work, waiting) = mpsc::sync_channel(WAITING_PIECES);
+    let (stop, scale) = (AtomicBool::new(false), &Mutex::new(Scale::up_to(SCALE_MAX)));
+    let (work, waiting) = mpsc::sync_channel(WORKERS);
+    let waiting = Arc::new(Mutex::new(waiting));
     let (news, heard) = mpsc::channel();
-    let servers = source.servers().iter().map(|it| &it.target);
-    let free = servers.chain([target]).map(free_connections).min();
     let (tally, failure) = thread::scope(|scope| {
         let stop = &stop;
         run(scope, &news, move |news| {
-            Side::Source.of(source.read(&work, news, stop))
+            Side::Source.of(source.read(&work, news, stop, &|| lock(scale).factor))
         });
-        let copying = Arc::new(Copying {
-            source,
-            target,
-            replaces,
-            stop,
-            waiting: Mutex::new(waiting),
-            crew: Mutex::new(Crew::new(free.flatten().unwrap_or(0))),
-        });
-        copying.start_workers(scope, &news);
+        for _ in 0..WORKERS {
+            let waiting = Arc::clone(&waiting);
+            run(scope, &news, move |news| {
+                let worker = Worker::connect(target, source.servers(), replaces, stop);
+                Side::Target.of(worker.and_then(|worker| worker.run(&waiting, news, scale)))
+            });
+        }
         // When the last worker has gone, nobody waits for work and the reader ends as well.
-        drop((news, copying));
+        drop((news, waiting));
         count(&heard, source, stop)
     });
     if failure.is_some() && tally.arrived() > 0 {
         eprintln!("imported {}, then {AFTERWARDS}; {again}", tally.told());
     }
     failure.map_or(Ok(tally), Err)
-}
-
-/// How many further clients a server takes, if it tells.
-fn free_connections(server: &Target) -> Option<usize> {
-    let clients = Control::connect(server).ok()?.info("clients").ok()?;
-    let number = |name| clients.get(name)?.parse::<usize>().ok();
-    number("maxclients")?.checked_sub(number("connected_clients")?)
-}
-
-/// What the workers of a [`copy`] share.
-struct Copying<'s> {
-    source: &'s Source,
-    target: &'s Target,
-    replaces: bool,
-    stop: &'s AtomicBool,
-    waiting: Mutex<Receiver<Work>>,
-    crew: Mutex<Crew>,
-}
-
-impl<'s> Copying<'s> {
-    /// Starts as many as the crew lacks.
-    fn start_workers(self: &Arc<Self>, scope: &'s Scope<'s, '_>, news: &Sender<News>) {
-        let missing = lock(&self.crew).hire();
-        for _ in 0..missing {
-            let copying = Arc::clone(self);
-            run(scope, news, move |news| {
-                Side::Target.of(copying.work(scope, news))
-            });
-        }
-    }
-
-    /// Restores pieces until there are no more, or fewer workers are wanted.
-    fn work(self: &Arc<Self>, scope: &'s Scope<'s, '_>, news: &Sender<News>) -> Result<()> {
-        let connected =
-            Worker::connect(self.target, self.source.servers(), self.replaces, self.stop);
-        if connected.is_err() && lock(&self.crew).spares_one() {
-            return Ok(());
-        }
-        let mut worker = connected?;
-        while let Some(work) = self.next_piece() {
-            let (start, mut tally) = (Instant::now(), Tally::default());
-            worker.take(work, &mut tally)?;
-            lock(&self.crew).note_end(tally.keys as usize, tally.bytes as usize, start.elapsed());
-            // Whoever counts has gone only when all has ended.
-            news.send(News::Done(tally)).ok();
-            self.start_workers(scope, news);
-        }
-        Ok(())
-    }
-
-    fn next_piece(&self) -> Option<Work> {
-        // It is held until the crew knows the piece, so that no surplus worker takes another large one.
-        let waiting = lock(&self.waiting);
-        if lock(&self.crew).dismisses() {
-            return None;
-        }
-        let work = waiting.recv().ok()?;
-        lock(&self.crew).note_start(work.size_bytes(), work.origin());
-        (!self.stop.load(Ordering::Relaxed)).then_some(work)
-    }
 }
 
 /// Starts a thread, which tells if it fails.

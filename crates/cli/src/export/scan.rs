@@ -44,7 +44,7 @@ pub(super) fn write(
         tally: Tally::default(),
     };
     thread::scope(|scope| {
-        let named = scope.spawn(move || source.read(&work, &news, stop));
+        let named = scope.spawn(move || source.read(&work, &news, stop, &|| 1));
         let written: Result<()> = waiting.into_iter().try_for_each(|work| {
             writer.take(work)?;
             while let Ok(news) = heard.try_recv() {

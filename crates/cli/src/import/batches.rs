@@ -23,6 +23,7 @@ use crate::tally::{Tally, shown};
 /// The limits of the smallest [`Scale`].
 const BATCH_BYTES: usize = 512 << 10;
 const BATCH_COMMANDS: usize = 2000;
+const SCALE_MAX: usize = 16;
 
 /// What one shard knows about an import.
 pub(super) struct ShardState {
@@ -126,7 +127,7 @@ impl<'s> Batches<'s> {
             is_redo: false,
             commands: Vec::new(),
             bytes: 0,
-            scale: Scale::new(),
+            scale: Scale::up_to(SCALE_MAX),
             messages: Default::default(),
         };
         batches.refresh()?;

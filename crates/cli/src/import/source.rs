@@ -19,9 +19,13 @@ use crate::link::Link;
 use crate::tally::Tally;
 use crate::url::{Scheme, Url};
 
-/// A piece of work has at most so many keys, and values of about so many bytes.
+/// A piece of work has at most so many keys, and values of about so many bytes, times its [`Factor`].
 pub(super) const PIECE_KEYS: usize = 500;
 pub(super) const PIECE_BYTES: usize = 1 << 20;
+pub(super) const SCALE_MAX: usize = 4;
+
+/// Returns the size of the next piece, from 1 to [`SCALE_MAX`].
+pub(crate) type Factor<'f> = &'f dyn Fn() -> usize;
 
 /// A piece of what is to be done.
 pub(crate) enum Work {
@@ -38,19 +42,19 @@ pub(crate) enum Work {
 }
 
 impl Work {
-    /// The size of the values that it holds.
-    pub(super) fn size_bytes(&self) -> usize {
+    /// Takes one key out, if there are several.
+    pub(super) fn take_one(&mut self) -> Option<Work> {
         match self {
-            Work::Entries { entries, .. } => entries.iter().map(|it| it.value.len()).sum(),
-            Work::Names { .. } | Work::Functions { .. } => 0,
-        }
-    }
-
-    /// The server and database from which its values must be fetched.
-    pub(super) fn origin(&self) -> Option<(usize, u64)> {
-        match self {
-            Work::Names { server, db, .. } => Some((*server, *db)),
-            Work::Entries { .. } | Work::Functions { .. } => None,
+            Work::Names { server, db, keys } if keys.len() > 1 => Some(Work::Names {
+                server: *server,
+                db: *db,
+                keys: vec![keys.remove(0)],
+            }),
+            Work::Entries { db, entries } if entries.len() > 1 => Some(Work::Entries {
+                db: *db,
+                entries: vec![entries.remove(0)],
+            }),
+            _ => None,
         }
     }
 }
@@ -251,10 +255,11 @@ impl Source {
         work: &SyncSender<Work>,
         news: &Sender<News>,
         stop: &AtomicBool,
+        factor: Factor<'_>,
     ) -> Result<()> {
         let pieces = Pieces { work, news, stop };
         match self {
-            Source::File(files) => read_entries(files, &mut |piece, read| match piece {
+            Source::File(files) => read_entries(files, factor, &mut |piece, read| match piece {
                 Piece::Work(work) => Ok(pieces.hand_out(work, read)),
                 Piece::Skipped(reason, name) => {
                     pieces.refuse(reason, name);
@@ -271,7 +276,7 @@ impl Source {
                     read_libraries(&mut link, target, *once, &mut libraries, &pieces)?;
                     // Listed only now: a server that was still loading had not shown all of them.
                     for (db, _) in databases(target, *db)? {
-                        scan(&mut link, target, db, *once, |keys| {
+                        scan(&mut link, target, db, *once, factor, |keys| {
                             read += keys.len() as u64;
                             pieces.hand_out(
                                 Work::Names {
@@ -321,6 +326,7 @@ pub(super) enum Piece<'p> {
 /// Passes the RDB data of `files` to `take`, with the bytes read so far, until that returns false.
 pub(super) fn read_entries(
     files: &Files,
+    factor: Factor<'_>,
     take: &mut dyn FnMut(Piece<'_>, u64) -> Result<bool>,
 ) -> Result<()> {
     let Some(part) = files.parts.iter().find(|part| part.rdb_bytes > 0) else {
@@ -330,6 +336,7 @@ pub(super) fn read_entries(
     file.keep_long_values();
     // An export is in the order of the slots, and changes the database at nearly every key.
     let (mut pending, mut keys, mut bytes) = (BTreeMap::<u64, Vec<Entry>>::new(), 0, 0);
+    let mut size = factor();
     while let Some(part) = file.next_part()? {
         let entry = match part {
             Part::Entry(entry) if files.only_db.is_some_and(|db| db != entry.db) => continue,
@@ -362,8 +369,8 @@ pub(super) fn read_entries(
             expires_at: entry.expires_at,
             value,
         });
-        if keys == PIECE_KEYS || bytes > PIECE_BYTES {
-            (keys, bytes) = (0, 0);
+        if keys == size * PIECE_KEYS || bytes > size * PIECE_BYTES {
+            (keys, bytes, size) = (0, 0, factor());
             if !take_all(std::mem::take(&mut pending), file.offset(), take)? {
                 return Ok(());
             }
@@ -479,12 +486,13 @@ pub(super) fn scan(
     target: &Target,
     db: u64,
     once: bool,
+    factor: Factor<'_>,
     mut take: impl FnMut(Vec<Vec<u8>>) -> bool,
 ) -> Result<()> {
     let (mut run, mut broken) = (run_id(link)?, link.broken());
     let mut cursor = b"0".to_vec();
     loop {
-        let count = PIECE_KEYS.to_string();
+        let count = (factor() * PIECE_KEYS).to_string();
         let reply = link.call(db, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()])?;
         let Value::Array(parts) = reply else {
             bail!("unexpected reply from {target} to SCAN: {reply:?}")

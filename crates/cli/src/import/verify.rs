@@ -270,7 +270,7 @@ fn scan(
         let mut link = Link::new(server, &stop)?;
         for (db, _) in source::databases(server, only)? {
             let mut taken = Ok(());
-            source::scan(&mut link, server, db, false, |keys| {
+            source::scan(&mut link, server, db, false, &|| 1, |keys| {
                 taken = take(db, keys);
                 taken.is_ok()
             })?;
@@ -515,7 +515,7 @@ pub(super) fn file(files: &Files, target: &Target) -> Result<Comparison> {
     })?;
     let mut skipped = Tally::default();
     let mut status = Status::every(progress::PLAIN_INTERVAL);
-    let read = source::read_entries(files, &mut |work, _| {
+    let read = source::read_entries(files, &|| 1, &mut |work, _| {
         match work {
             source::Piece::Skipped(reason, name) => skipped.refuse(reason, name),
             source::Piece::Work(source::Work::Functions { code, .. }) => {

@@ -1,18 +1,22 @@
 //! Restores keys, piece by piece.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, Sender};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use anyhow::{Result, anyhow, bail};
+use base::lock;
 use resp::Value;
 use resp::client::request;
 
 use super::content::Content;
-use super::source::{Server, Work};
+use super::source::{PIECE_BYTES, PIECE_KEYS, SCALE_MAX, Server, Work};
 use super::split::is_large;
 use super::staging::{Setback, Staging};
 use super::verify::{Found, Reader, now_millis};
-use super::{Side, databases, dumps};
+use super::window::Scale;
+use super::{News, Side, databases, dumps};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
 use crate::progress;
@@ -20,7 +24,9 @@ use crate::tally::{Tally, shown};
 
 /// Values are asked for so many at once that they take about this much.
 const FETCHED_BYTES: usize = 4 << 20;
-const FETCHED_KEYS_MAX: usize = 500;
+/// The most while the size of the values is unknown, and afterwards.
+const FIRST_FETCHED_KEYS: usize = 16;
+const FETCHED_KEYS_MAX: usize = SCALE_MAX * PIECE_KEYS;
 /// How often loading a large value may start.
 const STAGING_ATTEMPTS: usize = 5;
 
@@ -99,12 +105,41 @@ impl<'s> Worker<'s> {
             stop,
             replace,
             reader: None,
-            fetched: 16,
+            fetched: FIRST_FETCHED_KEYS,
         })
     }
 
-    /// Restores one piece.
-    pub(super) fn take(&mut self, work: Work, tally: &mut Tally) -> Result<()> {
+    /// Takes what waits until there is no more. Its first key goes alone, so that `scale` learns the latency.
+    pub(super) fn run(
+        mut self,
+        waiting: &Arc<Mutex<Receiver<Work>>>,
+        news: &Sender<News>,
+        scale: &Mutex<Scale>,
+    ) -> Result<()> {
+        let mut knows_latency = false;
+        loop {
+            let work = waiting.lock().expect("no thread panics").recv();
+            let Ok(mut work) = work else { return Ok(()) };
+            if self.stop.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+            let first = (!knows_latency).then(|| work.take_one()).flatten();
+            knows_latency |= first.is_some();
+            for work in first.into_iter().chain([work]) {
+                let (start, mut tally) = (Instant::now(), Tally::default());
+                self.take(work, &mut tally)?;
+                if tally.keys > 0 {
+                    let (keys, bytes) = (tally.keys as usize, tally.bytes as usize);
+                    let was_full = keys >= PIECE_KEYS / 2 || keys > 1 && bytes >= PIECE_BYTES / 2;
+                    lock(scale).note_commit(start.elapsed(), was_full);
+                }
+                // Whoever counts has gone only when all has ended.
+                news.send(News::Done(tally)).ok();
+            }
+        }
+    }
+
+    fn take(&mut self, work: Work, tally: &mut Tally) -> Result<()> {
         match work {
             Work::Names { db, keys, .. } if db >= self.databases => {
                 keys.iter()
@@ -274,7 +309,11 @@ impl<'s> Worker<'s> {
             }
         }
         let average = fetched / items.len().max(1) + 1;
-        self.fetched = (FETCHED_BYTES / average).clamp(1, FETCHED_KEYS_MAX);
+        let most = match items.len() {
+            ..FIRST_FETCHED_KEYS => self.fetched.max(FIRST_FETCHED_KEYS),
+            _ => FETCHED_KEYS_MAX,
+        };
+        self.fetched = (FETCHED_BYTES / average).clamp(1, most);
         Ok(items)
     }
 
