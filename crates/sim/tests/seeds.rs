@@ -36,6 +36,12 @@ fn some_hundred_seeds_hold() {
     });
 }
 
+/// Five clients contend for three keys in three shards, and one of them pipelines twelve scripts.
+#[test]
+fn a_contended_pipeline_of_scripts_is_answered_in_time() {
+    holds(1867);
+}
+
 #[test]
 fn a_run_is_a_function_of_its_plan() {
     for seed in 1..10 {

@@ -383,8 +383,9 @@ impl Run<'_> {
                 .extend(replies.map_err(|refusal| End::Refused(refusal, count))?);
             return Ok(());
         }
-        if let Some(count) = self.speculable(context, limit) {
-            return Box::pin(self.run_speculated(context, count)).await;
+        let starving = self.starving(context, limit);
+        if let Some(count) = starving.or_else(|| self.speculable(context, limit)) {
+            return Box::pin(self.run_speculated(context, count, starving.is_some())).await;
         }
         if next >= *self.apart_until
             && let Some((count, writes)) = self.batchable(context, limit)

@@ -3,6 +3,11 @@
 //! A stretch has either scripts, which are speculated in bulk if each command names keys of one shard, and otherwise run ahead. Or it has
 //! commands that carry data from key to key, and no scripts. If it fails without an effect, as when a script leaves its shard, the next
 //! one is half as long. Below the length that pays, commands run by themselves, and twice as many after each further failure.
+//!
+//! On contended keys, each of those waits for its own turn. So if a pipeline still runs a while after a stretch has lost against other
+//! clients, its scripts queue for their locks together. That is not the first choice, because others wait during the speculation.
+
+use std::time::Duration;
 
 use base::{Feature, SlotMap};
 use commands::cross::{self, batch, runs_script};
@@ -25,6 +30,8 @@ const CARRIERS_MIN: usize = REQUESTS_MAX;
 const SPANNING_MAX: usize = 256;
 /// So many commands in a row that carry none are left to a batch.
 const GAP_MAX: usize = 64;
+/// So long after a stretch has lost, scripts queue together.
+const QUEUE_AFTER: Duration = Duration::from_secs(1);
 
 /// How the stretches of a pipeline have fared.
 pub(super) struct Stretches {
@@ -34,6 +41,11 @@ pub(super) struct Stretches {
     from: usize,
     /// So many commands run by themselves after the next failure of a short one.
     pause: usize,
+    /// When one first lost against other clients.
+    lost_at: Option<Duration>,
+    /// The same as `from` and `pause`, for those that queue.
+    queues_from: usize,
+    queue_pause: usize,
 }
 
 impl Default for Stretches {
@@ -42,6 +54,9 @@ impl Default for Stretches {
             window: CALLS_MAX,
             from: 0,
             pause: 1,
+            lost_at: None,
+            queues_from: 0,
+            queue_pause: 1,
         }
     }
 }
@@ -87,14 +102,16 @@ fn carrying(calls: &[Call<'_>], slots: &SlotMap) -> (usize, usize) {
     (count, carriers)
 }
 
-/// The length of the stretch with scripts at the start of these commands, if enough of them span shards.
-fn spanning(calls: &[Call<'_>], slots: &SlotMap) -> Option<usize> {
+/// The length of the stretch with scripts at the start of these commands.
+fn with_scripts(calls: &[Call<'_>]) -> usize {
     let fits = |call: &Call<'_>| runs_script(&call.command.spec) || is_on_keys(call);
-    let count = calls
-        .iter()
-        .take(SPANNING_MAX)
-        .take_while(|call| joins(call, fits))
-        .count();
+    let calls = calls.iter().take(SPANNING_MAX);
+    calls.take_while(|call| joins(call, fits)).count()
+}
+
+/// The same, if enough of them span shards.
+fn spanning(calls: &[Call<'_>], slots: &SlotMap) -> Option<usize> {
+    let count = with_scripts(calls);
     let spans = |call: &&Call<'_>| flattened(call).any(|it| only_shard(&it, slots).is_none());
     calls[..count]
         .iter()
@@ -155,6 +172,21 @@ impl Run<'_> {
         Some(count)
     }
 
+    /// How many of the next `limit` commands should run as a stretch of scripts that queues.
+    pub(super) fn starving<H: Host>(
+        &self,
+        context: &Context<'_, H>,
+        limit: usize,
+    ) -> Option<usize> {
+        let (next, lost_at) = (self.replies.len(), self.stretches.lost_at?);
+        let (calls, format) = (&self.calls[next..][..limit], context.client().format?);
+        let is_due = next >= self.stretches.queues_from
+            && context.host.monotonic() >= lost_at + QUEUE_AFTER
+            && format.has(Feature::ScriptStretches)
+            && flattened(&calls[0]).any(|call| runs_script(&call.command.spec));
+        is_due.then(|| with_scripts(calls)).filter(|it| *it > 1)
+    }
+
     /// How many requests and transactions the next `count` commands take by themselves.
     fn requests(&self, count: usize) -> usize {
         let scopes = &self.scopes[self.replies.len()..][..count];
@@ -162,18 +194,27 @@ impl Run<'_> {
             .count()
     }
 
-    /// Tries the next `count` commands as one transaction.
+    /// Tries the next `count` commands as one transaction. One that `queues` first waits for the locks on the keys that they name.
     pub(super) async fn run_speculated<H: Host>(
         &mut self,
         context: &mut Context<'_, H>,
         count: usize,
+        queues: bool,
     ) -> Result<(), End> {
         let (next, calls) = (self.replies.len(), self.calls);
         let calls = &calls[next..][..count];
         let all: Vec<Call<'_>> = calls.iter().flat_map(flattened).collect();
-        let outcome = transaction::run_stretch(context, &all, false).await;
+        let outcome = transaction::run_stretch(context, &all, queues).await;
         let stretches = &mut self.stretches;
+        if matches!(outcome, Err(Failure::Conflict)) {
+            stretches.lost_at.get_or_insert(context.host.monotonic());
+        }
         match &outcome {
+            Ok(_) if queues => (self.halts, context.waits, stretches.queue_pause) = (0, 0, 1),
+            Err(_) if queues => {
+                stretches.queues_from = next + stretches.queue_pause;
+                stretches.queue_pause *= 2;
+            }
             Ok(_) => (stretches.window, stretches.pause) = (CALLS_MAX.min(2 * count), 1),
             // A shorter one would wait for that shard again.
             Err(Failure::Refused(_)) => stretches.from = next + count,
