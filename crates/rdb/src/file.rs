@@ -296,6 +296,9 @@ impl<R: Read> File<R> {
             } else {
                 self.found.len()
             };
+            // Sealing a value must not move it.
+            self.found
+                .reserve((start + piece + crate::FOOTER_BYTES).saturating_sub(self.found.len()));
             self.found.resize(start + piece, 0);
             self.fill(start)?;
             self.checksum = crc64::update(self.checksum, &self.found[start..]);
