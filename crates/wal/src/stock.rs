@@ -26,7 +26,7 @@ const SLOW_PARKED_BYTES: u64 = 2 << 20;
 /// More may wait while the free space is this many times their size.
 const FREE_PER_PARKED: u64 = 8;
 /// With more than this in an average sync, writing zeros in advance costs more than it saves.
-const BULK_SYNC_BYTES: u64 = 1 << 20;
+const BULK_SYNC_BYTES: u64 = 128 << 10;
 /// The size of the first two segments of a log. Each later one doubles the log, up to the configured size.
 const FIRST_BYTES: u64 = 6 << 20;
 /// With free space for fewer segments than this, the log takes its space early and keeps it.
@@ -462,7 +462,7 @@ mod tests {
         let capacity = segment.header.capacity;
         assert_eq!(segment.space, Space::Allocated);
         assert!(segment.file.metadata().unwrap().blocks() * 512 >= capacity);
-        let mut bytes: Vec<u8> = (1..=u8::MAX).cycle().take(300_000).collect();
+        let mut bytes: Vec<u8> = (1..=u8::MAX).cycle().take(200_000).collect();
         segment.write(&bytes, HEADER_BYTES).unwrap();
         bytes.resize((capacity - HEADER_BYTES) as usize, 0);
         assert!(std::fs::read(&segment.path).unwrap()[HEADER_BYTES as usize..] == bytes);
