@@ -4,14 +4,16 @@
 //! reads, which keeps writers out, or the only one for a long apply, which keeps readers out too. So no core waits for a job.
 
 use std::ops::Deref;
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::{Arc, LockResult, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use base::{Db, PerDb, Timestamp, lock};
 use keyspace::{Classes, Keyspace, Lookups, ShardState};
 
 pub(crate) struct SharedKeyspace {
     slot: RwLock<Slot>,
+    /// A thread has waited for the lock.
+    was_contended: AtomicBool,
     /// The classes of notifications that writes collect.
     notices: AtomicU16,
     /// The last results of [`SharedKeyspace::average_ttl_millis`].
@@ -120,6 +122,7 @@ impl SharedKeyspace {
     pub(crate) fn new(keyspace: ShardState) -> SharedKeyspace {
         SharedKeyspace {
             slot: RwLock::new(Slot::Present(Arc::new(keyspace))),
+            was_contended: AtomicBool::default(),
             notices: AtomicU16::default(),
             average_ttls: Mutex::default(),
         }
@@ -210,12 +213,27 @@ impl SharedKeyspace {
         lock(&self.average_ttls)[db]
     }
 
+    /// Whether a thread has waited for the lock since the last call.
+    pub(crate) fn take_contention(&self) -> bool {
+        self.was_contended.swap(false, Ordering::Relaxed)
+    }
+
     #[inline]
     fn read_slot(&self) -> RwLockReadGuard<'_, Slot> {
-        self.slot.read().expect("no holder of this lock panics")
+        self.slot
+            .try_read()
+            .unwrap_or_else(|_| self.wait_for(|| self.slot.read()))
     }
 
     fn write_slot(&self) -> RwLockWriteGuard<'_, Slot> {
-        self.slot.write().expect("no holder of this lock panics")
+        self.slot
+            .try_write()
+            .unwrap_or_else(|_| self.wait_for(|| self.slot.write()))
+    }
+
+    #[cold]
+    fn wait_for<G>(&self, lock: impl FnOnce() -> LockResult<G>) -> G {
+        self.was_contended.store(true, Ordering::Relaxed);
+        lock().expect("no holder of this lock panics")
     }
 }

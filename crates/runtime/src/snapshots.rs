@@ -21,6 +21,8 @@ use crate::transfers::{Job, TransferQueue};
 
 /// The longest pause between two steps.
 const PAUSE_MOST: Duration = Duration::from_millis(2);
+/// Steps pause for this long after a thread has waited for a keyspace. An idle node makes its snapshots at full speed.
+const PAUSES_AFTER_CONTENTION: Duration = Duration::from_millis(5);
 /// After [`SnapshotThreads::begin`], nothing is written for this long or until [`SnapshotThreads::resume`]. The next snapshots of
 /// the same cut would wait for the disk while clients' writes are paused, and a cut that fails needs no files.
 const CUT_HOLD: Duration = Duration::from_millis(500);
@@ -254,7 +256,7 @@ fn run(
         Ok(reader) => Ok(DurableSnapshot { id, reader }),
         Err(error) => Err(SnapshotFailure::Disk(error.to_string())),
     };
-    let mut writing_since = None;
+    let (mut writing_since, mut pauses_until) = (None, Duration::ZERO);
     while !demands.is_stopping() {
         demands.begin_snapshots(&mut snapshotter, driver);
         if demands.waits_for_cut() {
@@ -271,7 +273,16 @@ fn run(
             // The keyspace's lock is not fair: a pause lets the cores go first, and leaves them at least half of the time.
             SnapshotStep::Working => {
                 writing_since.get_or_insert(began);
-                std::thread::sleep(PAUSE_MOST.min(SystemClock.monotonic() - began));
+                let now = SystemClock.monotonic();
+                if store
+                    .all_cells()
+                    .any(|cell| cell.keyspace.take_contention())
+                {
+                    pauses_until = now + PAUSES_AFTER_CONTENTION;
+                }
+                if now < pauses_until {
+                    std::thread::sleep(PAUSE_MOST.min(now - began));
+                }
             }
             SnapshotStep::Done(_, Err(SnapshotFailure::Stopping)) => demands.stop(),
             SnapshotStep::Done(shard, outcome) => {
