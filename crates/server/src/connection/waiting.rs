@@ -308,7 +308,19 @@ impl Serving<'_, '_, '_> {
             *input = server.buffers.take();
         }
         let read = poll_fn(|context| Poll::Ready(stream.read_now(context, input)));
-        let read = read.await?;
+        let mut read = read.await?;
+        // All of it joins the next batch. With slow commits, that size limits a client that sends in bulk.
+        while let Some(bytes @ 1..) = &mut read
+            && input.len() == input.capacity()
+            && input.len() < BEHIND_BYTES
+        {
+            input.reserve(input.len());
+            // If it has ended or is broken, the next read says so.
+            match stream.try_read_buf(input) {
+                Ok(0) | Err(_) => break,
+                Ok(more) => *bytes += more,
+            }
+        }
         self.has_new_input |= read > Some(0);
         server.stats.note_input(read.unwrap_or(0));
         self.client.note_read(read.unwrap_or(0));
