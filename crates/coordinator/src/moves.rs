@@ -355,6 +355,7 @@ impl<H: Host> Mover<'_, H> {
                     (Some(_), reply) => return Err(Failure::Reply(reply)),
                     (None, reply) => match read_page(reply)? {
                         (page, Behind::Cursor(next)) => {
+                            self.pace.note_read(took);
                             cursor = Some(next);
                             page
                         }

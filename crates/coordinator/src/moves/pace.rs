@@ -18,7 +18,7 @@ const DATA_LIMIT_DIVISOR: u64 = 128;
 const SAMPLE_KEYS: usize = 64;
 const WINDOW_UNITS_MIN: usize = 2;
 const WINDOW_UNITS_MAX: usize = 32;
-/// A window of large pages has this many.
+/// A window has at least this many pages.
 const WINDOW_PAGES: usize = 4;
 /// Under the lock, a page may list ten times as many keys.
 const LOCKED_PAGE_UNITS: usize = 2;
@@ -31,6 +31,8 @@ pub struct Pace {
     fastest_commit: Option<Duration>,
     /// The shortest commit of a full page.
     fastest_page: Option<Duration>,
+    /// The shortest read of a page.
+    fastest_read: Option<Duration>,
     /// The usual size of a key with its value in that family; 0 if unknown.
     key_bytes: (Prefix, usize),
     /// The most that the memory of the nodes allows.
@@ -57,6 +59,7 @@ impl Pace {
             unit_bytes,
             fastest_commit: None,
             fastest_page: None,
+            fastest_read: None,
             key_bytes: (Prefix::EMPTY, 0),
             memory_units: BATCH_UNITS_MAX,
             ceiling_units: BATCH_UNITS_MAX,
@@ -100,7 +103,10 @@ impl Pace {
     }
 
     pub(super) fn page_bytes(&self, is_locked: bool) -> usize {
-        let bytes = (self.window_bytes / WINDOW_PAGES).max(self.unit_bytes);
+        // Pages are read one after another, so they must be large if the source is far. Otherwise small ones keep the link busier.
+        let times = self.fastest_page.zip(self.fastest_read);
+        let reads = times.map_or(0, |(page, read)| page.div_duration_f64(read) as usize);
+        let bytes = (self.window_bytes / reads.max(WINDOW_PAGES)).max(self.unit_bytes);
         match is_locked {
             true => bytes.min(LOCKED_PAGE_UNITS * self.unit_bytes),
             false => bytes,
@@ -114,6 +120,11 @@ impl Pace {
 
     pub(super) fn note_commit(&mut self, took: Duration) {
         self.fastest_commit = Some(self.fastest_commit.map_or(took, |it| it.min(took)));
+    }
+
+    /// The source has returned a page that is not its last.
+    pub(super) fn note_read(&mut self, took: Duration) {
+        self.fastest_read = Some(self.fastest_read.map_or(took, |it| it.min(took)));
     }
 
     /// The target has committed a page.
@@ -220,5 +231,8 @@ mod tests {
         };
         assert_eq!(acknowledge(80), (16 * MIB, 4 * MIB));
         assert_eq!(acknowledge(160), (MIB, MIB / 2));
+        acknowledge(80);
+        pace.note_read(Duration::from_millis(1));
+        assert_eq!(pace.page_bytes(false), MIB / 2);
     }
 }
