@@ -70,6 +70,9 @@ use worker::Worker;
 
 /// So many connections restore keys at the same time.
 const WORKERS: usize = 4;
+/// So many more begin once the target has turned out to be far, and they look for that this often.
+const SPARE_WORKERS: usize = 4;
+const SPARE_POLL: Duration = Duration::from_millis(10);
 /// How often it is looked whether there is something to show.
 const GLANCE: Duration = Duration::from_millis(100);
 
@@ -325,17 +328,32 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
 /// Copies the keys one by one. `again` says what to do after a failure.
 fn copy(source: &Source, target: &Target, replaces: bool, again: &str) -> Result<Tally> {
     let (stop, scale) = (AtomicBool::new(false), &Mutex::new(Scale::up_to(SCALE_MAX)));
+    let is_read = &AtomicBool::new(false);
     let (work, waiting) = mpsc::sync_channel(WORKERS);
     let waiting = Arc::new(Mutex::new(waiting));
     let (news, heard) = mpsc::channel();
     let (tally, failure) = thread::scope(|scope| {
         let stop = &stop;
         run(scope, &news, move |news| {
-            Side::Source.of(source.read(&work, news, stop, &|| lock(scale).factor))
+            let read = source.read(&work, news, stop, &|| lock(scale).factor);
+            is_read.store(true, Ordering::Relaxed);
+            Side::Source.of(read)
         });
-        for _ in 0..WORKERS {
+        // A server as the source may not have the connections.
+        let spare = if source.servers().is_empty() {
+            SPARE_WORKERS
+        } else {
+            0
+        };
+        for number in 0..WORKERS + spare {
             let waiting = Arc::clone(&waiting);
             run(scope, &news, move |news| {
+                while number >= WORKERS && lock(scale).factor == 1 {
+                    if is_read.load(Ordering::Relaxed) || stop.load(Ordering::Relaxed) {
+                        return Ok(());
+                    }
+                    thread::sleep(SPARE_POLL);
+                }
                 let worker = Worker::connect(target, source.servers(), replaces, stop);
                 Side::Target.of(worker.and_then(|worker| worker.run(&waiting, news, scale)))
             });

@@ -27,6 +27,8 @@ const FETCHED_BYTES: usize = 4 << 20;
 /// The most while the size of the values is unknown, and afterwards.
 const FIRST_FETCHED_KEYS: usize = 16;
 const FETCHED_KEYS_MAX: usize = SCALE_MAX * PIECE_KEYS;
+/// A RESTORE takes at most this much besides its key and its payload.
+const REQUEST_BYTES: usize = 96;
 /// How often loading a large value may start.
 const STAGING_ATTEMPTS: usize = 5;
 
@@ -367,7 +369,8 @@ impl<'s> Worker<'s> {
             }
         }
         while !items.is_empty() {
-            let mut bytes = Vec::new();
+            let size = |item: &Item| item.key.len() + item.payload.len() + REQUEST_BYTES;
+            let mut bytes = Vec::with_capacity(items.iter().map(size).sum());
             // What has expired on the way is gone.
             items.retain(|item| item.request(self.replace, &mut bytes));
             let answers = self.target.ask(db, &bytes, items.len())?;
