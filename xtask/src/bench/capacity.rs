@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use self::clients::{Clients, Request, Round, Servers};
-use self::routes::Routes;
+use self::routes::Primary;
 use super::Bench;
 use super::cluster::{Cluster, Ports};
 use super::comparison::order;
@@ -120,7 +120,7 @@ struct Side {
     /// Only the control has several, each with its share of the keys.
     clusters: Vec<Cluster>,
     /// Present for cluster clients.
-    routes: Option<Routes>,
+    primaries: Option<Vec<Primary>>,
 }
 
 impl Side {
@@ -129,7 +129,7 @@ impl Side {
             name,
             layout,
             clusters,
-            routes: None,
+            primaries: None,
         }
     }
 
@@ -140,36 +140,44 @@ impl Side {
     fn servers(&self) -> Servers<'_> {
         Servers {
             clusters: &self.clusters,
-            routes: self.routes.as_ref(),
+            primaries: self.primaries.as_deref(),
         }
     }
 }
 
-/// The control of [`LARGEST`], and that layout with cluster clients.
-fn companions(bench: &Bench<'_>, folder: &Path, workload: &Workload) -> Result<[Side; 2]> {
-    let (build, Layout(nodes, shards)) = (&bench.piccolo, LARGEST);
-    eprintln!("capacity: preparing the control, and {LARGEST} for cluster clients");
-    let independent = (0..shards).map(|_| {
-        let (ports, keys) = (Ports::free(nodes / shards)?, workload.keys / shards as u64);
-        Ok(filled(build, folder, &ports, 1, keys)?.0)
-    });
-    let name = format!("{shards} times {REFERENCE} (control)");
-    let control = Side::new(name, LARGEST, independent.collect::<Result<_>>()?);
-    let mut ports = Ports::free(nodes)?;
-    for node in &mut ports {
-        node.cluster = Some(free_port()?);
-    }
-    let (cluster, _) = filled(build, folder, &ports, shards, workload.keys)?;
-    let port = ports[0].cluster.expect("it was set above");
-    let direct = Side {
-        routes: Some(Routes::ask(port, (0..workload.keys).map(key_name))?),
-        ..Side::new(
-            format!("{LARGEST}, cluster clients"),
-            LARGEST,
-            vec![cluster],
-        )
+/// The control of [`LARGEST`]; and that layout and a control with cluster clients.
+fn companions(bench: &Bench<'_>, folder: &Path, workload: &Workload) -> Result<[Side; 3]> {
+    let Layout(nodes, shards) = LARGEST;
+    eprintln!("capacity: preparing the controls, and {LARGEST} for cluster clients");
+    let side = |name: String, clusters: usize, has_cluster_port: bool| {
+        let (mut side, keys) = (
+            Side::new(name, LARGEST, Vec::new()),
+            workload.keys / clusters as u64,
+        );
+        for _ in 0..clusters {
+            let mut ports = Ports::free(nodes / clusters)?;
+            for node in ports.iter_mut().filter(|_| has_cluster_port) {
+                node.cluster = Some(free_port()?);
+            }
+            side.clusters
+                .push(filled(&bench.piccolo, folder, &ports, shards / clusters, keys)?.0);
+            if let Some(port) = ports[0].cluster {
+                let primaries = Primary::ask(port, (0..keys).map(key_name))?;
+                // A cluster with one shard may show a second primary with a few slots.
+                let own = primaries
+                    .into_iter()
+                    .filter(|it| it.keys.len() as u64 > keys / 10);
+                side.primaries.get_or_insert_default().extend(own);
+            }
+        }
+        anyhow::Ok(side)
     };
-    Ok([control, direct])
+    let control = format!("{shards} times {REFERENCE} (control)");
+    Ok([
+        side(control.clone(), shards, false)?,
+        side(format!("{LARGEST}, cluster clients"), 1, true)?,
+        side(format!("{control}, cluster clients"), shards, true)?,
+    ])
 }
 
 fn key_name(number: u64) -> String {
@@ -381,7 +389,7 @@ fn rows(
     distribution: &str,
 ) -> usize {
     let request = |side: &Side| workload.request(load, distribution, side.clusters.len());
-    let takes_part = |side: &&Side| side.routes.is_none() || request(side).is_routable();
+    let takes_part = |side: &&Side| side.primaries.is_none() || request(side).is_routable();
     let sides: Vec<&Side> = sides.iter().filter(takes_part).collect();
     let driven = sides.iter().map(|side| {
         let clients = CLIENTS_PER_NODE * side.layout.0;
@@ -389,9 +397,11 @@ fn rows(
     });
     let results = alternate(bench, &mut driven.collect::<Vec<_>>());
     let reference = results[0].as_deref().unwrap_or_default();
-    let control = sides.iter().position(|side| side.is_control());
-    let control = control.map_or(&[][..], |at| results[at].as_deref().unwrap_or_default());
     for (side, result) in sides.iter().zip(&results) {
+        let is_own =
+            |it: &&Side| it.is_control() && it.primaries.is_some() == side.primaries.is_some();
+        let control = sides.iter().position(is_own);
+        let control = control.map_or(&[][..], |at| results[at].as_deref().unwrap_or_default());
         print!("| {load} | {distribution} | {} | ", side.name);
         let rounds = match result {
             Ok(rounds) => rounds,
@@ -405,7 +415,7 @@ fn rows(
             .map(|node| format!("{:.0}", share(node)))
             .collect();
         let mut least = side
-            .routes
+            .primaries
             .as_ref()
             .map_or(least, |_| CLUSTER_CLIENTS_LEAST);
         if distribution == "zipf" {

@@ -75,6 +75,20 @@ pub(super) fn cpu_seconds(pid: u32) -> Result<f64> {
     Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
+/// The CPU time of the threads that a process has now. Unlike [`cpu_seconds`], which counts ticks of 10 ms, it is exact.
+pub(super) fn thread_seconds(pid: u32) -> Result<f64> {
+    let path = format!("/proc/{pid}/task");
+    let threads = fs::read_dir(&path).with_context(|| format!("cannot read {path}"))?;
+    let nanos = threads.flatten().filter_map(|thread| {
+        let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        text.split(' ').next()?.parse::<u64>().ok()
+    });
+    match nanos.sum::<u64>() {
+        0 => cpu_seconds(pid),
+        nanos => Ok(nanos as f64 / 1e9),
+    }
+}
+
 /// The most resident memory that a process had at any time.
 pub(super) fn peak_bytes(pid: u32) -> Result<f64> {
     let path = format!("/proc/{pid}/status");
@@ -100,12 +114,18 @@ pub(super) fn touch_memory(keys: Option<u64>) -> u64 {
     });
     let bytes = needed.min(TOUCHED_BYTES).min(free / 2);
     eprintln!("touching {} MiB of memory", bytes >> 20);
+    touch(bytes);
+    bytes
+}
+
+/// See [`touch_memory`].
+pub(super) fn touch(bytes: u64) {
+    let bytes = bytes.min(meminfo("MemAvailable").unwrap_or(0) / 2);
     let mut memory = vec![0_u8; usize::try_from(bytes).unwrap_or(0)];
     for byte in memory.iter_mut().step_by(PAGE_BYTES) {
         *byte = 1;
     }
     black_box(&memory);
-    bytes
 }
 
 /// How long it takes to append a page to a file and sync it.

@@ -10,7 +10,7 @@ use rustix::event::{Timespec, epoll};
 
 use super::super::cluster::Cluster;
 use super::super::table::median;
-use super::routes::Routes;
+use super::routes::Primary;
 
 /// The digits of a key's number.
 const DIGITS: &[u8] = b"############";
@@ -26,8 +26,6 @@ pub(super) struct Request {
     bytes: Vec<u8>,
     commands: u64,
     numbers_at: Vec<usize>,
-    /// The numbers that were drawn last.
-    numbers: Vec<u64>,
     digits_at: Vec<usize>,
     keys: u64,
     is_zipf: bool,
@@ -51,7 +49,6 @@ impl Request {
         Request {
             commands: commands.len() as u64,
             numbers_at: find(DIGITS),
-            numbers: Vec::new(),
             digits_at: find(b"?"),
             bytes,
             keys,
@@ -73,11 +70,14 @@ impl Request {
         }
     }
 
-    fn next(&mut self) -> &[u8] {
-        self.numbers.clear();
+    /// Draws its keys from those with these numbers, or from all.
+    fn next(&mut self, among: Option<&[u64]>) -> &[u8] {
         for index in 0..self.numbers_at.len() {
-            let (at, mut number) = (self.numbers_at[index], self.below(self.keys));
-            self.numbers.push(number);
+            let at = self.numbers_at[index];
+            let mut number = match among {
+                Some(keys) => keys[self.below(keys.len() as u64) as usize],
+                None => self.below(self.keys),
+            };
             for digit in self.bytes[at..at + DIGITS.len()].iter_mut().rev() {
                 *digit = b'0' + (number % 10) as u8;
                 number /= 10;
@@ -90,7 +90,7 @@ impl Request {
         &self.bytes
     }
 
-    /// Whether it repeats one command with one key, as [`Client::send`] needs for a cluster client.
+    /// Whether it repeats one command with one key, as cluster clients send them.
     pub(super) fn is_routable(&self) -> bool {
         self.numbers_at.len() as u64 == self.commands
     }
@@ -100,24 +100,24 @@ impl Request {
 #[derive(Clone, Copy)]
 pub(super) struct Servers<'a> {
     pub(super) clusters: &'a [Cluster],
-    /// With these, each client is a cluster client. Otherwise it uses one node.
-    pub(super) routes: Option<&'a Routes>,
+    /// With these, each client uses one primary and its keys. Otherwise it uses any node and all keys.
+    pub(super) primaries: Option<&'a [Primary]>,
 }
 
-impl Servers<'_> {
+impl<'a> Servers<'a> {
     pub(super) fn of(cluster: &Cluster) -> Servers<'_> {
         Servers {
             clusters: std::slice::from_ref(cluster),
-            routes: None,
+            primaries: None,
         }
     }
 
-    /// The ports of each client, in turn.
-    fn ports(self) -> Vec<Vec<u16>> {
+    /// The port of each client in turn, and the numbers of its keys if it has only some.
+    fn ports(self) -> Vec<(u16, Option<&'a [u64]>)> {
         let nodes = self.clusters.iter().flat_map(|it| &it.nodes);
-        match self.routes {
-            Some(routes) => vec![routes.ports.clone()],
-            None => nodes.map(|node| vec![node.port]).collect(),
+        match self.primaries {
+            Some(all) => all.iter().map(|it| (it.port, Some(&it.keys[..]))).collect(),
+            None => nodes.map(|node| (node.port, None)).collect(),
         }
     }
 
@@ -138,40 +138,20 @@ pub(super) struct Round {
     pub(super) latency: f64,
 }
 
-struct Connection {
+struct Client<'a> {
     stream: TcpStream,
+    keys: Option<&'a [u64]>,
     /// Replies still to come, counting the elements of arrays.
     awaited: u64,
     received: Vec<u8>,
-}
-
-struct Client {
-    connections: Vec<Connection>,
     sent_at: Instant,
 }
 
-impl Client {
+impl Client<'_> {
     /// A request is small enough for an empty socket, so this does not block.
-    fn send(&mut self, request: &mut Request, routes: Option<&Routes>) -> Result<()> {
-        self.sent_at = Instant::now();
-        request.next();
-        let Some(routes) = routes else {
-            self.connections[0].awaited = request.commands;
-            return Ok(self.connections[0].stream.write_all(&request.bytes)?);
-        };
-        let commands = (request.bytes).chunks(request.bytes.len() / request.numbers.len());
-        for (owner, connection) in self.connections.iter_mut().enumerate() {
-            let all = commands.clone().zip(&request.numbers);
-            let own = all.filter(|(_, number)| routes.owners[**number as usize] == owner);
-            let own: Vec<&[u8]> = own.map(|(command, _)| command).collect();
-            connection.awaited = own.len() as u64;
-            connection.stream.write_all(&own.concat())?;
-        }
-        Ok(())
-    }
-
-    fn is_waiting(&self) -> bool {
-        self.connections.iter().any(|it| it.awaited > 0)
+    fn send(&mut self, request: &mut Request) -> Result<()> {
+        (self.sent_at, self.awaited) = (Instant::now(), request.commands);
+        Ok(self.stream.write_all(request.next(self.keys))?)
     }
 }
 
@@ -180,7 +160,7 @@ pub(super) struct Clients<'a> {
     servers: Servers<'a>,
     request: &'a mut Request,
     poll: rustix::fd::OwnedFd,
-    clients: Vec<Client>,
+    clients: Vec<Client<'a>>,
 }
 
 impl<'a> Clients<'a> {
@@ -192,27 +172,21 @@ impl<'a> Clients<'a> {
     ) -> Result<Clients<'a>> {
         let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut clients = Vec::new();
-        for ports in servers.ports().iter().cycle().take(count) {
-            let connect = |(at, port): (usize, &u16)| {
-                let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, *port))?;
-                stream.set_nodelay(true)?;
-                let index = epoll::EventData::new_u64((clients.len() * ports.len() + at) as u64);
-                epoll::add(&poll, &stream, index, epoll::EventFlags::IN)?;
-                Ok(Connection {
-                    stream,
-                    awaited: 0,
-                    received: Vec::new(),
-                })
-            };
-            let connections = ports.iter().enumerate().map(connect);
-            let connections = connections.collect::<Result<_>>()?;
+        for &(port, keys) in servers.ports().iter().cycle().take(count) {
+            let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+            stream.set_nodelay(true)?;
+            let index = epoll::EventData::new_u64(clients.len() as u64);
+            epoll::add(&poll, &stream, index, epoll::EventFlags::IN)?;
             clients.push(Client {
-                connections,
+                stream,
+                keys,
+                awaited: 0,
+                received: Vec::new(),
                 sent_at: Instant::now(),
             });
         }
         for client in &mut clients {
-            client.send(request, servers.routes)?;
+            client.send(request)?;
         }
         Ok(Clients {
             servers,
@@ -241,11 +215,11 @@ impl<'a> Clients<'a> {
 
     /// Keeps all clients busy while the condition holds for the seconds elapsed. Returns the latencies.
     pub(super) fn run_while(&mut self, holds: impl Fn(f64) -> bool) -> Result<Vec<f64>> {
-        let (start, mut latencies, routes) = (Instant::now(), Vec::new(), self.servers.routes);
+        let (start, mut latencies) = (Instant::now(), Vec::new());
         while holds(start.elapsed().as_secs_f64()) {
             self.receive(|client, request| {
                 latencies.push(client.sent_at.elapsed().as_secs_f64());
-                client.send(request, routes)
+                client.send(request)
             })?;
         }
         Ok(latencies)
@@ -253,7 +227,7 @@ impl<'a> Clients<'a> {
 
     /// Awaits the requests in flight, because the slowest are the likeliest to fail.
     pub(super) fn finish(mut self) -> Result<()> {
-        while let Some(client) = self.clients.iter().find(|client| client.is_waiting()) {
+        while let Some(client) = self.clients.iter().find(|client| client.awaited > 0) {
             let waited = client.sent_at.elapsed();
             ensure!(waited < SILENCE, "no reply within {waited:.0?}");
             self.receive(|_, _| Ok(()))?;
@@ -263,21 +237,19 @@ impl<'a> Clients<'a> {
 
     fn receive(
         &mut self,
-        mut answered: impl FnMut(&mut Client, &mut Request) -> Result<()>,
+        mut answered: impl FnMut(&mut Client<'a>, &mut Request) -> Result<()>,
     ) -> Result<()> {
         let (mut events, mut buffer) = ([MaybeUninit::uninit(); 512], [0; 4096]);
         let tick = Timespec::try_from(TICK)?;
         let (events, _) = epoll::wait(&self.poll, &mut events, Some(&tick))?;
         for event in events {
-            let (index, each) = (event.data.u64() as usize, self.clients[0].connections.len());
-            let client = &mut self.clients[index / each];
-            let connection = &mut client.connections[index % each];
-            let length = connection.stream.read(&mut buffer)?;
+            let client = &mut self.clients[event.data.u64() as usize];
+            let length = client.stream.read(&mut buffer)?;
             ensure!(length > 0, "a node closed a connection");
-            connection.received.extend_from_slice(&buffer[..length]);
-            let counted = count(&connection.received, &mut connection.awaited)?;
-            connection.received.drain(..counted);
-            if !client.is_waiting() {
+            client.received.extend_from_slice(&buffer[..length]);
+            let counted = count(&client.received, &mut client.awaited)?;
+            client.received.drain(..counted);
+            if client.awaited == 0 {
                 answered(client, self.request)?;
             }
         }
@@ -334,7 +306,9 @@ mod tests {
         for (is_zipf, expected) in [(false, 270), (true, 10_000)] {
             let mut request = Request::new(&["GET ############".to_owned()], 999, is_zipf);
             let first_nine = b"*2\r\n$3\r\nGET\r\n$12\r\n000000000009".as_slice();
-            let draws = (0..30_000).filter(|_| request.next() < first_nine).count();
+            let draws = (0..30_000)
+                .filter(|_| request.next(None) < first_nine)
+                .count();
             assert!(draws.abs_diff(expected) < expected / 5, "{draws}");
         }
     }

@@ -251,7 +251,9 @@ impl Cluster {
     /// CPU time of each node so far.
     pub(in crate::bench) fn cpu_seconds(&self) -> Result<Vec<f64>> {
         let nodes = self.nodes.iter();
-        nodes.map(|node| machine::cpu_seconds(node.pid())).collect()
+        nodes
+            .map(|node| machine::thread_seconds(node.pid()))
+            .collect()
     }
 
     /// How many lines of its logs have these words.
