@@ -25,6 +25,11 @@ def blocking_pop(connection):
     return connection.call("BLPOP", QUEUE, 2)[1]
 
 
+def pipelined_pop(connection):
+    connection.send(command("INCR", COUNTER) + command("BLPOP", QUEUE, 2))
+    return [connection.reply() for _ in range(2)][-1][1]
+
+
 def pop_from_two_shards(connection):
     return connection.call("BLPOP", "{b}empty", QUEUE, 2)[1]
 
@@ -89,9 +94,10 @@ def test_a_rolling_restart_delivers_all_pops(make_cluster, size, shards, pop):
                 wait_for_progress()
 
 
-def test_a_worker_can_acknowledge_its_last_job_at_a_shutdown(make_cluster):
+@pytest.mark.parametrize("pop", [blocking_pop, pipelined_pop])
+def test_a_worker_can_acknowledge_its_last_job_at_a_shutdown(make_cluster, pop):
     def pop_and_acknowledge(connection):
-        job = blocking_pop(connection)
+        job = pop(connection)
         call(node, "SADD", "acknowledged", job)
         return job
 

@@ -192,6 +192,8 @@ features! {
         LateCounts,
         /// One step of a speculation runs many scripts that span shards.
         ScriptStretches,
+        /// A blocking command that finds an element, a read-only script and WATCH share the commit of their pipeline.
+        SharedCommits,
     }
 }
 

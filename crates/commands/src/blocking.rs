@@ -14,6 +14,7 @@ use base::{Db, Timestamp};
 use keyspace::{Class, Classes, Keyspace, Kind, ShardState};
 
 pub use self::probe::{Probe, READY, READY_IN_GROUP};
+use crate::cross::Halt;
 use crate::streams::blocking::ends;
 use crate::table::reads;
 use crate::{
@@ -40,6 +41,26 @@ pub static TAKE: Command = Command {
     handler: Handler::Write(take),
 };
 
+/// Halts unless the blocking call in its arguments would return at once. It precedes that call in a pipeline, so that the commands
+/// behind it do not run while it must wait. Clients never call it.
+pub static FINDS: Command = Command {
+    id: CommandId(801),
+    spec: Spec {
+        name: "finds",
+        arity: -2,
+        flags: Flags::WRITE.with(Flags::FAST),
+        // The leader looks for it where it looks for writes that may serve blocked clients.
+        categories: Categories::LIST,
+        ..Spec::EMPTY
+    },
+    handler: Handler::Write(
+        |state, args, context| match finds(state, &args[1..], context) {
+            true => Reply::Ok,
+            false => Halt::Again.reply(),
+        },
+    ),
+};
+
 /// Reads the last ids of streams. Clients never call it.
 pub static ENDS: Command = Command {
     id: CommandId(259),
@@ -52,6 +73,19 @@ pub static ENDS: Command = Command {
     },
     handler: reads!(ends),
 };
+
+fn finds(keyspace: &Keyspace, call: &[&[u8]], context: WriteContext) -> bool {
+    let has_something = |wait: &Wait, key: &[u8]| match wait.kind {
+        Kind::Stream => streams::blocking::has_news(keyspace, context.db, call, key),
+        // A value of another type gives an error at once.
+        _ => !matches!(keyspace.list(context.db, key, context.stamp), Ok(None)),
+    };
+    Wait::of_call(call).is_some_and(|wait| {
+        call[wait.keys.clone()]
+            .iter()
+            .any(|key| has_something(&wait, key))
+    })
+}
 
 fn take(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Reply<'static> {
     let call = &args[1..];
@@ -95,6 +129,12 @@ impl Wait {
     /// refused whatever its keys hold.
     pub fn of(command: &Command, args: &[&[u8]]) -> Option<Wait> {
         (command.spec.waits)(args)
+    }
+
+    /// The same for any call, whose first argument is its name.
+    pub fn of_call(call: &[&[u8]]) -> Option<Wait> {
+        let command = by_name(call[0]).filter(|command| command.spec.check(call).is_ok())?;
+        Wait::of(command, call)
     }
 
     /// A wait for the keys that stand between the name and the timeout.

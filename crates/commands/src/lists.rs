@@ -12,6 +12,7 @@ use crate::argument::{
     NO_SUCH_KEY, Outcome, SYNTAX, integer, is, length, negatable, non_negative, owned,
     parse_integer,
 };
+use crate::no_op::NoOp;
 use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Returns, Shortcut, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, cost, long, transient, work};
@@ -35,6 +36,7 @@ const PUSHING: Spec = Spec {
 
 /// What takes elements from an end.
 const POPPING: Spec = Spec {
+    no_op: |args| NoOp::of_pop(args, Reply::Null, Reply::NullArray),
     arity: -2,
     flags: Flags::WRITE.with(Flags::FAST),
     keys: &[KeySpec::one(1, KeyFlags::TAKE)],

@@ -257,6 +257,7 @@ static INTERNAL: &[&Command] = &[
     &import::atomic::OLDER,
     &import::atomic::APPLY,
     &blocking::TAKE,
+    &blocking::FINDS,
     &blocking::ENDS,
     &blocking::READY,
     &blocking::READY_IN_GROUP,

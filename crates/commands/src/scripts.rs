@@ -301,7 +301,10 @@ fn call(
             (None, None) if running::may_halt(state) => return Err(Halt::Foreign.reply()),
             (None, None) => return Err(NOSCRIPT),
         };
-        let flags = check(digest, &text, is_new)?;
+        let mut flags = check(digest, &text, is_new)?;
+        if caller.only_reads {
+            flags = flags.for_read()?;
+        }
         flags.check_room(state)?;
         Ok((keys, args, text, flags, is_new))
     });
@@ -310,7 +313,7 @@ fn call(
         Err(refusal) => return refusal.into(),
     };
     match is_new {
-        _ if attempt::is_second() => {}
+        _ if attempt::is_second() || caller.only_reads => {}
         true => state.scripts.keep_called(digest, &text),
         false => state.scripts.note_use(&digest),
     }
@@ -498,21 +501,13 @@ fn read(
     caller: Caller<'_>,
 ) -> Outcome<'static> {
     let (keys, args) = split_args(args)?;
-    let flags = check(digest, text, state.scripts.get(&digest).is_none())?;
-    if flags.has_flags && !flags.no_writes {
-        return Err(NOT_FOR_READS);
-    }
+    let flags = check(digest, text, state.scripts.get(&digest).is_none())?.for_read()?;
     let write_context = WriteContext {
         db: context.db,
         stamp: context.now,
         seed: context.random,
     };
-    let mut running = Running::new(
-        Access::Read(state),
-        write_context,
-        ScriptFlags::NO_WRITES,
-        caller,
-    );
+    let mut running = Running::new(Access::Read(state), write_context, flags, caller);
     let run = Run {
         digest,
         text,

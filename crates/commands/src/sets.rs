@@ -7,6 +7,7 @@ use keyspace::{Absent, Class, Keyspace, Set};
 
 use crate::argument::{Outcome, SYNTAX, length};
 use crate::chance::Picks;
+use crate::no_op::NoOp;
 use crate::scan::{self, Options};
 use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Returns, Role, Spec};
 use crate::table::{reads, writes};
@@ -125,6 +126,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             tips: &["nondeterministic_output"],
             cost: Cost::Popping,
             returns: Returns::Popped,
+            no_op: |args| NoOp::of_pop(args, Reply::Null, Reply::Set(Vec::new())),
             ..SET
         },
         handler: writes!(spop),

@@ -15,6 +15,7 @@ pub use flags::{Categories, Flags, KeyFlags, Traits};
 pub use keys::{Begin, Find, KeySpec};
 
 use crate::blocking::Wait;
+use crate::no_op::NoOp;
 use crate::split::Split;
 use crate::{Command, Reply};
 
@@ -71,6 +72,8 @@ pub struct Spec {
     pub key_flags: Option<ByCall<KeyFlags>>,
     /// What a call waits for, if the command is `blocking`.
     pub waits: ByCall<Option<Wait>>,
+    /// When a call of a write changes nothing, if that is common and cheap to tell.
+    pub no_op: ByCall<Option<NoOp>>,
     /// How it runs on a large value in a transaction across shards.
     pub shortcut: Shortcut,
     /// Whether a call sets a TTL relative to the current time.
@@ -109,6 +112,7 @@ impl Spec {
         steps: Steps::Fixed(0),
         key_flags: None,
         waits: |_| None,
+        no_op: |_| None,
         shortcut: Shortcut::None,
         has_relative_ttl: |_| false,
         is_audited: None,

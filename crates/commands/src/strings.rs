@@ -8,6 +8,7 @@ use crate::compared::compares;
 use crate::expiry;
 use crate::keys::delete;
 use crate::lifetime::{Lifetime, SetOptions, Unit, positive_expiry};
+use crate::no_op::NoOp;
 use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Returns, Shortcut, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
@@ -51,6 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Digesting,
             returns: Returns::StringIfAsked,
             key_flags: Some(flags_of_set),
+            no_op: NoOp::of_set,
             shortcut: Shortcut::IgnoresValue(|args| {
                 !has_any(&args[3..], &["get"]) && !compares(&args[3..])
             }),
@@ -69,6 +71,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::one(1, KeyFlags::OW.with(KeyFlags::INSERT))],
             summary: "Sets a key to a string unless the key exists.",
             syntax: "key value",
+            no_op: |_| Some(NoOp::IfPresent(Reply::ZERO)),
             ..STRING
         },
         handler: writes!(setnx),

@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use base::{Db, Feature, ShardId, SlotMap};
 use commands::blocking::{Wait, found_nothing};
-use commands::cross::{Halt, belief};
+use commands::cross::{Halt, belief, runs_script};
 use commands::returned::may_hold_data;
 use commands::split::{self, Route};
+use commands::transaction::WATCH;
 use commands::watch::Question;
 use commands::{Command, Reply};
 use shard::{Commands, Refusal, Response};
@@ -252,12 +253,65 @@ impl Batch {
         self.parts().iter().any(has_lost) || self.pipeline.stop_at_lost_read()
     }
 
-    /// The shard's reply to a batch of one command.
-    pub(crate) fn only_reply(&mut self) -> Option<&mut Reply<'static>> {
+    /// The replies of the shards so far, unless it is a [`Scatter`] of several commands.
+    pub(crate) fn replies_mut(&mut self) -> &mut [Reply<'static>] {
         match self.parts().is_empty() {
-            true => self.pipeline.replies.first_mut(),
-            false => self.parts_mut()[0].outcome.as_mut().ok()?.first_mut(),
+            true => &mut self.pipeline.replies,
+            false => self.parts_mut()[0]
+                .outcome
+                .as_deref_mut()
+                .unwrap_or_default(),
         }
+    }
+
+    /// Whether its unanswered commands run later.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.pipeline.is_paused
+    }
+
+    /// The number of commands for shards.
+    pub(crate) fn commands(&self) -> usize {
+        self.len
+    }
+
+    /// Whether it holds a blocking command, alone or among others.
+    #[inline]
+    pub(crate) fn has_blocking(&self) -> bool {
+        self.pipeline.has_blocking || matches!(self.kind, Kind::Blocking(_))
+    }
+
+    /// Drops the commands from one that must block on, and returns their number.
+    pub(crate) fn give_back(&mut self) -> usize {
+        let returned = self.pipeline.returned();
+        self.len -= returned;
+        returned
+    }
+
+    /// Moves its commands to the pipeline, which lets blocking commands stand among others.
+    #[cold]
+    pub(crate) fn mix_with_blocking(&mut self) {
+        (self.kind, self.needs_all_slots) = (Kind::Plain, false);
+        (self.pipeline.has_blocking, self.pipeline.has_writes) = (true, true);
+        if let Some(part) = self.part.take() {
+            (part.commands)
+                .for_each(|command, db, args| self.pipeline.push(command, db, args, &self.slots));
+        }
+    }
+
+    /// If its only request has writes, makes writes of its read-only scripts. As reads, they would hold up the entry without a bound.
+    #[cold]
+    pub(crate) fn log_read_scripts(&mut self) {
+        let Some(part) = self.part.as_mut().filter(|it| it.commands.has_writes()) else {
+            return;
+        };
+        std::mem::take(&mut part.commands).for_each(|command, db, args| {
+            if runs_script(&command.spec) && !command.handler.is_write() {
+                let (logged, args) = commands::logged_script(command, args);
+                part.commands.push(logged, db, &args);
+            } else {
+                part.commands.push(command, db, args);
+            }
+        });
     }
 
     /// Whether it holds no command.
@@ -390,7 +444,7 @@ impl Batch {
             Box::pin(self.reroute(host, &halt)).await;
         }
         if let Some(call) = self.idle_time.take() {
-            Box::pin(call.complete(host, self.only_reply())).await;
+            Box::pin(call.complete(host, self.replies_mut().first_mut())).await;
         }
         if !self.messages.is_empty() {
             Box::pin(self.count_receivers(host)).await;
@@ -463,10 +517,10 @@ impl Batch {
         let part = self.part.as_mut().expect("the request came from it");
         (part.commands, part.outcome) = (response.commands, response.outcome);
         let Ok(replies) = &mut part.outcome else {
-            // A pipeline runs the reads and deletes beside the messages.
-            let is_full = matches!(part.outcome, Err(Refusal::DiskFull));
-            self.halt =
-                (is_full && !self.messages.is_empty() && self.len > 1).then_some(Halt::Again);
+            // A pipeline runs what needs no space, which would not share the refusal if it came alone.
+            let is_full = matches!(part.outcome, Err(Refusal::DiskFull)) && self.len > 1;
+            let is_mixed = || !self.messages.is_empty() || self.needs_all_slots || part.has_watch();
+            self.halt = (is_full && is_mixed()).then_some(Halt::Again);
             return self.halt.is_none();
         };
         let halt = Halt::split_off(replies);
@@ -554,6 +608,10 @@ impl Batch {
         } else {
             self.shared.client = None;
         }
+        // All commands behind a pause were given back.
+        if len == 0 {
+            (self.known.drain(..)).for_each(|(_, mut known)| show(Some(&mut known)));
+        }
         if self.known.is_empty() && self.messages.is_empty() {
             return self.take_shard_replies(len, show);
         }
@@ -621,6 +679,13 @@ impl Part {
             is_incomplete: false,
             outcome: Ok(Vec::new()),
         }
+    }
+
+    #[cold]
+    fn has_watch(&self) -> bool {
+        let mut found = false;
+        (self.commands).for_each(|command, _, _| found |= command.id == WATCH.id);
+        found
     }
 
     /// `has_belief`: its first command checks the slot map, and has no reply among these.

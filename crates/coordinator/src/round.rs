@@ -67,6 +67,10 @@ pub struct Round<'h, R: Replicas, M> {
     reading: Option<Reading<'h, R, M>>,
     rewind: Option<M>,
     may_read: bool,
+    /// The batch has a read-only script, and there is one shard.
+    has_read_script: bool,
+    /// Once the batch has a blocking command, the most commands that it takes in all.
+    commands_max: Option<usize>,
     /// The estimated cost of the local reads so far.
     effort: usize,
     pub(crate) validate: fn(&View<'h, R>) -> bool,
@@ -98,6 +102,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             reading: None,
             rewind: None,
             may_read: true,
+            has_read_script: false,
+            commands_max: None,
             effort: 0,
             validate,
         }
@@ -113,6 +119,13 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     #[inline]
     pub fn has_batch(&self) -> bool {
         !self.batch.is_empty()
+    }
+
+    /// Whether one of these may block. Pass only [data commands](Round::execute) then: they may have to be
+    /// [taken back](crate::Replies::returned).
+    #[inline]
+    pub fn may_block(&self) -> bool {
+        self.commands_max.is_some()
     }
 
     /// Whether one of these may write.
@@ -178,6 +191,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             self.pool.give_batch(self.batch);
             return None;
         }
+        if self.has_read_script {
+            self.batch.log_read_scripts();
+        }
         let format = self.replicas.format();
         let no_touch = session.no_touch && format.has(Feature::NoTouch);
         let client = Client {
@@ -199,6 +215,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     pub fn reply(&mut self, reply: Reply<'static>) -> Taken<'static> {
         if self.batch.is_empty() {
             return Taken::Reply(reply);
+        }
+        if self.may_block() {
+            return Taken::Later;
         }
         self.batch.push_known(reply);
         Taken::Batched
@@ -286,13 +305,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if command.spec.flags.contains(Flags::BLOCKING)
             && let Some(wait) = Wait::of(command, args)
         {
-            return self.push(
-                shard,
-                command,
-                session.db,
-                args,
-                Some(Kind::Blocking(wait.timeout)),
-            );
+            return self.take_blocking(session, (shard, &wait), command, args);
         }
         if let Some(taken) = self.take_usage(session, shard, command, args) {
             return taken;
@@ -313,7 +326,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         {
             self.batch.needs_all_slots |= self.replicas.format().has(Feature::CrossShard);
         }
-        let alone = self.is_long_read(shard, command, session.db, args);
+        let alone = self.is_long_read(shard, command, session.db, args)
+            && !self.admits_read_script(session, command);
         self.push(
             shard,
             command,
@@ -321,6 +335,54 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             args,
             alone.then_some(Kind::Plain),
         )
+    }
+
+    /// Takes a command that may block. With commands before or behind it, it is tried at once in their batch.
+    #[inline(never)]
+    fn take_blocking(
+        &mut self,
+        session: &Session,
+        (shard, wait): (ShardId, &Wait),
+        command: &'static Command,
+        args: &[&[u8]],
+    ) -> Taken<'static> {
+        let (db, blocking) = (session.db, Some(Kind::Blocking(wait.timeout)));
+        let joins = session.takes_back
+            && session.blocking_window > 0
+            && !session.stale
+            && self.replicas.format().has(Feature::SharedCommits)
+            && size_bytes(args) <= BATCH_BYTES
+            && wait.open_ends(args).is_empty()
+            && matches!(
+                split::route(&command.spec, args, &self.slots),
+                Route::One(_)
+            );
+        if !joins {
+            return self.push(shard, command, db, args, blocking);
+        }
+        let most = self.batch.commands() + session.blocking_window;
+        if self.has_batch() {
+            self.commands_max.get_or_insert(most);
+            self.add_behind_blocking(command, db, args);
+            return Taken::Batched;
+        }
+        // It stays an ordinary blocking command unless another one follows.
+        let taken = self.push(shard, command, db, args, blocking);
+        if matches!(taken, Taken::Batched) {
+            (self.sealed, self.commands_max) = (false, Some(most));
+        }
+        taken
+    }
+
+    /// Whether a long read is a script that can join the batch. If so, notes that.
+    #[cold]
+    fn admits_read_script(&mut self, session: &Session, command: &Command) -> bool {
+        let admits = cross::runs_script(&command.spec)
+            && self.replicas.format().has(Feature::SharedCommits)
+            && !session.stale
+            && !session.no_touch;
+        self.has_read_script |= admits && self.shards == 1;
+        admits
     }
 
     /// Takes a subcommand that the cluster's format lacks, or one that is about running scripts.
@@ -440,7 +502,10 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             transaction.shard.unwrap_or(META),
             transaction.calls.len() > transaction.messages,
         );
-        if alone && self.has_batch() || self.batch.holds_back(Some(shard)) {
+        if alone && self.has_batch()
+            || session.watch.is_pending()
+            || self.batch.holds_back(Some(shard))
+        {
             session.transaction = Some(transaction);
             return (Taken::Later, None);
         }
@@ -488,16 +553,26 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if session.transaction.is_some() {
             return self.reply(text("ERR WATCH inside MULTI is not allowed"));
         }
-        if !self.settle() {
+        let is_alone = session.stale || self.replicas.format().lacks(Feature::SharedCommits);
+        if !self.end_reading() || is_alone && self.has_batch() {
             return Taken::Later;
         }
         if let Some(refusal) = self.refusal(session, false) {
             return self.reply(refusal);
         }
-        match session.watch.begin(session.db, args, self.confining()) {
-            Ok(shard) => self.push(shard, &WATCH, session.db, args, Some(Kind::Plain)),
-            Err(refusal) => self.reply(refusal),
-        }
+        let shard = match session.watch.check(args, self.confining()) {
+            Ok(shard) => shard,
+            Err(refusal) => return self.reply(refusal),
+        };
+        let position = self.batch.commands();
+        session.watch.begin(position, shard, session.db, &args[1..]);
+        self.push(
+            shard,
+            &WATCH,
+            session.db,
+            args,
+            is_alone.then_some(Kind::Plain),
+        )
     }
 
     fn queued(
@@ -558,13 +633,24 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     /// Adds a command that has been admitted.
     #[inline(always)]
     fn add(&mut self, shard: ShardId, command: &'static Command, db: Db, args: &[&[u8]]) {
-        if self.shards <= 1 || self.batch.kind != Kind::Plain {
+        if self.may_block() {
+            self.add_behind_blocking(command, db, args);
+        } else if self.shards <= 1 || self.batch.kind != Kind::Plain {
             self.batch.push(shard, command, db, args, self.pool);
         } else if self.spans {
             self.batch.push_in_order(command, db, args);
         } else {
             self.scatter_one(shard, command, db, args);
         }
+    }
+
+    #[cold]
+    fn add_behind_blocking(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) {
+        self.batch.mix_with_blocking();
+        self.batch.push_in_order(command, db, args);
+        self.sealed = self
+            .commands_max
+            .is_some_and(|most| self.batch.commands() >= most);
     }
 
     /// The slot map, if the keys of MULTI and WATCH must be in one of its shards, as in format 1.
@@ -585,7 +671,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         }
         let is_long =
             |part: &Part<'_>| self.is_long_read(part.shard, command, session.db, &part.args);
-        let alone = matches!(route, Route::Several(parts, _) if parts.iter().any(is_long));
+        let alone = matches!(route, Route::Several(parts, _) if parts.iter().any(is_long))
+            && !self.admits_read_script(session, command);
         self.push(
             META,
             command,
@@ -609,8 +696,12 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         {
             return Some(Taken::Later);
         }
-        if size_bytes(args) > COMMAND_BYTES {
-            return Some(self.reply(refusals::TOO_LARGE));
+        match size_bytes(args) {
+            ..=BATCH_BYTES => {}
+            // It might be sent in vain.
+            _ if self.may_block() => return Some(Taken::Later),
+            ..=COMMAND_BYTES => {}
+            _ => return Some(self.reply(refusals::TOO_LARGE)),
         }
         if let Some(kind) = alone {
             self.sealed = true;

@@ -264,6 +264,7 @@ pub fn may_go_unanswered(batch: &mut Batch) -> bool {
     batch.blocks().is_some()
         && (batch.refusal() == Some(Refusal::Unreachable)
             || batch
-                .only_reply()
+                .replies_mut()
+                .first()
                 .is_some_and(|reply| *reply == refusals::CUT_OFF))
 }

@@ -10,6 +10,8 @@ use crate::acl::{Access, Users};
 use crate::transaction::{Transaction, Watch};
 use crate::{Batch, Fence, Pool};
 
+const BLOCKING_WINDOW_MAX: usize = 4096;
+
 /// One client connection.
 pub struct Session {
     /// The selected database.
@@ -32,6 +34,11 @@ pub struct Session {
     pub hang_up: HangUp,
     /// What the front end wants to learn about the commands while they run.
     pub caller: Caller,
+    /// The front end sets it before a blocking command if it can [take commands back](Replies::returned).
+    pub takes_back: bool,
+    /// The most commands that a batch has from its first blocking command on. All of them are sent in vain if that must wait, so it
+    /// follows their success. With 0, the next blocking command goes alone.
+    pub(crate) blocking_window: usize,
     pub(crate) transaction: Option<Box<Transaction>>,
     pub(crate) watch: Watch,
 }
@@ -50,6 +57,8 @@ impl Session {
             fence: Fence::default(),
             hang_up: HangUp::default(),
             caller: Caller::default(),
+            takes_back: false,
+            blocking_window: BLOCKING_WINDOW_MAX,
             transaction: None,
             watch: Watch::default(),
         }
@@ -109,6 +118,12 @@ impl Session {
         self.watch.keys.len()
     }
 
+    /// Whether a WATCH is in the batch.
+    #[inline]
+    pub fn awaits_watch(&self) -> bool {
+        self.watch.is_pending()
+    }
+
     /// A command was refused. If a transaction is open, its `EXEC` will fail.
     pub fn abort(&mut self) {
         if let Some(transaction) = &mut self.transaction {
@@ -130,6 +145,10 @@ impl Session {
     /// Takes note of the outcome of a submitted batch.
     #[inline(always)]
     pub fn complete(&mut self, mut batch: Box<Batch>) -> Replies {
+        let returned = match batch.has_blocking() {
+            true => self.note_blocking(&mut batch),
+            false => 0,
+        };
         if let Some(refusal) = batch.refusal() {
             self.fence.raise_for(refusal, batch.len());
         } else if batch.stop_at_lost_read() {
@@ -138,18 +157,32 @@ impl Session {
         if !batch.shared.written.is_empty() {
             self.written.extend(batch.shared.written.drain(..));
         }
-        if let Some(pending) = self.watch.pending.take()
-            && let Some(reply) = batch.only_reply()
-        {
-            self.watch.add(&pending, reply);
+        if self.watch.is_pending() {
+            let is_paused = batch.is_paused();
+            self.watch.add(batch.replies_mut(), is_paused);
         }
-        Replies(batch)
+        Replies { batch, returned }
+    }
+
+    /// Returns the number of commands that the batch gives back.
+    #[cold]
+    fn note_blocking(&mut self, batch: &mut Batch) -> usize {
+        let returned = batch.give_back();
+        self.blocking_window = match returned {
+            0 => (8 * self.blocking_window).clamp(2, BLOCKING_WINDOW_MAX),
+            _ => 0,
+        };
+        returned
     }
 }
 
 /// The replies to a batch.
 #[must_use]
-pub struct Replies(Box<Batch>);
+pub struct Replies {
+    batch: Box<Batch>,
+    /// So many of its last commands have not run and get no reply, because the first of them must block. Pass them to the next round.
+    pub returned: usize,
+}
 
 impl Replies {
     /// Yields them in order. `None`, before format 3, means that they grew too large: all writes took effect, and the connection
@@ -161,11 +194,11 @@ impl Replies {
         pool: &Pool,
         visit: impl FnMut(Option<&mut Reply<'static>>),
     ) -> Option<Box<Batch>> {
-        self.0.take_replies(pool, visit);
-        if !self.0.is_empty() {
-            return Some(self.0);
+        self.batch.take_replies(pool, visit);
+        if !self.batch.is_empty() {
+            return Some(self.batch);
         }
-        pool.give_batch(self.0);
+        pool.give_batch(self.batch);
         None
     }
 }

@@ -219,21 +219,30 @@ impl LocalCall {
 pub(crate) struct Watch {
     pub(crate) keys: Watched,
     shard: Option<ShardId>,
-    pub(crate) pending: Option<Box<PendingWatch>>,
+    pending: Vec<PendingWatch>,
+    /// The number and the size of their keys.
+    pending_size: (usize, usize),
 }
 
 /// A WATCH that waits for the versions of its keys.
-pub(crate) struct PendingWatch {
+struct PendingWatch {
+    /// Among the commands of its batch.
+    position: usize,
     db: Db,
     shard: ShardId,
     keys: Vec<Vec<u8>>,
 }
 
 impl Watch {
+    /// Whether a WATCH is in the batch.
+    #[inline]
+    pub(crate) fn is_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Returns the shard to ask for the versions.
-    pub(crate) fn begin(
-        &mut self,
-        db: Db,
+    pub(crate) fn check(
+        &self,
         args: &[&[u8]],
         confining: Option<&SlotMap>,
     ) -> Result<ShardId, Reply<'static>> {
@@ -241,24 +250,44 @@ impl Watch {
             Some(slots) => format1::shard_of_watch(self.shard, args, slots)?,
             None => ShardId(0),
         };
-        let keys = &args[1..];
-        if self.keys.len() + keys.len() > WATCHED_MAX
-            || self.keys.size_bytes() + size_bytes(keys) > WATCHED_BYTES_MAX
+        let (keys, (count, bytes)) = (&args[1..], self.pending_size);
+        if self.keys.len() + count + keys.len() > WATCHED_MAX
+            || self.keys.size_bytes() + bytes + size_bytes(keys) > WATCHED_BYTES_MAX
         {
             return Err(WATCHED_FULL);
         }
-        let keys = keys.iter().map(|key| key.to_vec()).collect();
-        self.pending = Some(Box::new(PendingWatch { db, shard, keys }));
         Ok(shard)
     }
 
-    /// Records the versions in the shard's reply, and replaces it with the client's.
-    pub(crate) fn add(&mut self, pending: &PendingWatch, reply: &mut Reply<'static>) {
-        if self.keys.push(pending.db, &pending.keys, reply) {
-            self.shard = Some(pending.shard);
-            *reply = Reply::Ok;
-        } else if !reply.is_error() {
-            *reply = text("ERR the shard did not return the versions of the keys");
+    /// A WATCH of these keys has that position in the batch.
+    pub(crate) fn begin(&mut self, position: usize, shard: ShardId, db: Db, keys: &[&[u8]]) {
+        self.pending_size.0 += keys.len();
+        self.pending_size.1 += size_bytes(keys);
+        self.pending.push(PendingWatch {
+            position,
+            db,
+            shard,
+            keys: keys.iter().map(|key| key.to_vec()).collect(),
+        });
+    }
+
+    /// Records the versions in the replies to a batch, and replaces them with the client's. If it `is_paused`, the others come later.
+    #[cold]
+    pub(crate) fn add(&mut self, replies: &mut [Reply<'static>], is_paused: bool) {
+        for mut pending in std::mem::take(&mut self.pending) {
+            let Some(reply) = replies.get_mut(pending.position) else {
+                pending.position -= replies.len();
+                self.pending.extend(is_paused.then_some(pending));
+                continue;
+            };
+            if self.keys.push(pending.db, &pending.keys, reply) {
+                self.shard = Some(pending.shard);
+                *reply = Reply::Ok;
+            } else if !reply.is_error() {
+                *reply = text("ERR the shard did not return the versions of the keys");
+            }
         }
+        // It is read only while a batch is filled.
+        self.pending_size = (0, 0);
     }
 }

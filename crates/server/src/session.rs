@@ -15,6 +15,7 @@ mod listening;
 mod origin;
 mod render;
 mod replies;
+mod returning;
 mod scripts;
 mod showing;
 mod taking;
@@ -310,8 +311,13 @@ impl Session {
         self.pending
             .joined
             .take_if(|_| self.pending.calls.is_empty());
+        let batch = taking.round.finish(&mut self.state);
+        if self.pending.returnable.is_some() {
+            let blocks = batch.as_ref().is_some_and(|it| it.blocks().is_some());
+            self.keep_returnable(&input[..*consumed], blocks);
+        }
         // With a batch, the step comes again once that is answered.
-        match taking.round.finish(&mut self.state) {
+        match batch {
             Some(batch) => match batch.blocks() {
                 Some(timeout) => Step::Wait { batch, timeout },
                 None => Step::Submit(batch),
@@ -360,7 +366,12 @@ impl Session {
         if is_large && limit.is_none_or(|limit| bytes <= limit) {
             output.reserve_exact(bytes + FLUSH_BYTES);
         }
-        let rest = self.state.complete(batch).for_each(&server.pool, |reply| {
+        let replies = self.state.complete(batch);
+        let taken = match replies.returned {
+            0 => taken,
+            count => self.note_returned(count, taken),
+        };
+        let rest = replies.for_each(&server.pool, |reply| {
             let Some(reply) = reply else {
                 return self.replies.close_over_limit();
             };

@@ -13,7 +13,7 @@ use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
 use commands::transient::SHORT_OF_MEMORY;
 use commands::{
-    Applied, Command, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, Traits,
+    Applied, Command, Flags, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, Traits,
     WriteContext, apply, attempt_script, cost, eviction, transient, watch,
 };
 use keyspace::{
@@ -506,7 +506,11 @@ impl Batch {
             let reply_bytes = applied.reply.memory_bytes();
             (applied, reply_bytes)
         };
-        if reply_bytes > SHORT_REPLY_BYTES && cross::is_batched(command, args) {
+        if reply_bytes > SHORT_REPLY_BYTES
+            && (cross::is_batched(command, args)
+                || command.spec.flags.contains(Flags::BLOCKING)
+                    && self.header.format.has(Feature::SharedCommits))
+        {
             self.written_reply_bytes += reply_bytes;
         }
         self.guard.note(command, args, &reply);

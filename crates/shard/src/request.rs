@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use base::layout::OrZero;
-use base::{Db, NodeId};
+use base::{Db, NodeId, Timestamp};
 use bytes::Bytes;
 use commands::blocking::{Wait, may_serve};
 use commands::cross::commit::{RUN, SEAL};
@@ -189,6 +189,8 @@ pub struct Fields {
     amplifies: bool,
     /// See [`Commands::may_serve`].
     may_serve: bool,
+    /// Its last command may be a [no-op](commands::no_op).
+    ends_with_no_op: bool,
     /// See [`Commands::set_no_touch`].
     pub(crate) no_touch: bool,
     /// See [`Commands::allow_stale`].
@@ -210,6 +212,7 @@ impl Fields {
         grows: false,
         amplifies: false,
         may_serve: false,
+        ends_with_no_op: false,
         no_touch: false,
         stale: false,
         confirmed: None,
@@ -337,6 +340,7 @@ impl Commands {
         it.order.push(access);
         it.waits |= may_wait(command, args);
         it.may_serve |= may_serve(&command.spec);
+        it.ends_with_no_op = (command.spec.no_op)(args).is_some();
     }
 
     /// Adds a command that does what it can at once, and does not wait.
@@ -430,6 +434,26 @@ impl Commands {
     /// Whether any of them may give a key what somebody waits for.
     pub fn may_serve(&self) -> bool {
         self.may_serve && self.has_writes()
+    }
+
+    /// Whether [`Commands::no_op_replies`] may return any.
+    #[inline]
+    pub fn may_be_no_ops(&self) -> bool {
+        self.ends_with_no_op && self.reads.is_empty()
+    }
+
+    /// Their replies, if all are [no-ops](commands::no_op) in that state.
+    pub fn no_op_replies(&self, state: &ShardState, now: Timestamp) -> Option<Vec<Reply<'static>>> {
+        let (mut writes, mut args, mut replies) = (&self.writes[..], Vec::new(), Vec::new());
+        while self.may_be_no_ops()
+            && let Ok((command, db)) = decode(&mut writes, &mut args)
+        {
+            replies.push(match command.id == GUARD.id {
+                true => Reply::Ok,
+                false => commands::no_op::reply(state, (command, db, &args), now)?,
+            });
+        }
+        self.may_be_no_ops().then_some(replies)
     }
 
     /// The writes among them, each with its database and its arguments, the name among them.
@@ -699,7 +723,7 @@ impl Commands {
             })
             .collect::<Result<_, _>>()?;
         let (mut waits, mut serves, mut grows) = (false, false, false);
-        let mut amplifies = false;
+        let (mut amplifies, mut ends_with_no_op) = (false, false);
         for (mut part, access) in [(writes, Access::Write), (reads, Access::Read)] {
             let mut args = Vec::new();
             let mut count = 0;
@@ -713,6 +737,7 @@ impl Commands {
                 grows |= may_grow(command, &args);
                 amplifies |= may_amplify(command, &args);
                 serves |= may_serve(&command.spec);
+                ends_with_no_op = (command.spec.no_op)(&args).is_some();
                 caller.may_run_scripts |= commands::cross::runs_script(&command.spec)
                     || command.id == commands::transaction::EXEC.id;
                 count += 1;
@@ -731,6 +756,7 @@ impl Commands {
             grows,
             amplifies,
             may_serve: serves,
+            ends_with_no_op,
             no_touch: bytes.contains(&2),
             stale: false,
             confirmed,
@@ -808,7 +834,7 @@ impl Commands {
         it.order.clear();
         it.order.shrink_to(KEPT_BYTES);
         (it.waits, it.is_at_once, it.is_trial) = (false, false, false);
-        it.may_serve = false;
+        (it.may_serve, it.ends_with_no_op) = (false, false);
         it.no_touch = false;
         it.stale = false;
         it.confirmed = None;

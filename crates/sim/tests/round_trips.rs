@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use commands::cross::runs_script;
 use commands::{Flags, Reply};
 use sim::network::Machine;
 use sim::op::Words;
@@ -10,7 +11,6 @@ use sim::table::{self, Request};
 use sim::workload::Work;
 use sim::world::round_trips::Cluster;
 
-const SCRIPTS: &str = "eval_ro evalsha_ro fcall_ro";
 const INCREMENT: &str =
     "local~sum=0~for~_,key~in~ipairs(KEYS)~do~sum=sum+redis.call('incr',key)~end~return~sum";
 const TRANSFER: &str = "local~a,b=redis.call('get',KEYS[1]),redis.call('get',KEYS[2])~\
@@ -67,7 +67,29 @@ fn pipelines_across_shards_take_few_round_trips() {
     assert_eq!(counts, [6, 6, 8, 9, 9, 2]);
 }
 
-/// One call of each data command that does not block.
+/// Calls that find what they need, and scripts that stay with their own keys. `#` is the number of the repetition.
+const OWN_KEYS: [&str; 18] = [
+    "rpush l# x;blpop l# 0;",
+    "rpush l# x;brpop l# 0;",
+    "rpush l# x;blmpop 0 1 l# left;",
+    "rpush l# x;blmove l# l# left right 0;",
+    "rpush l# x;brpoplpush l# l# 0;",
+    "zadd z# 1 x;bzpopmin z# 0;",
+    "zadd z# 1 x;bzpopmax z# 0;",
+    "zadd z# 1 x;bzmpop 0 1 z# min;",
+    "xadd s# * f v;xread count 1 block 0 streams s# 0;",
+    "xgroup create g# g $ mkstream;xadd g# * f v;xreadgroup group g c block 0 streams g# >;",
+    "watch w#;",
+    "eval $run 1 k# 2 incr k#;",
+    "evalsha $digest 1 k# 2 incr k#;",
+    "fcall run 1 k# 2 incr k#;",
+    "eval_ro $run 1 k# 2 get k#;",
+    "evalsha_ro $digest 1 k# 2 get k#;",
+    "fcall_ro read 1 k# 2 get k#;",
+    "scan 0 count 1#;",
+];
+
+/// One call of each other data command.
 fn calls() -> BTreeMap<&'static str, Words> {
     let work = (1..=60).flat_map(|seed| table::generate(&Plan::of(seed)));
     let requests = work.flat_map(|planned| match planned.work {
@@ -78,7 +100,8 @@ fn calls() -> BTreeMap<&'static str, Words> {
         .flat_map(|it| Request::commands(&it))
         .filter_map(|words| {
             let spec = &commands::by_name(&words[0])?.spec;
-            (!spec.flags.contains(Flags::BLOCKING)).then_some((spec.name, words))
+            let is_listed = spec.flags.contains(Flags::BLOCKING) || runs_script(spec);
+            (!is_listed).then_some((spec.name, words))
         });
     named.collect()
 }
@@ -87,25 +110,37 @@ fn calls() -> BTreeMap<&'static str, Words> {
 fn growing(nodes: u8, shards: u32, lead: bool) -> [String; 2] {
     let mut cluster = Cluster::new(nodes, shards).expect("it forms");
     let (machine, calls) = (cluster.machines(lead)[0], calls());
-    assert!(calls.len() > 180, "{}", calls.len());
-    let loaded = cluster.send(machine, &table::loads().map(|it| table::words(&it)));
-    assert!(
-        !loaded
-            .expect("it is answered")
-            .1
-            .iter()
-            .any(Reply::is_error)
-    );
+    assert!(calls.len() > 170, "{}", calls.len());
+    let mut send = |commands: &[Words]| cluster.send(machine, commands).expect("it is answered");
     ["", "set k v;"].map(|write| {
         let mut names = BTreeSet::new();
+        send(&repeated(1, "flushall;"));
+        let (_, loaded) = send(&table::loads().map(|it| table::words(&it)));
+        assert!(!loaded.iter().any(Reply::is_error));
+        for unit in OWN_KEYS {
+            // Blocking commands of one shard. Across shards, each depends on whether the one before has found something.
+            let tag = if unit.contains(" 0") && !unit.starts_with("scan") {
+                "{k}"
+            } else {
+                ""
+            };
+            let [short, long] = [16, 32].map(|count| {
+                let call = |at| format!("{unit}{write}").replace('#', &format!("{tag}{count}{at}"));
+                let all = String::from_iter((0..count).map(call));
+                let (trips, replies) =
+                    send(&Vec::from_iter(all.split_terminator(';').map(table::words)));
+                assert_eq!(replies.iter().find(|it| it.is_error()), None, "{unit}");
+                trips
+            });
+            let name = unit
+                .split_terminator(';')
+                .next_back()
+                .and_then(|it| it.split(' ').next());
+            names.extend(name.filter(|_| long >= short + 4));
+        }
         for (name, call) in &calls {
             let unit = [vec![call.clone()], repeated(1, write)].concat();
-            let [short, long] = [8, 16].map(|count| {
-                cluster
-                    .send(machine, &vec![unit.clone(); count].concat())
-                    .expect("it is answered")
-                    .0
-            });
+            let [short, long] = [8, 16].map(|count| send(&vec![unit.clone(); count].concat()).0);
             names.extend((long >= short + 4).then_some(*name));
         }
         Vec::from_iter(names).join(" ")
@@ -113,22 +148,38 @@ fn growing(nodes: u8, shards: u32, lead: bool) -> [String; 2] {
 }
 
 #[test]
-fn only_these_commands_take_round_trips_of_their_own_on_a_leader() {
-    assert_eq!(growing(3, 1, true), ["", SCRIPTS]);
+fn no_command_takes_round_trips_of_its_own_on_a_leader() {
+    assert_eq!(growing(3, 1, true), ["", ""]);
 }
 
 #[test]
-fn only_these_commands_take_round_trips_of_their_own_on_a_follower() {
-    assert_eq!(growing(3, 1, false), [SCRIPTS; 2]);
+fn no_command_takes_round_trips_of_its_own_on_a_follower() {
+    assert_eq!(growing(3, 1, false), ["", ""]);
 }
 
+/// They are administrative, or read all shards and so depend on the write before them.
 #[test]
-fn only_these_commands_take_round_trips_of_their_own_with_shards() {
+fn only_commands_on_all_shards_take_round_trips_of_their_own_with_shards() {
     assert_eq!(
         growing(6, 4, false),
         [
-            "dbsize evalsha evalsha_ro fcall fcall_ro flushall flushdb function keys randomkey scan swapdb",
-            "dbsize evalsha evalsha_ro fcall fcall_ro flushall flushdb function keys randomkey scan script swapdb"
+            "flushall flushdb function keys swapdb",
+            "dbsize flushall flushdb function keys randomkey scan script swapdb"
         ]
     );
+}
+
+#[test]
+fn a_write_without_effect_takes_no_commit() {
+    let cluster = &mut Cluster::new(3, 1).unwrap();
+    most(
+        cluster,
+        &cluster.machines(true),
+        &repeated(1, "set lock a;"),
+    );
+    for calls in ["lpop q;", "set lock b nx px 100;", "zpopmin z;spop s 2;"] {
+        let counts =
+            [true, false].map(|lead| most(cluster, &cluster.machines(lead), &repeated(1, calls)));
+        assert_eq!(counts, [0, 1], "{calls}");
+    }
 }

@@ -10,7 +10,7 @@ mod sizes;
 
 use std::time::Duration;
 
-use base::{Db, ShardId, Timestamp, varint};
+use base::{Db, Feature, ShardId, Timestamp, varint};
 use keyspace::{
     Claim, Holder, KeyMark, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Version, Vote,
 };
@@ -307,7 +307,8 @@ impl Staging<'_> {
     #[inline]
     fn add(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) -> Result<(), Verdict> {
         let (spec, is_write) = (&command.spec, command.handler.is_write());
-        if !admits(command) {
+        let is_watch = command.id == transaction::WATCH.id;
+        if !(admits(command) || is_watch && self.state.format().has(Feature::SharedCommits)) {
             return Err(Verdict::Alone);
         }
         let first = self.marks.len();

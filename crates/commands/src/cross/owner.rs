@@ -10,7 +10,7 @@ use keyspace::{Keyspace, ShardState, TransactionId};
 use super::protocol::number;
 use super::scan::SCAN_PART;
 use super::{Halt, handover};
-use crate::blocking::{READY, READY_IN_GROUP, TAKE, Wait};
+use crate::blocking::{FINDS, READY, READY_IN_GROUP, TAKE, Wait};
 use crate::import::IMPORT;
 use crate::scan::parse_cursor;
 use crate::split::Split;
@@ -153,7 +153,7 @@ pub(super) fn leaving(
 ///
 /// A node that knows only one shard sends its batches to shard 0 without guards, so that they cost nothing. If one of their
 /// commands halted alone, later ones would overtake it. So all of them halt once shard 0 has given slots away or holds any lock,
-/// and other nodes guard all their writes to shard 0 from then on. A blocking command is always alone.
+/// and other nodes guard all their writes to shard 0 from then on. A blocking command is alone, or follows a guard.
 pub(super) fn lacks_guard(state: &ShardState, command: &Command, args: &[&[u8]]) -> bool {
     state.slots.shard() == ShardId(0)
         && (state.slots.checks_owners() || state.slots.is_whole() && !state.locks.is_empty())
@@ -162,6 +162,7 @@ pub(super) fn lacks_guard(state: &ShardState, command: &Command, args: &[&[u8]])
 
 /// Whether it is a client's call that can share a request with others.
 pub fn is_batched(command: &Command, args: &[&[u8]]) -> bool {
-    ([EXEC.id, IMPORT.id].contains(&command.id) || log::called_by_id(command.id).is_some())
+    ([EXEC.id, IMPORT.id, FINDS.id].contains(&command.id)
+        || log::called_by_id(command.id).is_some())
         && Wait::of(command, args).is_none()
 }

@@ -4,6 +4,7 @@ use keyspace::{Absent, Class, End, Keyspace};
 
 use super::{LIST, pop_one, pop_several, popped_from, pushed};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
+use crate::no_op::NoOp;
 use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Role, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
@@ -18,6 +19,10 @@ const MOVING: Spec = Spec {
     complexity: "O(1)",
     cost: Cost::Arguments,
     role: Role::MoveElement,
+    no_op: |args| {
+        let is_valid = args[3..].iter().all(|arg| end(arg).is_ok());
+        is_valid.then_some(NoOp::IfAbsent(Reply::Null))
+    },
     ..LIST
 };
 

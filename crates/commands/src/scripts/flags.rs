@@ -24,6 +24,14 @@ impl ScriptFlags {
         allow_oom: false,
     };
 
+    /// The flags under which a read-only variant of EVAL runs the script.
+    pub(super) fn for_read(self) -> Result<ScriptFlags, Reply<'static>> {
+        match self.has_flags && !self.no_writes {
+            true => Err(super::NOT_FOR_READS),
+            false => Ok(ScriptFlags::NO_WRITES),
+        }
+    }
+
     /// Refuses what says that it writes, but not that it may do so in a full shard.
     pub(super) fn check_room(self, keyspace: &Keyspace) -> Result<(), Reply<'static>> {
         let needs_room = self.has_flags && !self.no_writes && !self.allow_oom;

@@ -667,6 +667,9 @@ pub(super) fn fcall(
     caller: Caller<'_>,
 ) -> Applied {
     let prepared = prepare(state, args).and_then(|call| {
+        if caller.only_reads && !call.flags.no_writes {
+            return Err(NOT_FOR_READS);
+        }
         call.flags.check_room(state)?;
         Ok(call)
     });

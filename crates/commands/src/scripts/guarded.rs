@@ -1,14 +1,16 @@
 //! Scripts of callers whom rules hold back.
 //!
-//! Clients never call the two commands here. Sessions make them of EVAL, FCALL and their kin: what the caller may do, as
+//! Clients never call the commands here. Sessions make them of EVAL, FCALL and their kin: what the caller may do, as
 //! [`Permission::encode`] writes it, and the call. So every replica checks what the script calls by the same permissions,
 //! those that the caller had when it called, and a call of one who may do everything takes no byte more.
 
 use super::running::Caller;
 use super::{EVAL, EVAL_RO, functions};
 use crate::permission::Permission;
-use crate::spec::{KeySpec, Role, Spec};
-use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, by_name};
+use crate::spec::{Cost, KeySpec, Role, Spec};
+use crate::{
+    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, by_name, cost,
+};
 
 /// The arguments before the call.
 const BEFORE: usize = 2;
@@ -23,7 +25,7 @@ static GUARDED: Command = Command {
         role: Role::Guarded,
         ..EVAL
     },
-    handler: Handler::Flush(write),
+    handler: Handler::Flush(|state, args, context| write(&GUARDED, state, args, context)),
 };
 
 /// Runs a script as a read.
@@ -43,9 +45,46 @@ static GUARDED_RO: Command = Command {
     handler: Handler::Read(read),
 };
 
+/// Runs a call of a read-only variant as a write. It then has a [slice](super::watch::with_slice), and so can stand between the writes
+/// of a pipeline. Empty permissions allow everything.
+static LOGGED_RO: Command = Command {
+    id: CommandId(800),
+    spec: Spec {
+        name: "logged_ro",
+        cost: Cost::Of(|args, _, _| args[BEFORE + 1].len() * cost::COMPILED),
+        ..GUARDED.spec
+    },
+    handler: Handler::Flush(|state, args, context| write(&LOGGED_RO, state, args, context)),
+};
+
+/// A call of a read-only script, guarded or not, as a write with the same reply. Needs format 4.
+pub fn logged<'a>(command: &Command, args: &[&'a [u8]]) -> (&'static Command, Vec<&'a [u8]>) {
+    let name = LOGGED_RO.spec.name.as_bytes();
+    let args = match command.id == GUARDED_RO.id {
+        true => [&[name], &args[1..]].concat(),
+        false => [&[name, b""], args].concat(),
+    };
+    (&LOGGED_RO, args)
+}
+
+/// The inverse of [`logged`], for such a call that has halted as slow.
+pub fn unlogged<'a>(
+    command: &Command,
+    args: &[&'a [u8]],
+) -> Option<(&'static Command, Vec<&'a [u8]>)> {
+    (command.id == LOGGED_RO.id).then_some(())?;
+    Some(match args[1] {
+        [] => (by_name(args[BEFORE])?, args[BEFORE..].to_vec()),
+        _ => (
+            &GUARDED_RO,
+            [&[GUARDED_RO.spec.name.as_bytes()], &args[1..]].concat(),
+        ),
+    })
+}
+
 /// The command of that id, if it is one of these.
 pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
-    [&GUARDED, &GUARDED_RO]
+    [&GUARDED, &GUARDED_RO, &LOGGED_RO]
         .into_iter()
         .find(|command| command.id == id)
 }
@@ -66,35 +105,55 @@ pub(super) const MALFORMED: Reply<'static> =
 
 /// A call of a script with what its caller may do.
 pub(super) struct Guarded<'c, 'a> {
-    pub(super) permissions: Vec<Permission>,
-    pub(super) role: Role,
+    /// `None` allows everything.
+    pub(super) permissions: Option<Vec<Permission>>,
+    pub(super) called: &'static Command,
     pub(super) call: &'c [&'a [u8]],
+}
+
+impl Guarded<'_, '_> {
+    fn caller(&self) -> Caller<'_> {
+        self.permissions
+            .as_deref()
+            .map_or(Caller::UNBOUND, Caller::with)
+    }
 }
 
 pub(super) fn opened<'c, 'a>(args: &'c [&'a [u8]], guard: &Command) -> Option<Guarded<'c, 'a>> {
     by_id(guard.id)?;
     let (mut bytes, call) = (args[1], &args[BEFORE..]);
-    let command = by_name(call[0]).filter(|command| {
-        guard_of(command).is_some_and(|own| own.id == guard.id) && command.spec.check(call).is_ok()
+    let is_logged_read = guard.id == LOGGED_RO.id;
+    let expected = if is_logged_read {
+        GUARDED_RO.id
+    } else {
+        guard.id
+    };
+    let called = by_name(call[0]).filter(|command| {
+        guard_of(command).is_some_and(|own| own.id == expected) && command.spec.check(call).is_ok()
     })?;
     let mut permissions = Vec::new();
     while !bytes.is_empty() {
         permissions.push(Permission::decode(&mut bytes).ok()?);
     }
     Some(Guarded {
-        permissions,
-        role: command.spec.role,
+        permissions: Some(permissions).filter(|it| !(is_logged_read && it.is_empty())),
+        called,
         call,
     })
 }
 
-fn write(state: &mut keyspace::ShardState, args: &[&[u8]], context: WriteContext) -> Applied {
-    let Some(guarded) = opened(args, &GUARDED) else {
+fn write(
+    guard: &Command,
+    state: &mut keyspace::ShardState,
+    args: &[&[u8]],
+    context: WriteContext,
+) -> Applied {
+    let Some(guarded) = opened(args, guard) else {
         return MALFORMED.into();
     };
-    let caller = Caller::with(&guarded.permissions);
-    let call = guarded.call;
-    match guarded.role {
+    let (mut caller, call) = (guarded.caller(), guarded.call);
+    caller.only_reads = !guarded.called.handler.is_write();
+    match guarded.called.spec.role {
         Role::Eval => super::eval(state, call, context, caller),
         Role::EvalSha => super::evalsha(state, call, context, caller),
         _ => functions::fcall(state, call, context, caller),
@@ -105,9 +164,8 @@ fn read<'k>(state: &'k keyspace::ShardState, args: &[&[u8]], context: ReadContex
     let Some(guarded) = opened(args, &GUARDED_RO) else {
         return MALFORMED;
     };
-    let caller = Caller::with(&guarded.permissions);
-    let call = guarded.call;
-    let outcome = match guarded.role {
+    let (caller, call) = (guarded.caller(), guarded.call);
+    let outcome = match guarded.called.spec.role {
         Role::Eval => super::eval_ro(state, call, context, caller),
         Role::EvalSha => super::evalsha_ro(state, call, context, caller),
         _ => functions::fcall_ro(state, call, context, caller),

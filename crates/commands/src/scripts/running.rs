@@ -98,14 +98,21 @@ pub(super) struct Progress {
 pub(super) struct Caller<'c> {
     /// Everything if none.
     permissions: Option<&'c [Permission]>,
+    /// It has called a read-only variant, which runs in the log.
+    pub(super) only_reads: bool,
 }
 
 impl<'c> Caller<'c> {
-    pub(super) const UNBOUND: Caller<'static> = Caller { permissions: None };
+    pub(super) const UNBOUND: Caller<'static> = Caller {
+        permissions: None,
+        only_reads: false,
+    };
 
     pub(super) fn with(permissions: &'c [Permission]) -> Caller<'c> {
-        let permissions = Some(permissions);
-        Caller { permissions }
+        Caller {
+            permissions: Some(permissions),
+            ..Caller::UNBOUND
+        }
     }
 
     fn check(self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Denied> {
@@ -419,6 +426,10 @@ impl<'k> Running<'k> {
             return Err(refusal);
         }
         if matches!(self.access, Access::Write(_)) && spec.has(Traits::OF_ONE_REPLICA) {
+            // Outside the log it may make that call.
+            if self.caller.only_reads {
+                (self.halt, *steps) = (Some(Halt::Slow), u64::MAX);
+            }
             return Err(OF_EACH_NODE.into());
         }
         if self.flags.no_writes && command.handler.is_write() {

@@ -153,12 +153,12 @@ pub(crate) fn speculate(
 ) -> Result<Reply<'static>, Stop> {
     let (base, seed) = (run.base, run.command_seed);
     let first = cross::first_shard(&command.spec, args, run.slots);
-    let (role, args, permissions) = match guarded::opened(args, command) {
-        Some(guarded) => (guarded.role, guarded.call, Some(guarded.permissions)),
-        None if guarded::guard_of(command).is_some() => (command.spec.role, args, None),
+    let (called, args, permissions) = match guarded::opened(args, command) {
+        Some(guarded) => (guarded.called, guarded.call, guarded.permissions),
+        None if guarded::guard_of(command).is_some() => (command, args, None),
         None => return Ok(guarded::MALFORMED),
     };
-    let is_read = !command.handler.is_write();
+    let (role, is_read) = (called.spec.role, !called.handler.is_write());
     let text = match role {
         Role::EvalSha if run.script.is_empty() => {
             run.found_script = cached(base, args[1]).ok_or(Stop::NoScript)?.to_vec();

@@ -5,6 +5,7 @@ use keyspace::{Absent, Class, Keyspace, SortedSet};
 
 use super::{SORTED_SET, into_owned};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
+use crate::no_op::NoOp;
 use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Role, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext, transient};
@@ -18,6 +19,7 @@ const POPPING: Spec = Spec {
     syntax: "key [count]",
     cost: Cost::Popping,
     returns: Returns::Popped,
+    no_op: |args| NoOp::of_pop(args, Reply::Array(Vec::new()), Reply::Pairs(Vec::new())),
     ..SORTED_SET
 };
 

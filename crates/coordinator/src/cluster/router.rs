@@ -121,7 +121,8 @@ impl Router {
             && !topology.is_sick
             && !command.handler.is_write()
             && (span.is_held || span.primary == topology.own().primary);
-        let in_transaction = session.queued().is_some() || session.watched() > 0;
+        let in_transaction =
+            session.queued().is_some() || session.watched() > 0 || session.awaits_watch();
         let primary = &topology.members[span.primary];
         // phpredis reloads its map only when it is sent to a node that it knows as a replica, such as the stand-in.
         let has_target = span.is_confirmed || topology.has_lost_primary && self.is_anonymous;

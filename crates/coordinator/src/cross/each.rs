@@ -1,13 +1,17 @@
 //! Commands that run on each of their shards without a transaction: WATCH, reads of the whole keyspace, the script cache,
 //! imports, and reads of `READONLY` connections.
 
-use base::{Db, Feature, ShardId};
+use std::rc::Rc;
+
+use base::{Db, Feature, Rng, ShardId};
 use commands::cross::{self, EXPECT, Halt, SCAN_PART, Scan};
 use commands::import::{IMPORT, IMPORTED, atomic};
 use commands::split::{Gather, Route, Split};
+use commands::transaction::WATCH;
 use commands::{Command, Reply, Role};
 use shard::{Commands, Refusal};
 
+use super::pipeline::Scope;
 use super::{Call, Context, unlocked};
 use crate::Host;
 use crate::host::join_all;
@@ -16,6 +20,8 @@ use crate::host::join_all;
 const READ_HALTS_MAX: u32 = 8;
 /// The same for a write or a page of SCAN, which is refused then.
 const HALTS_MAX: u32 = 32;
+/// The most commands that run [side by side](run_side_by_side).
+const SIDE_BY_SIDE_MAX: usize = 128;
 
 /// The parts of a call that need nothing from each other. A script counts if its declared keys are in one shard.
 pub(super) fn route_of_parts<'c>(call: &'c Call<'_>, slots: &base::SlotMap) -> Option<Route<'c>> {
@@ -175,6 +181,57 @@ pub(super) async fn run_on_caches<H: Host>(
         gather.gather(replies.collect(), 0)
     };
     Ok(calls.iter().map(merge).collect())
+}
+
+/// How many of the first commands can run [side by side](run_side_by_side), unless one request does for all of them.
+pub(super) fn independent(calls: &[Call<'_>], scopes: &[Scope]) -> usize {
+    // A read must not overtake the WATCH before it.
+    let is_independent = |call: &&Call<'_>| match calls[0].command.id == WATCH.id {
+        true => call.command.id == WATCH.id,
+        false => {
+            let (spec, is_read) = (&call.command.spec, !call.command.handler.is_write());
+            is_read && cross::spans_keyspace(spec) && spec.role != Role::ListKeys
+        }
+    };
+    let count = calls
+        .iter()
+        .take(SIDE_BY_SIDE_MAX)
+        .take_while(is_independent)
+        .count();
+    let is_one_request = scopes[..count]
+        .iter()
+        .all(|it| it.shard().is_some() && *it == scopes[0]);
+    if is_one_request { 0 } else { count }
+}
+
+/// Runs calls of WATCH, or of SCAN, DBSIZE and RANDOMKEY at the same time. None of them promises one moment of all shards. Returns the
+/// replies before the first refusal, and that.
+pub(super) async fn run_side_by_side<H: Host>(
+    context: &mut Context<'_, H>,
+    calls: &[Call<'_>],
+) -> (Vec<Reply<'static>>, Option<Refusal>) {
+    let (mut seeds, parent) = (Rng::new(context.rng.draw()), &*context);
+    let each = calls.iter().enumerate().map(|(position, call)| {
+        let rng = Rng::new(seeds.draw());
+        async move {
+            let mut own = Context {
+                slots: Rc::clone(&parent.slots),
+                rng,
+                written: &mut Vec::new(),
+                timed_out: parent.timed_out.clone(),
+                ..*parent
+            };
+            (position, run(&mut own, call).await)
+        }
+    });
+    let mut outcomes = join_all(each).await;
+    outcomes.sort_by_key(|(position, _)| *position);
+    context.learn(&Halt::Again);
+    let refusal = outcomes.iter().find_map(|it| it.1.as_ref().err().copied());
+    (
+        outcomes.into_iter().map_while(|it| it.1.ok()).collect(),
+        refusal,
+    )
 }
 
 /// Returns the reply, or the halt of the command or of the checks before it.

@@ -8,18 +8,21 @@
 //! end has taken the replies and has the memory for more. After a read that got `OOM`, it does not go on.
 
 mod batched;
+mod blocking;
 mod speculated;
 
 use std::ops::RangeInclusive;
 
 use base::{Db, Feature, ShardId, SlotMap};
 use bytes::Bytes;
+use commands::blocking::Wait;
 use commands::cross::{self, Halt, batch};
 use commands::split::{self, Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
 use commands::{Command, Flags, Reply, Role, growth, returned};
 use shard::{Commands, HangUp, Refusal};
 
+use self::blocking::Ahead;
 use super::batcher::arbiter;
 use super::plan::Failure;
 use super::{Call, Context, each};
@@ -50,6 +53,8 @@ pub(crate) enum Scope {
     Transaction,
     /// On each of its shards, without a transaction: WATCH, reads of the whole keyspace, the script cache and imports.
     Each,
+    /// On its shard if it returns at once; otherwise the pipeline ends before it.
+    Blocking(Option<ShardId>),
     /// On shard 0, and then on the others: a change of function libraries, from a batch that was meant for a single shard.
     Libraries,
 }
@@ -96,6 +101,21 @@ impl Scope {
         }
     }
 
+    #[inline]
+    fn in_pipeline(
+        command: &'static Command,
+        args: &[&[u8]],
+        slots: &SlotMap,
+        has_blocking: bool,
+    ) -> Scope {
+        match Scope::of(command, args, slots) {
+            scope if has_blocking && Wait::of(command, args).is_some() => {
+                Scope::Blocking(scope.shard())
+            }
+            scope => scope,
+        }
+    }
+
     fn of_transaction(args: &[&[u8]], slots: &SlotMap) -> Scope {
         let mut only = None;
         let mut is_same = |shard| *only.get_or_insert(shard) == shard;
@@ -131,6 +151,10 @@ pub(crate) struct Pipeline {
     bytes: Vec<u8>,
     scopes: Vec<Scope>,
     pub(crate) has_writes: bool,
+    /// Its blocking commands must not return empty.
+    pub(crate) has_blocking: bool,
+    /// The next of them must wait. It and the commands behind it get no reply.
+    must_block: bool,
     /// There are fewer than commands after a refusal, in a pause, or before format 3 if they grew too large.
     pub(crate) replies: Vec<Reply<'static>>,
     /// Why the next commands have no reply, and how many of them it concerns. Later ones were not sent.
@@ -150,6 +174,7 @@ enum End {
     Refused(Refusal, usize),
     TooLarge,
     Paused,
+    MustBlock,
 }
 
 impl Pipeline {
@@ -179,7 +204,8 @@ impl Pipeline {
         slots: &SlotMap,
     ) {
         commands::log::encode(&mut self.bytes, command.id, db, &args[1..]);
-        self.scopes.push(Scope::of(command, args, slots));
+        self.scopes
+            .push(Scope::in_pipeline(command, args, slots, self.has_blocking));
         self.has_writes |= command.handler.is_write();
     }
 
@@ -205,6 +231,11 @@ impl Pipeline {
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         let refusal = self.refusal.map(|(refusal, _)| refusal);
         refusal.or(self.is_disk_full.then_some(Refusal::DiskFull))
+    }
+
+    /// The number of commands from one that must block on.
+    pub(crate) fn returned(&self) -> usize {
+        usize::from(self.must_block) * (self.scopes.len() - self.replies.len())
     }
 
     /// Gives that reply to the commands that wait in a pause.
@@ -261,11 +292,11 @@ impl Pipeline {
                     show(Some(&mut if at < count { &own } else { &behind }.clone()));
                 });
             }
-            None if missing > 0 => show(None),
+            None if missing > 0 && !self.must_block => show(None),
             None => {}
         }
         self.scopes.clear();
-        self.slow_at = None;
+        (self.slow_at, self.has_blocking, self.must_block) = (None, false, false);
         (self.has_writes, self.is_disk_full, self.apart_until) = (false, false, 0);
         self.bytes.clear();
         self.bytes.shrink_to(Pipeline::KEPT_BYTES);
@@ -295,6 +326,8 @@ impl Pipeline {
             scopes: &mut self.scopes,
             replies: &mut self.replies,
             halts: 0,
+            has_blocking: self.has_blocking,
+            pops_go_alone: false,
             contended: None,
             queued_until: 0,
             batching: batched::Batching::default(),
@@ -313,7 +346,12 @@ impl Pipeline {
             if epoch.replace(context.slots.epoch()) != epoch {
                 let rest = calls.iter().zip(&mut *run.scopes).skip(run.replies.len());
                 for (call, scope) in rest {
-                    *scope = Scope::of(call.command, &call.args, &context.slots);
+                    *scope = Scope::in_pipeline(
+                        call.command,
+                        &call.args,
+                        &context.slots,
+                        run.has_blocking,
+                    );
                 }
             }
             match run.advance(context).await {
@@ -328,6 +366,7 @@ impl Pipeline {
                 Err(End::Refused(refusal, count)) => return self.refusal = Some((refusal, count)),
                 Err(End::TooLarge) => return,
                 Err(End::Paused) => return self.is_paused = true,
+                Err(End::MustBlock) => return self.must_block = true,
             }
         }
     }
@@ -341,6 +380,9 @@ struct Run<'r> {
     replies: &'r mut Vec<Reply<'static>>,
     /// How often the next command has met a lock.
     halts: u32,
+    has_blocking: bool,
+    /// A leader has not taken a request with blocking commands, as when other clients wait for their keys.
+    pops_go_alone: bool,
     /// The last command that has lost against other clients so often that it queues for its locks.
     contended: Option<usize>,
     /// The commands before this one do not queue together again.
@@ -357,15 +399,29 @@ impl Run<'_> {
     async fn advance<H: Host>(&mut self, context: &mut Context<'_, H>) -> Result<(), End> {
         let next = self.replies.len();
         let (calls, mut scopes) = (&self.calls[next..], &self.scopes[next..]);
+        if self.has_blocking {
+            match self.plan_blocking()? {
+                Ahead::Request(shard, count) => {
+                    return self.request(context, shard, &calls[..count]).await;
+                }
+                Ahead::Others(count) => scopes = &self.scopes[next..][..count],
+            }
+        }
         if *self.is_disk_full {
+            let calls = &calls[..scopes.len()];
             scopes = &scopes[..calls.iter().take_while(|call| !is_write(call)).count()];
-            if scopes.is_empty() {
+            if scopes.is_empty() && is_logged_read(&calls[0]) && context.slots.shards() == 1 {
+                *self.slow_at = Some(ShardId(0));
+            } else if scopes.is_empty() {
                 self.replies.push(refusals::reply(Refusal::DiskFull));
                 return Ok(());
             }
         }
         if let Some(shard) = *self.slow_at {
-            return self.request(context, shard, &calls[..1]).await;
+            if context.slots.shards() == 1 || !is_logged_read(&calls[0]) {
+                return self.request(context, shard, &calls[..1]).await;
+            }
+            (*self.slow_at, self.halts) = (None, HALTS_MAX);
         }
         let limit = scopes.len();
         if (self.halts > 0 || self.contended == Some(next))
@@ -382,6 +438,12 @@ impl Run<'_> {
             self.replies
                 .extend(replies.map_err(|refusal| End::Refused(refusal, count))?);
             return Ok(());
+        }
+        if let count @ 2.. = each::independent(&calls[..limit], &self.scopes[next..]) {
+            let (replies, refusal) =
+                Box::pin(each::run_side_by_side(context, &calls[..count])).await;
+            self.replies.extend(replies);
+            return refusal.map_or(Ok(()), |refusal| Err(End::Refused(refusal, 1)));
         }
         let starving = self.starving(context, limit);
         if let Some(count) = starving.or_else(|| self.speculable(context, limit)) {
@@ -528,9 +590,16 @@ impl Run<'_> {
         if is_trial && context.client().hang_up.has_given_up() {
             return Err(End::Refused(Refusal::Unreachable, 1));
         }
-        calls
-            .iter()
-            .for_each(|call| commands.push_at_once(call.command, call.db, &call.args));
+        let read = is_trial.then(|| commands::unlogged_script(calls[0].command, &calls[0].args));
+        let mut checks = Vec::new();
+        if let Some((command, args)) = read.flatten() {
+            commands.push(command, calls[0].db, &args);
+        } else if self.has_blocking {
+            checks = blocking::push_checked(&mut commands, calls);
+        } else {
+            let push = |call: &Call<'_>| commands.push_at_once(call.command, call.db, &call.args);
+            calls.iter().for_each(push);
+        }
         if commands.has_writes() {
             context.written.push(shard);
         }
@@ -538,10 +607,15 @@ impl Run<'_> {
             // Without a guard it halts as a whole, unless its shard is the only one and has no locks. None of its scripts may halt alone.
             context.client().attach(&mut commands, true);
             0
+        } else if is_trial && !commands.has_writes() {
+            // A script that only reads needs no trial, but all slots.
+            commands.expect(&cross::belief(&context.slots, shard));
+            context.attach(&mut commands, shard);
+            1
         } else {
             usize::from(context.attach(&mut commands, shard))
         };
-        if is_trial {
+        if is_trial && commands.has_writes() {
             commands.set_trial();
         }
         if let ([call], 0) = (calls, guards)
@@ -551,6 +625,14 @@ impl Run<'_> {
             commands.share_writes(self.bytes.slice_ref(call.bytes));
         }
         let outcome = context.host.submit(shard, commands).await.outcome;
+        // It takes pops by themselves.
+        if matches!(outcome, Err(Refusal::DiskFull))
+            && self.has_blocking
+            && calls.iter().any(blocking::is_blocking)
+        {
+            self.pops_go_alone = true;
+            return Ok(());
+        }
         // A full disk refuses messages, but perhaps not the commands before them.
         if matches!(outcome, Err(Refusal::DiskFull))
             && calls.len() > 1
@@ -562,13 +644,19 @@ impl Run<'_> {
         if !context.client().stale {
             (context.host.batcher()).note_answer(shard, calls.iter().any(is_write));
         }
-        let is_whole = replies.len() == guards + calls.len();
+        let is_whole = replies.len() == guards + checks.len() + calls.len();
         let halt = Halt::split_off(&mut replies);
+        let must_block = self.has_blocking && blocking::strip(&mut replies, guards, &checks, calls);
+        if !checks.is_empty() && replies.is_empty() && halt == Some(Halt::Again) {
+            self.pops_go_alone = true;
+            return Ok(());
+        }
         if replies.len() > guards {
             (self.halts, context.waits) = (0, 0);
             self.replies.extend(replies.into_iter().skip(guards));
         }
         match halt {
+            _ if must_block => Err(End::MustBlock),
             Some(Halt::Again) if calls.iter().any(is_write) => Err(End::Paused),
             // It has met no lock, so a transaction would not help.
             Some(Halt::Again) => Ok(()),
@@ -609,6 +697,11 @@ fn written(calls: &[Call<'_>]) -> usize {
 
 fn is_lost_read((reply, call): (&Reply<'_>, &Call<'_>)) -> bool {
     refusals::is_oom(reply) && !is_write(call)
+}
+
+/// Whether it is a read-only script in the form of a write.
+fn is_logged_read(call: &Call<'_>) -> bool {
+    commands::unlogged_script(call.command, &call.args).is_some()
 }
 
 fn is_write(call: &Call<'_>) -> bool {

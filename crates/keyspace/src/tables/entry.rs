@@ -206,7 +206,7 @@ impl<'k> Entry<'k> {
 
     /// Whether the entry is there for a reader at `now`: neither its key nor all of its fields have expired.
     #[inline]
-    pub(crate) fn is_live(&self, now: Timestamp) -> bool {
+    pub fn is_live(&self, now: Timestamp) -> bool {
         self.expires_at().is_none_or(|at| at > now)
             && !(self.may_have_field_expiry() && self.all_fields_expired(now))
     }

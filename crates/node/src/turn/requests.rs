@@ -6,7 +6,7 @@ use shard::{Priority, Refusal, Request, Shard};
 
 use super::guests::is_guest;
 use super::outside::TurnClock;
-use super::routes::refused;
+use super::routes::{answered, refused};
 use super::{Inputs, Outputs, Outside, Turn};
 
 /// Requests are put into one entry until it is this large.
@@ -108,6 +108,12 @@ impl Turn {
                 return;
             }
         }
+        if self.leads() && requests.iter().any(|it| it.commands.may_be_no_ops()) {
+            self.answer_no_ops(requests, outside);
+            if requests.is_empty() {
+                return;
+            }
+        }
         match &mut self.shard {
             Some(shard) if shard.holds_writes() => {
                 let reading = |request: &mut Request| !request.commands.has_writes();
@@ -158,6 +164,9 @@ impl Turn {
                     requests.splice(..0, writes);
                     return;
                 };
+                if writes.iter().any(|it| it.commands.may_serve()) {
+                    self.halt_pipelined_pops(&mut writes);
+                }
                 if !self.waits.is_empty() {
                     writes = self.waits.ride_along(writes);
                 }
@@ -194,6 +203,29 @@ impl Turn {
                     }
                 }
             }
+        }
+    }
+
+    /// Answers the writes that would change nothing like reads: under the lease, and without an entry.
+    #[inline(never)]
+    fn answer_no_ops(&mut self, requests: &mut Vec<Request>, outside: &mut impl Outside) {
+        let now = outside.now().wall;
+        let replies: Vec<_> = outside.read_keyspace(|state| {
+            let (all, now) = (requests.iter(), now.max(state.stamp()));
+            all.map(|it| it.commands.no_op_replies(state, now))
+                .collect()
+        });
+        let lease_until = self
+            .shard
+            .as_ref()
+            .map_or(Duration::ZERO, Shard::lease_until);
+        if outside.now().monotonic >= lease_until {
+            return;
+        }
+        let mut is_answered = replies.iter().map(Option::is_some);
+        let done = Vec::from_iter(requests.extract_if(.., |_| is_answered.next() == Some(true)));
+        for (request, replies) in done.into_iter().zip(replies.into_iter().flatten()) {
+            self.effects.responses.push(answered(request, Ok(replies)));
         }
     }
 

@@ -697,7 +697,7 @@ impl Waiting {
 }
 
 /// A request's answer.
-fn answered(request: Request, outcome: Outcome) -> Response {
+pub(super) fn answered(request: Request, outcome: Outcome) -> Response {
     let mut commands = request.commands;
     if outcome.as_ref().is_err_and(|it| *it != Refusal::DiskFull) {
         commands.clear();

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use base::NodeId;
 use commands::blocking::{Probe, found_nothing};
+use commands::cross::Halt;
 use shard::{Commands, Origin, Refusal, Request, Response, Shard, Ticket};
 
 use super::guests::is_guest;
 use super::inputs::Leave;
 use super::outside::TurnClock;
-use super::routes::Leaving;
+use super::routes::{Leaving, answered};
 use super::{Outputs, Outside, Turn};
 use crate::wire::WaitNews;
 
@@ -53,6 +54,15 @@ impl Turn {
             } else if self.waits.begins(ticket) {
                 self.tell(ticket, WaitNews::Begun, out);
             }
+        }
+    }
+
+    /// Answers the pipelines that [must halt](super::waits::Waits::must_halt), before any of their commands.
+    pub(super) fn halt_pipelined_pops(&mut self, requests: &mut Vec<Request>) {
+        for request in requests.extract_if(.., |it| self.waits.must_halt(&it.commands)) {
+            self.effects
+                .responses
+                .push(answered(request, Ok(vec![Halt::Again.reply()])));
         }
     }
 

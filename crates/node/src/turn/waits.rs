@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Db, Moment, NodeId, Slot, Timestamp};
-use commands::blocking::{Probe, READY_IN_GROUP, TAKE, Wait};
+use commands::blocking::{FINDS, Probe, READY_IN_GROUP, TAKE, Wait};
 use keyspace::{Classes, Kind, ShardState};
 use shard::{Commands, Origin, Request, Ticket};
 
@@ -267,6 +267,23 @@ impl Waits {
     /// All keys that a blocked client waits for.
     pub(super) fn awaited_keys(&self) -> impl Iterator<Item = &Key> {
         self.queues.keys()
+    }
+
+    /// Whether a pipeline has a blocking command that must not run at once: others wait for its key, or its client has gone.
+    pub(super) fn must_halt(&self, commands: &Commands) -> bool {
+        let mut halts = false;
+        if commands.may_serve() && (!self.is_empty() || commands.is_abandoned()) {
+            commands.for_each_write(|command, db, args| {
+                if command.id == FINDS.id
+                    && let Some(wait) = Wait::of_call(&args[1..])
+                {
+                    let mut keys = args[1..][wait.keys].iter();
+                    halts |= commands.is_abandoned()
+                        || keys.any(|key| self.queues.contains_key(&(db, key.to_vec())));
+                }
+            });
+        }
+        halts
     }
 
     /// Whether a look at the keyspace may do something.

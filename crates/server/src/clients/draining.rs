@@ -26,7 +26,7 @@ impl Draining {
         self.has_begun.load(Ordering::SeqCst)
     }
 
-    /// A blocking pop has returned an element.
+    /// A blocking pop has returned an element, or may have as part of a batch.
     pub(crate) fn note_pop(&self) {
         let until = SystemClock.monotonic() + GRACE;
         self.until_ms

@@ -130,6 +130,10 @@ impl Serving<'_, '_, '_> {
         if let Some(why) = session.replies.closing {
             return Err(self.close_after(output, why).await);
         }
+        if let Some(returned) = session.take_returned() {
+            self.input
+                .splice(..std::mem::take(&mut self.taken), returned);
+        }
         server.buffers.give(taken);
         Ok(self.after_wait(session, session.calls.began))
     }

@@ -14,6 +14,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::export::Export;
 use super::handlers::{self, ClientsQuery, Configure, ReplicaWait, SentinelLookup, Shutdown};
+use super::returning::Returnable;
 use super::transaction::PendingExec;
 use crate::messaging::pubsub::{Joining, Publications, Query};
 use crate::shared::CoreServer;
@@ -228,6 +229,8 @@ pub(crate) struct Pending {
     /// What [`Session::finish`](super::Session::finish) has to wait for: replies of other nodes within an EXEC, and the memory of a flush.
     pub(super) exec: Option<Box<PendingExec>>,
     pub(super) awaits_freeing: bool,
+    /// Present while the batch in flight has a blocking command among others.
+    pub(super) returnable: Option<Box<Returnable>>,
 }
 
 impl Pending {

@@ -127,6 +127,11 @@ impl CallStats {
         self.began = Stopwatch::start();
     }
 
+    /// So many of the last unanswered calls will be taken again.
+    pub(super) fn forget_last(&mut self, count: usize) {
+        self.unanswered.drop_last(count);
+    }
+
     /// What was to be answered by others has been.
     #[inline(always)]
     pub(super) fn count_answered(&mut self, taken: &[u8]) {

@@ -109,10 +109,16 @@ impl Taking<'_> {
             self.held = true;
             return Outcome::Later;
         }
+        if self.round.may_block() && !Taking::may_follow_blocking(session, command, args) {
+            return Outcome::Later;
+        }
         if session.tracked.is_some() {
             session.note_keys(args);
         }
         let outcome = self.take(session, command, args);
+        if self.round.may_block() && outcome == Outcome::Batched {
+            self.note_returnable(session);
+        }
         session.calls.count(outcome, self);
         if let Some(spec) = session.calls.accepted
             && outcome != Outcome::Later
@@ -212,6 +218,9 @@ impl Taking<'_> {
         args: &[&[u8]],
     ) -> Outcome {
         session.uses_cluster = true;
+        if command.spec.flags.contains(Flags::BLOCKING) {
+            session.state.takes_back = self.takes_back(session);
+        }
         if session.is_on_cluster_port()
             && let Some(outcome) = self.take_on_cluster_port(session, command, counted, args)
         {
@@ -271,6 +280,10 @@ impl Taking<'_> {
             return self.refuse(session, commands::unknown_command(args));
         };
         let (role, queueing) = (command.spec.role, session.in_transaction());
+        // Even a refused one forgets the watched keys.
+        if role == Role::Exec && session.state.awaits_watch() {
+            return Outcome::Later;
+        }
         let spec = match self.check(session, &command.spec, args) {
             Ok(spec) => spec,
             Err(refusal) if queueing && role == Role::Exec => {

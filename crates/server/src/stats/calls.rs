@@ -145,6 +145,16 @@ impl Calls {
         }
     }
 
+    /// Forgets so many of the last calls, none of which has failed.
+    pub(crate) fn drop_last(&mut self, count: usize) {
+        for _ in 0..count {
+            if let Some(last) = self.0.last_mut() {
+                last.calls -= 1;
+            }
+            self.0.pop_if(|last| last.calls == 0);
+        }
+    }
+
     /// The next call has come to that reply; `seen` tells how far that was. Errors within it, of what an EXEC has run, are
     /// counted here.
     #[inline]

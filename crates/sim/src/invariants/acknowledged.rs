@@ -1,13 +1,16 @@
 //! What was acknowledged is executed exactly once; what has an unknown outcome at most once; what
-//! was refused with the promise that it had no effect, never.
+//! was refused with the promise that it had no effect, never. A failed `SET NX` is a read, and must set nothing if it is logged.
 //!
 //! Linearizability sees most of this as well, but only where somebody reads.
 
 use std::collections::BTreeMap;
 
+use commands::Reply;
+
 use super::replay::Executed;
 use super::{Invariant, Violation, violated};
 use crate::history::{Call, History, Outcome};
+use crate::op::{Answer, Op};
 use crate::pipeline::find_tag;
 use crate::workload::PREFIX;
 
@@ -17,7 +20,9 @@ type Counts = BTreeMap<Vec<Vec<u8>>, u64>;
 /// Compares what clients were told with what was committed.
 pub(super) fn check(history: &History, executed: &[Executed]) -> Result<(), Violation> {
     let mut counts = Counts::new();
-    for Executed { words: args, .. } in executed {
+    let is_failed_set =
+        |it: &&Executed| it.reply == Reply::Null && it.words.last().is_some_and(|it| it == b"nx");
+    for Executed { words: args, .. } in executed.iter().filter(|it| !is_failed_set(it)) {
         // Pipelines have a check of their own.
         let is_pipelined = args[0] == b"fcall"
             || args[0].starts_with(b"libraries-")
@@ -36,7 +41,15 @@ pub(super) fn check(history: &History, executed: &[Executed]) -> Result<(), Viol
     let is_call = |name: &[u8]| !matches!(name, b"blpop" | b"take" | b"configure" | b"adopt");
     counts.retain(|words, _| is_call(&words[0]));
     let calls = history.calls.iter();
-    for call in calls.filter(|call| !call.op.is_read() && call.op.waits().is_none()) {
+    let has_failed = |call: &Call| {
+        matches!(
+            (call.op, &call.outcome),
+            (Op::SetNx(_), Outcome::Answered(Answer::Nil, ..))
+        )
+    };
+    for call in
+        calls.filter(|call| !call.op.is_read() && call.op.waits().is_none() && !has_failed(call))
+    {
         groups
             .entry(call.op.words(call.key))
             .or_default()

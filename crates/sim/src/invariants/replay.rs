@@ -22,8 +22,10 @@ use super::state_machine::{StateMachine, digest};
 use super::{Invariant, Violation, pubsub, violated};
 use crate::op::Words;
 
-/// The commands of the protocol that run no command of a client.
-const INTERNAL: [&str; 11] = [
+/// The commands of the protocol that run no write of a client.
+const INTERNAL: [&str; 13] = [
+    "finds",
+    "logged_ro",
     "batch-stage",
     "seal",
     "done",

@@ -60,8 +60,10 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn new(port: Port) -> Connection {
+        let mut session = Session::new(&USERS);
+        session.takes_back = true;
         Connection {
-            session: Session::new(&USERS),
+            session,
             port,
             input: Vec::new(),
             taken: 0,
@@ -93,7 +95,9 @@ impl Connection {
                     self.submit(batch, local, now);
                     continue;
                 }
-                let rest = self.session.complete(batch).for_each(pool, |reply| {
+                let replies = self.session.complete(batch);
+                self.taken -= replies.returned;
+                let rest = replies.for_each(pool, |reply| {
                     self.output.push(reply.expect("replies are small").clone());
                 });
                 if let Some(rest) = rest {
@@ -149,6 +153,7 @@ impl Connection {
             while let Some(words) = self.input.get(self.taken).filter(|_| !round.is_full()) {
                 let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
                 let taken = match args[0] {
+                    name if round.may_block() && commands::by_name(name).is_none() => Taken::Later,
                     b"multi" => round.multi(session),
                     b"exec" => round.exec(session, calls).0,
                     b"publish" if session.queued().is_some() => {

@@ -6,7 +6,7 @@ use base::{ShardId, SlotMap};
 use commands::cross::batch::{self, Verdict};
 use commands::messages::QUEUED;
 use commands::split::{Gather, Route};
-use commands::transaction::{self, EXEC};
+use commands::transaction::{self, EXEC, WATCH};
 use commands::{Reply, Traits, cross};
 use keyspace::TransactionId;
 
@@ -52,6 +52,10 @@ enum Shape {
 pub(crate) fn admit(call: &Call<'_>, scope: Scope, slots: &SlotMap) -> Option<bool> {
     if call.bytes.len() > UNIT_BYTES {
         return None;
+    }
+    // Only a batch of writes takes it.
+    if call.command.id == WATCH.id {
+        return scope.shard().map(|_| true);
     }
     if call.command.id != EXEC.id {
         let has_route = scope.shard().is_some() || scope == Scope::Split;

@@ -6,7 +6,7 @@ use base::Feature;
 use commands::Reply;
 use commands::cross::Halt;
 use commands::cross::batch::Verdict;
-use commands::transaction::EXEC;
+use commands::transaction::{EXEC, WATCH};
 use shard::Refusal;
 
 use super::{End, QUEUED, Run, Scope, joint};
@@ -78,6 +78,7 @@ impl Run<'_> {
         (has_lost && !is_gone && !*self.is_disk_full && self.may_batch(context)).then_some(())?;
         let calls = self.calls.iter().zip(&*self.scopes).skip(position);
         let (count, writes) = (calls.take(self.batching.window))
+            .take_while(|(call, _)| call.command.id != WATCH.id)
             .map_while(|(call, scope)| member::admit(call, *scope, &context.slots))
             .fold((0, false), |(count, any), writes| (count + 1, any | writes));
         self.batching.hot.take_if(|it| it.position != position);
@@ -135,6 +136,10 @@ impl Run<'_> {
         let (mut count, mut writes, mut rounds, mut last) = (0, false, 0, None);
         let mut is_cut = false;
         for (call, scope) in calls.iter().zip(scopes).take(self.batching.window) {
+            // By itself it is cheaper than a commit. Before format 4, it is the only command.
+            if call.command.id == WATCH.id && !writes {
+                break;
+            }
             let Some(is_write) = member::admit(call, *scope, &context.slots) else {
                 // A transaction of the whole stretch does better than many short batches.
                 if count < WINDOW_MIN && matches!(scope, Scope::Shard(_) | Scope::Split) {

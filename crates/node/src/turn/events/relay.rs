@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use base::Db;
 use base::layout::{Layout, Plain};
+use commands::blocking::FINDS;
 use commands::cross::{self, GUARD};
 use commands::messages::{RELAY, Relayed, UNORDERED};
 use commands::transaction::EXEC;
@@ -182,7 +183,9 @@ pub(super) fn may_publish(response: &Response, has_messages: bool) -> bool {
         response.commands.for_each_write(|command, _, _| {
             found |= match cross::runs_script(&command.spec) || command.id == EXEC.id {
                 true => has_messages,
-                false => command.spec.keys.is_empty() && command.id != GUARD.id,
+                false => {
+                    command.spec.keys.is_empty() && ![GUARD.id, FINDS.id].contains(&command.id)
+                }
             };
         });
     }
