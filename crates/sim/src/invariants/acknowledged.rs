@@ -44,7 +44,7 @@ pub(super) fn check(history: &History, executed: &[Executed]) -> Result<(), Viol
     let has_failed = |call: &Call| {
         matches!(
             (call.op, &call.outcome),
-            (Op::SetNx(_), Outcome::Answered(Answer::Nil, ..))
+            (Op::SetNx(_), Outcome::Answered(_, Answer::Nil))
         )
     };
     for call in
