@@ -696,12 +696,15 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         {
             return Some(Taken::Later);
         }
-        match size_bytes(args) {
-            ..=BATCH_BYTES => {}
+        let bytes = size_bytes(args);
+        if bytes > BATCH_BYTES {
             // It might be sent in vain.
-            _ if self.may_block() => return Some(Taken::Later),
-            ..=COMMAND_BYTES => {}
-            _ => return Some(self.reply(refusals::TOO_LARGE)),
+            if self.may_block() {
+                return Some(Taken::Later);
+            }
+            if bytes > COMMAND_BYTES {
+                return Some(self.reply(refusals::TOO_LARGE));
+            }
         }
         if let Some(kind) = alone {
             self.sealed = true;
