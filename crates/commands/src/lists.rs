@@ -36,7 +36,7 @@ const PUSHING: Spec = Spec {
 
 /// What takes elements from an end.
 const POPPING: Spec = Spec {
-    no_op: |args| NoOp::of_pop(args, Reply::Null, Reply::NullArray),
+    no_op: |args| NoOp::of_pop(args, || Reply::Null, || Reply::NullArray),
     arity: -2,
     flags: Flags::WRITE.with(Flags::FAST),
     keys: &[KeySpec::one(1, KeyFlags::TAKE)],

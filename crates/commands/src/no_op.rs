@@ -10,21 +10,20 @@ use crate::{Command, Reply, cross, eviction};
 /// A longer TTL may overflow, which only the handler knows how to report.
 const TTL_MAX: i64 = 1 << 40;
 
+/// A function, so that a [`NoOp`] needs no drop: every write asks for one.
+type Answer = fn() -> Reply<'static>;
+
 /// When a call changes nothing, and its reply then. Its key is the first argument.
 pub enum NoOp {
     /// The key is absent.
-    IfAbsent(Reply<'static>),
+    IfAbsent(Answer),
     /// The key is present, with any type.
-    IfPresent(Reply<'static>),
+    IfPresent(Answer),
 }
 
 impl NoOp {
     /// For `key [count]`: the replies without and with a count.
-    pub(crate) fn of_pop(
-        args: &[&[u8]],
-        one: Reply<'static>,
-        several: Reply<'static>,
-    ) -> Option<NoOp> {
+    pub(crate) fn of_pop(args: &[&[u8]], one: Answer, several: Answer) -> Option<NoOp> {
         match args[2..] {
             [] => Some(NoOp::IfAbsent(one)),
             [count] => length(count).ok().map(|_| NoOp::IfAbsent(several)),
@@ -44,7 +43,7 @@ impl NoOp {
             [a, b, c] => is(a, "NX") && is_ttl(b, c) || is(c, "NX") && is_ttl(a, b),
             _ => false,
         };
-        is_plain.then_some(NoOp::IfPresent(Reply::Null))
+        is_plain.then_some(NoOp::IfPresent(|| Reply::Null))
     }
 }
 
@@ -60,8 +59,8 @@ pub fn reply(
     }
     // Only a log entry decides that a key has expired.
     match (no_op, state.entry(db, args[1])) {
-        (NoOp::IfAbsent(reply), None) => Some(reply),
-        (NoOp::IfPresent(reply), Some(entry)) if entry.is_live(now) => Some(reply),
+        (NoOp::IfAbsent(reply), None) => Some(reply()),
+        (NoOp::IfPresent(reply), Some(entry)) if entry.is_live(now) => Some(reply()),
         _ => None,
     }
 }

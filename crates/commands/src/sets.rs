@@ -126,7 +126,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             tips: &["nondeterministic_output"],
             cost: Cost::Popping,
             returns: Returns::Popped,
-            no_op: |args| NoOp::of_pop(args, Reply::Null, Reply::Set(Vec::new())),
+            no_op: |args| NoOp::of_pop(args, || Reply::Null, || Reply::Set(Vec::new())),
             ..SET
         },
         handler: writes!(spop),

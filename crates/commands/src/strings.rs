@@ -71,7 +71,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::one(1, KeyFlags::OW.with(KeyFlags::INSERT))],
             summary: "Sets a key to a string unless the key exists.",
             syntax: "key value",
-            no_op: |_| Some(NoOp::IfPresent(Reply::ZERO)),
+            no_op: |_| Some(NoOp::IfPresent(|| Reply::ZERO)),
             ..STRING
         },
         handler: writes!(setnx),

@@ -21,7 +21,7 @@ const MOVING: Spec = Spec {
     role: Role::MoveElement,
     no_op: |args| {
         let is_valid = args[3..].iter().all(|arg| end(arg).is_ok());
-        is_valid.then_some(NoOp::IfAbsent(Reply::Null))
+        is_valid.then_some(NoOp::IfAbsent(|| Reply::Null))
     },
     ..LIST
 };

@@ -19,7 +19,13 @@ const POPPING: Spec = Spec {
     syntax: "key [count]",
     cost: Cost::Popping,
     returns: Returns::Popped,
-    no_op: |args| NoOp::of_pop(args, Reply::Array(Vec::new()), Reply::Pairs(Vec::new())),
+    no_op: |args| {
+        NoOp::of_pop(
+            args,
+            || Reply::Array(Vec::new()),
+            || Reply::Pairs(Vec::new()),
+        )
+    },
     ..SORTED_SET
 };
 
