@@ -1,5 +1,6 @@
 """A cluster grows under applications with their default key names: their keys stay together, and the other data spreads."""
 
+import functools
 import itertools
 import re
 import shutil
@@ -29,6 +30,8 @@ SECONDS = 900 if FULL else 120
 TIMEOUTS = {} if FULL else {"cluster__election_ms": 3000, "cluster__patience_ms": 30_000}
 """The brief run has nine nodes of a debug build, beside other tests."""
 JUICEFS_DATABASE = 1
+SIDEKIQ_HOST = "worker"
+"""The prefix of the keys in a Sidekiq process's heartbeat. It comes every five seconds, so a short sample can miss it."""
 HARMLESS_ERRORS = {"errorstat_NOSCRIPT", "errorstat_ERR"}
 MAY_FAIL = ("cmdstat_evalsha", "cmdstat_client")
 """Client libraries provoke these errors when they load scripts and probe for features."""
@@ -93,9 +96,9 @@ def rq(node, folder, _):
 
 @contextmanager
 def sidekiq(node, folder, _):
-    program = PROGRAMS / "sidekiq_jobs.rb"
+    program, command = PROGRAMS / "sidekiq_jobs.rb", ["env", f"DYNO={SIDEKIQ_HOST}", "sidekiq"]
     with (
-        workers(node, folder, "sidekiq", "--concurrency", "2", "-q", "critical", "-q", "default", "-r", program),
+        workers(node, folder, *command, "--concurrency", "2", "-q", "critical", "-q", "default", "-r", program),
         producer(node, folder, "ruby", program) as enqueue,
     ):
         yield enqueue
@@ -178,7 +181,9 @@ def test_applications_stay_in_one_shard_while_three_nodes_grow_to_nine(make_clus
             cluster.add().spawn()
         cluster.wait_until_ok(SECONDS)
         address = "{}:{}".format(*first.redis_address)
-        resized = run("shard", "resize", 3, "--address", address, cwd=tmp_path, timeout=SECONDS)
+        resize = functools.partial(run, "shard", "resize", 3, "--address", address, cwd=tmp_path, timeout=SECONDS)
+        wait_until(lambda: f'"{SIDEKIQ_HOST}:' in resize("--dry-run", "--json").stdout, "the plan has a heartbeat", SECONDS, 0.5)
+        resized = resize()
         assert resized.returncode == 0, resized.stderr
         print(resized.stdout)
         cluster.wait_for(has_shards(3), "it has three shards")
