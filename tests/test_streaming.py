@@ -104,6 +104,7 @@ def test_each_command_gets_its_reply_on_a_full_disk(make_cluster, small_disk):
             ([["DEL", "none"], ["PUBLISH", "c", 1]], [0, "MISCONF"]),
             ([["DEL", "none"], ["WATCH", "k"]], [0, "OK"]),
             ([["EVAL_RO", "return 1", 0]], [1]),
+            ([["DEL", "none"], ["EVAL_RO", "return 1", 0], ["DEL", "none"], ["WATCH", "k"]], [0, 1, 0, "OK"]),
             ([["BLPOP", "q", 0]], [[b"q", b"a"]]),
         ]:
             with node.connect() as connection:

@@ -633,11 +633,18 @@ impl Run<'_> {
             self.pops_go_alone = true;
             return Ok(());
         }
-        // A full disk refuses messages, but perhaps not the commands before them.
+        // A full disk may take deletes and reads by themselves. Before format 4, these commands ended a request.
+        let divides = |call: &Call<'_>| {
+            speculated::publishes(call) || call.command.id == WATCH.id || is_logged_read(call)
+        };
         if matches!(outcome, Err(Refusal::DiskFull))
             && calls.len() > 1
-            && let Some(before) = calls.iter().position(speculated::publishes)
+            && let Some(before) = calls.iter().position(divides)
         {
+            if is_logged_read(&calls[0]) {
+                *self.slow_at = Some(shard);
+                return Ok(());
+            }
             return Box::pin(self.request(context, shard, &calls[..before.max(1)])).await;
         }
         let mut replies = outcome.map_err(|refusal| End::Refused(refusal, calls.len()))?;
