@@ -230,7 +230,8 @@ impl SlotMap {
     #[inline]
     pub fn owner_of_key(&self, key: &[u8]) -> ShardId {
         let name = hash_tag(key);
-        self.plane(name).owner(Slot::of_name(name))
+        let plane = self.plane(name);
+        (plane.sole_owner()).unwrap_or_else(|| plane.owner(Slot::of_name(name)))
     }
 
     /// The owner of the slot in each plane.

@@ -272,7 +272,15 @@ static INTERNAL: &[&Command] = &[
 /// The command of that id that no table has.
 #[cold]
 fn rare_by_id(id: CommandId) -> Option<&'static Command> {
-    called_by_id(id)
+    // With several shards, these are in many requests.
+    let frequent = [
+        &cross::GUARD,
+        &cross::batch::STAGE,
+        &cross::commit::RUN,
+        &cross::batch::READ,
+    ];
+    (frequent.into_iter().find(|command| command.id == id))
+        .or_else(|| called_by_id(id))
         .or_else(|| INTERNAL.iter().copied().find(|command| command.id == id))
         .or_else(|| cross::by_id(id))
 }

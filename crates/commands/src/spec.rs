@@ -181,9 +181,10 @@ impl Spec {
 
     /// The indices of the keys among the arguments of a call that [`Spec::check`] accepted, in the
     /// order of [`Spec::keys`]. A malformed number of keys counts as none.
+    #[inline]
     pub fn key_positions<'a>(&self, args: &'a [&'a [u8]]) -> impl Iterator<Item = usize> + use<'a> {
         let keys = self.called(args).map_or(self.keys, |spec| spec.keys);
-        keys.iter().flat_map(|spec| spec.positions(args))
+        keys::Positions::new(keys, args)
     }
 
     /// The places of the keys of a call, each with what the call does with it. This must be the record that it falls under.

@@ -222,7 +222,19 @@ fn put_bytes(kind: u8, bytes: &[u8], out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// When the bytes are not what [`encode`] writes; `bytes` is then of no use.
+#[inline]
 pub fn decode(bytes: &mut &[u8]) -> Result<Reply<'static>, WireError> {
+    // Most replies of a batch are strings, which need no decoder.
+    if let Some((&kind::BULK, mut rest)) = bytes.split_first()
+        && let Ok(string) = varint::take_bytes(&mut rest)
+    {
+        *bytes = rest;
+        return Ok(Reply::Bulk(Cow::Owned(string.to_vec())));
+    }
+    decode_any(bytes)
+}
+
+fn decode_any(bytes: &mut &[u8]) -> Result<Reply<'static>, WireError> {
     let mut decoder = Decoder::new(bytes, Vec::new());
     let reply = decoder.reply(MAX_DEPTH)?;
     *bytes = &bytes[decoder.at..];

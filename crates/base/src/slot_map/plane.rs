@@ -72,6 +72,12 @@ impl Plane {
         at
     }
 
+    /// The owner of all slots, if they have always moved together, as those of a family usually do.
+    #[inline]
+    pub(super) fn sole_owner(&self) -> Option<ShardId> {
+        (self.runs.len() == 1).then(|| ShardId(self.shards - 1))
+    }
+
     /// The shard that owns the slot.
     #[inline]
     pub(super) fn owner(&self, slot: Slot) -> ShardId {

@@ -66,6 +66,39 @@ impl super::Spec {
     }
 }
 
+/// The indices of the keys of several specifications. Routing and locking need them for each command, and `flat_map` is not inlined.
+pub(super) struct Positions<'a> {
+    specs: &'static [KeySpec],
+    args: &'a [&'a [u8]],
+    /// The rest of the current [`KeySpec::span`].
+    span: (usize, usize, usize),
+}
+
+impl<'a> Positions<'a> {
+    #[inline]
+    pub(super) fn new(specs: &'static [KeySpec], args: &'a [&'a [u8]]) -> Positions<'a> {
+        Positions {
+            specs,
+            args,
+            span: (0, 0, 1),
+        }
+    }
+}
+
+impl Iterator for Positions<'_> {
+    type Item = usize;
+
+    #[inline]
+    fn next(&mut self) -> Option<usize> {
+        while self.span.1 == 0 {
+            self.span = self.specs.split_off_first()?.span(self.args);
+        }
+        let (at, count, step) = self.span;
+        self.span = (at + step, count - 1, step);
+        Some(at)
+    }
+}
+
 impl KeySpec {
     /// One key at that index.
     pub const fn one(index: u16, flags: KeyFlags) -> KeySpec {
@@ -119,8 +152,19 @@ impl KeySpec {
 
     /// The indices of the keys.
     pub(super) fn positions(&self, args: &[&[u8]]) -> impl Iterator<Item = usize> + use<> {
-        let (first, count, step) = self.locate(args).unwrap_or((0, 0, 1));
+        let (first, count, step) = self.span(args);
         (0..count).map(move |nth| first + nth * step)
+    }
+
+    /// As [`KeySpec::locate`], with no keys for a malformed call.
+    #[inline(always)]
+    fn span(&self, args: &[&[u8]]) -> (usize, usize, usize) {
+        match (self.begin, self.find) {
+            (Begin::Index(at), Find::Range { last: 0, .. }) => {
+                (at.into(), (usize::from(at) < args.len()).into(), 1)
+            }
+            _ => self.locate(args).unwrap_or((0, 0, 1)),
+        }
     }
 
     /// First key, number of keys, step.
