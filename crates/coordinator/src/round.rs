@@ -279,8 +279,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
                 (guard, &guarded[..])
             }
         };
-        let shard = match (self.shards > 1).then(|| split::route(&command.spec, args, &self.slots))
-        {
+        let route = (self.shards > 1 && !self.is_routed_later(command))
+            .then(|| split::route(&command.spec, args, &self.slots));
+        let shard = match route {
             None => META,
             Some(Route::One(shard)) => shard,
             Some(_) if self.spans && Wait::of(command, args).is_some() => {
@@ -335,6 +336,16 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             args,
             alone.then_some(Kind::Plain),
         )
+    }
+
+    /// Whether a command joins the pipeline whatever its shards are. The pipeline finds them itself.
+    #[inline]
+    fn is_routed_later(&self, command: &Command) -> bool {
+        let spec = &command.spec;
+        self.spans
+            && spec.subcommands.is_empty()
+            && !spec.flags.contains(Flags::BLOCKING)
+            && (command.handler.is_write() || self.has_batch() && spec.flags.contains(Flags::FAST))
     }
 
     /// Takes a command that may block. With commands before or behind it, it is tried at once in their batch.

@@ -147,6 +147,14 @@ impl Units {
         self.growth_bytes += growth::of_arguments(command, args);
     }
 
+    /// The same for a call that is `encoded` for the log already.
+    #[inline]
+    pub fn push_encoded(&mut self, unit: u32, command: &Command, args: &[&[u8]], encoded: &[u8]) {
+        self.begin(unit, false);
+        self.ops.extend_from_slice(encoded);
+        self.growth_bytes += growth::of_arguments(command, args);
+    }
+
     /// Makes a unit depend on a watched key. These go before its commands.
     pub fn watch(&mut self, unit: u32, db: Db, version: Version, key: &[u8]) {
         self.begin(unit, true);

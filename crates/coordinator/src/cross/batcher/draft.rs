@@ -8,10 +8,12 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use base::{Db, ShardId};
+use commands::Reply;
 use commands::cross::batch::{Units, Verdict};
 use commands::cross::receipts::Receipt;
-use commands::{Command, Reply};
 use keyspace::{TransactionId, Version};
+
+use crate::cross::Call;
 
 /// A draft with so many commands and watched keys, or so many bytes of them, takes no further unit.
 const ITEMS_MAX: usize = 8192;
@@ -172,16 +174,20 @@ impl Draft {
         self.size_bytes += size_bytes;
     }
 
-    /// Adds a command to the last unit.
+    /// Adds a call to the last unit, or with `split` the part of it that has these arguments.
     #[inline]
-    pub(super) fn push(&mut self, shard: ShardId, command: &Command, db: Db, args: &[&[u8]]) {
+    pub(super) fn push(&mut self, shard: ShardId, call: &Call<'_>, split: Option<&[&[u8]]>) {
+        let (command, args) = (call.command, split.unwrap_or(&call.args));
         let (unit, member) = (self.units.len() as u32 - 1, self.last_member());
         let position = member.replies.len() as u32;
         member.replies.push(None);
         member.awaited += 1;
         let part = self.parts.entry(shard).or_default();
         self.pops |= command.handler.is_write() && commands::returned::may_hold_data(command, args);
-        part.units.push(unit, command, db, args);
+        match split {
+            Some(args) => part.units.push(unit, command, call.db, args),
+            None => part.units.push_encoded(unit, command, args, call.bytes),
+        }
         part.items.push((unit, Some(position)));
         self.items += 1;
     }

@@ -246,19 +246,19 @@ fn add_command(
     slots: &SlotMap,
     uses: &mut impl FnMut(ShardId),
 ) -> Shape {
-    let mut push = |shard, args: &[&[u8]]| {
+    let mut push = |shard, split: Option<&[&[u8]]>| {
         uses(shard);
-        draft.push(shard, call.command, call.db, args);
+        draft.push(shard, call, split);
     };
     let route = || cross::route(&call.command.spec, &call.args, slots);
     match shard.map(Route::One).or_else(route) {
         Some(Route::One(shard)) => {
-            push(shard, &call.args);
+            push(shard, None);
             Shape::Whole
         }
         Some(Route::Several(parts, gather)) => {
             let places = parts.into_iter().map(|part| {
-                push(part.shard, &part.args);
+                push(part.shard, Some(&part.args));
                 part.places
             });
             Shape::Split(gather, places.collect())

@@ -229,8 +229,7 @@ impl Run<'_> {
             self.batching.from = next + count;
             return self.take_incomplete(replies);
         }
-        self.replies.reserve(done);
-        self.replies.extend(replies.into_iter().flatten());
+        (self.replies).extend(replies.into_iter().map(|it| it.expect("none is lost")));
         let batching = &mut self.batching;
         if done > 0 {
             (self.halts, context.waits, batching.conflicts) = (0, 0, 0);
