@@ -57,10 +57,11 @@ impl<'e> Origins<'e> {
         requests: impl Iterator<Item = (Option<Origin>, &'c Commands)>,
     ) -> Vec<u8> {
         let (mut kept, mut others, mut before) = (Vec::new(), Vec::new(), 0);
+        let mut order = Vec::new();
         for (origin, commands) in requests {
             match (origin, commands.confirmed) {
                 (Some(Origin { node, id }), Some(confirmed)) => {
-                    let (order, reads) = up_to_last_write(commands);
+                    let reads = up_to_last_write(commands, &mut order);
                     Plain::put(
                         &Kept {
                             before,
@@ -170,19 +171,17 @@ impl<'e> Origins<'e> {
     }
 }
 
-/// The order and the reads of a [`Kept`]. Later reads can be sent again.
-fn up_to_last_write(commands: &Commands) -> (Vec<u8>, &[u8]) {
+/// The reads of a [`Kept`], whose order replaces `encoded`. Later reads can be sent again.
+fn up_to_last_write<'c>(commands: &'c Commands, encoded: &mut Vec<u8>) -> &'c [u8] {
     let last = commands.order.iter().rposition(|it| *it == Access::Write);
     let order = &commands.order[..last.map_or(0, |at| at + 1)];
     let (mut rest, mut args) = (&commands.reads[..], Vec::new());
     for _ in order.iter().filter(|it| **it == Access::Read) {
         decode(&mut rest, &mut args).expect("it was checked when it came");
     }
-    let order = order.iter().map(|it| u8::from(*it == Access::Write));
-    (
-        order.collect(),
-        &commands.reads[..commands.reads.len() - rest.len()],
-    )
+    encoded.clear();
+    encoded.extend(order.iter().map(|it| u8::from(*it == Access::Write)));
+    &commands.reads[..commands.reads.len() - rest.len()]
 }
 
 #[cfg(test)]

@@ -1,19 +1,22 @@
 //! Requests of sessions on other nodes, which those forwarded here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use base::{Feature, Format, NodeId};
+use hashbrown::HashTable;
 use shard::{Caller, Commands, Origin, Refusal, Request, Ticket};
 
 use super::events::ScriptReport;
 
 /// The tickets of guests have this bit, those of sessions here do not.
 const GUEST: u64 = 1 << 63;
+/// An empty table keeps the memory for so many.
+const KEPT: usize = 256;
 
 /// Who waits elsewhere for what.
 #[derive(Debug, Default)]
 pub(super) struct Guests {
-    by_ticket: BTreeMap<u64, Guest>,
+    by_ticket: HashTable<Guest>,
     last: u64,
     /// What their commands took when they came.
     bytes: usize,
@@ -21,6 +24,7 @@ pub(super) struct Guests {
 
 #[derive(Debug)]
 struct Guest {
+    ticket: Ticket,
     origin: Origin,
     /// See [`FromPeer::Forward`](crate::FromPeer::Forward).
     last_term: u64,
@@ -34,6 +38,10 @@ struct Guest {
 /// Whether a ticket is one of a guest.
 pub(super) fn is_guest(ticket: Ticket) -> bool {
     ticket.0 & GUEST != 0
+}
+
+fn hash(ticket: Ticket) -> u64 {
+    ticket.0.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 impl Guests {
@@ -63,15 +71,17 @@ impl Guests {
             ..Caller::default()
         };
         commands.set_caller(&caller);
+        let ticket = Ticket(GUEST | self.last);
         let guest = Guest {
+            ticket,
             origin,
             last_term,
             bytes,
             has_waited: false,
             scripts,
         };
-        self.by_ticket.insert(self.last, guest);
-        let ticket = Ticket(GUEST | self.last);
+        self.by_ticket
+            .insert_unique(hash(ticket), guest, |it| hash(it.ticket));
         Ok(Request { ticket, commands })
     }
 
@@ -82,7 +92,7 @@ impl Guests {
 
     /// It waited at another leader before.
     pub(super) fn note_waited(&mut self, ticket: Ticket) {
-        if let Some(guest) = self.by_ticket.get_mut(&(ticket.0 & !GUEST)) {
+        if let Some(guest) = self.get_mut(ticket) {
             guest.has_waited = true;
         }
     }
@@ -93,8 +103,12 @@ impl Guests {
     }
 
     fn get(&self, ticket: Ticket) -> Option<&Guest> {
-        let guest = self.by_ticket.get(&(ticket.0 & !GUEST));
-        guest.filter(|_| is_guest(ticket))
+        self.by_ticket.find(hash(ticket), |it| it.ticket == ticket)
+    }
+
+    fn get_mut(&mut self, ticket: Ticket) -> Option<&mut Guest> {
+        self.by_ticket
+            .find_mut(hash(ticket), |it| it.ticket == ticket)
     }
 
     /// What the scripts of a forwarded request have done.
@@ -115,7 +129,7 @@ impl Guests {
 
     /// A guest was called and waits still. It is known by another id from now on.
     pub(super) fn rename(&mut self, ticket: Ticket, id: u64, last_term: u64) {
-        if let Some(guest) = self.by_ticket.get_mut(&(ticket.0 & !GUEST)) {
+        if let Some(guest) = self.get_mut(ticket) {
             guest.origin.id = id;
             guest.last_term = last_term;
         }
@@ -128,18 +142,24 @@ impl Guests {
 
     /// The origins of all.
     pub(super) fn origins(&self) -> BTreeSet<Origin> {
-        self.by_ticket.values().map(|guest| guest.origin).collect()
+        self.by_ticket.iter().map(|guest| guest.origin).collect()
     }
 
     /// The nodes on which somebody waits for an answer from here.
     pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
-        let guests = self.by_ticket.values();
+        let guests = self.by_ticket.iter();
         guests.map(|guest| guest.origin.node).collect()
     }
 
     /// A guest is answered: where it came from. Should nobody wait there any longer, the answer is of no use and does no harm.
     pub(super) fn leave(&mut self, ticket: Ticket) -> Option<Origin> {
-        let guest = self.by_ticket.remove(&(ticket.0 & !GUEST))?;
+        let found = self
+            .by_ticket
+            .find_entry(hash(ticket), |it| it.ticket == ticket);
+        let (guest, _) = found.ok()?.remove();
+        if self.by_ticket.is_empty() {
+            self.by_ticket.shrink_to(KEPT, |it| hash(it.ticket));
+        }
         self.bytes -= guest.bytes;
         Some(guest.origin)
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a write is reported as having no effect only if it is in no committed entry, and never will be.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use base::{NodeId, varint};
@@ -42,11 +42,19 @@ impl Watermarks {
     }
 }
 
+/// The encoded replies to one request.
+struct Kept {
+    id: u64,
+    bytes: Vec<u8>,
+    /// The time of the first tick that has seen them.
+    since: Option<Duration>,
+}
+
 /// The replies that nodes without a replica have not confirmed yet.
 #[derive(Default)]
 pub(super) struct Outcomes {
-    /// Encoded, with the time of the first tick that has seen them.
-    kept: BTreeMap<Origin, (Vec<u8>, Option<Duration>)>,
+    /// Ascending by id. They nearly always arrive in that order, and are confirmed in it.
+    kept: BTreeMap<Process, VecDeque<Kept>>,
     bytes: usize,
     /// Their replies may have been dropped unconfirmed.
     dropped: Watermarks,
@@ -64,18 +72,18 @@ impl Outcomes {
         (replies, trace): (&[Reply<'_>], &[u8]),
         limit_bytes: usize,
     ) {
-        let first = origin.id >> COUNT_BITS << COUNT_BITS;
-        let [first, end] =
-            [first, confirmed.clamp(first, origin.id)].map(|id| Origin { id, ..origin });
+        let kept = self.kept.entry(process_of(origin)).or_default();
+        while let Some(old) = kept.pop_front_if(|it| it.id < confirmed.min(origin.id)) {
+            self.bytes -= OVERHEAD_BYTES + old.bytes.len();
+        }
+        let at = match kept.back() {
+            Some(last) if last.id >= origin.id => kept.partition_point(|it| it.id < origin.id),
+            _ => kept.len(),
+        };
         // A blocking command has an outcome for each attempt.
-        let earlier = self.kept.remove(&origin);
-        for (bytes, _) in self
-            .kept
-            .extract_if(first..end, |_, _| true)
-            .map(|it| it.1)
-            .chain(earlier)
-        {
-            self.bytes -= OVERHEAD_BYTES + bytes.len();
+        if let Some(earlier) = kept.get(at).filter(|it| it.id == origin.id) {
+            self.bytes -= OVERHEAD_BYTES + earlier.bytes.len();
+            kept.remove(at);
         }
         let size = trace.len() + replies.iter().map(Reply::size_bytes).sum::<usize>();
         if self.bytes + size > limit_bytes || !base::spare::covers(2 * size) {
@@ -85,18 +93,35 @@ impl Outcomes {
         varint::put_bytes(&mut bytes, trace);
         outcome::encode_replies(replies, &mut bytes);
         self.bytes += OVERHEAD_BYTES + bytes.len();
-        self.kept.insert(origin, (bytes, None));
+        kept.insert(
+            at,
+            Kept {
+                id: origin.id,
+                bytes,
+                since: None,
+            },
+        );
     }
 
     /// Drops the replies that were kept for that long.
     pub(super) fn expire(&mut self, now: Duration, ttl: Duration) {
-        for (origin, (bytes, _)) in self
-            .kept
-            .extract_if(.., |_, (_, since)| now >= *since.get_or_insert(now) + ttl)
-        {
-            self.bytes -= OVERHEAD_BYTES + bytes.len();
-            self.dropped.raise(origin);
-        }
+        self.kept.retain(|&(node, _), kept| {
+            kept.retain_mut(|it| {
+                let has_expired = now >= *it.since.get_or_insert(now) + ttl;
+                if has_expired {
+                    self.bytes -= OVERHEAD_BYTES + it.bytes.len();
+                    self.dropped.raise(Origin { node, id: it.id });
+                }
+                !has_expired
+            });
+            kept.shrink_to(4 * kept.len());
+            !kept.is_empty()
+        });
+    }
+
+    fn get(&self, origin: Origin) -> Option<&Kept> {
+        let kept = self.kept.get(&process_of(origin))?;
+        kept.get(kept.binary_search_by_key(&origin.id, |it| it.id).ok()?)
     }
 
     pub(super) fn is_fenced(&self, origin: Origin) -> bool {
@@ -106,9 +131,9 @@ impl Outcomes {
     /// Fences a request, and returns its encoded outcome. `has_seen_all`: this replica has applied each entry that can hold it.
     fn conclude(&mut self, origin: Origin, has_seen_all: bool) -> Vec<u8> {
         self.fenced.raise(origin);
-        let refusal = match self.kept.get(&origin) {
+        let refusal = match self.get(origin) {
             _ if !has_seen_all => Refusal::Uncertain,
-            Some((bytes, _)) => return bytes.clone(),
+            Some(kept) => return kept.bytes.clone(),
             None if self.dropped.covers(origin) => Refusal::Uncertain,
             None => Refusal::NotLeader { leader: None },
         };
@@ -204,7 +229,7 @@ mod tests {
         for id in 10..1000 {
             outcomes.keep(of(id), id - 1, (&[Reply::ONE], &[]), 1000);
         }
-        assert_eq!(outcomes.kept.len(), 2);
+        assert_eq!(outcomes.kept.values().flatten().count(), 2);
         outcomes.keep(of(1001), 999, (&[Reply::bulk(&[0; 1000])], &[]), 1000);
         outcomes.keep(of(1003), 999, (&[Reply::Ok], &[]), 1000);
         assert_eq!(ask(&mut outcomes, 999), Ok(vec![Reply::ONE]));
