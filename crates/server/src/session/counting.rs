@@ -178,8 +178,10 @@ impl CallStats {
     #[cold]
     pub(super) fn count_alone(&self, args: &[&[u8]], since: Stopwatch, taking: &mut Taking<'_>) {
         let took = since.elapsed();
-        if self.is_slow(took.as_nanos() as u64) {
-            self.note_slow(args, took);
+        if self.is_slow(took.as_nanos() as u64)
+            && let Some(spec) = called(args)
+        {
+            self.slow_calls(took)(spec, args);
         }
         taking.since = Stopwatch::start();
         // It may have been CLIENT PAUSE.
@@ -205,47 +207,46 @@ impl CallStats {
     fn note_slow_calls(&self, mut input: &[u8], at_once: bool, took: Duration) {
         let limits = self.shared.limits(true);
         let (mut parser, mut args) = (Parser::new(), Vec::new());
+        let mut note = self.slow_calls(took);
         while let Ok(Some(length)) = parser.parse(input, &limits, &mut args) {
             let is_alone = |spec: &Spec| {
                 let command = handlers::by_name(args[0]);
                 let runs_here =
                     command.is_some_and(|command| (command.spec.on_data)(&args).is_none());
-                at_once && runs_here && !spec.flags.contains(Flags::FAST)
+                runs_here && !spec.flags.contains(Flags::FAST)
             };
             if !args.is_empty()
                 && let Some(spec) = called(&args)
-                && !is_alone(spec)
+                && !(at_once && is_alone(spec))
             {
-                self.note_slow(&args, took);
+                note(spec, &args);
             }
             input = &input[length..];
         }
     }
 
-    /// A call took so long.
-    #[cold]
-    fn note_slow(&self, args: &[&[u8]], took: Duration) {
-        let Some(spec) = called(args) else { return };
+    /// Returns a function that records a call of that duration. It holds the slow log's lock.
+    fn slow_calls(&self, took: Duration) -> impl FnMut(&Spec, &[&[u8]]) {
         let shared = &self.shared;
         let (settings, now) = (&shared.settings, shared.now());
         let threshold = settings.number(Number::LatencyMonitorThreshold);
-        if threshold > 0 && took.as_millis() >= threshold as u128 {
-            let is_fast = spec.flags.contains(Flags::FAST);
-            let event = if is_fast { "fast-command" } else { "command" };
-            shared.latency.note(event, now, took);
-        }
+        let is_event = threshold > 0 && took.as_millis() >= threshold as u128;
         let slower_than = settings.number(Number::SlowlogLogSlowerThan);
         let most = settings.number(Number::SlowlogMaxLen);
         let most = usize::try_from(most).unwrap_or(usize::MAX);
-        if slower_than >= 0
-            && took.as_micros() >= slower_than as u128
-            && most > 0
+        let is_logged = slower_than >= 0 && took.as_micros() >= slower_than as u128 && most > 0;
+        let (address, name) = (self.client.address, self.client.described().name.clone());
+        let mut log = shared.slowlog.lock();
+        move |spec, args| {
+            if is_event {
+                let is_fast = spec.flags.contains(Flags::FAST);
+                let event = if is_fast { "fast-command" } else { "command" };
+                shared.latency.note(event, now, took);
+            }
             // Of a transaction it is not known how long each of its commands took.
-            && (!spec.flags.contains(Flags::SKIP_SLOWLOG) || spec.role == Role::Exec)
-        {
-            let described = self.client.described();
-            let client = (self.client.address, &*described.name);
-            shared.slowlog.add(args, (now, took), client, most);
+            if is_logged && (!spec.flags.contains(Flags::SKIP_SLOWLOG) || spec.role == Role::Exec) {
+                log.add(args, (now, took), (address, &name), most);
+            }
         }
     }
 }

@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use base::{Timestamp, lock};
+use base::{Timestamp, lock, varint};
 
 use crate::stats::redacted::redacted;
 
@@ -30,22 +30,21 @@ pub(crate) struct SlowCall {
 impl SlowCall {
     pub(crate) fn args(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.words.bytes[..];
-        (self.words.lengths.iter()).map_while(move |length| rest.split_off(..*length))
+        std::iter::from_fn(move || varint::take_bytes(&mut rest).ok())
     }
 }
 
 /// What is kept of the arguments of a call, one behind the other.
 #[derive(Clone, Debug, Default)]
 struct Words {
+    /// Each behind its length, as a varint.
     bytes: Vec<u8>,
-    lengths: Vec<usize>,
 }
 
 impl Words {
     /// Replaces them with these arguments: no secrets, and not too much.
     fn set(&mut self, args: &[&[u8]]) {
         self.bytes.clear();
-        self.lengths.clear();
         let all = args.len();
         let kept = if all > ARGS { ARGS - 1 } else { all };
         for arg in redacted(args).take(kept) {
@@ -63,8 +62,7 @@ impl Words {
     }
 
     fn push(&mut self, word: &[u8]) {
-        self.bytes.extend_from_slice(word);
-        self.lengths.push(word.len());
+        varint::put_bytes(&mut self.bytes, word);
     }
 }
 
@@ -72,40 +70,46 @@ impl Words {
 #[derive(Debug, Default)]
 pub(crate) struct SlowLog(Mutex<Kept>);
 
+/// The content of a [`SlowLog`].
 #[derive(Debug, Default)]
-struct Kept {
+pub(crate) struct Kept {
     calls: VecDeque<SlowCall>,
     next_id: u64,
 }
 
-impl SlowLog {
+impl Kept {
     /// Keeps a call of a client, and at most `most` in all. On an overloaded node every call is slow, so it takes over the memory of
     /// the one that it displaces.
     pub(crate) fn add(
-        &self,
+        &mut self,
         args: &[&[u8]],
         (at, took): (Timestamp, Duration),
         (address, name): (SocketAddr, &str),
         most: usize,
     ) {
-        let mut kept = lock(&self.0);
-        let oldest = (kept.calls.len() >= most)
-            .then(|| kept.calls.pop_back())
+        let oldest = (self.calls.len() >= most)
+            .then(|| self.calls.pop_back())
             .flatten();
         let (mut words, mut client) = oldest.map(|it| (it.words, it.client)).unwrap_or_default();
         words.set(args);
         name.clone_into(&mut client);
         let call = SlowCall {
-            id: kept.next_id,
+            id: self.next_id,
             at,
             took,
             words,
             address,
             client,
         };
-        kept.next_id += 1;
-        kept.calls.push_front(call);
-        kept.calls.truncate(most);
+        self.next_id += 1;
+        self.calls.push_front(call);
+        self.calls.truncate(most);
+    }
+}
+
+impl SlowLog {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Kept> {
+        lock(&self.0)
     }
 
     pub(crate) fn newest(&self, count: usize) -> Vec<SlowCall> {
@@ -131,7 +135,7 @@ mod tests {
         let (log, address) = (SlowLog::default(), SocketAddr::from(([127, 0, 0, 1], 1)));
         let shown = |args: &[&str]| -> Vec<String> {
             let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
-            log.add(&args, Default::default(), (address, ""), 1);
+            log.lock().add(&args, Default::default(), (address, ""), 1);
             let text = |word: &[u8]| String::from_utf8(word.to_vec()).unwrap();
             log.newest(1)[0].args().map(text).collect()
         };
