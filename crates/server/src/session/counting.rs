@@ -15,6 +15,9 @@ use crate::settings::Number;
 use crate::shared::Shared;
 use crate::stats::{Calls, Counted, Seen, Stats};
 
+/// Other cores get the slow log after so many calls of one pipeline.
+const CALLS_PER_LOCK: usize = 64;
+
 /// The calls of one session that are not counted yet.
 pub(crate) struct CallStats {
     shared: Arc<Shared>,
@@ -225,7 +228,7 @@ impl CallStats {
         }
     }
 
-    /// Returns a function that records a call of that duration. It holds the slow log's lock.
+    /// Returns a function that records a call of that duration. It may hold the slow log's lock.
     fn slow_calls(&self, took: Duration) -> impl FnMut(&Spec, &[&[u8]]) {
         let shared = &self.shared;
         let (settings, now) = (&shared.settings, shared.now());
@@ -236,7 +239,7 @@ impl CallStats {
         let most = usize::try_from(most).unwrap_or(usize::MAX);
         let is_logged = slower_than >= 0 && took.as_micros() >= slower_than as u128 && most > 0;
         let (address, name) = (self.client.address, self.client.described().name.clone());
-        let mut log = shared.slowlog.lock();
+        let (mut log, mut logged) = (None, 0_usize);
         move |spec, args| {
             if is_event {
                 let is_fast = spec.flags.contains(Flags::FAST);
@@ -245,7 +248,10 @@ impl CallStats {
             }
             // Of a transaction it is not known how long each of its commands took.
             if is_logged && (!spec.flags.contains(Flags::SKIP_SLOWLOG) || spec.role == Role::Exec) {
-                log.add(args, (now, took), (address, &name), most);
+                let kept = log.get_or_insert_with(|| shared.slowlog.lock());
+                kept.add(args, (now, took), (address, &name), most);
+                logged += 1;
+                drop(log.take_if(|_| logged.is_multiple_of(CALLS_PER_LOCK)));
             }
         }
     }
