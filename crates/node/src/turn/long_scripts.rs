@@ -194,7 +194,7 @@ impl Turn {
         }
         // It may propose an eviction.
         let budget = self.budget_for(&requests[..1], clock, outside);
-        let Some(budget) = budget.filter(|_| self.may_try_out()) else {
+        let Some((budget, _)) = budget.filter(|_| self.may_try_out()) else {
             return;
         };
         let mut first = vec![requests.remove(0)];

@@ -429,13 +429,13 @@ impl Turn {
         }
     }
 
-    /// Evicts ahead of `writes` and returns their budget; `None` if they have to wait for another burst or for memory.
+    /// Evicts ahead of `writes` and returns their budget and whether they are a burst; `None` if they have to wait for another burst or for memory.
     pub(super) fn budget_for(
         &mut self,
         writes: &[Request],
         clock: &mut TurnClock,
         outside: &mut impl Outside,
-    ) -> Option<Budget> {
+    ) -> Option<(Budget, bool)> {
         if self.memory.waits_since.is_none() {
             let count = |request: &Request| {
                 request.commands.len() + request.commands.size_bytes() / WRITE_BYTES
@@ -459,7 +459,7 @@ impl Turn {
             }
         }
         memory.waits_since = None;
-        Some(budget)
+        Some((budget, is_burst))
     }
 
     /// Proposes evictions if the node is over `maxmemory`. In format 1, also whether the shard is full.

@@ -7,10 +7,15 @@ use shard::{Priority, Refusal, Request, Shard};
 use super::guests::is_guest;
 use super::outside::TurnClock;
 use super::routes::{answered, refused};
+use super::waits::Waits;
 use super::{Inputs, Outputs, Outside, Turn};
 
-/// Requests are put into one entry until it is this large.
-const ENTRY_BYTES: usize = 16 << 20;
+/// One turn proposes requests until they are this large.
+const PROPOSAL_BYTES: usize = 16 << 20;
+
+/// A replicated entry takes no further request at this size. A follower stores an entry only once all of it has arrived, so with larger
+/// ones the link, the disk and apply would take turns instead of overlapping.
+const ENTRY_BYTES: usize = 512 << 10;
 
 /// Requests are proposed until those that wait for their entries take this much.
 const IN_FLIGHT_BYTES: usize = 64 << 20;
@@ -18,6 +23,16 @@ const IN_FLIGHT_BYTES: usize = 64 << 20;
 /// While an entry is on its way to other replicas and back, writes gather for the next one, at most so long:
 /// what an entry costs all replicas in messages and syncs is shared by all that it holds.
 const GATHERING: Duration = Duration::from_millis(5);
+
+/// The number of requests in the first entry, unless it takes all. A blocked client's attempt stays with the write that may serve it.
+fn end_of_entry(writes: &[Request], waits: &Waits) -> Option<usize> {
+    let mut size = 0;
+    writes.iter().position(|request| {
+        let is_full = size >= ENTRY_BYTES;
+        size += request.commands.size_bytes();
+        is_full && !waits.has(request.ticket)
+    })
+}
 
 impl Turn {
     /// What requests take that wait here, for this leader or another one, or for the answer of one. `inputs` are those that the
@@ -128,10 +143,10 @@ impl Turn {
                 self.try_first(requests, clock, outside);
             }
             Some(shard) if shard.is_leader() => {
-                let entry_bytes = self.memory.buffer_bytes(ENTRY_BYTES);
+                let most_bytes = self.memory.buffer_bytes(PROPOSAL_BYTES);
                 let (mut size, mut all_write) = (0, true);
                 let fitting = requests.iter().take_while(|request| {
-                    let fits = size < entry_bytes && !request.commands.is_trial();
+                    let fits = size < most_bytes && !request.commands.is_trial();
                     if fits {
                         size += request.commands.size_bytes();
                         all_write &= request.commands.has_writes();
@@ -160,7 +175,7 @@ impl Turn {
                     *requests = writes;
                     return;
                 }
-                let Some(budget) = self.budget_for(&writes, clock, outside) else {
+                let Some((budget, is_burst)) = self.budget_for(&writes, clock, outside) else {
                     requests.splice(..0, writes);
                     return;
                 };
@@ -177,6 +192,13 @@ impl Turn {
                 let now = clock.now(outside);
                 self.proposed_at = now.monotonic;
                 let origin = |ticket| self.guests.origin(ticket);
+                // The limits of a burst are those of one entry.
+                if size > ENTRY_BYTES && shard.membership().members().len() > 1 && !is_burst {
+                    while let Some(end) = end_of_entry(&writes, &self.waits) {
+                        let (first, seed) = (writes.drain(..end).collect(), outside.draw());
+                        shard.propose_within(budget, now, seed, first, origin, &mut self.effects);
+                    }
+                }
                 shard.propose_within(
                     budget,
                     now,

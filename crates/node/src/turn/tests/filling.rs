@@ -81,7 +81,7 @@ impl Held {
 #[test]
 fn reads_go_on_while_writes_wait() {
     let mut held = Held::new();
-    // More than one entry takes, so that the read is behind all that a turn looks at.
+    // More than one turn proposes, so that the read is behind all that a turn looks at.
     let large = "v".repeat(17 << 20);
     let write = held.ask(&["set", "large", &large]);
     let read = held.ask(&["strlen", "k"]);

@@ -80,6 +80,32 @@ fn reads_do_not_wait_with_the_writes() {
 }
 
 #[test]
+fn large_writes_are_replicated_in_several_entries_and_keep_their_order() {
+    for (nodes, entries) in [(3, 3), (1, 1)] {
+        let (mut world, leader) = World::led(nodes, nodes);
+        let (before, value) = (last_index(&world, leader), "v".repeat(100_000));
+        let tickets = [(); 14].map(|()| world.ask(leader, &[&["rpush", "k", &value]]));
+        world.turn(leader);
+        assert_eq!(last_index(&world, leader) - before, entries);
+        world.until("the replies", |world| world.answer(tickets[13]).is_some());
+        for (length, ticket) in (1..).zip(tickets) {
+            assert_eq!(world.replies(ticket), [Reply::Integer(length)]);
+        }
+    }
+}
+
+#[test]
+fn a_blocked_client_is_served_in_the_entry_of_a_large_push() {
+    let (mut world, leader) = World::led(3, 3);
+    let pop = world.ask(leader, &[&["blpop", "k", "0"]]);
+    world.settle();
+    let before = last_index(&world, leader);
+    world.ask(leader, &[&["rpush", "k", &"v".repeat(600_000)]]);
+    world.until("the element", |world| world.answer(pop).is_some());
+    assert_eq!(last_index(&world, leader) - before, 1);
+}
+
+#[test]
 fn a_node_alone_gathers_nothing() {
     let mut world = World::new(1, 1);
     world.settle();
