@@ -134,9 +134,11 @@ impl Pace {
         }
         let fastest = self.fastest_page.map_or(took, |it| it.min(took));
         self.fastest_page = Some(fastest);
-        let window = match took < 2 * fastest {
-            true => self.window_bytes + bytes,
-            false => self.window_bytes.saturating_sub(bytes / 2),
+        // In between, a slow sync is as likely as a queue.
+        let window = match took {
+            _ if took < 2 * fastest => self.window_bytes + bytes,
+            _ if took < 3 * fastest => self.window_bytes,
+            _ => self.window_bytes.saturating_sub(bytes / 2),
         };
         let most = self.memory_units.clamp(WINDOW_UNITS_MIN, WINDOW_UNITS_MAX);
         self.window_bytes =
@@ -230,6 +232,8 @@ mod tests {
             (pace.window_bytes(), pace.page_bytes(false))
         };
         assert_eq!(acknowledge(80), (16 * MIB, 4 * MIB));
+        assert_eq!(acknowledge(160), (16 * MIB, 4 * MIB));
+        assert_eq!(acknowledge(240), (MIB, MIB / 2));
         assert_eq!(acknowledge(160), (MIB, MIB / 2));
         acknowledge(80);
         pace.note_read(Duration::from_millis(1));
