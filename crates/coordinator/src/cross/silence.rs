@@ -17,13 +17,21 @@ use crate::Host;
 const TIMEOUT: Duration = Duration::from_millis(100);
 /// Locks time out soon after this.
 const TIMEOUT_MAX: Duration = Duration::from_secs(1);
+/// The fastest answer counts for about so many others, because leaders move.
+const FASTEST_ANSWERS: u32 = 1024;
 
 /// How shards have answered one kind of request.
 #[derive(Default)]
 pub(super) struct Silence {
     silent: RefCell<BTreeSet<ShardId>>,
-    /// The times of each shard's last two answers. One slow answer does not count.
-    latencies: RefCell<BTreeMap<ShardId, [Duration; 2]>>,
+    latencies: RefCell<BTreeMap<ShardId, Latency>>,
+}
+
+/// The times of one shard's answers.
+struct Latency {
+    /// One slow answer does not count.
+    last: [Duration; 2],
+    fastest: Duration,
 }
 
 impl Silence {
@@ -49,8 +57,25 @@ impl Silence {
     pub(super) fn timeout(&self, shards: &[ShardId]) -> Duration {
         let latencies = self.latencies.borrow();
         let known = shards.iter().filter_map(|shard| latencies.get(shard));
-        let usual = known.map(|[one, other]| *one.min(other)).max();
+        let usual = known.map(|it| it.last[0].min(it.last[1])).max();
         TIMEOUT_MAX.min(TIMEOUT + 2 * usual.unwrap_or_default())
+    }
+
+    /// How soon all of these shards can answer; `None` if none has yet.
+    pub(super) fn fastest(&self, shards: &[ShardId]) -> Option<Duration> {
+        let latencies = self.latencies.borrow();
+        let known = shards.iter().filter_map(|shard| latencies.get(shard));
+        known.map(|it| it.fastest).max()
+    }
+
+    pub(super) fn note_latency(&self, shard: ShardId, took: Duration) {
+        let mut latencies = self.latencies.borrow_mut();
+        let Latency { last, fastest } = latencies.entry(shard).or_insert(Latency {
+            last: [Duration::ZERO; 2],
+            fastest: took,
+        });
+        *last = [took, last[0]];
+        *fastest = took.min(*fastest + took / FASTEST_ANSWERS);
     }
 
     /// Sends a request, and takes note of its answer.
@@ -64,9 +89,7 @@ impl Silence {
         let outcome = send(host, shard, commands).await;
         self.set(shard, outcome.is_err());
         if outcome.is_ok() {
-            let mut latencies = self.latencies.borrow_mut();
-            let last = latencies.entry(shard).or_default();
-            *last = [host.monotonic().saturating_sub(start), last[0]];
+            self.note_latency(shard, host.monotonic().saturating_sub(start));
         }
         (shard, outcome)
     }

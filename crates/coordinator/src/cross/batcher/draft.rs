@@ -25,7 +25,7 @@ pub(super) struct Draft {
     pub(super) parts: BTreeMap<ShardId, Part>,
     pub(super) members: Vec<Member>,
     units: Vec<Unit>,
-    pub(super) items: usize,
+    items: usize,
     /// A unit has Pub/Sub messages.
     pub(super) publishes: bool,
     /// A write returns data.

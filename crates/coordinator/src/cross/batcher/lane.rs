@@ -2,6 +2,8 @@
 //!
 //! It begins when the shards have answered the one before. Under load that alone splits the clients into several groups that take
 //! turns, because those who have just got their replies miss the next batch. So after a slow round with many members, it waits for them.
+//!
+//! It waits longer while rounds are slow because they queue: smaller batches would only lengthen the queues. A long link is no such reason.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -9,24 +11,29 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
+use base::ShardId;
+
 use super::draft::Draft;
 use crate::Timers;
 use crate::cross::silence::Silence;
 use crate::host::within;
 
 /// No batch waits for fewer members.
-const MEMBERS_MIN: usize = 8;
+const MEMBERS_MIN: usize = 9;
 /// Timers are too coarse for a shorter wait.
 const WAIT_MIN: Duration = Duration::from_millis(2);
+/// The longest wait without queueing, and with it.
 const WAIT_MAX: Duration = Duration::from_millis(30);
+const CONGESTED_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// See the module.
 #[derive(Default)]
 pub(in crate::cross) struct Lane {
     /// Members join the last one.
     pub(super) drafts: RefCell<VecDeque<Draft>>,
-    /// Present while the next batch waits: it begins with so many members, or so many commands.
-    awaited: Cell<Option<(usize, usize)>>,
+    /// Present while the next batch waits: it begins with so many members.
+    awaited: Cell<Option<usize>>,
+    last_round: Cell<Duration>,
     is_busy: Cell<bool>,
     pub(in crate::cross) silence: Silence,
 }
@@ -40,38 +47,72 @@ impl Lane {
 
     /// Whether the next batch can begin. A member that makes it so wakes the batcher.
     pub(super) fn is_due(&self) -> bool {
-        let Some((members, commands)) = self.awaited.get() else {
+        let Some(members) = self.awaited.get() else {
             return !self.is_busy.get();
         };
-        let is_ready =
-            |it: &Draft| it.members.len() >= members || it.items >= commands || it.is_full();
+        let is_ready = |it: &Draft| it.members.len() >= members || it.is_full();
         self.drafts.borrow().front().is_some_and(is_ready)
     }
 
-    /// Ends the round of a batch with so many members, which may be back with their next requests within `time`. A batch with so
-    /// many `commands` does not wait for them.
-    pub(super) async fn end_round(
+    /// Records the time of a round with these shards, and returns how long to wait for members that should be `back` within that time.
+    pub(super) fn wait_after(
         &self,
-        host: &impl Timers,
-        members: usize,
-        time: Duration,
-        commands: usize,
-    ) {
+        shards: &[ShardId],
+        round: Duration,
+        back: Duration,
+    ) -> Duration {
+        // A single slow round is more likely a slow sync or a timeout.
+        let usual = round.min(self.last_round.replace(round));
+        let fastest = self.silence.fastest(shards).unwrap_or(usual);
+        let queued = usual.saturating_sub(2 * fastest);
+        CONGESTED_WAIT_MAX.min(back.min(WAIT_MAX) + 2 * queued)
+    }
+
+    /// Ends the round of a batch with so many members. The next one waits for most of them, up to that time.
+    pub(super) async fn end_round(&self, host: &impl Timers, members: usize, time: Duration) {
         let waiting = self
             .drafts
             .borrow()
             .front()
             .map_or(0, |it| it.members.len());
-        let awaited = (members + waiting) * 7 / 8;
+        let awaited = (members + waiting) * 15 / 16;
         if awaited >= MEMBERS_MIN && time >= WAIT_MIN {
-            self.awaited.set(Some((awaited, commands)));
+            self.awaited.set(Some(awaited));
             let due = poll_fn(|_| match self.is_due() {
                 true => Poll::Ready(()),
                 false => Poll::Pending,
             });
-            within(host, time.min(WAIT_MAX), due).await;
+            within(host, time, due).await;
         }
         self.awaited.set(None);
         self.is_busy.set(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wait_ms(lane: &Lane, shard: u32, round_ms: u64) -> u128 {
+        let (shard, round) = (ShardId(shard), Duration::from_millis(round_ms));
+        lane.silence.note_latency(shard, round);
+        lane.wait_after(&[ShardId(0), shard], round, round / 2)
+            .as_millis()
+    }
+
+    #[test]
+    fn only_lasting_queues_lengthen_the_wait() {
+        let lane = Lane::default();
+        let waits = [4, 40, 4, 20, 20, 500, 500, 4].map(|it| wait_ms(&lane, 0, it));
+        assert_eq!(waits, [2, 20, 2, 10, 33, 51, 100, 2]);
+    }
+
+    #[test]
+    fn a_distant_leader_is_no_queue() {
+        let lane = Lane::default();
+        wait_ms(&lane, 0, 1);
+        assert_eq!([80, 150, 150].map(|it| wait_ms(&lane, 1, it)), [30; 3]);
+        let after_move = Vec::from_iter((0..512).map(|_| wait_ms(&lane, 0, 80)));
+        assert_eq!(after_move.last(), Some(&30));
     }
 }

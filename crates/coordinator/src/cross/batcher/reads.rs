@@ -14,7 +14,8 @@ use crate::host::{InFlight, join, within};
 
 pub(super) async fn run(host: &impl Host, mut draft: Draft) {
     let (tokens, lane) = (&host.batcher().tokens, &host.batcher().reads);
-    let mut awaited: Vec<ShardId> = draft.parts.keys().copied().collect();
+    let shards: Vec<ShardId> = draft.parts.keys().copied().collect();
+    let mut awaited = shards.clone();
     let token = |shard: &ShardId| tokens.borrow().get(shard).copied().unwrap_or_default();
     let now = awaited.iter().map(|shard| token(shard).now).max();
     let (timeout, followers) = (lane.silence.timeout(&awaited), &host.batcher().followers);
@@ -48,12 +49,8 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
         }
     };
     within(host, timeout, take_all(&mut awaited)).await;
-    let next = lane.end_round(
-        host,
-        members,
-        host.monotonic().saturating_sub(start) / 2,
-        usize::MAX,
-    );
+    let round = host.monotonic().saturating_sub(start);
+    let next = lane.end_round(host, members, lane.wait_after(&shards, round, round / 2));
     (awaited.iter()).for_each(|shard| lane.silence.set(*shard, true));
     join(take_all(&mut awaited), next).await;
     draft.end(None);

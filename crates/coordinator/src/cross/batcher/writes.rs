@@ -18,9 +18,6 @@ use crate::cross::transaction::TIMEOUT_MS;
 use crate::cross::{Call, request, send, send_all};
 use crate::host::{InFlight, join};
 
-/// A larger batch loses more to conflicts with those of other nodes than it saves in messages.
-const AWAITED_COMMANDS: usize = 160;
-
 /// The yes votes.
 #[derive(Default)]
 struct Tally {
@@ -54,8 +51,9 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
     let mut late: InFlight<_> = shards.iter().map(stage).collect();
     let votes = commit::collect(host, &mut late, lane.silence.timeout(&shards)).await;
     // Its members need another round, and then some time to send again.
-    let time = host.monotonic().saturating_sub(start) * 3 / 2;
-    let next = lane.end_round(host, draft.members.len(), time, AWAITED_COMMANDS);
+    let round = host.monotonic().saturating_sub(start);
+    let time = lane.wait_after(&shards, round, round * 3 / 2);
+    let next = lane.end_round(host, draft.members.len(), time);
     let missing = (shards.iter()).filter(|it| votes.iter().all(|vote| vote.0 != **it));
     silent.extend(missing.inspect(|it| lane.silence.set(**it, true)));
     for shard in silent {
