@@ -182,7 +182,7 @@ impl Options {
                 "--baseline" => options.baseline = Some(value()?.into()),
                 "--results" => options.results = Some(value()?.into()),
                 "--chart" => options.chart = Some(value()?.into()),
-                "--layouts" | "--loads" | "--distributions" => {
+                "--layouts" | "--loads" | "--clients" | "--distributions" => {
                     options.capacity.set(name, value()?)?;
                 }
                 other => return Err(format!("`{other}` is no option of it")),
@@ -296,7 +296,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let programs = programs(&mut bench, &workspace, links.path())?;
     let origin = machine::origin(&bench, &commit(&workspace.root))?;
     println!("- {origin}\n{}", machine::facts(&bench)?);
-    let touched = machine::touch_memory(options.keys);
+    let (touched, _held) = machine::touch_memory(options.keys).context("cannot touch memory")?;
     println!(
         "- memory: {:.1} GiB were touched once and freed before anything was measured, so that no server is charged for \
          pages that the host has yet to provide\n",

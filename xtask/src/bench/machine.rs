@@ -1,13 +1,13 @@
 //! What figures depend on besides the programs: the machine, and what it is doing.
 
 use std::fs::{self, File};
-use std::hint::black_box;
 use std::io::Write;
 use std::path::Path;
 use std::thread;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, memfd_create};
 
 use super::Bench;
 use super::table::median;
@@ -16,6 +16,8 @@ use crate::run::{output, program};
 const PAGE_BYTES: usize = 4096;
 /// What the largest comparison needs, with room.
 const TOUCHED_BYTES: u64 = 6 << 30;
+/// Half of the smallest block that the kernel returns to a host.
+const BLOCK_BYTES: usize = 1 << 20;
 /// With `--keys`: the largest comparison holds 11 times as many keys on each of four servers.
 const TOUCHED_BYTES_PER_KEY: u64 = 6 << 10;
 const SYNCS: usize = 100;
@@ -103,29 +105,27 @@ pub(super) fn written_bytes(pid: u32) -> Result<u64> {
     bytes.with_context(|| format!("{path} has no write_bytes"))
 }
 
-/// Touches each page of much memory, but at most half of what is free, and frees it; gives how much.
+/// Touches much memory, but at most half of what is free, and frees nearly all of it. Returns its size, and a file to keep open.
 ///
 /// On a virtual machine the first touch of a page may make the host provide it, which can take 15 us: whichever
-/// server came first would pay for both.
-pub(super) fn touch_memory(keys: Option<u64>) -> u64 {
+/// server came first would pay for both. The kernel returns large free blocks to the host, which stalls the disk for hundreds of
+/// milliseconds at a time. The file prevents that by holding one page of each block.
+pub(super) fn touch_memory(keys: Option<u64>) -> Result<(u64, File)> {
     let free = meminfo("MemAvailable").unwrap_or(0);
     let needed = keys.map_or(TOUCHED_BYTES, |keys| {
         keys.saturating_mul(TOUCHED_BYTES_PER_KEY)
     });
     let bytes = needed.min(TOUCHED_BYTES).min(free / 2);
     eprintln!("touching {} MiB of memory", bytes >> 20);
-    touch(bytes);
-    bytes
-}
-
-/// See [`touch_memory`].
-pub(super) fn touch(bytes: u64) {
-    let bytes = bytes.min(meminfo("MemAvailable").unwrap_or(0) / 2);
-    let mut memory = vec![0_u8; usize::try_from(bytes).unwrap_or(0)];
-    for byte in memory.iter_mut().step_by(PAGE_BYTES) {
-        *byte = 1;
-    }
-    black_box(&memory);
+    let mut file = File::from(memfd_create("touched", MemfdFlags::CLOEXEC)?);
+    let (block, mut starts) = (vec![1; BLOCK_BYTES], (0..bytes).step_by(BLOCK_BYTES));
+    starts.clone().try_for_each(|_| file.write_all(&block))?;
+    let (flags, hole) = (
+        FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+        (BLOCK_BYTES - PAGE_BYTES) as u64,
+    );
+    starts.try_for_each(|start| fallocate(&file, flags, start, hole))?;
+    Ok((bytes, file))
 }
 
 /// How long it takes to append a page to a file and sync it.

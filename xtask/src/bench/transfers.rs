@@ -12,7 +12,6 @@ use rustix::process::Signal;
 use super::Bench;
 use super::cluster::{Cluster, Ports};
 use super::load::figure;
-use super::machine::touch;
 use super::relays::{Link, Relays};
 use super::sides::{TIMEOUT, wait_until};
 use super::table::{Target, spread, thousands};
@@ -27,8 +26,6 @@ const NODES: usize = 3;
 const KEYS: u64 = 200_000;
 const KEY_BYTES: usize = 16;
 const VALUE_BYTES: usize = 1000;
-/// About what the nodes and their files take in one transfer.
-const TOUCHED_BYTES: u64 = 2 << 30;
 const SLOTS: f64 = 16_384.0;
 /// For one command of `piccolo`, as an argument of `timeout`.
 const COMMAND_TIMEOUT: &str = "300s";
@@ -52,8 +49,6 @@ struct Transfer {
 impl Transfer {
     /// `work` returns the number of keys that it has transferred.
     fn measure(relays: &Relays, work: impl FnOnce() -> Result<u64>) -> Result<Transfer> {
-        // The host takes free pages back within seconds.
-        touch(TOUCHED_BYTES);
         relays.take_busiest_bytes();
         let start = Instant::now();
         let data_bytes = work()? as usize * (KEY_BYTES + VALUE_BYTES);
