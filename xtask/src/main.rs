@@ -86,6 +86,7 @@ cargo xtask COMMAND
              --layouts N:S,...     capacity: clusters of N nodes and S shards [default: 3:2,6:2,9:3]
              --loads NAMES         capacity: set, set-pipeline, get-pipeline, mset, jobs, 16-shards [default: all]
              --distributions NAMES capacity: uniform, zipf [default: both]
+             --clients NAMES       capacity: ordinary, cluster [default: both]
 
 A check or a test that could not run is reported as SKIPPED, by name, and with PICCOLO_NO_SKIPS=1 as FAILED.
 The last line is: N passed, N failed, N skipped. Exit codes: 0 success, 1 failure, 2 usage error.";

@@ -28,6 +28,8 @@ use crate::servers::free_port;
 
 const KEYS: u64 = 200_000;
 const CLIENTS_PER_NODE: usize = 48;
+/// Each of `--rounds` becomes so many shorter ones, because the speed of a virtual machine drifts within seconds.
+const ROUND_PARTS: u32 = 4;
 /// How long the job load runs before a resize.
 const OBSERVED_SECONDS: f64 = 2.0;
 /// The layout that all others are compared with.
@@ -58,6 +60,8 @@ const ZIPF_SHARE: f64 = 0.8;
 /// The name for `--loads` of the comparisons on three nodes with 16 shards.
 const SIXTEEN: &str = "16-shards";
 const DISTRIBUTIONS: [&str; 2] = ["uniform", "zipf"];
+const CLUSTER_CLIENTS: &str = "cluster";
+const CLIENTS: [&str; 2] = ["ordinary", CLUSTER_CLIENTS];
 
 /// Numbers of nodes and of shards.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -75,6 +79,7 @@ pub(super) struct Selection {
     layouts: Vec<Layout>,
     loads: Vec<&'static str>,
     distributions: Vec<&'static str>,
+    clients: Vec<&'static str>,
 }
 
 impl Default for Selection {
@@ -83,12 +88,13 @@ impl Default for Selection {
             layouts: vec![Layout(3, 2), Layout(6, 2), LARGEST],
             loads: LOADS.iter().map(|load| load.0).chain([SIXTEEN]).collect(),
             distributions: DISTRIBUTIONS.to_vec(),
+            clients: CLIENTS.to_vec(),
         }
     }
 }
 
 impl Selection {
-    /// Takes the value of `--layouts`, `--loads` or `--distributions`.
+    /// Takes the value of `--layouts`, `--loads`, `--clients` or `--distributions`.
     pub(super) fn set(&mut self, option: &str, list: &str) -> std::result::Result<(), String> {
         let among = |known: Vec<&'static str>| {
             let find = |name| known.iter().copied().find(|each| *each == name);
@@ -102,6 +108,7 @@ impl Selection {
         };
         match option {
             "--loads" => self.loads = among(Selection::default().loads)?,
+            "--clients" => self.clients = among(CLIENTS.to_vec())?,
             "--distributions" => self.distributions = among(DISTRIBUTIONS.to_vec())?,
             _ => {
                 let layouts: Option<_> = list.split(',').map(layout).collect();
@@ -115,7 +122,6 @@ impl Selection {
 
 /// What a row of the table measures.
 struct Side {
-    name: String,
     layout: Layout,
     /// Only the control has several, each with its share of the keys.
     clusters: Vec<Cluster>,
@@ -124,9 +130,8 @@ struct Side {
 }
 
 impl Side {
-    fn new(name: String, layout: Layout, clusters: Vec<Cluster>) -> Side {
+    fn new(layout: Layout, clusters: Vec<Cluster>) -> Side {
         Side {
-            name,
             layout,
             clusters,
             primaries: None,
@@ -145,39 +150,36 @@ impl Side {
     }
 }
 
-/// The control of [`LARGEST`]; and that layout and a control with cluster clients.
-fn companions(bench: &Bench<'_>, folder: &Path, workload: &Workload) -> Result<[Side; 3]> {
+/// [`LARGEST`] as so many independent clusters, which start with their shards.
+fn divided(
+    build: &Path,
+    folder: &Path,
+    workload: &Workload,
+    clusters: usize,
+    has_cluster_port: bool,
+) -> Result<Side> {
     let Layout(nodes, shards) = LARGEST;
-    eprintln!("capacity: preparing the controls, and {LARGEST} for cluster clients");
-    let side = |name: String, clusters: usize, has_cluster_port: bool| {
-        let (mut side, keys) = (
-            Side::new(name, LARGEST, Vec::new()),
-            workload.keys / clusters as u64,
-        );
-        for _ in 0..clusters {
-            let mut ports = Ports::free(nodes / clusters)?;
-            for node in ports.iter_mut().filter(|_| has_cluster_port) {
-                node.cluster = Some(free_port()?);
-            }
-            side.clusters
-                .push(filled(&bench.piccolo, folder, &ports, shards / clusters, keys)?.0);
-            if let Some(port) = ports[0].cluster {
-                let primaries = Primary::ask(port, (0..keys).map(key_name))?;
-                // A cluster with one shard may show a second primary with a few slots.
-                let own = primaries
-                    .into_iter()
-                    .filter(|it| it.keys.len() as u64 > keys / 10);
-                side.primaries.get_or_insert_default().extend(own);
-            }
+    let (mut side, keys) = (
+        Side::new(LARGEST, Vec::new()),
+        workload.keys / clusters as u64,
+    );
+    for _ in 0..clusters {
+        let mut ports = Ports::free(nodes / clusters)?;
+        for node in ports.iter_mut().filter(|_| has_cluster_port) {
+            node.cluster = Some(free_port()?);
         }
-        anyhow::Ok(side)
-    };
-    let control = format!("{shards} times {REFERENCE} (control)");
-    Ok([
-        side(control.clone(), shards, false)?,
-        side(format!("{LARGEST}, cluster clients"), 1, true)?,
-        side(format!("{control}, cluster clients"), shards, true)?,
-    ])
+        side.clusters
+            .push(filled(build, folder, &ports, shards / clusters, keys)?.0);
+        if let Some(port) = ports[0].cluster {
+            let primaries = Primary::ask(port, (0..keys).map(key_name))?;
+            // A cluster with one shard may show a second primary with a few slots.
+            let own = primaries
+                .into_iter()
+                .filter(|it| it.keys.len() as u64 > keys / 10);
+            side.primaries.get_or_insert_default().extend(own);
+        }
+    }
+    Ok(side)
 }
 
 fn key_name(number: u64) -> String {
@@ -186,49 +188,70 @@ fn key_name(number: u64) -> String {
 
 /// Prints the tables. A row in which a request fails shows the error, and fails the subject after the other rows have run.
 pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
-    let builds: Vec<&Path> = [&bench.piccolo]
-        .into_iter()
-        .chain(&bench.baseline)
-        .map(|path| path.as_path())
-        .collect();
-    let selection = &bench.options.capacity;
+    let (selection, keys) = (&bench.options.capacity, bench.keys(KEYS));
     let folder = bench.folder()?;
-    let keys = bench.keys(KEYS);
-    let start =
-        |build, nodes, shards| filled(build, folder.path(), &Ports::free(nodes)?, shards, keys);
-    let (reference, digest) = start(builds[0], REFERENCE.0, 1)?;
+    let folder = folder.path();
+    let start = |build, nodes, shards| filled(build, folder, &Ports::free(nodes)?, shards, keys);
+    let (reference, digest) = start(&bench.piccolo, REFERENCE.0, 1)?;
     let workload = Workload { digest, keys };
-    let mut sides = vec![Side::new(REFERENCE.to_string(), REFERENCE, vec![reference])];
+    let mut sides = vec![Side::new(REFERENCE, vec![reference])];
     let mut failures = 0;
-    if selection.loads.iter().any(|load| *load != SIXTEEN) {
-        for (number, build) in builds.iter().enumerate() {
+    let builds = [
+        (Some(&bench.piccolo), "this build"),
+        (bench.baseline.as_ref(), "the baseline"),
+    ];
+    let builds = builds
+        .into_iter()
+        .filter_map(|(build, name)| Some((build?, name)));
+    // Idle nodes disturb the others, so only those of one table run at a time.
+    for ((build, name), &clients) in
+        builds.flat_map(|it| selection.clients.iter().map(move |clients| (it, clients)))
+    {
+        let (are_routed, has_largest) = (
+            clients == CLUSTER_CLIENTS,
+            selection.layouts.contains(&LARGEST),
+        );
+        let loads = Vec::from_iter(LOADS.into_iter().filter(|(load, _)| {
+            selection.loads.contains(load)
+                && (!are_routed
+                    || has_largest && workload.request(load, "uniform", 1).is_routable())
+        }));
+        if loads.is_empty() {
+            eprintln!(
+                "SKIPPED capacity for {clients} clients: none of their loads or layouts is selected"
+            );
+            continue;
+        }
+        eprintln!("capacity: preparing {name} for {clients} clients");
+        if are_routed {
+            sides.push(divided(build, folder, &workload, 1, true)?);
+        } else {
             for &layout in &selection.layouts {
-                let name = format!("{layout}{}", if number > 0 { ", baseline" } else { "" });
-                eprintln!("capacity: preparing {name}");
                 let (cluster, _) = start(build, layout.0, 1)?;
-                resize(build, &cluster, layout.1, &workload).with_context(|| name.clone())?;
-                sides.push(Side::new(name, layout, vec![cluster]));
+                resize(build, &cluster, layout.1, &workload).context(layout)?;
+                sides.push(Side::new(layout, vec![cluster]));
             }
         }
-        if selection.layouts.contains(&LARGEST) {
-            sides.extend(companions(bench, folder.path(), &workload)?);
+        if has_largest {
+            sides.push(divided(build, folder, &workload, LARGEST.1, are_routed)?);
         }
         println!(
-            "Capacity: requests per CPU second of the busiest node, relative to {REFERENCE}; {} keys, {CLIENTS_PER_NODE} clients per node.\n\n\
+            "Capacity of {name} for {clients} clients: requests per CPU second of the busiest node, relative to {REFERENCE} of this build \
+             with ordinary clients; {} keys, {CLIENTS_PER_NODE} clients per node. A share has the 95 % confidence interval of its median.\n\n\
              | load | keys | nodes:shards | requests/s | per CPU second | CPU of each node, % of a core | capacity | share of the control | target | reached |\n\
              | --- | --- | --- | --: | --: | --- | --: | --: | --- | --- |",
             thousands(workload.keys)
         );
-        for load in LOADS.iter().filter(|it| selection.loads.contains(&it.0)) {
+        for load in loads {
             for distribution in &selection.distributions {
-                failures += rows(bench, &sides, &workload, *load, distribution);
+                failures += rows(bench, &sides, &workload, load, distribution);
             }
         }
         sides.truncate(1);
         println!();
     }
     if selection.loads.contains(&SIXTEEN) {
-        let (many, _) = start(builds[0], REFERENCE.0, 16)?;
+        let (many, _) = start(&bench.piccolo, REFERENCE.0, 16)?;
         sixteen_shards(bench, &many, &sides[0].clusters[0], &workload)?;
     }
     ensure!(failures == 0, "requests failed in {failures} rows");
@@ -347,13 +370,15 @@ fn alternate(
     sides: &mut [(Servers<'_>, usize, Request)],
 ) -> Vec<Result<Vec<Round>>> {
     let mut results: Vec<Result<Vec<Round>>> = sides.iter().map(|_| Ok(Vec::new())).collect();
-    for index in order(bench.options.rounds, sides.len()) {
+    for index in order(ROUND_PARTS * bench.options.rounds, sides.len()) {
         let (servers, clients, request) = &mut sides[index];
         let Ok(rounds) = &mut results[index] else {
             continue;
         };
         let clients = Clients::start(*servers, *clients, request);
-        match clients.and_then(|clients| clients.measure(bench.options.seconds)) {
+        match clients
+            .and_then(|clients| clients.measure(bench.options.seconds / f64::from(ROUND_PARTS)))
+        {
             Ok(round) => rounds.push(round),
             Err(error) => results[index] = Err(error),
         }
@@ -389,20 +414,20 @@ fn rows(
     distribution: &str,
 ) -> usize {
     let request = |side: &Side| workload.request(load, distribution, side.clusters.len());
-    let takes_part = |side: &&Side| side.primaries.is_none() || request(side).is_routable();
-    let sides: Vec<&Side> = sides.iter().filter(takes_part).collect();
     let driven = sides.iter().map(|side| {
         let clients = CLIENTS_PER_NODE * side.layout.0;
         (side.servers(), clients, request(side))
     });
     let results = alternate(bench, &mut driven.collect::<Vec<_>>());
     let reference = results[0].as_deref().unwrap_or_default();
+    let control = sides.iter().position(Side::is_control);
+    let control = control.map_or(&[][..], |at| results[at].as_deref().unwrap_or_default());
     for (side, result) in sides.iter().zip(&results) {
-        let is_own =
-            |it: &&Side| it.is_control() && it.primaries.is_some() == side.primaries.is_some();
-        let control = sides.iter().position(is_own);
-        let control = control.map_or(&[][..], |at| results[at].as_deref().unwrap_or_default());
-        print!("| {load} | {distribution} | {} | ", side.name);
+        let name = match side.is_control() {
+            true => format!("{} times {REFERENCE} (control)", side.clusters.len()),
+            false => side.layout.to_string(),
+        };
+        print!("| {load} | {distribution} | {name} | ");
         let rounds = match result {
             Ok(rounds) => rounds,
             Err(error) => {
@@ -428,7 +453,8 @@ fn rows(
             shares.join(" "),
             spread(&ratios(rounds, reference, capacity), 2).unwrap_or_default(),
             match side.layout == LARGEST && !side.is_control() {
-                true => Target::AtLeast(least).cells(&ratios(rounds, control, capacity)),
+                true =>
+                    Target::AtLeast(least).cells_beyond_noise(&ratios(rounds, control, capacity)),
                 false => "| |".to_owned(),
             }
         );

@@ -24,6 +24,23 @@ pub(super) fn spread(values: &[f64], decimals: usize) -> Option<String> {
     })
 }
 
+/// Bounds for the true median with a confidence of at least 95 %, by the sign test. Fewer than six values give none.
+pub(super) fn median_interval(values: &[f64]) -> Option<[f64; 2]> {
+    let mut sorted = values.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let count = sorted.len();
+    // The probabilities that exactly, and at most, `below` values are under the true median.
+    let (mut exactly, mut at_most) = (0.5_f64.powf(count as f64), 0.0);
+    let unlikely = (0..count / 2).take_while(|below| {
+        at_most += exactly;
+        exactly *= (count - below) as f64 / (below + 1) as f64;
+        at_most <= 0.025
+    });
+    unlikely
+        .last()
+        .map(|at| [sorted[at], sorted[count - 1 - at]])
+}
+
 /// What a ratio is held to.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Target {
@@ -46,6 +63,22 @@ impl Target {
         };
         let reached = if self.is_met(ratio) { "yes" } else { "**no**" };
         format!("{spread} | {self} | {reached}")
+    }
+
+    /// As [`Target::cells`], but with the [`median_interval`], all of which must be on one side of the target for a verdict.
+    pub(super) fn cells_beyond_noise(self, ratios: &[f64]) -> String {
+        let Some((ratio, [low, high])) = median(ratios).zip(median_interval(ratios)) else {
+            return format!(
+                "{} | {self} | too few rounds",
+                spread(ratios, 2).unwrap_or_default()
+            );
+        };
+        let reached = match (self.is_met(low), self.is_met(high)) {
+            (true, true) => "yes",
+            (false, false) => "**no**",
+            _ => "within noise",
+        };
+        format!("{ratio:.2} ({low:.2} to {high:.2}) | {self} | {reached}")
     }
 
     pub(super) fn is_met(self, ratio: f64) -> bool {
@@ -101,6 +134,23 @@ mod tests {
         );
         assert_eq!(Target::Below(1.0).cells(&[1.0]), "1.00 | below 1 | **no**");
         assert_eq!(Target::Below(1.0).cells(&[]), "? | below 1 | not measured");
+    }
+
+    #[test]
+    fn a_verdict_needs_the_whole_interval_of_the_median() {
+        let ranks = |count| Vec::from_iter((1..=count).rev().map(f64::from));
+        let intervals = [5, 7, 9, 15].map(|count| median_interval(&ranks(count)));
+        assert_eq!(
+            intervals,
+            [None, Some([1.0, 7.0]), Some([2.0, 8.0]), Some([4.0, 12.0])]
+        );
+        for (bound, verdict) in [(2.0, "yes"), (4.0, "within noise"), (9.0, "**no**")] {
+            let cells = Target::AtLeast(bound).cells_beyond_noise(&ranks(9));
+            assert_eq!(
+                cells,
+                format!("5.00 (2.00 to 8.00) | at least {bound} | {verdict}")
+            );
+        }
     }
 
     #[test]
