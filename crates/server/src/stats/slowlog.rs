@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use base::{Timestamp, lock, varint};
+use base::{Timestamp, lock};
 
 use crate::stats::redacted::redacted;
 
@@ -30,14 +30,17 @@ pub(crate) struct SlowCall {
 impl SlowCall {
     pub(crate) fn args(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.words.bytes[..];
-        std::iter::from_fn(move || varint::take_bytes(&mut rest).ok())
+        std::iter::from_fn(move || {
+            let length = *rest.split_off_first()?;
+            rest.split_off(..usize::from(length))
+        })
     }
 }
 
 /// What is kept of the arguments of a call, one behind the other.
 #[derive(Clone, Debug, Default)]
 struct Words {
-    /// Each behind its length, as a varint.
+    /// Each behind its length, which fits a byte.
     bytes: Vec<u8>,
 }
 
@@ -62,7 +65,9 @@ impl Words {
     }
 
     fn push(&mut self, word: &[u8]) {
-        varint::put_bytes(&mut self.bytes, word);
+        let length = u8::try_from(word.len()).expect("a long argument was shortened");
+        self.bytes.push(length);
+        self.bytes.extend_from_slice(word);
     }
 }
 
