@@ -10,6 +10,7 @@ mod golden;
 mod holes;
 mod in_process;
 mod inputs;
+mod kept_replies;
 mod move_cost;
 mod moves;
 mod payloads;

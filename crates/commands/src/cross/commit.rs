@@ -9,10 +9,11 @@
 //!
 //! [`RELEASE`](super::protocol::RELEASE) aborts. Each command has one argument, whose numbers are varints.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use base::{ShardId, Timestamp, varint};
+use base::{Feature, ShardId, Timestamp, varint};
 use keyspace::{Decision, Holder, ShardState, TransactionId, Vote};
 
 use super::batch::{self, Verdict};
@@ -20,7 +21,7 @@ use super::protocol::{self, MALFORMED, number, time};
 use super::{Outcome, keys_of, receipts, spans_keyspace, staged, work};
 use crate::argument::owned;
 use crate::table::internal;
-use crate::{Applied, Command, Handler, Reply, wire};
+use crate::{Applied, Command, Handler, Reply, returned, wire};
 
 /// A replica keeps the replies to a transaction up to this size, for a coordinator that asks again.
 pub(super) const KEPT_REPLY_BYTES: usize = 256 << 10;
@@ -296,7 +297,16 @@ pub(super) fn keep_replies(state: &mut ShardState, id: TransactionId, replies: &
     }
 }
 
-/// Without `reads` or receipts, the replies to reads are [`NOT_KEPT`].
+/// Whether the reply to one of these writes may be the only copy of what it removes.
+fn returns_data(ops: &[u8]) -> bool {
+    let mut found = false;
+    work::for_each(ops, |command, _, args| {
+        found |= command.handler.is_write() && returned::may_hold_data(command, args);
+    });
+    found
+}
+
+/// Without `reads` or receipts, the replies to reads are [`NOT_KEPT`], unless a write returns data: the reply to its MULTI needs them all.
 pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Applied {
     let Some((run, is_decided)) = Run::decode(&mut bytes) else {
         return MALFORMED.into();
@@ -317,18 +327,13 @@ pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Appl
     let vote = holder.vote.as_ref().expect("it has voted");
     state.catch_up(run.time);
     let receipts = receipts::of(vote);
-    let unread = (!reads && receipts.is_empty()).then_some(NOT_KEPT);
-    let ops = ops_of(&holder, &run);
+    let (ops, format) = (ops_of(&holder, &run), state.format());
+    let pops = LazyCell::new(|| format.has(Feature::Receipts) && returns_data(&ops));
+    let unread = || (!reads && receipts.is_empty() && !*pops).then_some(NOT_KEPT);
     if state.is_ahead(run.time) {
         protocol::remove_expiring(state, &ops, &holder.claim, run.time);
     }
-    let applied = staged::run(
-        state,
-        &ops,
-        (run.id, run.time),
-        unread.as_ref(),
-        Reply::Array,
-    );
+    let applied = staged::run(state, &ops, (run.id, run.time), &unread, Reply::Array);
     keep_replies(state, run.id, &applied.reply);
     if !receipts.is_empty() {
         receipts::record(state, receipts, vote, &run, &applied.reply);

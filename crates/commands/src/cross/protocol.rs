@@ -583,8 +583,8 @@ fn run(
     reads: bool,
     outcome: impl FnOnce(Vec<Reply<'static>>) -> Outcome,
 ) -> Applied {
-    let unread = (!reads).then_some(Reply::Null);
-    staged::run(state, ops, (id, time), unread.as_ref(), |replies| {
+    let unread = || (!reads).then_some(Reply::Null);
+    staged::run(state, ops, (id, time), &unread, |replies| {
         outcome(replies).reply()
     })
 }
