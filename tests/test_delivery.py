@@ -35,7 +35,7 @@ def pop_from_two_shards(connection):
 
 
 def pop_and_count(connection):
-    calls = [("MULTI",), ("LLEN", QUEUE), ("LPOP", QUEUE), ("INCR", COUNTER), ("EXEC",)]
+    calls = [("MULTI",), ("LLEN", QUEUE), ("LPOP", QUEUE), ("INCR", COUNTER), ("GET", COUNTER), ("EXEC",)]
     connection.send(b"".join(command(*words) for words in calls))
     reply = [connection.reply() for _ in calls][-1]
     if isinstance(reply, ReplyError):

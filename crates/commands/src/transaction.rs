@@ -504,6 +504,10 @@ impl Collected {
         self.replies.len()
     }
 
+    pub(crate) fn reply_bytes(&self) -> usize {
+        self.reply_bytes
+    }
+
     #[inline]
     pub(crate) fn push(&mut self, applied: Applied) {
         match (&mut self.discarded, applied.discarded) {

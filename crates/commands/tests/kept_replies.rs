@@ -16,13 +16,13 @@ fn write(state: &mut ShardState, command: &'static Command, args: &[&[u8]]) -> R
     apply(state, command, args, context).reply
 }
 
-/// Commits `LLEN` and that call on a follower, which then leads and is asked again.
-fn replies_after_failover(call: &[&[u8]]) -> Reply<'static> {
+/// Commits the calls on a follower, which then leads and is asked again. Returns both answers.
+fn replies(element: &[u8], calls: &[&[&[u8]]]) -> [Reply<'static>; 2] {
     let command = |name: &[u8]| by_name(name).expect("it is a command");
     let (state, mut units) = (&mut ShardState::new(1), Units::default());
     state.set_format(Format::LATEST);
-    write(state, command(b"rpush"), &[b"rpush", b"jobs", b"first"]);
-    for args in [&[&b"llen"[..], b"jobs"], call] {
+    write(state, command(b"rpush"), &[b"rpush", b"jobs", element]);
+    for args in calls {
         units.push(0, command(args[0]), Db::default(), args);
     }
     let (home, time) = (ShardId(0), state.stamp());
@@ -45,18 +45,29 @@ fn replies_after_failover(call: &[&[u8]]) -> Reply<'static> {
         skipped: Vec::new(),
     }
     .encode(true, &[]);
-    drop(run_unread(state, &RUN, &run));
-    write(state, &RUN, &[b"run", &run])
+    [
+        run_unread(state, &RUN, &run).reply,
+        write(state, &RUN, &[b"run", &run]),
+    ]
+}
+
+const LLEN: &[&[u8]] = &[b"llen", b"jobs"];
+
+#[test]
+fn a_follower_keeps_the_reads_beside_a_write() {
+    let [_, kept] = replies(b"first", &[LLEN, &[b"lpop", b"jobs"]]);
+    assert_eq!(kept, Reply::Array(vec![Reply::ONE, Reply::bulk(b"first")]));
 }
 
 #[test]
-fn a_follower_keeps_the_reads_beside_a_pop() {
-    assert_eq!(
-        replies_after_failover(&[b"lpop", b"jobs"]),
-        Reply::Array(vec![Reply::ONE, Reply::bulk(b"first")])
-    );
-    assert_eq!(
-        replies_after_failover(&[b"set", b"k", b"v"]),
-        Reply::Array(vec![NOT_KEPT, Reply::Ok])
-    );
+fn a_follower_keeps_the_reads_of_a_transaction_that_writes_on_another_shard() {
+    let [_, kept] = replies(b"first", &[LLEN]);
+    assert_eq!(kept, Reply::Array(vec![Reply::ONE]));
+}
+
+#[test]
+fn a_follower_stops_reading_when_the_replies_are_too_large_to_keep() {
+    let large = vec![b'x'; 300 << 10];
+    let [ran, _] = replies(&large, &[&[b"lindex", b"jobs", b"0"], LLEN]);
+    assert!(ran == Reply::Array(vec![Reply::bulk(&large), NOT_KEPT]));
 }

@@ -9,7 +9,6 @@
 //!
 //! [`RELEASE`](super::protocol::RELEASE) aborts. Each command has one argument, whose numbers are varints.
 
-use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -21,7 +20,7 @@ use super::protocol::{self, MALFORMED, number, time};
 use super::{Outcome, keys_of, receipts, spans_keyspace, staged, work};
 use crate::argument::owned;
 use crate::table::internal;
-use crate::{Applied, Command, Handler, Reply, returned, wire};
+use crate::{Applied, Command, Handler, Reply, wire};
 
 /// A replica keeps the replies to a transaction up to this size, for a coordinator that asks again.
 pub(super) const KEPT_REPLY_BYTES: usize = 256 << 10;
@@ -297,16 +296,7 @@ pub(super) fn keep_replies(state: &mut ShardState, id: TransactionId, replies: &
     }
 }
 
-/// Whether the reply to one of these writes may be the only copy of what it removes.
-fn returns_data(ops: &[u8]) -> bool {
-    let mut found = false;
-    work::for_each(ops, |command, _, args| {
-        found |= command.handler.is_write() && returned::may_hold_data(command, args);
-    });
-    found
-}
-
-/// Without `reads` or receipts, the replies to reads are [`NOT_KEPT`], unless a write returns data: the reply to its MULTI needs them all.
+/// Without `reads`, reads run only while their replies can be kept: a MULTI needs all of them after a failover. The others get [`NOT_KEPT`].
 pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Applied {
     let Some((run, is_decided)) = Run::decode(&mut bytes) else {
         return MALFORMED.into();
@@ -327,13 +317,17 @@ pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Appl
     let vote = holder.vote.as_ref().expect("it has voted");
     state.catch_up(run.time);
     let receipts = receipts::of(vote);
-    let (ops, format) = (ops_of(&holder, &run), state.format());
-    let pops = LazyCell::new(|| format.has(Feature::Receipts) && returns_data(&ops));
-    let unread = || (!reads && receipts.is_empty() && !*pops).then_some(NOT_KEPT);
+    let ops = ops_of(&holder, &run);
+    let skipped_from = match state.format().has(Feature::Receipts) {
+        true => KEPT_REPLY_BYTES + 1,
+        false => 0,
+    };
+    // Each receipt has a limit of its own.
+    let unread = (!reads && receipts.is_empty()).then_some((skipped_from, NOT_KEPT));
     if state.is_ahead(run.time) {
         protocol::remove_expiring(state, &ops, &holder.claim, run.time);
     }
-    let applied = staged::run(state, &ops, (run.id, run.time), &unread, Reply::Array);
+    let applied = staged::run(state, &ops, (run.id, run.time), unread, Reply::Array);
     keep_replies(state, run.id, &applied.reply);
     if !receipts.is_empty() {
         receipts::record(state, receipts, vote, &run, &applied.reply);

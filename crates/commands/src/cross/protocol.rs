@@ -583,8 +583,8 @@ fn run(
     reads: bool,
     outcome: impl FnOnce(Vec<Reply<'static>>) -> Outcome,
 ) -> Applied {
-    let unread = || (!reads).then_some(Reply::Null);
-    staged::run(state, ops, (id, time), &unread, |replies| {
+    let unread = (!reads).then_some((0, Reply::Null));
+    staged::run(state, ops, (id, time), unread, |replies| {
         outcome(replies).reply()
     })
 }

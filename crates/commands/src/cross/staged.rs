@@ -55,20 +55,23 @@ impl<'o> Window<'o> {
     }
 }
 
-/// Runs them at the transaction's time. If nobody awaits the replies to the reads, `unread` returns what each gets instead.
+/// Runs them at the transaction's time. Once the replies have the size in `unread`, each read gets its reply instead of running.
 pub(super) fn run(
     state: &mut ShardState,
     ops: &[u8],
     (id, time): (TransactionId, Timestamp),
-    unread: &dyn Fn() -> Option<Reply<'static>>,
+    unread: Option<(usize, Reply<'static>)>,
     reply: impl FnOnce(Vec<Reply<'static>>) -> Reply<'static>,
 ) -> Applied {
     let (mut all, mut window) = (Collected::new(state.format()), Window::new(ops));
     let (budget, has_budgets) = (*state.budget(), state.format().has(Feature::ResultBudgets));
     let mut run_one = |state: &mut ShardState, command: &'static Command, db, args: &[&[u8]]| {
         let is_write = command.handler.is_write();
-        if !is_write && let Some(reply) = unread() {
-            return all.push(reply.into());
+        if !is_write
+            && let Some((bytes, reply)) = &unread
+            && all.reply_bytes() >= *bytes
+        {
+            return all.push(reply.clone().into());
         }
         if has_budgets {
             state.set_budget(match is_write {
