@@ -100,7 +100,7 @@ async function offer(load, ticker, rate, seconds) {
 }
 
 /**
- * Raises the rate until it is not sustained, and then bisects the last interval.
+ * Raises the rate until it is not sustained, bisects the last interval, and then fills in the bend of the curve.
  * @param {(rate: number) => Promise<Step>} measure
  * @returns {Promise<Step[]>}
  */
@@ -115,6 +115,9 @@ async function sweep(measure) {
     steps.push(step);
     if (step.isSustained) highest += stride;
     if (!step.isSustained || stride < STRIDE) stride /= 2;
+  }
+  for (const rate of RATES.slice(Math.max(0, highest - STRIDE / 2), Math.max(0, highest))) {
+    if (!steps.some((step) => step.rate === rate)) steps.push(await measure(rate));
   }
   return steps;
 }
