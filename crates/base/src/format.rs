@@ -194,6 +194,10 @@ features! {
         ScriptStretches,
         /// A blocking command that finds an element, a read-only script and WATCH share the commit of their pipeline.
         SharedCommits,
+        /// A running import counts the evictions of its keys.
+        ImportEvictions,
+        /// A shard keeps a hash of its history, and the archive identifies entries by it. Points name their interval.
+        HistoryHashes,
     }
 }
 

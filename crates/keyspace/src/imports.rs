@@ -18,6 +18,8 @@ const REASONS_MAX: usize = 32;
 /// Reasons and example keys are truncated to this.
 const TEXT_BYTES_MAX: usize = 200;
 
+const EVICTED: &[u8] = b"keys that the target evicted (see maxmemory)";
+
 /// One import on one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Import {
@@ -126,6 +128,18 @@ impl Imports {
             self.0.remove(&oldest);
         }
         self.0.insert(name.to_vec(), import);
+    }
+
+    /// Counts a key that is about to be evicted, for each running import that may have written it.
+    pub(crate) fn note_eviction(&mut self, keyspace: &Keyspace, db: Db, key: &[u8]) {
+        for import in self.0.values_mut() {
+            if import.held_until > keyspace.stamp
+                && import.written.contains(db)
+                && !import.predates(keyspace, db, key)
+            {
+                import.refuse(EVICTED, key);
+            }
+        }
     }
 
     /// No sweep removes anything before this time.

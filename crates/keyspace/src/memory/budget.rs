@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use base::{Db, Timestamp};
+use base::{Db, Feature, Timestamp};
 
 use crate::keyspace::{Keyspace, mixed};
 use crate::memory::eviction::Policy;
@@ -201,6 +201,9 @@ impl ShardState {
             || self.locks.blocker(Some(key), Mode::Exclusive).is_some()
         {
             return false;
+        }
+        if self.logged_format.has(Feature::ImportEvictions) {
+            self.imports.note_eviction(&self.keyspace, db, key);
         }
         self.remove(db, key);
         self.metrics.evicted_keys += 1;
