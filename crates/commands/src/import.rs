@@ -62,6 +62,8 @@ const MERGE: u8 = b'm';
 const FORCE: u8 = b'f';
 /// Option: this is the last batch, and expired keys are swept again.
 const END: u8 = b'e';
+/// Option: the importer splits a batch that gets [`atomic::SPLIT`]. Only the coordinator reads it.
+const SPLITS: u8 = b's';
 
 const FIRST_COMMAND: usize = 9;
 /// Expired keys are kept this long after a batch, for an importer that restarts.

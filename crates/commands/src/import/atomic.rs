@@ -7,8 +7,8 @@ use base::{Db, SlotMap, Timestamp, varint};
 use keyspace::ShardState;
 
 use super::{
-    FIRST_COMMAND, IMPORT, Kind, MERGE, admit, as_of_batch, commands, decode, import, key_groups,
-    known, older_keys, replica_time,
+    FIRST_COMMAND, IMPORT, Kind, MERGE, SPLITS, admit, as_of_batch, commands, decode, import,
+    key_groups, known, older_keys, replica_time,
 };
 use crate::argument::is;
 use crate::spec::{Flags, Role, Spec};
@@ -20,6 +20,10 @@ pub const TIME: Timestamp = Timestamp::from_millis(1);
 
 /// The vote of a shard that has the batch already.
 pub const APPLIED: Reply<'static> = Reply::refusal("ERR the batch was applied before");
+
+/// The reply to a batch that is too large for one transaction. It does not show whether an earlier attempt was applied.
+pub const SPLIT: Reply<'static> =
+    Reply::refusal("SPLIT the batch moves too much data between shards");
 
 /// Takes a batch, and returns the keys of it that predate the import, each after a byte with its database.
 pub static OLDER: Command = Command {
@@ -119,6 +123,11 @@ fn encode(db: Db, words: &[&[u8]]) -> Vec<u8> {
 /// Whether the source of the batch has none of the target's older keys.
 pub fn merges(args: &[&[u8]]) -> bool {
     args.get(7).is_some_and(|options| options.contains(&MERGE))
+}
+
+/// The number of commands in the batch, if its importer handles [`SPLIT`].
+pub fn splittable(args: &[&[u8]]) -> Option<usize> {
+    args.get(7)?.contains(&SPLITS).then(|| commands(args).len())
 }
 
 /// A shard's vote on the batch among the commands of a transaction, if there is one.

@@ -56,7 +56,7 @@ pub(super) async fn run<H: Host>(
     for _ in 0..if is_write { HALTS_MAX } else { READ_HALTS_MAX } {
         if is_atomic_import && atomic::has_flows(&call.args, &context.slots) {
             let reply = Box::pin(super::transaction::run(context, call, (false, false))).await?;
-            if !super::plan::is_no_transaction(&reply) {
+            if let Some(reply) = super::plan::import_reply(&call.args, reply) {
                 return Ok(reply);
             }
         }

@@ -17,7 +17,7 @@ use commands::{Command, Flags, Reply, Role, Traits, by_name, transaction};
 use shard::Refusal;
 
 pub(super) use self::bulk::only_shard;
-pub(super) use self::import::is_no_transaction;
+pub(super) use self::import::import_reply;
 pub(super) use self::steps::is_on_keys;
 
 use self::steps::Chain;
@@ -38,7 +38,7 @@ const NO_MEMORY: Reply<'static> = text(
 const CALL_AFTER_CHANGE: Reply<'static> = text(
     "ERR with several shards, a transaction cannot call a function after it has changed the libraries; nothing was written; send the change by itself",
 );
-const NOSCRIPT: Reply<'static> = text("NOSCRIPT No matching script. Please use EVAL.");
+pub(super) const NOSCRIPT: Reply<'static> = text("NOSCRIPT No matching script. Please use EVAL.");
 
 /// Why an attempt has no replies. It had no effect, unless they were lost or the refusal is `Uncertain`.
 pub(super) enum Failure {

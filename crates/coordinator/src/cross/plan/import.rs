@@ -5,19 +5,25 @@
 use std::collections::BTreeMap;
 
 use base::{Db, ShardId};
-use commands::import::atomic::{self, APPLIED, APPLY, OLDER};
+use commands::import::atomic::{self, APPLIED, APPLY, OLDER, SPLIT};
 use commands::split::Gather;
 use commands::{Reply, by_name, cross};
 use shard::Commands;
 
-use super::{Failure, Plan, Source, TOO_LARGE};
+use super::{Failure, NO_MEMORY, Plan, Source, TOO_LARGE};
 use crate::Host;
 use crate::cross::{Call, Context, send_all};
 
-/// Whether a batch with this reply is to be sent to each shard instead. Those that lack it count the commands that span shards as not
-/// applied, and the import goes on.
-pub(in crate::cross) fn is_no_transaction(reply: &Reply<'_>) -> bool {
-    [APPLIED, TOO_LARGE].contains(reply)
+/// The reply to a batch whose transaction ended with `reply`. `None` if it is to be sent to each shard instead: those that lack it count
+/// the commands that span shards as not applied, and the import goes on.
+pub(in crate::cross) fn import_reply(
+    args: &[&[u8]],
+    reply: Reply<'static>,
+) -> Option<Reply<'static>> {
+    match atomic::splittable(args) {
+        Some(count) if reply == TOO_LARGE || count > 1 && reply == NO_MEMORY => Some(SPLIT),
+        _ => (![APPLIED, TOO_LARGE].contains(&reply)).then_some(reply),
+    }
 }
 
 impl Plan {
