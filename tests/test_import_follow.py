@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import random
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -375,6 +376,22 @@ def test_data_that_flows_between_shards_is_followed_through_kills(make_redis, ma
     follower = follow(url(server), cluster.nodes).wait_for("caught up")
     assert_same(source, target)
     assert "not imported" not in follower.stop(0)
+
+
+def test_a_batch_that_moves_too_much_between_shards_is_split(make_redis, make_node, follow):
+    server, node = make_redis(*OPTIONS), make_node(cluster__shards=2).start()
+    source, target = server.client(), node.client(decode_responses=False)
+    value, copies = random.randbytes(4 << 20), [f"{{b}}copy:{number}" for number in range(60)]
+    source.pipeline().set("{a}large", value).rpush("{a}list", 1, 2).execute()
+    follower = follow(url(server), [node]).wait_for("caught up")
+    transaction = source.pipeline().incr("counter")
+    for key in copies:
+        transaction.copy("{a}large", key)
+    transaction.lmove("{a}list", "{b}list").execute()
+    follower.stop()
+    assert target.exists(*copies) == 60 and target.get(copies[-1]) == value
+    assert "resuming" in follow(url(server), [node]).wait_for("caught up").stop()
+    assert (target.get("counter"), target.lrange("{b}list", 0, -1)) == (b"1", [b"1"])
 
 
 def test_a_redis_cluster_is_followed(make_redis, node, follow):

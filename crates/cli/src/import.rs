@@ -8,12 +8,13 @@
 //!
 //! - `files`, `manifest`, `directories`, `redis_cluster`: the parts of a source. `config`: users and settings.
 //! - `replica`, `psync`, `spool`: a replication connection. `writes`: the commands in it or in an AOF.
-//! - `window`: how much is in flight.
+//! - `window`: how much is in flight. `ledger`, `clocks`, `memory`: keys that the target accepts and then loses.
 //! - `split`, `staging`, `dumps`: values that are too large for one `RESTORE` or `DUMP`.
 //! - `verify`, `content`: `--verify`. `rescue`: `--rescue`. `restore`: `piccolo restore`.
 
 mod aof;
 mod batches;
+mod clocks;
 mod config;
 mod content;
 mod databases;
@@ -21,7 +22,9 @@ mod directories;
 mod dumps;
 mod files;
 mod follow;
+mod ledger;
 mod manifest;
+mod memory;
 #[cfg(test)]
 mod parser_checks;
 #[cfg(test)]
@@ -54,14 +57,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use base::{ShardId, lock};
 use clap::Args;
+use rdb::auxiliary::Pairs;
 
 use crate::admin::{Ended, NodeToAsk, interrupt};
 use crate::connection_args::SourceTlsArgs;
 use crate::control::Target;
 use crate::progress::Progress;
 use crate::tally::Tally;
-pub use directories::{Origin, Transcode};
+pub use directories::{Origin, Transcode, Transcoded};
 use files::Files;
+use ledger::Ledger;
 pub use restore::{RestoreArgs, restore};
 use source::{SCALE_MAX, Source};
 use verify::Comparison;
@@ -199,6 +204,38 @@ pub fn import(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Ended> {
 }
 
 impl Report {
+    /// Copies the keys together with these users and settings, and checks that the target has kept them.
+    fn load(
+        &mut self,
+        source: &Source,
+        target: &Target,
+        (users, settings): (Pairs, Pairs),
+        replaces: bool,
+        again: &str,
+    ) -> Result<()> {
+        let (before, after) = config::divide(target, settings);
+        let ledger = Mutex::new(Ledger::new());
+        self.configure(target, Pairs::new(), &before)?;
+        self.tally()
+            .join(copy(source, target, &ledger, replaces, again)?);
+        Side::Source.of(source.report_gaps(self.tally()))?;
+        self.configure(target, Pairs::new(), &after)?;
+        Side::Target.of(lock(&ledger).check(target, self.tally()))?;
+        // Last, because a restored password locks the importer out.
+        self.configure(target, users, &Pairs::new())
+    }
+
+    fn configure(&mut self, target: &Target, users: Pairs, settings: &Pairs) -> Result<()> {
+        let restored = Side::Target.of(config::restore(target, users, settings, self.tally()))?;
+        self.users += restored.0;
+        self.settings += restored.1;
+        Ok(())
+    }
+
+    fn tally(&mut self) -> &mut Tally {
+        self.tally.get_or_insert_default()
+    }
+
     fn print(self, as_json: bool, has_config: bool, start: Instant) -> Result<Ended> {
         let Report {
             source,
@@ -305,28 +342,34 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
     let users = config::select(fields.users.as_deref(), args.users, "users")?;
     let settings = config::select(fields.settings.as_deref(), args.settings, "settings")?;
     let settings = Side::Target.of(config::raise_databases(&target, settings))?;
-    let mut tally = match &source {
-        Source::File(files) if files.has_commands => aof::replay(files, &target, args)?,
+    match &source {
+        Source::File(files) if files.has_commands => {
+            report.configure(&target, Pairs::new(), &settings)?;
+            report.tally().join(aof::replay(files, &target, args)?);
+            Side::Source.of(source.report_gaps(report.tally()))?;
+            report.configure(&target, users, &Pairs::new())?;
+        }
         _ if args.flush => bail!(
             "--flush needs --follow or an AOF with commands; to overwrite keys, use --replace"
         ),
-        _ => copy(&source, &target, args.replace, AGAIN)?,
-    };
-    Side::Source.of(source.report_gaps(&mut tally))?;
+        _ => report.load(&source, &target, (users, settings), args.replace, AGAIN)?,
+    }
     if args.rescue && matches!(source, Source::Server { .. }) {
         eprintln!(
             "from this version, --rescue copies only keys: recreate functions, users and settings on the new cluster"
         );
     }
-    // After the keys, which a restored password or memory limit could lock out.
-    (report.users, report.settings) =
-        Side::Target.of(config::restore(&target, users, &settings, &mut tally))?;
-    report.tally = Some(tally);
     Ok(report)
 }
 
 /// Copies the keys one by one. `again` says what to do after a failure.
-fn copy(source: &Source, target: &Target, replaces: bool, again: &str) -> Result<Tally> {
+fn copy(
+    source: &Source,
+    target: &Target,
+    ledger: &Mutex<Ledger>,
+    replaces: bool,
+    again: &str,
+) -> Result<Tally> {
     let (stop, scale) = (AtomicBool::new(false), &Mutex::new(Scale::up_to(SCALE_MAX)));
     let is_read = &AtomicBool::new(false);
     let (work, waiting) = mpsc::sync_channel(WORKERS);
@@ -355,7 +398,7 @@ fn copy(source: &Source, target: &Target, replaces: bool, again: &str) -> Result
                     thread::sleep(SPARE_POLL);
                 }
                 let worker = Worker::connect(target, source.servers(), replaces, stop);
-                Side::Target.of(worker.and_then(|worker| worker.run(&waiting, news, scale)))
+                Side::Target.of(worker.and_then(|worker| worker.run(&waiting, news, scale, ledger)))
             });
         }
         // When the last worker has gone, nobody waits for work and the reader ends as well.

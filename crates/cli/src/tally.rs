@@ -28,6 +28,12 @@ impl Several {
         }
     }
 
+    /// Reverses [`Several::add`].
+    pub(crate) fn remove(&mut self, name: &[u8]) {
+        self.count -= 1;
+        self.examples.retain(|it| *it != shown(name));
+    }
+
     /// So many, of unknown names.
     pub(crate) fn counted(count: u64) -> Several {
         Several {
@@ -81,6 +87,8 @@ pub(crate) struct Tally {
     /// Keys that were restored, and what their values take in Redis's own form.
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
+    /// Keys that have expired, or that a running source deleted before they were read.
+    pub(crate) expired: u64,
     /// Libraries of functions that were loaded.
     pub(crate) libraries: u64,
     /// Commands of an AOF or a replication stream that were sent to the target.
@@ -120,7 +128,9 @@ impl Tally {
     pub(crate) fn join(&mut self, other: Tally) {
         self.keys += other.keys;
         self.bytes += other.bytes;
+        self.expired += other.expired;
         self.libraries += other.libraries;
+        self.commands += other.commands;
         self.present.join(other.present);
         for (reason, several) in other.refused {
             self.refused.entry(reason).or_default().join(several);
@@ -154,6 +164,9 @@ impl Tally {
         )?;
         if self.commands > 0 {
             writeln!(out, "commands replayed: {}", thousands(self.commands))?;
+        }
+        if self.expired > 0 {
+            writeln!(out, "expired keys: {}", thousands(self.expired))?;
         }
         if self.present.count > 0 {
             writeln!(
@@ -197,6 +210,7 @@ impl Tally {
             "source": source,
             "keys": self.keys,
             "bytes": self.bytes,
+            "expired": self.expired,
             "libraries": self.libraries,
             "seconds": elapsed.as_secs_f64(),
             "present": { "count": self.present.count, "examples": self.present.examples },

@@ -30,7 +30,7 @@ use anyhow::Context;
 use base::{Format, ShardId};
 use clap::Parser;
 use cli::admin::{self, Ended};
-use cli::import::Origin;
+use cli::import::{Origin, Transcoded};
 use runtime::{Choice, SteeringError, StoppedCluster, StoppedError};
 use tracing::{error, info, warn};
 
@@ -106,14 +106,21 @@ fn transcode(
     paths: &[PathBuf],
     indexes: &BTreeMap<ShardId, u64>,
     out: &mut dyn io::Write,
-) -> anyhow::Result<BTreeMap<ShardId, Option<Origin>>> {
+) -> anyhow::Result<Transcoded> {
     let mut file = server::StatesFile::new(out, None)?;
     if paths.iter().any(|path| path.is_file()) {
-        let mut shards = BTreeMap::new();
-        for (directory, path) in paths.iter().enumerate() {
+        let (mut shards, mut owners) = (BTreeMap::new(), runtime::Owners::default());
+        let read = |path: &PathBuf| {
             let state = runtime::read_set_aside(path)?.filter(|_| indexes.is_empty());
-            let (shard, index, state) = state
-                .context("snapshot files cannot be combined with data directories or --index")?;
+            state.context("snapshot files cannot be combined with data directories or --index")
+        };
+        for path in paths {
+            let (shard, _, state) = read(path)?;
+            owners.add(shard, &state);
+        }
+        for (directory, path) in paths.iter().enumerate() {
+            let (shard, index, mut state) = read(path)?;
+            owners.trim(shard, &mut state);
             let origin = Origin {
                 directory,
                 indexes: (index, index),
@@ -129,10 +136,11 @@ fn transcode(
                 .map_err(StoppedError::Output)?;
         }
         file.finish().map_err(StoppedError::Output)?;
-        return Ok(shards);
+        let gaps = Vec::new();
+        return Ok(Transcoded { shards, gaps });
     }
     let cluster = StoppedCluster::open(paths, indexes)?;
-    cluster.read(&mut |shard, index, state| file.add(shard, index, state))?;
+    let gaps = cluster.read(&mut |shard, index, state| file.add(shard, index, state))?;
     file.finish().map_err(StoppedError::Output)?;
     let origin = |choice: Choice| Origin {
         directory: choice.directory,
@@ -140,7 +148,8 @@ fn transcode(
         has_majority: choice.has_majority,
     };
     let shards = cluster.shards.into_iter();
-    Ok(shards.map(|(shard, it)| (shard, it.map(origin))).collect())
+    let shards = shards.map(|(shard, it)| (shard, it.map(origin))).collect();
+    Ok(Transcoded { shards, gaps })
 }
 
 /// A node must not go on without one of its threads. The release profile aborts anyway; the dev profile, which the

@@ -10,6 +10,8 @@ pub const AOF_BASE: &[u8] = b"aof-base";
 /// Before a stream in the encoding of Redis 7.0, which lacks them: the active time of each consumer in order, as 8 bytes
 /// of Unix milliseconds, little-endian, or -1. [`File`](crate::File) merges them into the value.
 pub(crate) const ACTIVE_TIMES: &[u8] = b"piccolo-active-times";
+/// KeyDB writes it after a key, for each member that has an expiry time.
+pub(crate) const MEMBER_EXPIRY: &[u8] = b"keydb-subexpire-when";
 /// `SHARD INDEX`: the keys that follow are those of that shard at that log index.
 pub const SHARD: &[u8] = b"piccolo-shard";
 /// The rules of each user, as `ACL LIST` shows them, by name. See [`encode_pairs`].

@@ -84,6 +84,8 @@ pub enum Part {
     Functions(Vec<u8>),
     /// The module of that name keeps something beside the keys.
     Module(String),
+    /// KeyDB has expiry times for members of the preceding entry, whose database and key these are. Its value lacks them.
+    MemberTtls(u64, Vec<u8>),
 }
 
 /// A key and its value.
@@ -119,6 +121,8 @@ pub struct File<R> {
     value_bytes_max: usize,
     /// The field [`auxiliary::ACTIVE_TIMES`] of the next entry.
     active_times: Option<Vec<u8>>,
+    /// The key of the last entry, until [`Part::MemberTtls`] takes it.
+    last_key: Option<Vec<u8>>,
 }
 
 impl<R: Read> File<R> {
@@ -152,6 +156,7 @@ impl<R: Read> File<R> {
             needs_redis_8: false,
             value_bytes_max: STRING_BYTES_MAX,
             active_times: None,
+            last_key: None,
         }
     }
 
@@ -213,6 +218,11 @@ impl<R: Read> File<R> {
                     let (name, value) = (self.read_string()?, self.read_string()?);
                     match &name[..] {
                         auxiliary::ACTIVE_TIMES => self.active_times = Some(value),
+                        auxiliary::MEMBER_EXPIRY => {
+                            if let Some(key) = self.last_key.take() {
+                                return Ok(Some(Part::MemberTtls(self.db, key)));
+                            }
+                        }
                         _ => auxiliary(&name, value),
                     }
                 }
@@ -234,6 +244,7 @@ impl<R: Read> File<R> {
                 kind => {
                     let form = self.form(kind)?;
                     let key = self.read_string()?;
+                    self.last_key.get_or_insert_default().clone_from(&key);
                     self.begin();
                     self.is_too_long = self.skips_values;
                     let start = self.offset;

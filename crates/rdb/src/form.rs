@@ -83,3 +83,9 @@ impl Form {
         }
     }
 }
+
+/// Whether a value is a hash in an encoding that has expiry times for fields.
+pub fn has_field_ttls(value: &[u8]) -> bool {
+    let forms = Form::HashValkey as u8..=Form::HashListpackExpiring as u8;
+    value.first().is_some_and(|kind| forms.contains(kind))
+}

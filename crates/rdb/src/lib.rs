@@ -37,6 +37,7 @@ pub use file::{Entry, File, FileError, Part};
 pub use file_writer::FileWriter;
 pub use flavor::{Flavor, Loss};
 pub use foreign::{Foreign, adopt, open_value};
+pub use form::has_field_ttls;
 pub use libraries::{read_libraries, write_libraries};
 pub use payload::{
     FOOTER_BYTES, NotAPayload, VERSION_READ, VERSION_WRITTEN, open, open_strict, seal, seal_oldest,

@@ -89,7 +89,7 @@ fn what_cannot_be_taken_is_passed_over_and_told() {
     let told: Vec<String> = parts
         .into_iter()
         .map(|part| match part {
-            Part::Functions(code) => String::from_utf8(code).unwrap(),
+            Part::Functions(text) | Part::MemberTtls(_, text) => String::from_utf8(text).unwrap(),
             Part::Module(name) => name,
             Part::Entry(entry) => {
                 let key = String::from_utf8(entry.key).unwrap();

@@ -72,7 +72,7 @@ pub use shard::{Commands, Refusal, Response};
 pub use shared_keyspace::{KeyspaceGuard, KeyspaceMetrics};
 pub use startup::{OpenError, Opened};
 pub use steering::{Helm, Steering, SteeringError};
-pub use stopped::{Choice, StoppedCluster, StoppedError, read_set_aside};
+pub use stopped::{Choice, Owners, StoppedCluster, StoppedError, read_set_aside};
 pub use store::{Config, ReadGuard, Store};
 
 /// The newest formats that this version reads, as nodes tell each other: one number for all that replicas must

@@ -1,8 +1,11 @@
 //! The state of a cluster as the data directories of its stopped nodes have it.
 //!
 //! Each shard comes from the replica that would win an election, with all of its log. Open transactions end as after a restart.
+//! Each key comes from its newest owner among those states.
 
-use std::collections::BTreeMap;
+mod owners;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,6 +16,8 @@ use meta::{ClusterMap, Role};
 use node::startup::{OpenError, StoppedNode, StoredReplica, read_snapshot};
 use thiserror::Error;
 use wal::{DataDir, Holder, ReadOnlyDisk, SnapshotId};
+
+pub use self::owners::Owners;
 
 /// Why the directories cannot be read.
 #[derive(Debug, Error)]
@@ -88,6 +93,8 @@ pub struct Choice {
 pub struct StoppedCluster {
     nodes: Vec<(PathBuf, StoppedNode<ReadOnlyDisk>)>,
     map: ClusterMap,
+    /// The shards that are read only up to an index.
+    rewound: BTreeSet<ShardId>,
     /// `None` for a shard of which no directory has a replica.
     pub shards: BTreeMap<ShardId, Option<Choice>>,
 }
@@ -123,7 +130,13 @@ impl StoppedCluster {
             return Err(StoppedError::Clusters(newest.clone(), other.clone()));
         }
         let (map, shards) = (map.clone(), BTreeMap::new());
-        let mut cluster = StoppedCluster { nodes, map, shards };
+        let rewound = indexes.keys().copied().collect();
+        let mut cluster = StoppedCluster {
+            nodes,
+            map,
+            rewound,
+            shards,
+        };
         for shard in cluster
             .map
             .shard_ids()
@@ -178,11 +191,32 @@ impl StoppedCluster {
     }
 
     /// Passes on the state of each shard, with its log index. Only the shards of one directory, and those with open transactions,
-    /// are in memory at once.
+    /// are in memory at once. Returns a description of each set of keys whose newest owner was not read.
     ///
     /// # Errors
     /// [`StoppedError::Unreadable`], and those of `visit`.
     pub fn read(
+        &self,
+        visit: &mut dyn FnMut(ShardId, u64, ShardState) -> io::Result<()>,
+    ) -> Result<Vec<String>, StoppedError> {
+        let mut owners = Owners::default();
+        owners.rewound.extend(&self.rewound);
+        // Only a replay shows what a shard owns, and the states may not fit into memory together.
+        if self.shards.len() > 1 {
+            self.replay(&mut |shard, _, state| {
+                owners.add(shard, &state);
+                Ok(())
+            })?;
+        }
+        self.replay(&mut |shard, index, mut state| {
+            owners.add(shard, &state);
+            owners.trim(shard, &mut state);
+            visit(shard, index, state)
+        })?;
+        Ok(owners.gaps(&self.map.slots))
+    }
+
+    fn replay(
         &self,
         visit: &mut dyn FnMut(ShardId, u64, ShardState) -> io::Result<()>,
     ) -> Result<(), StoppedError> {

@@ -195,6 +195,7 @@ fn read_file(
                 }
             }
             Some(Part::Module(name)) => bail!("unexpected data of module {name}"),
+            Some(Part::MemberTtls(..)) => bail!("unexpected data of KeyDB"),
         }
         progress.read(exported.tally.keys);
         progress.show(&exported.tally);

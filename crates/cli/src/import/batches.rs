@@ -1,9 +1,10 @@
 //! The importer's side of `PICCOLO IMPORT`: numbered batches of commands, each stored with the position that it reaches.
 //!
 //! One batch is in flight at a time. Shards ignore a batch that they have applied, so it is simply sent again after a lost
-//! connection or an `UNCERTAIN` reply.
+//! connection or an `UNCERTAIN` reply. A batch that moves too much data between shards is split.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
@@ -12,9 +13,10 @@ use base::{DbSet, varint};
 use resp::Value;
 use resp::client::request;
 
+use super::clocks::Clocks;
 use super::position::Position;
 use super::window::Scale;
-use super::{Side, databases};
+use super::{Side, databases, memory};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
 use crate::progress;
@@ -24,6 +26,16 @@ use crate::tally::{Tally, shown};
 const BATCH_BYTES: usize = 512 << 10;
 const BATCH_COMMANDS: usize = 2000;
 const SCALE_MAX: usize = 16;
+
+/// The target cannot apply the batch as one transaction.
+#[derive(Debug)]
+struct TooLarge;
+
+impl fmt::Display for TooLarge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("commands that move more than 192 MiB between shards")
+    }
+}
 
 /// What one shard knows about an import.
 pub(super) struct ShardState {
@@ -96,6 +108,7 @@ pub(super) struct Batches<'s> {
     token: String,
     /// How many databases the target had at the start.
     pub(super) db_count: u64,
+    pub(super) clocks: Clocks,
     /// As of the last reply.
     pub(super) shards: Vec<ShardState>,
     /// The batch is the last one of an earlier run, which only some shards have. It keeps its number, so that those ignore it.
@@ -120,6 +133,7 @@ impl<'s> Batches<'s> {
             target,
             stop,
             db_count: Side::Target.of(databases::count(&mut link))?,
+            clocks: Side::Target.of(Clocks::compare(&mut link))?,
             link,
             name,
             token: format!("{token:016x}"),
@@ -226,26 +240,16 @@ impl<'s> Batches<'s> {
 
     /// Sends the batch until every shard has it. `options` are those of `PICCOLO IMPORT`.
     pub(super) fn commit(&mut self, position: &Position, options: &str) -> Result<()> {
-        let step = u64::from(!std::mem::take(&mut self.is_redo));
-        let sequences = || self.shards.iter().map(|shard| shard.sequence);
-        let after = sequences().min().unwrap_or(0).to_string();
-        let sequence = (sequences().max().unwrap_or(0) + step).to_string();
-        let (name, token) = (self.name.clone(), self.token.clone());
-        let position = serde_json::to_string(position)?;
-        let head = [
-            "PICCOLO", "IMPORT", &name, "APPLY", &token, &after, &sequence, options, &position,
-        ];
         let was_full = self.is_full_of_keys();
-        let commands = std::mem::take(&mut self.commands);
-        self.bytes = 0;
-        let commands = commands.iter().map(Vec::as_slice);
-        let args: Vec<&[u8]> = head
-            .map(str::as_bytes)
-            .into_iter()
-            .chain(commands)
-            .collect();
+        let commands = self.take_commands();
         let (known, start) = (self.refusals(), Instant::now());
-        self.shards = self.call(&args)?;
+        let position = Position {
+            pending: 0,
+            ..position.clone()
+        };
+        if !self.send(&commands, &position, options)? {
+            self.send_in_parts(commands, &position, options)?;
+        }
         self.scale.note_commit(start.elapsed(), was_full);
         for (reason, (_, key)) in self.refusals() {
             if !known.contains_key(&reason) {
@@ -257,6 +261,76 @@ impl<'s> Batches<'s> {
             progress::note("warning: some published messages may not have reached the target");
         }
         Ok(())
+    }
+
+    fn take_commands(&mut self) -> Vec<Vec<u8>> {
+        self.bytes = 0;
+        std::mem::take(&mut self.commands)
+    }
+
+    /// Sends commands under the next number. False if they are [`TooLarge`].
+    fn send(&mut self, commands: &[Vec<u8>], position: &Position, options: &str) -> Result<bool> {
+        // Some shards have all of a redo, so it cannot be split.
+        let (step, options) = match std::mem::take(&mut self.is_redo) {
+            true => (0, options.to_owned()),
+            false => (1, format!("{options}s")),
+        };
+        let sequences = || self.shards.iter().map(|shard| shard.sequence);
+        let after = sequences().min().unwrap_or(0).to_string();
+        let sequence = (sequences().max().unwrap_or(0) + step).to_string();
+        let (name, token) = (self.name.clone(), self.token.clone());
+        let position = serde_json::to_string(position)?;
+        let head = [
+            "PICCOLO", "IMPORT", &name, "APPLY", &token, &after, &sequence, &options, &position,
+        ];
+        let mut args = Vec::from(head.map(str::as_bytes));
+        args.extend(commands.iter().map(Vec::as_slice));
+        match self.call(&args) {
+            Err(error) if error.is::<TooLarge>() => return Ok(false),
+            shards => self.shards = shards?,
+        }
+        Ok(true)
+    }
+
+    /// Halves a batch until its parts fit. They may end inside a transaction of the source, so their positions have no offsets.
+    fn send_in_parts(
+        &mut self,
+        mut commands: Vec<Vec<u8>>,
+        position: &Position,
+        options: &str,
+    ) -> Result<()> {
+        let mut between = position.clone();
+        between.streams.values_mut().for_each(|at| *at = None);
+        // A restart must also remove the libraries whose deletion is still to come.
+        let before = self.shards[0].position.iter();
+        (between.libraries).extend(before.flat_map(|it| it.libraries.clone()));
+        let (mut options, count) = (options.to_owned(), commands.len());
+        let (mut done, mut ends) = (0, vec![count, count.div_ceil(2)]);
+        while let Some(&end) = ends.last() {
+            between.pending = count - end;
+            if self.send(&commands[done..end], &between, &options.replace('e', ""))? {
+                // A longer part with the same number and a lost reply may have been applied instead.
+                let stored = self.shards[0].position.as_ref();
+                let applied = stored.and_then(|it| count.checked_sub(it.pending));
+                done = applied.context("a client flushed the imported keys")?;
+                ends.retain(|end| *end > done);
+                options.retain(|letter| letter != 'r');
+            } else if end - done > 1 {
+                ends.push(done.midpoint(end));
+            } else {
+                let words = &mut &commands[done][1..];
+                let key = varint::take_bytes(words).and_then(|_| varint::take_bytes(words));
+                self.refuse(&TooLarge.to_string(), key.unwrap_or_default());
+                commands[done] = self.take_commands().concat();
+            }
+        }
+        // `Position::resume` trusts a batch that restores the offsets to have no commands.
+        self.send(&[], position, &options).map(drop)
+    }
+
+    /// Shards count evictions only until the last batch, so this must precede it.
+    pub(super) fn await_evictions(&self) {
+        memory::await_evictions(self.target);
     }
 
     /// By reason: how much was not imported since the import started, and one key.
@@ -297,6 +371,8 @@ impl<'s> Batches<'s> {
                 bail!(
                     "{target} cannot replay writes: it is not a Piccolo node, or needs an upgrade"
                 );
+            } else if text.starts_with("SPLIT") {
+                bail!(TooLarge);
             } else if text.starts_with("FOREIGN") {
                 bail!(
                     "the source flushed or swapped a database in which {target} has keys that the import did not \

@@ -7,7 +7,7 @@ use rdb::auxiliary::{self, Pairs};
 use resp::Value;
 use resp::client::request;
 
-use super::databases;
+use super::{databases, memory};
 use crate::control::Target;
 use crate::link::{Link, Patience, may_pass};
 use crate::tally::Tally;
@@ -17,6 +17,15 @@ const ONCE_IGNORED: [&[u8]; 3] = [
     b"aof-load-truncated",
     b"min-replicas-to-write",
     b"oom-score-adj",
+];
+
+/// These do not affect how keys are stored, and could stop the import or publish each of its keys.
+const AFTER_KEYS: [&[u8]; 5] = [
+    b"client-output-buffer-limit",
+    b"maxmemory-clients",
+    b"notify-keyspace-events",
+    b"script-max-memory",
+    b"script-max-steps",
 ];
 
 /// The auxiliary fields that hold users and settings, where a file has them.
@@ -63,6 +72,18 @@ pub(super) fn raise_databases(target: &Target, mut settings: Pairs) -> Result<Pa
         }
     }
     Ok(settings)
+}
+
+/// Divides settings into those to restore before the keys and after them.
+///
+/// Keys load under the higher of the two memory limits: a full source is slightly above its own, and a node evicts ahead of writes.
+pub(super) fn divide(target: &Target, settings: Pairs) -> (Pairs, Pairs) {
+    settings
+        .into_iter()
+        .partition(|(name, value)| match &name[..] {
+            b"maxmemory" => memory::is_raised_by(target, value) == Some(true),
+            name => !AFTER_KEYS.contains(&name),
+        })
 }
 
 /// Replaces the target's users and settings of the same names. Returns how many of each it accepted; the others go into

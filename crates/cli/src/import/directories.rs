@@ -14,13 +14,17 @@ use super::files::Files;
 pub(super) const NO_MAJORITY: &str =
     "any later writes of shards whose majority is not among the directories";
 
-/// Writes the content of these directories as an RDB file, each shard in the map only up to that log index. Returns where each
-/// shard came from, or `None` if no directory has it.
-pub type Transcode<'t> = &'t dyn Fn(
-    &[PathBuf],
-    &BTreeMap<ShardId, u64>,
-    &mut dyn Write,
-) -> Result<BTreeMap<ShardId, Option<Origin>>>;
+/// Writes the content of these directories as an RDB file, each shard in the map only up to that log index.
+pub type Transcode<'t> =
+    &'t dyn Fn(&[PathBuf], &BTreeMap<ShardId, u64>, &mut dyn Write) -> Result<Transcoded>;
+
+/// The result of a [`Transcode`].
+pub struct Transcoded {
+    /// Where each shard came from, or `None` if no directory has it.
+    pub shards: BTreeMap<ShardId, Option<Origin>>,
+    /// Describes each set of keys whose newest owner was not read.
+    pub gaps: Vec<String>,
+}
 
 /// The replica that a shard was read from.
 pub struct Origin {
@@ -104,7 +108,7 @@ pub(super) fn replay(
     transcode: Transcode<'_>,
 ) -> Result<Files> {
     let file = tempfile::tempfile().context("cannot create a temporary file (see TMPDIR)")?;
-    let shards = transcode(paths, indexes, &mut BufWriter::new(&file))?;
+    let Transcoded { shards, gaps } = transcode(paths, indexes, &mut BufWriter::new(&file))?;
     let name = match names {
         [name] => name.clone(),
         _ if paths.iter().all(|it| it.is_file()) => format!("{} files", paths.len()),
@@ -128,6 +132,12 @@ pub(super) fn replay(
         if !origin.has_majority && !indexes.contains_key(shard) {
             files.gaps.push((NO_MAJORITY, name));
         }
+    }
+    for keys in gaps {
+        eprintln!("warning: missing or outdated: the keys {keys}");
+        files
+            .gaps
+            .push(("sets of keys whose newest owner was not read", keys));
     }
     if shards.len() > 1 && !indexes.is_empty() {
         eprintln!(

@@ -30,6 +30,9 @@ pub(super) struct Position {
     /// How many databases the target had when the snapshots began.
     #[serde(default)]
     pub(super) db_count: u64,
+    /// How many commands of a split batch are still to come.
+    #[serde(default)]
+    pub(super) pending: usize,
 }
 
 /// The rest of a batch that only some shards applied: the next batch must end exactly there.

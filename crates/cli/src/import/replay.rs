@@ -7,8 +7,9 @@ use base::{Db, DbSet};
 use rdb::{File, Part};
 
 use super::batches::Batches;
+use super::clocks::{self, EARLY_FIELDS, EARLY_KEYS};
 use super::position::Position;
-use super::source::library_name;
+use super::source::{MEMBER_TTLS, library_name};
 use super::split::{is_large, split};
 use super::writes::Write;
 use super::{ImportArgs, Side};
@@ -124,6 +125,9 @@ impl<'s> Replay<'s> {
 
     /// Commits the batch. After the last one, the target removes expired keys again.
     pub(super) fn commit(&mut self, is_last: bool) -> Result<()> {
+        if is_last {
+            self.batches.await_evictions();
+        }
         let options = [
             ('r', std::mem::take(&mut self.restarts)),
             ('m', self.position.merges),
@@ -152,6 +156,8 @@ impl<'s> Replay<'s> {
                 Part::Module(name) => self
                     .batches
                     .refuse("what modules keep beside the keys", name.as_bytes()),
+                Part::MemberTtls(db, _) if self.db.is_some_and(|only| only != db) => {}
+                Part::MemberTtls(_, key) => self.batches.refuse(MEMBER_TTLS, &key),
                 Part::Entry(entry) if self.db.is_some_and(|db| db != entry.db) => {}
                 Part::Entry(entry) if entry.db >= self.batches.db_count => {
                     self.batches.refuse_database(&entry.key);
@@ -162,6 +168,7 @@ impl<'s> Replay<'s> {
                         self.load_large(entry.db as u8, &entry.key, &value, entry.expires_at)?;
                     }
                     Ok(mut payload) => {
+                        self.count(&entry.key, &payload, entry.expires_at);
                         rdb::seal(&mut payload, rdb::VERSION_READ);
                         // Keys that have expired come along: a later write may extend them. 0 would mean no expiry.
                         let expires_at = entry.expires_at.map_or(0, |at| at.max(1)).to_string();
@@ -174,7 +181,6 @@ impl<'s> Replay<'s> {
                             b"ABSTTL",
                         ];
                         self.batches.push(entry.db as u8, &words);
-                        self.tally.add_key(payload.len());
                     }
                 },
             }
@@ -185,6 +191,21 @@ impl<'s> Replay<'s> {
             }
         }
         self.commit(false)
+    }
+
+    /// Counts a key of a snapshot as stored, expired or lost.
+    fn count(&mut self, key: &[u8], value: &[u8], expires_at: Option<u64>) {
+        let (clocks, ends_at) = (self.batches.clocks, clocks::end_of(expires_at, value));
+        if ends_at <= clocks.now() {
+            self.tally.expired += 1;
+        } else if clocks.is_early(ends_at) {
+            self.batches.refuse(EARLY_KEYS, key);
+        } else {
+            self.tally.add_key(value.len() + rdb::FOOTER_BYTES);
+            if clocks.has_early_fields(value) {
+                self.batches.refuse(EARLY_FIELDS, key);
+            }
+        }
     }
 
     /// Needs no temporary key: batches apply once, and an interrupted snapshot starts over.
@@ -207,11 +228,13 @@ impl<'s> Replay<'s> {
             self.batches.push(db, &[b"UNLINK", key]);
             self.batches
                 .refuse(&format!("damaged values ({corrupt})"), key);
-        } else if let Some(at) = expires_at {
+            return Ok(());
+        }
+        if let Some(at) = expires_at {
             self.batches
                 .push(db, &[b"PEXPIREAT", key, at.max(1).to_string().as_bytes()]);
         }
-        self.tally.add_key(value.len() + rdb::FOOTER_BYTES);
+        self.count(key, value, expires_at);
         Ok(())
     }
 
@@ -256,6 +279,15 @@ impl<'s> Replay<'s> {
             _ if from.max(to) >= self.batches.db_count => self.batches.refuse_database(word(1)),
             (b"swapdb", ..) => self.batches.push(0, words),
             _ => self.batches.push(from as u8, words),
+        }
+        if self.batches.clocks.sets_early_expiry(&name, words) {
+            let reason = if name.starts_with(b"h") {
+                EARLY_FIELDS
+            } else {
+                EARLY_KEYS
+            };
+            self.batches
+                .refuse(reason, word(1 + usize::from(name == b"msetex")));
         }
         self.tally.commands += 1;
         Ok(())

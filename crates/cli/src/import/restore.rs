@@ -16,7 +16,7 @@ use resp::Value;
 
 use super::files::Files;
 use super::source::Source;
-use super::{Report, Side, config, copy, databases};
+use super::{Report, Side, config, databases};
 use crate::admin::{Ended, NodeToAsk, interrupt};
 use crate::backup::{self, Archive, ArchiveArgs, Open, shown};
 use crate::control::Target;
@@ -73,7 +73,9 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
             shown(at),
             shown(time)
         );
-        eprintln!("warning: the last point before that time is {distance} older");
+        if backup::is_in_gap(&archive.points()?, time, at) {
+            eprintln!("warning: the last point before that time is {distance} older");
+        }
     }
     let name = format!("{} at {}", args.archive.url, shown(time));
     let export = |file: &File| {
@@ -113,16 +115,17 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
     if args.flush {
         Side::Target.of(flush(&target))?;
     }
-    let mut tally = copy(&Source::File(files), &target, args.replace, &again)?;
-    let (users, settings) =
-        Side::Target.of(config::restore(&target, users, &settings, &mut tally))?;
-    let report = Report {
+    let mut report = Report {
         source: name,
-        tally: Some(tally),
-        users,
-        settings,
         ..Report::default()
     };
+    report.load(
+        &Source::File(files),
+        &target,
+        (users, settings),
+        args.replace,
+        &again,
+    )?;
     report.print(args.node.json, has_config, start)
 }
 

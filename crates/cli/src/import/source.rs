@@ -24,6 +24,9 @@ pub(super) const PIECE_KEYS: usize = 500;
 pub(super) const PIECE_BYTES: usize = 1 << 20;
 pub(super) const SCALE_MAX: usize = 4;
 
+/// The reason under which [`Part::MemberTtls`] is listed.
+pub(super) const MEMBER_TTLS: &str = "KeyDB's TTLs of members, which now never expire, in keys";
+
 /// Returns the size of the next piece, from 1 to [`SCALE_MAX`].
 pub(crate) type Factor<'f> = &'f dyn Fn() -> usize;
 
@@ -96,6 +99,7 @@ struct ServerState {
     slots: Option<Vec<String>>,
     /// It is a replica without a link to its master.
     is_detached: bool,
+    is_keydb: bool,
 }
 
 impl ServerState {
@@ -106,6 +110,9 @@ impl ServerState {
             run_id: control.info("server")?.remove("run_id"),
             slots: slots.transpose()?,
             is_detached: link.is_some_and(|link| link != "up"),
+            is_keydb: control
+                .info("keydb")
+                .is_ok_and(|it| it.contains_key("mvcc_depth")),
         })
     }
 }
@@ -226,6 +233,10 @@ impl Source {
             let now = now.with_context(|| {
                 format!("cannot confirm that the source {target} was read completely")
             })?;
+            if state.is_keydb {
+                let reason = "any TTLs of members, which KeyDB's DUMP omits (--follow or an RDB file shows them)";
+                tally.refuse(reason, target.to_string().as_bytes());
+            }
             let reason = if state.is_detached || now.is_detached {
                 "any keys that a replica lacks while its link to the master is down"
             } else if now != *state {
@@ -346,6 +357,10 @@ pub(super) fn read_entries(
                 if !take(Piece::Work(Work::Functions { name, code }), file.offset())? {
                     return Ok(());
                 }
+                continue;
+            }
+            Part::MemberTtls(_, key) => {
+                take(Piece::Skipped(MEMBER_TTLS, &key), 0)?;
                 continue;
             }
             Part::Module(name) => {

@@ -28,7 +28,7 @@ use crate::progress::{self, Status};
 use crate::tally::{Several, Tally};
 
 /// Expiry times may differ by this much, for clock skew and latency.
-const TOLERANCE_MILLIS: u64 = 2000;
+pub(super) const TOLERANCE_MILLIS: u64 = 2000;
 /// A page of values takes about this much.
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_KEYS_MAX: usize = 500;
@@ -37,7 +37,7 @@ const ATTEMPTS: usize = 5;
 /// How long to wait for an importer in another process.
 const LAG_MAX: Duration = Duration::from_secs(10);
 
-const MISSING: &str = "missing in the target";
+pub(super) const MISSING: &str = "missing in the target";
 const EXTRA: &str = "only in the target";
 const CHANGING: &str = "changing on the source (stop its writers, or use --follow --verify)";
 

@@ -10,11 +10,12 @@ use base::lock;
 use resp::Value;
 use resp::client::request;
 
-use super::content::Content;
+use super::clocks::{self, Clocks, EARLY_FIELDS};
+use super::ledger::{Ledger, Record};
 use super::source::{PIECE_BYTES, PIECE_KEYS, SCALE_MAX, Server, Work};
 use super::split::is_large;
 use super::staging::{Setback, Staging};
-use super::verify::{Found, Reader, now_millis};
+use super::verify::{Found, MISSING, Reader, now_millis};
 use super::window::Scale;
 use super::{News, Side, databases, dumps};
 use crate::control::{Target, refused};
@@ -67,6 +68,9 @@ pub(super) struct Worker<'s> {
     fetched: usize,
     /// How many databases the target has.
     databases: u64,
+    clocks: Clocks,
+    /// For the ledger: the keys of the current piece that the target has.
+    records: Vec<Record>,
 }
 
 /// What becomes of a refusal.
@@ -100,6 +104,8 @@ impl<'s> Worker<'s> {
         let mut link = Link::new(target, stop)?;
         Ok(Worker {
             databases: databases::count(&mut link)?,
+            clocks: Clocks::compare(&mut link)?,
+            records: Vec::new(),
             target: link,
             address: target,
             sources,
@@ -117,6 +123,7 @@ impl<'s> Worker<'s> {
         waiting: &Arc<Mutex<Receiver<Work>>>,
         news: &Sender<News>,
         scale: &Mutex<Scale>,
+        ledger: &Mutex<Ledger>,
     ) -> Result<()> {
         let mut knows_latency = false;
         loop {
@@ -130,6 +137,7 @@ impl<'s> Worker<'s> {
             for work in first.into_iter().chain([work]) {
                 let (start, mut tally) = (Instant::now(), Tally::default());
                 self.take(work, &mut tally)?;
+                lock(ledger).extend(self.records.drain(..))?;
                 if tally.keys > 0 {
                     let (keys, bytes) = (tally.keys as usize, tally.bytes as usize);
                     let was_full = keys >= PIECE_KEYS / 2 || keys > 1 && bytes >= PIECE_BYTES / 2;
@@ -250,17 +258,27 @@ impl<'s> Worker<'s> {
         if items.is_empty() {
             return Ok(());
         }
+        let records = Vec::from_iter(items.iter().map(|it| it.record(db, 0, self.clocks)));
         let (keys, ours): (Vec<_>, Vec<_>) = items.into_iter().map(Item::into_found).unzip();
-        for (key, difference) in keys
-            .iter()
-            .zip(self.reader()?.differences(db, &keys, &ours)?)
-        {
-            tally.present.add(key);
-            if let Some(difference) = difference {
-                tally.refuse(&skipped("keys", difference), key);
+        let differences = self.reader()?.differences(db, &keys, &ours)?;
+        for (record, difference) in records.into_iter().zip(differences) {
+            tally.present.add(&record.key);
+            match difference.filter(|it| *it != MISSING) {
+                Some(difference) => tally.refuse(&skipped("keys", difference), &record.key),
+                None => self.records.push(record),
             }
         }
         Ok(())
+    }
+
+    /// Counts a key that the target has accepted.
+    fn note_stored(&mut self, db: u64, item: &Item, tally: &mut Tally) {
+        let record = item.record(db, item.payload.len(), self.clocks);
+        if self.clocks.has_early_fields(item.value()) && !self.clocks.is_early(record.ends_at) {
+            tally.refuse(EARLY_FIELDS, &item.key);
+        }
+        tally.add_key(item.payload.len());
+        self.records.push(record);
     }
 
     /// Asks the source for values; those that are gone meanwhile, or cannot be taken, are left out.
@@ -292,7 +310,10 @@ impl<'s> Worker<'s> {
             let payload = match value {
                 Value::Bulk(payload) => std::mem::take(payload),
                 Value::Error(text) => bail!(refused("the source", "DUMP", text)),
-                _ => continue,
+                _ => {
+                    tally.expired += 1;
+                    continue;
+                }
             };
             fetched += payload.len();
             let expiry = match ttl {
@@ -325,7 +346,8 @@ impl<'s> Worker<'s> {
             (at, true) => Some(("PEXPIREAT", at)),
             (ttl, false) => Some(("PEXPIRE", ttl)),
         };
-        for _ in (0..STAGING_ATTEMPTS).take_while(|_| !item.has_expired()) {
+        let clocks = self.clocks;
+        for _ in (0..STAGING_ATTEMPTS).take_while(|_| !item.has_expired(clocks)) {
             let staging = Staging::new(&mut self.target, self.stop, db, &item.key, self.replace);
             match staging.load(item.value(), expiry)? {
                 Err(Setback::Disturbed) => {}
@@ -352,11 +374,9 @@ impl<'s> Worker<'s> {
         }
         for item in Vec::from_iter(items.extract_if(.., |item| is_large(item.value()))) {
             match self.stage(db, &item)? {
-                Ok(true) => tally.add_key(item.payload.len()),
+                Ok(true) => self.note_stored(db, &item, tally),
                 Ok(false) => present.push(item),
-                Err(_) if item.has_expired() => {}
-                // All its fields have expired.
-                Err(_) if Content::of(item.value(), now_millis()) == Ok(None) => {}
+                Err(_) if item.ends_at(self.clocks) <= self.clocks.now() => tally.expired += 1,
                 // RESTORE needs other permissions, and may cross `maxmemory`.
                 Err(setback) if item.payload.len() <= rdb::STRING_BYTES_MAX => {
                     let key = shown(&item.key);
@@ -371,8 +391,9 @@ impl<'s> Worker<'s> {
         while !items.is_empty() {
             let size = |item: &Item| item.key.len() + item.payload.len() + REQUEST_BYTES;
             let mut bytes = Vec::with_capacity(items.iter().map(size).sum());
-            // What has expired on the way is gone.
-            items.retain(|item| item.request(self.replace, &mut bytes));
+            let count = items.len();
+            items.retain(|item| item.request(self.replace, self.clocks, &mut bytes));
+            tally.expired += (count - items.len()) as u64;
             let answers = self.target.ask(db, &bytes, items.len())?;
             let (before, mut last) = (items.len(), None);
             let mut replies = answers.replies.into_iter();
@@ -381,14 +402,14 @@ impl<'s> Worker<'s> {
                 let text = match replies.next() {
                     Some(Value::Error(text)) => text,
                     _ => {
-                        tally.add_key(item.payload.len());
+                        self.note_stored(db, item, tally);
                         return false;
                     }
                 };
                 item.in_doubt |= answers.repeated;
                 if text.starts_with("BUSYKEY") {
                     if item.in_doubt {
-                        tally.add_key(item.payload.len());
+                        self.note_stored(db, item, tally);
                     } else {
                         present.push(item.clone());
                     }
@@ -453,15 +474,33 @@ impl Item {
         }
     }
 
-    fn has_expired(&self) -> bool {
+    /// When the key disappears, by [`Clocks::now`].
+    fn ends_at(&self, clocks: Clocks) -> u64 {
+        let expires_at = self.ttl().map(|(time, is_absolute)| match is_absolute {
+            true => time,
+            false => clocks.now().saturating_add(time),
+        });
+        clocks::end_of(expires_at, self.value())
+    }
+
+    fn record(&self, db: u64, bytes: usize, clocks: Clocks) -> Record {
+        Record {
+            db,
+            ends_at: self.ends_at(clocks),
+            bytes: bytes as u64,
+            key: self.key.clone(),
+        }
+    }
+
+    fn has_expired(&self, clocks: Clocks) -> bool {
         self.ttl()
-            .is_some_and(|(ttl, is_absolute)| ttl == 0 || is_absolute && ttl <= now_millis())
+            .is_some_and(|(ttl, is_absolute)| ttl == 0 || is_absolute && ttl <= clocks.now())
     }
 
     /// Appends the request that restores the key; false if it has expired.
-    fn request(&self, replace: bool, out: &mut Vec<u8>) -> bool {
+    fn request(&self, replace: bool, clocks: Clocks, out: &mut Vec<u8>) -> bool {
         let (ttl, is_absolute) = self.ttl().unwrap_or((0, false));
-        if self.has_expired() {
+        if self.has_expired(clocks) {
             return false;
         }
         let ttl = ttl.to_string();

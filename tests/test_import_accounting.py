@@ -1,0 +1,178 @@
+"""An import or restore accounts for each key, whatever the target's settings and clock."""
+
+import json
+import select
+import socket
+import socketserver
+import struct
+import threading
+import time
+from contextlib import contextmanager, suppress
+from types import SimpleNamespace
+
+import pytest
+
+from support.archive import Archive, wait_for_point
+from support.importing import imports
+from support.node import run
+from support.preload import build_library
+from support.sizes import FULL
+from test_import_sources import aof
+
+HOUR = 3600
+# A command after the RDB data makes it an AOF, which is replayed as with --follow.
+both_modes = pytest.mark.parametrize("tail", [b"", aof("DEL none")], ids=["copied", "replayed"])
+
+
+def text(string):
+    return b"\x80" + struct.pack(">I", len(string)) + string.encode()
+
+
+def millis(ttl):
+    return int(time.time() + ttl) * 1000
+
+
+def string(key, value="v", ttl=None):
+    return (b"\xfc" + struct.pack("<Q", millis(ttl)) if ttl else b"") + b"\0" + text(key) + text(value)
+
+
+def fields(key, *ttls):
+    """A hash in Valkey's encoding, with a field for each TTL."""
+    each = (text(str(at)) + text("v") + struct.pack("<q", millis(ttl) if ttl else -1) for at, ttl in enumerate(ttls))
+    return b"\x16" + text(key) + bytes([len(ttls)]) + b"".join(each)
+
+
+def dump(*parts, head=b"VALKEY080"):
+    return head + b"".join(parts) + b"\xff" + bytes(8)
+
+
+def report_of(data, node, *options, **more):
+    return json.loads(imports("-", node, "--json", *options, stdin=data, **more).splitlines()[0])
+
+
+def wrong_clock(folder, seconds):
+    (folder / "offset").write_bytes(struct.pack("q", seconds))
+    return {"LD_PRELOAD": str(build_library("wrong_clock", folder)), "CLOCK_OFFSET_FILE": str(folder / "offset")}
+
+
+def export(node):
+    assert run("export", "dump.rdb", "--address", "{}:{}".format(*node.redis_address), cwd=node.folder).returncode == 0
+    return (node.folder / "dump.rdb").read_bytes()
+
+
+@contextmanager
+def answering(node, words, reply):
+    """Yields a relay to the node that replaces the replies to short requests with all these words."""
+
+    class Relay(socketserver.BaseRequestHandler):
+        def handle(self):
+            is_due = False
+            with socket.create_connection(node.redis_address) as upstream, suppress(ConnectionError):
+                while data := (ready := select.select([self.request, upstream], [], [], 60)[0][0]).recv(1 << 20):
+                    if ready is upstream:
+                        self.request.sendall(reply if is_due else data)
+                    else:
+                        is_due = all(word in data for word in words)
+                        upstream.sendall(data)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Relay) as relay:
+        threading.Thread(target=relay.serve_forever, args=[0.01]).start()
+        try:
+            yield SimpleNamespace(redis_address=relay.server_address)
+        finally:
+            relay.shutdown()
+
+
+def test_settings_arrive_before_the_keys(make_node, tmp_path):
+    archive = Archive(tmp_path / "archive")
+    source, restored, imported = make_node(**archive.settings).start(), make_node().start(), make_node().start()
+    client, count = source.client(), 500 if FULL else 50
+    client.config_set("hash-max-listpack-entries", 1000, "maxmemory", (8 << 20) * count // 500, "maxmemory-policy", "allkeys-lru")
+    client.hset("hash:0", mapping={f"f{number}": number for number in range(1000)})
+    for number in range(1, count):
+        client.copy("hash:0", f"hash:{number}")
+    imported.client().config_set("maxmemory", 4000 * count)
+    assert report_of(export(source), imported, "--settings")["keys"] == count
+    wait_for_point(source)
+    assert archive.restore(restored, "--json")["keys"] == count
+    for target in restored.client(), imported.client():
+        assert (target.dbsize(), target.object("encoding", "hash:7")) == (count, "listpack")
+        assert target.config_get("maxmemory") == client.config_get("maxmemory")
+
+
+@pytest.mark.parametrize(("policy", "code"), [("noeviction", 0), ("allkeys-lru", 3)])
+def test_a_restored_limit_that_the_keys_exceed(make_node, policy, code):
+    source, target = make_node().start(), make_node().start()
+    source.client().mset({f"key:{number}": "x" * 1000 for number in range(6000)})
+    source.client().config_set("maxmemory", "2mb")
+    target.client().config_set("maxmemory-policy", policy)
+    report = report_of(export(source), target, "--settings", code=code)
+    assert target.client().dbsize() == report["keys"] == 6000 - sum(it["count"] for it in report["not_taken"])
+
+
+@both_modes
+@pytest.mark.parametrize("shards", [1, 4])
+def test_evicted_keys_are_counted(make_node, tail, shards):
+    node = make_node(cluster__shards=shards).start()
+    node.client().config_set("maxmemory", "3mb", "maxmemory-policy", "allkeys-lru")
+    data = dump(*(string(f"key:{number}", "x" * 10_000) for number in range(600))) + tail
+    # The second run finds keys of the first, and evicts some of those.
+    for _ in range(2):
+        report = report_of(data, node, code=3)
+        (lost,), left = report["not_taken"], node.client().dbsize()
+        assert "evicted" in lost["reason"] and lost["count"] == 600 - left
+        assert not node.client().exists(*lost["examples"])
+        assert tail or report["keys"] + report["present"]["count"] == left
+
+
+@both_modes
+@pytest.mark.parametrize("importer_ahead", [0, 2 * HOUR])
+def test_expired_keys_are_counted(node, tmp_path, tail, importer_ahead):
+    data = dump(string("old", ttl=-HOUR), string("live", ttl=HOUR), fields("gone", -HOUR), fields("half", -HOUR, None))
+    report = report_of(data + tail, node, **wrong_clock(tmp_path, importer_ahead))
+    assert sorted(node.client().keys()) == ["half", "live"]
+    assert (report["keys"], report["expired"]) == (2, 2)
+    assert "expired keys: 2" in imports("-", node, "--replace", stdin=data + tail)
+
+
+@both_modes
+def test_losses_to_the_clock_of_the_target_are_named(make_node, tmp_path, tail):
+    node = make_node().start(**wrong_clock(tmp_path, 2 * HOUR))
+    data = dump(string("old", ttl=-HOUR), string("soon", ttl=HOUR), string("late", ttl=3 * HOUR), fields("half", HOUR, None))
+    commands = tail and aof(f"SET a 1 PXAT {millis(HOUR)}", "SET b 1", f"PEXPIREAT b {millis(HOUR)}")
+    report = report_of(data + commands, node, code=3)
+    assert (report["keys"], report["expired"], sorted(node.client().keys())) == (2, 1, ["half", "late"])
+    lost = [("clock" in it["reason"], it["count"], it["examples"]) for it in report["not_taken"]]
+    assert lost == [(True, 1, ["half"]), (True, 3 if tail else 1, ["soon"])]
+
+
+def test_only_the_command_that_moves_too_much_between_shards_is_skipped(make_node):
+    node = make_node(cluster__shards=2).start()
+    move, large = "LMOVE {a}list {b}list LEFT RIGHT", f"SETRANGE {{a}}large {193 << 20} x"
+    report = report_of(aof("RPUSH {a}list 1 2 3", move, large, "RENAME {a}large {b}large", move), node, code=3)
+    assert [(it["count"], it["examples"]) for it in report["not_taken"]] == [(1, ["{a}large"])]
+    assert node.client().lrange("{b}list", 0, -1) == ["1", "2"]
+
+
+def test_a_batch_that_is_split_after_it_was_applied_is_not_repeated(node):
+    with answering(node, [b"first", b"last"], b"-SPLIT as a repetition can get\r\n") as relay:
+        report_of(aof("INCR first", "INCR second", "INCR third", "INCR last"), relay)
+    assert node.client().mget("first", "second", "third", "last") == ["1"] * 4
+
+
+def test_a_running_keydb_may_have_member_ttls(node, make_node):
+    node.client().sadd("set", "a")
+    with answering(node, [b"INFO", b"keydb"], b"$12\r\nmvcc_depth:0\r\n") as relay:
+        output = imports("{}:{}".format(*relay.redis_address), make_node().start(), code=3)
+    assert "imported 1 key" in output and "any TTLs of members" in output
+
+
+@both_modes
+def test_member_ttls_of_keydb_are_named(node, tail):
+    members = b"\x02" + text("set") + b"\x02" + text("a") + text("b")
+    for member in "ab":
+        members += b"\xfa" + text("keydb-subexpire-key") + text(member)
+        members += b"\xfa" + text("keydb-subexpire-when") + text(str(millis(HOUR)))
+    report = report_of(dump(string("before"), members, string("after"), head=b"REDIS0009") + tail, node, code=3)
+    assert [("KeyDB" in it["reason"], it["count"], it["examples"]) for it in report["not_taken"]] == [(True, 1, ["set"])]
+    assert (report["keys"], node.client().smembers("set")) == (3, {"a", "b"})
