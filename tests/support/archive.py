@@ -10,6 +10,7 @@ from .waiting import wait_until
 
 CREDENTIALS = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "the secret of the test"}
 """With these in the environment, no client looks for others."""
+EACH_SECOND = {"backup.interval_seconds": 1}
 
 
 class S3Server:
@@ -66,6 +67,10 @@ class Archive:
 def backup_status(node):
     with node.connect() as connection:
         return json.loads(connection.call("PICCOLO", "STATUS"))["backup"]
+
+
+def backup_error(node):
+    return (backup_status(node) or {}).get("error") or ""
 
 
 def wait_for_point(node, seconds=60):

@@ -14,7 +14,7 @@ use crate::admin::Ended;
 use crate::progress::{PLAIN_INTERVAL, Status};
 use crate::tally::size;
 
-/// Points that are further apart have a gap between them.
+/// Points that are further apart have a gap between them, unless they were taken at a longer interval than the default.
 pub(crate) const SPACING_MAX: Duration = Duration::from_secs(10);
 
 /// Where an archive is.
@@ -32,6 +32,9 @@ pub struct ArchiveArgs {
     /// The cluster's backup.key_file, if the archive is encrypted
     #[arg(long, value_name = "PATH")]
     pub key_file: Option<PathBuf>,
+    /// An earlier key, for objects from before a rotation; may be repeated
+    #[arg(long, value_name = "PATH", requires = "key_file")]
+    pub other_key_file: Vec<PathBuf>,
 }
 
 /// An archive. Each `progress` gets the size of every object that is read.
@@ -62,6 +65,25 @@ pub struct RestorePoint {
     pub time: Timestamp,
     /// When keys were flushed since the point before, and their databases.
     pub flush: Option<(Timestamp, DbSet)>,
+    /// The interval at which it was taken, if that is longer than 5 s.
+    pub interval_seconds: Option<u32>,
+}
+
+impl RestorePoint {
+    /// The longest distance to that neighbour that is no gap.
+    fn spacing_max(&self, next: &RestorePoint) -> Duration {
+        let seconds = self.interval_seconds.max(next.interval_seconds);
+        SPACING_MAX.max(2 * Duration::from_secs(seconds.unwrap_or(0).into()))
+    }
+}
+
+/// Whether `at` is further after the point of that time than the interval explains.
+pub(crate) fn is_in_gap(points: &[RestorePoint], time: Timestamp, at: Timestamp) -> bool {
+    let position = points.iter().rposition(|it| it.time == time);
+    position.is_none_or(|position| {
+        let point = &points[position];
+        at.since(time) > point.spacing_max(points.get(position + 1).unwrap_or(point))
+    })
 }
 
 /// The result of [`Archive::verify`].
@@ -122,8 +144,9 @@ pub(crate) fn no_points(archive: &ArchiveArgs) -> String {
 }
 
 fn list(points: &[RestorePoint], as_json: bool, out: &mut dyn Write) -> Result<()> {
-    let periods = points
-        .chunk_by(|one, next| one.time <= next.time && next.time.since(one.time) <= SPACING_MAX);
+    let periods = points.chunk_by(|one, next| {
+        one.time <= next.time && next.time.since(one.time) <= one.spacing_max(next)
+    });
     let periods = periods.map(|it| (it[0].time, it[it.len() - 1].time, it.len()));
     let periods = Vec::from_iter(periods);
     let gaps = periods.windows(2).map(|pair| (pair[0].1, pair[1].0));
@@ -274,12 +297,39 @@ mod tests {
     }
 
     #[test]
+    fn a_gap_is_longer_than_twice_the_larger_interval() {
+        let at = |seconds: u64| Timestamp::from_millis(seconds * 1000);
+        let points = [
+            (0, None),
+            (120, Some(60)),
+            (241, Some(60)),
+            (361, None),
+            (372, None),
+        ];
+        let points = points.map(|(time, interval_seconds)| RestorePoint {
+            time: at(time),
+            flush: None,
+            interval_seconds,
+        });
+        let mut out = Vec::new();
+        list(&points, false, &mut out).unwrap();
+        let text = String::from_utf8(out).unwrap();
+        let gaps = text.lines().filter_map(|it| it.split("gap of ").nth(1));
+        assert_eq!(Vec::from_iter(gaps), ["2m 1s", "11s"]);
+        for (time, last) in [(0, 120), (120, 240), (372, 382)] {
+            assert!(!is_in_gap(&points, at(time), at(last)));
+            assert!(is_in_gap(&points, at(time), at(last + 1)));
+        }
+    }
+
+    #[test]
     fn the_list_has_periods_gaps_and_flushes_in_order() {
         let at = |seconds: u64| Timestamp::from_millis(seconds * 1000);
         let points = [(0, None), (10, Some((at(7), 0b101))), (75, None)];
         let points = points.map(|(time, flush)| RestorePoint {
             time: at(time),
             flush: flush.map(|(at, bits)| (at, DbSet::of_standard_bits(bits))),
+            interval_seconds: None,
         });
         let mut out = Vec::new();
         list(&points, false, &mut out).unwrap();

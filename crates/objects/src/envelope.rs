@@ -62,7 +62,7 @@ pub fn open(name: &str, mut stored: Vec<u8>, secret: Option<&[u8]>) -> Result<Ve
             let (salt, body) = body.split_first_chunk_mut().ok_or(DAMAGED)?;
             let (key, nonce) = key(secret, salt);
             (key.open_in_place(nonce, Aad::from(name), body))
-                .or(Err("it is encrypted with another key"))?
+                .or(Err("it is encrypted with another key; after a rotation, give that as the other key file"))?
         }
         ([PLAIN, ..], _) => return Err("it is not encrypted, but a key file is given".into()),
         ([ENCRYPTED, ..], _) => return Err("it is encrypted, and no key file is given".into()),

@@ -1,34 +1,50 @@
 //! The store of an archive: S3 or a directory, with compression, encryption and checksums.
 //!
-//! Requests run on a thread of their own, and their futures work on any executor.
+//! Requests run on a thread of their own. Their futures work on any executor, and dropping one cancels its request.
+//! A request that makes no progress ends in bounded time.
 
+mod bucket;
+mod directory;
 pub mod envelope;
+mod keys;
+mod stall;
+mod transport;
 
 use std::error::Error;
-use std::fs::{DirBuilder, File};
-use std::io::{self, Read};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator::archive::{ArchiveError, Objects, Result};
 use futures_util::{StreamExt, TryStreamExt};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
-use object_store::prefix::PrefixStore;
-use object_store::{BackoffConfig, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, Semaphore, oneshot};
+use tokio::task::JoinSet;
 
-/// The bounds of a key file's content.
-const KEY_BYTES_MIN: usize = 32;
-const KEY_BYTES_MAX: u64 = 16 << 10;
-/// The limits of one request: 4 MiB at 35 KiB/s.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-const RETRIES: usize = 4;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::bucket::Bucket;
+use crate::directory::Directory;
+use crate::keys::Keys;
+
+/// The directories of [`coordinator::archive::format`].
+const OWNERS: &str = "owners";
+const POINTS: &str = "points";
+const DATA: &str = "data";
+/// So many large objects are uploaded at once. More would starve each other on a slow link, until the server closes them as idle.
+const LARGE_UPLOADS_MAX: usize = 8;
+const LARGE_BYTES: usize = 64 << 10;
+/// A file system shows no progress, so a call gets the time that its bytes take at this rate.
+const FILE_BYTES_PER_SECOND_MIN: u64 = 16 << 10;
+
+/// Who uses a store, which determines how long a failed request is retried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// For seconds: the archiver shows the error in the status, and tries again.
+    Node,
+    /// For minutes: an error would lose the work done so far.
+    Command,
+}
 
 /// Where an archive is.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +57,8 @@ pub struct Location<'l> {
     pub region: Option<&'l str>,
     /// Holds the secret that objects are encrypted with.
     pub key_file: Option<&'l Path>,
+    /// Hold further secrets, which only decrypt.
+    pub other_key_files: &'l [PathBuf],
 }
 
 /// Why a [`Location`] cannot be used.
@@ -62,7 +80,13 @@ pub enum LocationError {
     Client(String),
 }
 
-/// See the module. Dropping it ends its thread.
+impl LocationError {
+    fn client(error: impl Error) -> LocationError {
+        LocationError::Client(error.to_string())
+    }
+}
+
+/// The objects of one archive. Dropping it ends its thread.
 pub struct Store {
     shared: Arc<Shared>,
     runtime: Handle,
@@ -70,43 +94,47 @@ pub struct Store {
 }
 
 struct Shared {
-    store: Box<dyn ObjectStore>,
-    /// The root, if it is in the file system.
-    directory: Option<PathBuf>,
-    secret: Option<Vec<u8>>,
+    backend: Backend,
+    keys: Keys,
+    large_uploads: Semaphore,
+    /// The name of the owner's object, after it was found under another key than the current one.
+    stale_owner: Mutex<Option<String>>,
+}
+
+enum Backend {
+    Bucket(Bucket),
+    Directory(Directory),
 }
 
 impl Store {
-    /// Reads the key file, and makes no request.
+    /// Reads the key files, and makes no request.
     ///
     /// # Errors
     /// [`LocationError`].
-    pub fn open(location: Location<'_>) -> Result<Store, LocationError> {
-        let client = |error: io::Error| LocationError::Client(error.to_string());
-        let (store, directory) = match location.url.split_once("://") {
-            Some(("s3", rest)) => (bucket(rest, location)?, None),
+    pub fn open(location: Location<'_>, role: Role) -> Result<Store, LocationError> {
+        let backend = match location.url.split_once("://") {
+            Some(("s3", rest)) => Backend::Bucket(Bucket::open(rest, location, role)?),
             Some(("file", path)) if path.starts_with('/') => {
-                let prefix = ObjectPath::parse(path).or(Err(LocationError::Url))?;
-                let files = LocalFileSystem::new().with_fsync(true);
-                let store = PrefixStore::new(files.with_automatic_cleanup(true), prefix);
-                (Box::new(store) as Box<dyn ObjectStore>, Some(path.into()))
+                Backend::Directory(Directory::open(path)?)
             }
             _ => return Err(LocationError::Url),
         };
-        let secret = location.key_file.map(read_secret).transpose()?;
+        let keys = Keys::read(location)?;
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = (builder.enable_all().thread_name("archive").build()).map_err(client)?;
+        let runtime =
+            (builder.enable_all().thread_name("archive").build()).map_err(LocationError::client)?;
         let (handle, (_stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
         let thread = std::thread::Builder::new().name("archive".into());
         let spawned = thread.spawn(move || {
             runtime.block_on(stopped).ok();
             runtime.shutdown_background();
         });
-        spawned.map_err(client)?;
+        spawned.map_err(LocationError::client)?;
         let shared = Shared {
-            store,
-            directory,
-            secret,
+            backend,
+            keys,
+            large_uploads: Semaphore::new(LARGE_UPLOADS_MAX),
+            stale_owner: Mutex::default(),
         };
         Ok(Store {
             shared: Arc::new(shared),
@@ -125,79 +153,144 @@ impl Store {
         &self,
         request: impl FnOnce(Arc<Shared>) -> F,
     ) -> impl Future<Output = Result<T>> {
-        let task = self.runtime.spawn(request(Arc::clone(&self.shared)));
-        async { task.await.map_err(|error| failed(&error))? }
+        // A set aborts its tasks when it is dropped.
+        let mut task = JoinSet::new();
+        task.spawn_on(request(Arc::clone(&self.shared)), &self.runtime);
+        async move {
+            let outcome = task.join_next().await.expect("the set has a task");
+            outcome.map_err(|error| failed(&error))?
+        }
     }
 }
 
 impl Objects for Store {
     fn get(&self, name: String) -> impl Future<Output = Result<Vec<u8>>> {
         self.spawn(|shared| async move {
-            let stored = async { shared.store.get(&name.as_str().into()).await?.bytes().await };
-            let stored = match stored.await {
-                Err(object_store::Error::NotFound { .. }) => {
-                    return Err(ArchiveError::Missing(name));
-                }
-                stored => stored.map_err(|error| failed(&error))?,
-            };
-            blocking(move || {
-                envelope::open(&name, stored.into(), shared.secret.as_deref())
-                    .map_err(|reason| ArchiveError::Unreadable(name, reason))
-            })
-            .await
+            let (content, has_other_key) = shared.get(name.clone()).await?;
+            if has_other_key && name.starts_with(OWNERS) {
+                *shared.stale_owner.lock().await = Some(name);
+            }
+            Ok(content)
         })
     }
 
     fn put(&self, name: String, content: Vec<u8>) -> impl Future<Output = Result<()>> {
         self.spawn(|shared| async move {
-            let (path, sealer) = (ObjectPath::from(name.as_str()), Arc::clone(&shared));
-            let sealed = blocking(move || {
-                // The objects hold all data, and the hashes of passwords.
-                if let Some(path) = &sealer.directory
-                    && let Err(error) = DirBuilder::new().recursive(true).mode(0o700).create(path)
-                {
-                    let reason = format!("cannot create {}: {error}", path.display());
-                    return Err(ArchiveError::Unavailable(reason));
-                }
-                envelope::seal(&name, &content, sealer.secret.as_deref())
-                    .map_err(ArchiveError::Unavailable)
-            });
-            let stored = shared.store.put(&path, sealed.await?.into()).await;
-            stored.map(drop).map_err(|error| failed(&error))
+            if name.starts_with(POINTS) && let Err(error) = shared.reseal_owner().await {
+                tracing::warn!(%error, "cannot encrypt the archive's object in owners/ with backup.key_file; keep backup.other_key_file until the store allows that");
+            }
+            shared.put(name, content).await
         })
     }
 
     fn list(&self, directory: String) -> impl Future<Output = Result<Vec<String>>> {
         self.spawn(|shared| async move {
-            let directory = directory.into();
-            let listed = shared.store.list_with_delimiter(Some(&directory)).await;
-            let listed = listed.map_err(|error| failed(&error))?;
+            let (has_directories, directory) = (directory != OWNERS, ObjectPath::from(directory));
+            let listed = shared.store().list_with_delimiter(Some(&directory));
+            let listed = shared
+                .bounded(0, listed)
+                .await?
+                .map_err(|error| failed(&error))?;
             let objects = listed.objects.iter().map(|it| &it.location);
-            let paths = objects.chain(&listed.common_prefixes);
-            let mut names = Vec::from_iter(paths.filter_map(|it| it.filename().map(String::from)));
+            let paths = objects.chain(listed.common_prefixes.iter().filter(|_| has_directories));
+            // Consoles and tools mark a folder with an object such as `a/`, `a/.keep` or `a_$folder$`.
+            let names = paths
+                .filter(|it| **it != directory)
+                .filter_map(ObjectPath::filename);
+            let names = names.filter(|it| !it.starts_with('.') && !it.ends_with("_$folder$"));
+            let mut names = Vec::from_iter(names.map(String::from));
             names.sort_unstable();
+            names.dedup();
             Ok(names)
         })
     }
 
     fn delete_all(&self, directory: String) -> impl Future<Output = Result<()>> {
         self.spawn(|shared| async move {
-            let deleted = async {
-                let listed = shared.store.list(Some(&directory.into()));
-                let paths: Vec<_> = listed.map_ok(|it| it.location).try_collect().await?;
-                let paths = futures_util::stream::iter(paths).map(Ok).boxed();
-                let mut outcomes = shared.store.delete_stream(paths);
-                while let Some(outcome) = outcomes.next().await {
-                    match outcome {
-                        // A deposed archiver may delete them too.
-                        Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                        Err(error) => return Err(error),
-                    }
+            let listed = shared.store().list(Some(&directory.into()));
+            let paths = listed.map_ok(|it| it.location).try_collect::<Vec<_>>();
+            let paths = shared
+                .bounded(0, paths)
+                .await?
+                .map_err(|error| failed(&error))?;
+            let paths = futures_util::stream::iter(paths).map(Ok).boxed();
+            let mut outcomes = shared.store().delete_stream(paths);
+            while let Some(outcome) = shared.bounded(0, outcomes.next()).await? {
+                match outcome {
+                    // A deposed archiver may delete them too.
+                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                    Err(error) => return Err(failed(&error)),
                 }
-                Ok(())
-            };
-            deleted.await.map_err(|error| failed(&error))
+            }
+            Ok(())
         })
+    }
+}
+
+impl Shared {
+    fn store(&self) -> &dyn ObjectStore {
+        match &self.backend {
+            Backend::Bucket(bucket) => &bucket.store,
+            Backend::Directory(directory) => &directory.store,
+        }
+    }
+
+    /// Gives up on a file system that hangs. Requests to a bucket end by themselves.
+    async fn bounded<T>(&self, bytes: u64, call: impl Future<Output = T>) -> Result<T> {
+        if matches!(self.backend, Backend::Bucket(_)) {
+            return Ok(call.await);
+        }
+        let seconds = stall::TIMEOUT_MAX.as_secs() + bytes / FILE_BYTES_PER_SECOND_MIN;
+        let outcome = tokio::time::timeout(Duration::from_secs(seconds), call).await;
+        outcome.map_err(|_| {
+            ArchiveError::Unavailable(format!(
+                "the archive's file system has not answered for {seconds} s; check its mount"
+            ))
+        })
+    }
+
+    /// Returns the result of [`Keys::open`].
+    async fn get(self: &Arc<Self>, name: String) -> Result<(Vec<u8>, bool)> {
+        let path = ObjectPath::from(name.as_str());
+        let object = match self.bounded(0, self.store().get(&path)).await? {
+            Err(object_store::Error::NotFound { .. }) => return Err(ArchiveError::Missing(name)),
+            object => object.map_err(|error| failed(&error))?,
+        };
+        let stored = self.bounded(object.meta.size, object.bytes()).await?;
+        let (stored, shared) = (stored.map_err(|error| failed(&error))?, Arc::clone(self));
+        blocking(move || {
+            let opened = shared.keys.open(&name, stored.into());
+            opened.map_err(|reason| ArchiveError::Unreadable(name, reason))
+        })
+        .await
+    }
+
+    async fn put(self: &Arc<Self>, name: String, content: Vec<u8>) -> Result<()> {
+        let _permit = match content.len() > LARGE_BYTES {
+            true => self.large_uploads.acquire().await.ok(),
+            false => None,
+        };
+        let (path, shared) = (ObjectPath::from(name.as_str()), Arc::clone(self));
+        let seal = move || (shared.keys.seal(&name, &content)).map_err(ArchiveError::Unavailable);
+        let sealed = blocking(seal).await?;
+        let (bytes, payload) = (sealed.len() as u64, sealed.into());
+        match &self.backend {
+            Backend::Bucket(it) => it.put(&path, payload).await.map_err(|error| failed(&error)),
+            Backend::Directory(it) => self.bounded(bytes, it.put(&path, payload)).await?,
+        }
+    }
+
+    /// Retention never deletes the owner's object, so it follows the key of the points. Only the archiver stores those, so the
+    /// other nodes do not undo this during a rotation.
+    async fn reseal_owner(self: &Arc<Self>) -> Result<()> {
+        let Some(name) = self.stale_owner.lock().await.take() else {
+            return Ok(());
+        };
+        // It is read again, since it must not return to a store that has been emptied meanwhile.
+        match self.get(name.clone()).await? {
+            (content, true) => self.put(name, content).await,
+            (_, false) => Ok(()),
+        }
     }
 }
 
@@ -237,58 +330,10 @@ fn without_body(text: &str) -> String {
     format!("{head} {}", Vec::from_iter(kept).join(": "))
 }
 
-/// `rest` follows `s3://`.
-fn bucket(rest: &str, location: Location<'_>) -> Result<Box<dyn ObjectStore>, LocationError> {
-    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    let is_in_name = |it: char| it.is_ascii_alphanumeric() || ".-_".contains(it);
-    if bucket.is_empty() || !bucket.chars().all(is_in_name) || prefix.contains(['?', '#']) {
-        return Err(LocationError::Url);
-    }
-    let prefix = ObjectPath::parse(prefix).or(Err(LocationError::Url))?;
-    // The HTTP client takes the provider of the process. An error means that there is one.
-    #[allow(deprecated, reason = "ring builds with only a C compiler")]
-    let provider = rustls::crypto::ring::default_provider();
-    provider.install_default().ok();
-    let options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT);
-    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-    if let Some(endpoint) = location.endpoint {
-        let url = reqwest::Url::parse(endpoint).or(Err(LocationError::Endpoint))?;
-        if !["http", "https"].contains(&url.scheme()) || url.authority().contains('@') {
-            return Err(LocationError::Endpoint);
-        }
-        builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
-    }
-    if let Some(region) = location.region {
-        builder = builder.with_region(region);
-    }
-    let retry = RetryConfig {
-        backoff: BackoffConfig::default(),
-        max_retries: RETRIES,
-        retry_timeout: RETRY_TIMEOUT,
-    };
-    // Only an endpoint that says `http://` is reached without TLS.
-    let builder = builder.with_client_options(options.with_allow_http(true));
-    let store = builder.with_retry(retry).build();
-    let store = store.map_err(|error| LocationError::Client(error.to_string()))?;
-    Ok(Box::new(PrefixStore::new(store, prefix)))
-}
-
-/// The content without the white space around it, which editors change.
-fn read_secret(path: &Path) -> Result<Vec<u8>, LocationError> {
-    let (mut bytes, problem) = (Vec::new(), |it| LocationError::KeyFile(path.into(), it));
-    let read = File::open(path).and_then(|it| it.take(KEY_BYTES_MAX + 1).read_to_end(&mut bytes));
-    let length = read.map_err(|error| problem(format!("cannot be read: {error}")))?;
-    let secret = (bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes)).trim_ascii();
-    if secret.len() < KEY_BYTES_MIN || length as u64 > KEY_BYTES_MAX {
-        return Err(problem(format!(
-            "must have {KEY_BYTES_MIN} to {KEY_BYTES_MAX} bytes; generate one with `openssl rand -hex 32`"
-        )));
-    }
-    Ok(secret.into())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use super::*;
 
     fn at(url: &str) -> Location<'_> {
@@ -297,6 +342,7 @@ mod tests {
             endpoint: None,
             region: None,
             key_file: None,
+            other_key_files: &[],
         }
     }
 
@@ -304,7 +350,7 @@ mod tests {
     fn a_directory_holds_objects() {
         let directory = tempfile::tempdir().unwrap();
         let url = format!("file://{}/new archive/", directory.path().display());
-        let store = Store::open(at(&url)).unwrap();
+        let store = Store::open(at(&url), Role::Node).unwrap();
         store.block_on(async {
             assert_eq!(store.list("a".into()).await, Ok(vec![]));
             for name in ["a/2/x", "a/1", "a/2/y/z"] {
@@ -341,7 +387,7 @@ mod tests {
             "s3://bucket/a?secret",
             "https://secret",
         ] {
-            let error = Store::open(at(url)).err().unwrap().to_string();
+            let error = Store::open(at(url), Role::Node).err().unwrap().to_string();
             assert!(error.contains("s3://BUCKET") && !error.contains("secret"));
         }
     }
@@ -355,13 +401,17 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_the_same_after_an_editor_has_saved_it() {
-        let (file, key) = (tempfile::NamedTempFile::new().unwrap(), "k".repeat(32));
-        for text in [&key, &format!("{key}\n"), &format!("\u{feff}{key}\r\n")] {
-            std::fs::write(&file, text).unwrap();
-            assert_eq!(read_secret(file.path()).unwrap(), key.as_bytes());
-        }
-        std::fs::write(&file, &key[1..]).unwrap();
-        assert!(read_secret(file.path()).is_err());
+    fn dropping_a_request_cancels_it() {
+        let store = Store::open(at("file:///unused"), Role::Node).unwrap();
+        let (held, released) = std::sync::mpsc::channel::<()>();
+        drop(store.spawn(|_| async move {
+            let _held = held;
+            std::future::pending::<Result<()>>().await
+        }));
+        let outcome = released.recv_timeout(Duration::from_secs(30));
+        assert_eq!(
+            outcome,
+            Err(std::sync::mpsc::RecvTimeoutError::Disconnected)
+        );
     }
 }

@@ -5,7 +5,7 @@ use std::io::Write;
 use anyhow::{Context, Result};
 use base::Timestamp;
 use cli::backup::{Archive, ArchiveArgs, RestorePoint, Verification};
-use objects::{Location, Store};
+use objects::{Location, Role, Store};
 use runtime::archive_reader::{self as read, Point};
 use server::StatesFile;
 
@@ -18,19 +18,22 @@ pub(crate) fn of_node(backup: &Backup) -> Result<Option<Store>> {
         endpoint: backup.endpoint.as_deref(),
         region: backup.region.as_deref(),
         key_file: backup.key_file.as_deref(),
+        other_key_files: backup.other_key_file.as_slice(),
     });
-    let store = location.map(Store::open).transpose();
+    let store = location.map(|it| Store::open(it, Role::Node)).transpose();
     store.map_err(|error| anyhow::anyhow!("[backup]: {error}"))
 }
 
 /// See [`cli::backup::Open`].
 pub(crate) fn open(args: &ArchiveArgs) -> Result<Box<dyn Archive>> {
-    let store = Store::open(Location {
+    let location = Location {
         url: &args.url,
         endpoint: args.endpoint.as_deref(),
         region: args.region.as_deref(),
         key_file: args.key_file.as_deref(),
-    })?;
+        other_key_files: &args.other_key_file,
+    };
+    let store = Store::open(location, Role::Command)?;
     let selected = None;
     Ok(Box::new(Reader { store, selected }))
 }
@@ -46,6 +49,7 @@ impl Archive for Reader {
         let points = points.into_iter().map(|it| RestorePoint {
             time: it.name.date(),
             flush: it.name.flush,
+            interval_seconds: it.name.interval_seconds,
         });
         Ok(points.collect())
     }

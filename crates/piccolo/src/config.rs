@@ -267,8 +267,12 @@ pub(crate) struct Backup {
     pub(crate) endpoint: Option<String>,
     pub(crate) region: Option<String>,
     #[serde(deserialize_with = "values::count")]
+    pub(crate) interval_seconds: u32,
+    #[serde(deserialize_with = "values::count")]
     pub(crate) retention_hours: u32,
     pub(crate) key_file: Option<PathBuf>,
+    /// Only decrypts.
+    pub(crate) other_key_file: Option<PathBuf>,
 }
 
 /// What is logged and how it looks.
@@ -432,8 +436,10 @@ impl Default for Backup {
             url: None,
             endpoint: None,
             region: None,
+            interval_seconds: 5,
             retention_hours: 7 * 24,
             key_file: None,
+            other_key_file: None,
         }
     }
 }

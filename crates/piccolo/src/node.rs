@@ -143,7 +143,8 @@ pub(crate) fn run(
     let (failed, failure) = watch::channel(None);
     let store = Store::new(store_config(&config, identity.node, threads));
     if let Some((objects, url)) = archive.zip(config.backup.url.clone()) {
-        store.set_archive(objects, url, config.backup.retention_hours);
+        let interval = Duration::from_secs(config.backup.interval_seconds.into());
+        store.set_archive(objects, url, config.backup.retention_hours, interval);
     }
     let advertised = config.advertise(peer_address);
     if client_ports.is_exposed && config.redis.password.is_none() {

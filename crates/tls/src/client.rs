@@ -28,6 +28,25 @@ pub struct ClientOptions<'a> {
     pub ignores_name: bool,
 }
 
+/// For an HTTPS client that trusts the system's CAs, and those in `ca_file`. Errors call that file `setting`.
+///
+/// # Errors
+/// The file cannot be read, or has no usable certificate.
+pub fn https_config(setting: &'static str, ca_file: Option<&Path>) -> Result<ClientConfig, Error> {
+    let mut authorities = Authorities::of_system();
+    if let Some(path) = ca_file {
+        let added = Authorities::of(&Pem::read(setting, path)?)?;
+        Arc::make_mut(&mut authorities.roots).extend(added.roots.roots.iter().cloned());
+        authorities.listed = added.listed;
+    }
+    Ok(ClientConfig::builder_with_provider(crate::provider())
+        .with_safe_default_protocol_versions()
+        .expect(crate::VERSIONS)
+        .dangerous()
+        .with_custom_certificate_verifier(Verifier::of_servers(authorities, false))
+        .with_no_client_auth())
+}
+
 /// Makes the sessions of a client.
 #[derive(Clone, Debug)]
 pub struct Client {

@@ -19,7 +19,7 @@ use rustls::CipherSuite;
 use rustls::crypto::CryptoProvider;
 
 pub use certificates::{Certificates, ClientAuth, Config, Expiry};
-pub use client::{Client, ClientOptions};
+pub use client::{Client, ClientOptions, https_config};
 pub use pem::Error;
 pub use session::{Session, explain, is_not_tls};
 pub use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};

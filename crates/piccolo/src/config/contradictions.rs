@@ -336,6 +336,8 @@ fn transfer(config: &Config, found: &mut Found) {
 
 fn backup(config: &Config, found: &mut Found) {
     let backup = &config.backup;
+    let seconds = backup.interval_seconds.into();
+    within(found, "backup.interval_seconds", seconds, 1..=3600);
     let hours = backup.retention_hours.into();
     within(found, "backup.retention_hours", hours, 1..=100_000);
     let is_s3 = backup.url.as_ref().is_some_and(|it| it.starts_with("s3:"));
@@ -349,6 +351,12 @@ fn backup(config: &Config, found: &mut Found) {
                 "it has no effect, expected a backup.url that begins with s3://",
             );
         }
+    }
+    if backup.other_key_file.is_some() && backup.key_file.is_none() {
+        found.add(
+            &["backup.other_key_file"],
+            "it only decrypts, expected backup.key_file too",
+        );
     }
     if backup.key_file.is_some() && backup.url.is_none() {
         found.add(
