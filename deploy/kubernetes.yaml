@@ -104,7 +104,7 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      terminationGracePeriodSeconds: 86400
+      terminationGracePeriodSeconds: 900
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -150,7 +150,7 @@ spec:
             - |
               # Prints the options that reach the pod with that ordinal.
               connection_to() {
-                echo "-u $SERVICE-$1.$PEERS:$CLIENT_PORT $CLIENT_OPTIONS"
+                echo "-u $SERVICE-$1.$PEERS:$CLIENT_PORT $CLIENT_OPTIONS $CLIENT_CERTIFICATE"
               }
               # Prints a line "NAME ID" for each node that the pod with that ordinal knows.
               list_members() {
@@ -262,7 +262,7 @@ spec:
                     # Delays SIGTERM until the nodes that share a shard with this one are ready.
                     is_ready() {
                       # The other pod may have other TLS settings. This check sends no password.
-                      piccolo health -u "$1.$PEERS:6379" || piccolo health -u "$1.$PEERS:6380" --insecure
+                      piccolo health -u "$1.$PEERS:6379" || piccolo health -u "$1.$PEERS:6380" --insecure $CLIENT_CERTIFICATE
                     }
                     reports() {
                       echo "$status" | grep -q "^  $1 $2"

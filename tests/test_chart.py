@@ -6,8 +6,10 @@ import subprocess
 import pytest
 import yaml
 
+from support.certificates import Authority
 from support.manifests import DEPLOY
-from support.node import ROOT
+from support.node import ROOT, free_port
+from support.node import run as run_piccolo
 
 FULL_VALUES = "tests/kubernetes/full-values.yaml"
 
@@ -66,6 +68,12 @@ def test_the_chart_has_the_version_of_the_workspace():
         ("piccolo --set config.redis.bind_port=1", "config.redis.bind_port is managed by the chart"),
         ("piccolo --set config.cluster.shards=2", "config.cluster.shards is managed by the chart"),
         ("piccolo --set resources.limits.cpu=0.25", "requests.cpu is 500m, which exceeds"),
+        ("piccolo --set tls.clientSecretName=a", "no effect without tls.secretName"),
+        ("piccolo --set backup.url=s3://a,backup.otherKeySecretName=a", "set backup.keySecretName too"),
+        ("piccolo --set backup.url=file:///data/archive", "a directory in extraVolumeMounts"),
+        ("piccolo --set extraEnv[0].name=PICCOLO_REDIS_BIND_PORT", "PICCOLO_REDIS_BIND_PORT is managed by the chart"),
+        ("piccolo --set extraVolumes[0].name=data", "the name data is taken"),
+        ("piccolo --set extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/a", "a is not in extraVolumes"),
         ("my.cache", "choose another release name"),
     ],
 )
@@ -100,3 +108,52 @@ def test_a_numeric_tag_and_lower_limits_are_accepted(helm, option):
     (container,) = specs["StatefulSet"]["template"]["spec"]["containers"]
     assert container["image"] == "piccolo:1234567"
     assert container["resources"] == {"requests": {"cpu": "500m"}, "limits": {"cpu": 1, "memory": "512Mi"}}
+
+
+def variables(container):
+    return {it["name"]: it.get("value") for it in container["env"]}
+
+
+def mounted(pod, container):
+    """The volume at each path."""
+    volumes = {it["name"]: it for it in pod["volumes"]} | {"data": None}
+    return {it["mountPath"]: volumes[it["name"]] for it in container["volumeMounts"]}
+
+
+def test_extra_variables_and_volumes_reach_the_nodes_and_the_jobs(helm):
+    specs = rendered(helm, f"--values {FULL_VALUES} --set backup.url=file:///extra/archive")
+    for kind in ("StatefulSet", "Job"):
+        pod, has_backup = specs[kind]["template"]["spec"], kind == "StatefulSet"
+        (container,) = pod["containers"]
+        env, volumes = variables(container), mounted(pod, container)
+        assert env["TZ"] == "UTC" and volumes["/extra"]["secret"] == {"secretName": "piccolo-tls"}
+        for name in ("AWS_CA_BUNDLE", "PICCOLO_BACKUP_INTERVAL_SECONDS", "PICCOLO_BACKUP_OTHER_KEY_FILE"):
+            assert (name in env) == has_backup
+        assert ("/backup-other-key" in volumes) == has_backup
+
+
+def test_each_hook_has_a_client_certificate_that_the_nodes_accept(helm, make_node, ca, tmp_path):
+    specs = rendered(helm, "--set tls.secretName=nodes,tls.clientSecretName=clients")
+    pods = [specs[kind]["template"]["spec"] for kind in ("StatefulSet", "Job")]
+    secrets = {"nodes": ca.issue("node"), "clients": Authority(tmp_path / "clients").issue("hook", usage="clientAuth")}
+
+    def resolved(text, pod, container):
+        def local(match):
+            identity = secrets[mounted(pod, container)[match[1]]["secret"]["secretName"]]
+            return str({"tls.crt": identity.cert, "tls.key": identity.key, "ca.crt": identity.ca}[match[2]])
+
+        return re.sub(r"(/[-\w]+)/(\S+)", local, text)
+
+    (main,), port = pods[0]["containers"], free_port()
+    env = {name: resolved(text, pods[0], main) for name, text in variables(main).items() if "_TLS_" in name}
+    make_node(redis__tls_port=port).start(**env)
+    health = "health", "-u", f"127.0.0.1:{port}", "--cacert", ca.cert
+    for pod in pods:
+        for container in pod["containers"] + pod.get("initContainers", []):
+            options = resolved(variables(container)["CLIENT_CERTIFICATE"], pod, container).split()
+            assert run_piccolo(*health, *options, cwd="/").returncode in (0, 3)
+    assert run_piccolo(*health, cwd="/").returncode == 1
+
+
+def test_the_default_grace_period_leaves_time_for_a_drain(helm):
+    assert rendered(helm, "")["StatefulSet"]["template"]["spec"]["terminationGracePeriodSeconds"] == 900

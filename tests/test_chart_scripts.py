@@ -22,6 +22,7 @@ piccolo() {{
     unix:*) pod=$PICCOLO_NODE_NAME ;;
     *) pod=${{3%%.*}}; has "$PORTS" "${{3##*:}}" || return 1 ;;
   esac
+  case $3 in *:6380) [ -z "$NEEDS_CERTIFICATE" ] || has "$*" --cert || return 1 ;; esac
   has "$PODS" "${{pod#piccolo-}}" || return 1
   case $1 in
     health) has "$READY" "${{pod#piccolo-}}" || return 3 ;;
@@ -132,6 +133,23 @@ def test_tls_must_pass_through_optional(run, ports, refused, ready):
     for mode in ("off", "optional", "required"):
         result = run("scale-down", PORTS=ports, READY=ready, TLS_MODE=mode)
         assert result.returncode == (mode == refused) == ("tls.mode=optional" in result.stderr)
+
+
+def test_the_hooks_present_their_client_certificate(run, tmp_path):
+    pods = {"PORTS": "6380", "CLIENT_PORT": "6380", "NEEDS_CERTIFICATE": "1", "TLS_MODE": "required"}
+    assert run("pre-stop", **pods).returncode == STILL_WAITING
+    pods["CLIENT_CERTIFICATE"] = "--cert a --key b"
+    assert run("pre-stop", **pods).returncode == 0
+    assert run("scale-down", STATUS=status(4), SCALE_DOWN_TO="3", **pods).returncode == 0
+    assert (tmp_path / "removals").read_text() == "id3\n"
+
+
+def test_client_certificates_must_pass_through_optional(run):
+    pods = {"PORTS": "6380", "TLS_MODE": "required", "CURRENT_REPLICAS": "3", "PICCOLO_TLS_CLIENT_AUTH": "required"}
+    result = run("scale-down", **pods)
+    assert result.returncode == 1 and "tls.clientAuth=optional" in result.stderr
+    for change in {"PICCOLO_TLS_CLIENT_AUTH": "optional"}, {"HAS_CLIENT_CERTIFICATE": "true"}, {"CURRENT_REPLICAS": "0"}:
+        assert run("scale-down", **pods | change).returncode == 0
 
 
 def test_a_returning_pod_keeps_the_data_of_every_removal(run, tmp_path):

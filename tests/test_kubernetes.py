@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from support.archive import CREDENTIALS
+from support.certificates import Authority
 from support.control_plane import CORE, ControlPlane
 from support.kubelet import Kubelet
 from support.manifests import PASSWORD, SECRET, assert_imports_from_a_pipe, call, eventually
@@ -52,9 +53,12 @@ def kubelet(plane, engine, ca):
     engine.make_machine(engine.network.hub.enter)
     plane.start_controllers()
     plane.add_secret("piccolo", {"password": PASSWORD, "cluster-secret": SECRET})
-    identity = ca.issue("piccolo", names="DNS:piccolo.shop.svc")
-    files = {"tls.crt": identity.cert, "tls.key": identity.key, "ca.crt": identity.ca}
-    plane.add_secret("piccolo-tls", {key: path.read_text() for key, path in files.items()})
+    for name, identity in [
+        ("piccolo-tls", ca.issue("piccolo", names="DNS:piccolo.shop.svc")),
+        ("piccolo-clients", Authority(ca.directory / "clients").issue("hooks", usage="clientAuth")),
+    ]:
+        files = {"tls.crt": identity.cert, "tls.key": identity.key, "ca.crt": identity.ca}
+        plane.add_secret(name, {key: path.read_text() for key, path in files.items()})
     with closing(Kubelet(plane, engine)) as kubelet:
         yield kubelet
 

@@ -24,6 +24,11 @@ tls:
   secretName: ""
   # `optional` also accepts plaintext from peers and on port 6379. A running cluster must pass through it.
   mode: required
+  # An existing secret that enables client certificates. `ca.crt` is the clients' CA, and `tls.crt` and `tls.key` are a client
+  # certificate for the chart's hooks.
+  clientSecretName: ""
+  # `optional` also accepts clients without a certificate. A running cluster must pass through it.
+  clientAuth: required
 
 storage:
   # Kubernetes does not allow changing these two in an existing StatefulSet.
@@ -51,20 +56,28 @@ priorityClassName: ""
 podAnnotations: {}
 # An existing service account, such as one with a role for the backup's bucket.
 serviceAccountName: ""
+# Added to the nodes and to the chart's jobs, in the format of a pod's `env`, `volumes` and `volumeMounts`.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
 
-# The longest time that a deleted pod keeps running because another node is down.
-terminationGracePeriodSeconds: 86400
+# The longest time that a deleted pod keeps running because another node is down. Keep it well below the
+# terminationGracePeriod of a Karpenter node pool, or Karpenter deletes pods at once, ignoring the disruption budget.
+terminationGracePeriodSeconds: 900
 
 backup:
-  # s3://BUCKET/PREFIX enables the continuous backup.
+  # s3://BUCKET/PREFIX enables the continuous backup. So does file:///PATH, on an extra volume that all pods share.
   url: ""
   endpoint: ""
   region: ""
+  intervalSeconds: 5
   retentionHours: 168
   # An existing secret with the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
   credentialsSecretName: ""
   # An existing secret with the key `key`, which encrypts the archive.
   keySecretName: ""
+  # Another such secret, which only decrypts, for a rotation.
+  otherKeySecretName: ""
 
 serviceMonitor:
   # Needs the Prometheus Operator.

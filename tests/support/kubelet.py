@@ -60,7 +60,7 @@ class Pod:
                     value = self.plane.secret(name)[key]
                 case {"valueFrom": {"configMapKeyRef": {"name": name, "key": key, "optional": True}}}:
                     found = self.plane.request("GET", f"{CORE}/configmaps?fieldSelector=metadata.name={name}")["items"]
-                    if not found:
+                    if not found or key not in found[0]["data"]:
                         continue
                     value = found[0]["data"][key]
                 case _:

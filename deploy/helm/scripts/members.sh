@@ -1,6 +1,6 @@
 # Prints the options that reach the pod with that ordinal.
 connection_to() {
-  echo "-u $SERVICE-$1.$PEERS:$CLIENT_PORT $CLIENT_OPTIONS"
+  echo "-u $SERVICE-$1.$PEERS:$CLIENT_PORT $CLIENT_OPTIONS $CLIENT_CERTIFICATE"
 }
 # Prints a line "NAME ID" for each node that the pod with that ordinal knows.
 list_members() {

@@ -1,7 +1,7 @@
 # Delays SIGTERM until the nodes that share a shard with this one are ready.
 is_ready() {
   # The other pod may have other TLS settings. This check sends no password.
-  piccolo health -u "$1.$PEERS:6379" || piccolo health -u "$1.$PEERS:6380" --insecure
+  piccolo health -u "$1.$PEERS:6379" || piccolo health -u "$1.$PEERS:6380" --insecure $CLIENT_CERTIFICATE
 }
 reports() {
   echo "$status" | grep -q "^  $1 $2"

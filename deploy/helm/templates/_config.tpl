@@ -13,7 +13,13 @@ http.allowed_hosts: $(SERVICE),$(SERVICE).$(NAMESPACE),$(SERVICE).$(NAMESPACE).s
 {{- if .Values.tls.secretName }}
 tls.cert_file: /tls/tls.crt
 tls.key_file: /tls/tls.key
+{{- if .Values.tls.clientSecretName }}
+tls.ca_file: /client-tls/ca.crt
+tls.peer_ca_file: /tls/ca.crt
+tls.client_auth: {{ .Values.tls.clientAuth | default "required" }}
+{{- else }}
 tls.ca_file: /tls/ca.crt
+{{- end }}
 discovery.tls: {{ .Values.tls.mode }}
 redis.tls_port: "6380"
 redis.plaintext: "{{ eq .Values.tls.mode "optional" }}"
@@ -25,9 +31,16 @@ backup.url: {{ quote .url }}
 backup.endpoint: {{ quote .endpoint }}
 backup.region: {{ quote .region }}
 backup.retention_hours: "{{ .retentionHours }}"
+{{- /* An older image does not know the key. */}}
+{{- if ne (.intervalSeconds | default 5 | int) 5 }}
+backup.interval_seconds: "{{ .intervalSeconds }}"
+{{- end }}
 {{- end }}
 {{- if .keySecretName }}
 backup.key_file: /backup-key/key
+{{- end }}
+{{- if .otherKeySecretName }}
+backup.other_key_file: /backup-other-key/key
 {{- end }}
 {{- end }}
 {{- end }}
@@ -48,6 +61,13 @@ backup.key_file: /backup-key/key
       {{- fail (printf "config.%s is managed by the chart; see values.yaml" $key) }}
     {{- end }}
     {{- $_ := set $keys $key $text }}
+  {{- end }}
+{{- end }}
+{{- range $variable := .Values.extraEnv }}
+  {{- range $key := concat (keys $keys) $fixed }}
+    {{- if eq $variable.name (printf "PICCOLO_%s" $key | replace "." "_" | replace "-" "_" | upper) }}
+      {{- fail (printf "extraEnv: %s is managed by the chart, or set in config; see values.yaml" $variable.name) }}
+    {{- end }}
   {{- end }}
 {{- end }}
 {{- range $key, $text := $keys }}

@@ -75,6 +75,35 @@ env:
       secretKeyRef: {name: {{ include "piccolo.authSecret" . }}, key: password}
   - name: PICCOLO_PASSWORD
     value: $(PICCOLO_REDIS_PASSWORD)
+  {{- if .Values.tls.clientSecretName }}
+  - name: CLIENT_CERTIFICATE
+    value: --cert /client-tls/tls.crt --key /client-tls/tls.key
+  {{- end }}
+{{- end }}
+
+{{/* The volumes of `secrets`, a map from a volume's name to that of its secret, and the list `extra`. */}}
+{{- define "piccolo.volumes" -}}
+{{- range $name, $secret := .secrets }}
+{{- if $secret }}
+- name: {{ $name }}
+  secret: {secretName: {{ quote $secret }}}
+{{- end }}
+{{- end }}
+{{- range .extra }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* Their mounts. */}}
+{{- define "piccolo.mounts" -}}
+{{- range $name, $secret := .secrets }}
+{{- if $secret }}
+- {name: {{ $name }}, mountPath: /{{ $name }}, readOnly: true}
+{{- end }}
+{{- end }}
+{{- range .extra }}
+- {{ toJson . }}
+{{- end }}
 {{- end }}
 
 {{/* The variables of scripts/members.sh. */}}

@@ -11,10 +11,33 @@
 {{- if and (eq .Values.zones.spread "required") (has (len .Values.zones.names) (list 1 2)) }}
   {{- fail "zones.spread=required needs at least three zones in zones.names" }}
 {{- end }}
-{{- range $key, $value := omit .Values.backup "url" "retentionHours" }}
+{{- range $key, $value := omit .Values.backup "url" "intervalSeconds" "retentionHours" }}
   {{- if and $value (not $.Values.backup.url) }}
     {{- fail (printf "backup.%s has no effect without backup.url" $key) }}
   {{- end }}
+{{- end }}
+{{- if and .Values.backup.otherKeySecretName (not .Values.backup.keySecretName) }}
+  {{- fail "backup.otherKeySecretName only decrypts; set backup.keySecretName too" }}
+{{- end }}
+{{- if and .Values.tls.clientSecretName (not .Values.tls.secretName) }}
+  {{- fail "tls.clientSecretName has no effect without tls.secretName" }}
+{{- end }}
+{{- $volumes := list }}
+{{- range .Values.extraVolumes }}
+  {{- if has .name (concat $volumes (list "data" "tmp" "tls" "client-tls" "backup-key" "backup-other-key")) }}
+    {{- fail (printf "extraVolumes: the name %s is taken; choose another" .name) }}
+  {{- end }}
+  {{- $volumes = append $volumes .name }}
+{{- end }}
+{{- $isMounted := false }}
+{{- range .Values.extraVolumeMounts }}
+  {{- if not (has .name $volumes) }}
+    {{- fail (printf "extraVolumeMounts: %s is not in extraVolumes" .name) }}
+  {{- end }}
+  {{- $isMounted = or $isMounted (hasPrefix (printf "file://%s/" (clean .mountPath)) (printf "%s/" $.Values.backup.url)) }}
+{{- end }}
+{{- if and (hasPrefix "file:" .Values.backup.url) (not $isMounted) }}
+  {{- fail "backup.url must be s3://BUCKET/PREFIX, or a directory in extraVolumeMounts that all pods share" }}
 {{- end }}
 {{- $millis := dict }}
 {{- range $kind, $amounts := .Values.resources }}

@@ -7,3 +7,7 @@ metadata:
     {{- include "piccolo.selector" . | nindent 4 }}
 data:
   replicas: "{{ .Values.replicas }}"
+  {{- if .Values.tls.clientSecretName }}
+  # The pods' hooks have one, so the next rollout may require it.
+  clientCertificate: "true"
+  {{- end }}

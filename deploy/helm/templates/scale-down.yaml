@@ -2,6 +2,7 @@
 {{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "piccolo.name" .) | dig "spec" "replicas" 0 }}
 {{- $upgrade := dict "name" "scale-down" "hook" "pre-upgrade" "confirmed" .Values.scaleDownTo "current" $current }}
 {{- $rollback := dict "name" "rollback" "hook" "pre-rollback" "confirmed" 0 "current" 0 }}
+{{- $tls := dict "tls" .Values.tls.secretName "client-tls" .Values.tls.clientSecretName }}
 {{- range $job := list $upgrade $rollback }}
 {{- with $ }}
 ---
@@ -39,11 +40,19 @@ spec:
               value: "{{ $job.confirmed }}"
             - name: TLS_MODE
               value: {{ empty .Values.tls.secretName | ternary "off" .Values.tls.mode | quote }}
+            - name: HAS_CLIENT_CERTIFICATE
+              valueFrom:
+                configMapKeyRef: {name: {{ include "piccolo.name" . }}-replicas, key: clientCertificate, optional: true}
             - name: PICCOLO_DISCOVERY_SECRET
               valueFrom:
                 secretKeyRef: {name: {{ include "piccolo.authSecret" . }}, key: cluster-secret}
             {{- /* Without the backup, whose secrets the job does not get. */}}
             {{- include "piccolo.configEnv" (dict "Values" (omit .Values "backup")) | trim | nindent 12 }}
+            {{- range .Values.extraEnv }}
+            {{- if not (regexMatch "^(AWS|PICCOLO_BACKUP)_" .name) }}
+            - {{ toJson . }}
+            {{- end }}
+            {{- end }}
           command:
             - sh
             - -c
@@ -61,12 +70,13 @@ spec:
           resources:
             requests: {cpu: 50m, memory: 128Mi}
             limits: {cpu: 500m, memory: 128Mi}
-      {{- with .Values.tls.secretName }}
+          {{- with include "piccolo.mounts" (dict "secrets" $tls "extra" .Values.extraVolumeMounts) }}
           volumeMounts:
-            - {name: tls, mountPath: /tls, readOnly: true}
+            {{- trim . | nindent 12 }}
+          {{- end }}
+      {{- with include "piccolo.volumes" (dict "secrets" $tls "extra" .Values.extraVolumes) }}
       volumes:
-        - name: tls
-          secret: {secretName: {{ quote . }}}
+        {{- trim . | nindent 8 }}
       {{- end }}
 {{- end }}
 {{- end }}

@@ -1,4 +1,6 @@
 {{- $selector := printf "{%s}" (include "piccolo.selector" .) }}
+{{- $tls := dict "tls" .Values.tls.secretName "client-tls" .Values.tls.clientSecretName }}
+{{- $secrets := merge (dict "backup-key" .Values.backup.keySecretName "backup-other-key" .Values.backup.otherKeySecretName) $tls }}
 {{- $scheme := empty .Values.tls.secretName | ternary "HTTP" "HTTPS" -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -69,8 +71,8 @@ spec:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
-            {{- if .Values.tls.secretName }}
-            - {name: tls, mountPath: /tls, readOnly: true}
+            {{- with include "piccolo.mounts" (dict "secrets" $tls) }}
+            {{- trim . | nindent 12 }}
             {{- end }}
       containers:
         - name: piccolo
@@ -92,6 +94,9 @@ spec:
             - name: TMPDIR
               value: /tmp
             {{- include "piccolo.configEnv" . | trim | nindent 12 }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           ports:
             {{- range $name, $port := include "piccolo.ports" . | fromYaml }}
             - {name: {{ $name }}, containerPort: {{ $port }}}
@@ -123,20 +128,14 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
-            {{- if .Values.tls.secretName }}
-            - {name: tls, mountPath: /tls, readOnly: true}
-            {{- end }}
-            {{- if .Values.backup.keySecretName }}
-            - {name: backup-key, mountPath: /backup-key, readOnly: true}
+            {{- with include "piccolo.mounts" (dict "secrets" $secrets "extra" .Values.extraVolumeMounts) }}
+            {{- trim . | nindent 12 }}
             {{- end }}
       volumes:
         - name: tmp
           emptyDir: {sizeLimit: {{ .Values.storage.tmpSize }}}
-        {{- range $name, $secret := dict "tls" .Values.tls.secretName "backup-key" .Values.backup.keySecretName }}
-        {{- if $secret }}
-        - name: {{ $name }}
-          secret: {secretName: {{ quote $secret }}}
-        {{- end }}
+        {{- with include "piccolo.volumes" (dict "secrets" $secrets "extra" .Values.extraVolumes) }}
+        {{- trim . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
