@@ -327,7 +327,13 @@ pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Appl
     if state.is_ahead(run.time) {
         protocol::remove_expiring(state, &ops, &holder.claim, run.time);
     }
-    let applied = staged::run(state, &ops, (run.id, run.time), unread, Reply::Array);
+    let applied = staged::run(
+        state,
+        &ops,
+        (run.id, run.time),
+        unread.as_ref(),
+        Reply::Array,
+    );
     keep_replies(state, run.id, &applied.reply);
     if !receipts.is_empty() {
         receipts::record(state, receipts, vote, &run, &applied.reply);

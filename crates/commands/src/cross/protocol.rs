@@ -584,7 +584,7 @@ fn run(
     outcome: impl FnOnce(Vec<Reply<'static>>) -> Outcome,
 ) -> Applied {
     let unread = (!reads).then_some((0, Reply::Null));
-    staged::run(state, ops, (id, time), unread, |replies| {
+    staged::run(state, ops, (id, time), unread.as_ref(), |replies| {
         outcome(replies).reply()
     })
 }

@@ -60,7 +60,7 @@ pub(super) fn run(
     state: &mut ShardState,
     ops: &[u8],
     (id, time): (TransactionId, Timestamp),
-    unread: Option<(usize, Reply<'static>)>,
+    unread: Option<&(usize, Reply<'static>)>,
     reply: impl FnOnce(Vec<Reply<'static>>) -> Reply<'static>,
 ) -> Applied {
     let (mut all, mut window) = (Collected::new(state.format()), Window::new(ops));
@@ -68,7 +68,7 @@ pub(super) fn run(
     let mut run_one = |state: &mut ShardState, command: &'static Command, db, args: &[&[u8]]| {
         let is_write = command.handler.is_write();
         if !is_write
-            && let Some((bytes, reply)) = &unread
+            && let Some((bytes, reply)) = unread
             && all.reply_bytes() >= *bytes
         {
             return all.push(reply.clone().into());
