@@ -340,7 +340,9 @@ impl Commands {
         it.order.push(access);
         it.waits |= may_wait(command, args);
         it.may_serve |= may_serve(&command.spec);
-        it.ends_with_no_op = (command.spec.no_op)(args).is_some();
+        // Only a guard may precede them, so an ordinary pipeline asks twice.
+        it.ends_with_no_op =
+            (it.ends_with_no_op || it.order.len() <= 2) && (command.spec.no_op)(args).is_some();
     }
 
     /// Adds a command that does what it can at once, and does not wait.
