@@ -1,13 +1,16 @@
 """Blocking pops, WATCH and read-only scripts share the commit of their pipeline, and writes without effect need none."""
 
+import hashlib
 import json
 import random
+import uuid
 
 import pytest
 
 from support.resp import ReplyError, command
 from support.waiting import wait_until
 from test_blocking import wait_until_blocked
+from test_streaming import entries
 
 GET = "return redis.call('get', KEYS[1])"
 
@@ -177,3 +180,51 @@ def test_a_full_disk_refuses_only_what_needs_space(make_node, small_disk):
         assert replies(client, 3) == [b"v", "OK", "MISCONF"]
         send(client, "BLPOP q 0", large)
         assert replies(client, 2) == [[b"q", b"x"], "MISCONF"]
+
+
+def test_messages_behind_a_pop_that_must_wait_are_published_after_it(entry):
+    with entry.connect() as client, entry.connect() as other, entry.connect() as subscriber:
+        subscriber.call("SUBSCRIBE", "c")
+        send(client, "RPUSH q a", "BLPOP q 0", "PUBLISH c 1", "BLPOP q 0", "PUBLISH c 3", "PUBLISH c 4", "INCR n", "PUBLISH c 5")
+        assert replies(client, 3) == [1, [b"q", b"a"], 1]
+        wait_until_blocked(entry)
+        other.call("PUBLISH", "c", 2)
+        other.call("RPUSH", "q", "b")
+        assert replies(client, 5) == [[b"q", b"b"], 1, 1, 1, 1]
+        assert [int(message[2]) for message in replies(subscriber, 5)] == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize(
+    ("lines", "answers"),
+    [
+        (["RPUSH q x", "BLPOP q 0", "PUBLISH c x"], [1, [b"q", b"x"], 0]),
+        (["SET k 1", "UNWATCH"], ["OK", "OK"]),
+        (["SET k 1", "MULTI", "DEL k", "DISCARD", "GET k"], ["OK", "OK", "QUEUED", "OK", b"1"]),
+    ],
+)
+def test_commands_of_the_connection_do_not_divide_a_commit(make_cluster, lines, answers):
+    cluster = make_cluster(3).start()
+    with cluster.leader().connect() as client:
+        before = entries(cluster)
+        send(client, *lines * 50)
+        assert replies(client, 50 * len(lines)) == answers * 50
+        assert entries(cluster) - before < 25
+
+
+@pytest.mark.parametrize("forget", [["UNWATCH"], ["MULTI", "DISCARD"]])
+def test_a_watch_in_the_same_pipeline_is_forgotten(entry, forget):
+    with entry.connect() as client:
+        send(client, "SET k 1", "WATCH k", *forget, "SET k 2", "MULTI", "INCR k", "EXEC")
+        assert replies(client, 6 + len(forget)) == ["OK"] * (4 + len(forget)) + ["QUEUED", [3]]
+
+
+def test_an_unknown_script_fails_until_its_pipeline_has_sent_it(entry):
+    script = f"return redis.call('incr', KEYS[1]) -- {uuid.uuid4()}"
+    digest = hashlib.sha1(script.encode()).hexdigest()
+    calls = [line for at in range(20) for line in (f"SET k{at} {at}", f"EVALSHA {digest} 1 k{at}")]
+    refused = ["OK", "NOSCRIPT"] * 20
+    with entry.connect() as client:
+        send(client, *calls, "GET k19")
+        assert replies(client, 41) == [*refused, b"19"]
+        send(client, *calls, ("EVAL", script, 1, "n"), *calls)
+        assert replies(client, 81) == [*refused, 1, *(reply for at in range(20) for reply in ("OK", at + 1))]

@@ -282,8 +282,11 @@ impl Batch {
 
     /// Drops the commands from one that must block on, and returns their number.
     pub(crate) fn give_back(&mut self) -> usize {
-        let returned = self.pipeline.returned();
+        let mut returned = self.pipeline.returned();
         self.len -= returned;
+        while let Some(messages) = self.messages.pop_back_if(|it| it.command >= self.len) {
+            returned += messages.further_replies();
+        }
         returned
     }
 

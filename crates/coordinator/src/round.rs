@@ -121,7 +121,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         !self.batch.is_empty()
     }
 
-    /// Whether one of these may block. Pass only [data commands](Round::execute) then: they may have to be
+    /// Whether one of these may block. Pass only [data commands](Round::execute) and [messages](Round::publish) then: they may have to be
     /// [taken back](crate::Replies::returned).
     #[inline]
     pub fn may_block(&self) -> bool {

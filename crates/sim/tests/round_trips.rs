@@ -44,7 +44,11 @@ fn most(cluster: &mut Cluster, machines: &[Machine], commands: &[Words]) -> u32 
 #[test]
 fn messages_share_the_commit_of_their_pipeline() {
     let cluster = &mut Cluster::new(3, 1).unwrap();
-    for calls in ["set k# v;publish c #;", "multi;set k# v;publish c #;exec;"] {
+    for calls in [
+        "set k# v;publish c #;",
+        "rpush l x;blpop l 0;publish c #;",
+        "multi;set k# v;publish c #;exec;",
+    ] {
         let counts =
             [true, false].map(|lead| most(cluster, &cluster.machines(lead), &repeated(50, calls)));
         assert_eq!(counts, [1, 2], "{calls}");
@@ -67,8 +71,28 @@ fn pipelines_across_shards_take_few_round_trips() {
     assert_eq!(counts, [6, 6, 8, 9, 9, 2]);
 }
 
+#[test]
+fn unknown_scripts_take_no_round_trips_of_their_own() {
+    let cluster = &mut Cluster::new(6, 4).unwrap();
+    for (keys, write) in [
+        ("1 a#", ""),
+        ("1 a#", "set a# v;"),
+        ("2 a# b#", "set a# v;"),
+    ] {
+        let unit = format!("evalsha {} {keys};{write}", "f".repeat(40));
+        let [_, short, long] = [20, 20, 40].map(|count| {
+            let commands = repeated(count, &unit);
+            let (trips, replies) = cluster.send(Machine(0), &commands).expect("it is answered");
+            let errors = replies.iter().map(Reply::is_error);
+            assert!(errors.eq(commands.iter().map(|it| it[0] == b"evalsha")));
+            trips
+        });
+        assert!(long <= short, "{unit}: {short}, {long}");
+    }
+}
+
 /// Calls that find what they need, and scripts that stay with their own keys. `#` is the number of the repetition.
-const OWN_KEYS: [&str; 18] = [
+const OWN_KEYS: [&str; 20] = [
     "rpush l# x;blpop l# 0;",
     "rpush l# x;brpop l# 0;",
     "rpush l# x;blmpop 0 1 l# left;",
@@ -80,6 +104,8 @@ const OWN_KEYS: [&str; 18] = [
     "xadd s# * f v;xread count 1 block 0 streams s# 0;",
     "xgroup create g# g $ mkstream;xadd g# * f v;xreadgroup group g c block 0 streams g# >;",
     "watch w#;",
+    "set j# 1;eval $run 1 j# 2 incr j#;",
+    "set {c#}a 1;copy {c#}a {c#}b;",
     "eval $run 1 k# 2 incr k#;",
     "evalsha $digest 1 k# 2 incr k#;",
     "fcall run 1 k# 2 incr k#;",

@@ -10,6 +10,7 @@
 mod batched;
 mod blocking;
 mod speculated;
+mod unknown_scripts;
 
 use std::ops::RangeInclusive;
 

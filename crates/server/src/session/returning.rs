@@ -2,12 +2,12 @@
 //!
 //! If it must wait, they go back into the connection's input. So taking one must have no effect but its place in the batch.
 
-use commands::Command;
+use commands::{Command, Role};
 use resp::Parser;
 
 use super::origin::Origin;
 use super::taking::Taking;
-use super::{Session, Silence};
+use super::{Session, Silence, handlers};
 use crate::access::audit;
 
 /// The commands of a batch from its first blocking one on.
@@ -40,7 +40,12 @@ impl Taking<'_> {
         command: Option<&'static Command>,
         args: &[&[u8]],
     ) -> bool {
-        let called = command.and_then(|command| command.spec.check(args).ok());
+        let publishing = || {
+            let spec = &handlers::by_name(args[0])?.spec;
+            (spec.role == Role::Publish && !session.state.fence.is_raised()).then_some(spec)
+        };
+        let spec = command.map(|it| &it.spec).or_else(publishing);
+        let called = spec.and_then(|spec| spec.check(args).ok());
         let access = &mut session.state.access;
         let is_allowed =
             called.is_some_and(|it| !audit::may_concern(it) && access.check(it, args).is_ok());

@@ -116,7 +116,7 @@ impl Taking<'_> {
             session.note_keys(args);
         }
         let outcome = self.take(session, command, args);
-        if self.round.may_block() && outcome == Outcome::Batched {
+        if self.round.may_block() && matches!(outcome, Outcome::Batched | Outcome::Published) {
             self.note_returnable(session);
         }
         session.calls.count(outcome, self);
@@ -321,7 +321,12 @@ impl Taking<'_> {
             }
             Role::Multi => self.round.multi(&mut session.state),
             Role::Watch => self.round.watch(&mut session.state, args),
-            _ if self.round.has_batch() && spec.has(Traits::INDEPENDENT) => {
+            // UNWATCH must not overtake a WATCH.
+            _ if self.round.has_batch()
+                && spec.has(Traits::INDEPENDENT)
+                && !(spec.categories.contains(Categories::TRANSACTION)
+                    && session.state.awaits_watch()) =>
+            {
                 self.round.reply((command.run)(session, args))
             }
             _ if self.round.settle() => return self.run(session, command, spec, args),

@@ -153,7 +153,12 @@ impl Connection {
             while let Some(words) = self.input.get(self.taken).filter(|_| !round.is_full()) {
                 let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
                 let taken = match args[0] {
-                    name if round.may_block() && commands::by_name(name).is_none() => Taken::Later,
+                    name if round.may_block()
+                        && name != b"publish"
+                        && commands::by_name(name).is_none() =>
+                    {
+                        Taken::Later
+                    }
                     b"multi" => round.multi(session),
                     b"exec" => round.exec(session, calls).0,
                     b"publish" if session.queued().is_some() => {

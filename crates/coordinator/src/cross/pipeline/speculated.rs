@@ -15,7 +15,7 @@ use commands::messages::QUEUED;
 use commands::transaction::{EXEC, WATCH};
 use commands::{Reply, growth};
 
-use super::{End, REQUESTS_MAX, Run, Scope};
+use super::{End, REQUESTS_MAX, Run, Scope, unknown_scripts};
 use crate::Host;
 use crate::cross::plan::{Failure, is_on_keys, only_shard};
 use crate::cross::{Call, Context, transaction};
@@ -136,7 +136,6 @@ impl Run<'_> {
             || client
                 .format
                 .is_none_or(|it| it.lacks(Feature::LinearSpeculation))
-            || matches!(self.scopes[next], Scope::Shard(_) | Scope::Split)
         {
             return None;
         }
@@ -144,7 +143,20 @@ impl Run<'_> {
             &self.calls[next..][..limit.min(self.stretches.window)],
             &*context.slots,
         );
-        let (count, pays) = if flattened(&calls[0]).any(|call| runs_script(&call.command.spec)) {
+        // The request of plain commands would take those behind them on their shard along, so these decide.
+        let scopes = &self.scopes[next..][..calls.len()];
+        let first = match scopes[0] {
+            Scope::Shard(shard) if slots.shards() > 1 => {
+                let at = scopes
+                    .iter()
+                    .take(GAP_MAX)
+                    .position(|it| *it != scopes[0])?;
+                (scopes[at] == Scope::Apart(shard)).then(|| &calls[at])?
+            }
+            Scope::Shard(_) | Scope::Split => return None,
+            _ => &calls[0],
+        };
+        let (count, pays) = if flattened(first).any(|call| runs_script(&call.command.spec)) {
             let stays = |call: &&Call<'_>| joins(call, |call| only_shard(call, slots).is_some());
             let count = calls.iter().take_while(stays).count();
             let may_span = count < GAP_MAX
@@ -155,7 +167,7 @@ impl Run<'_> {
                 Some(count) => (count, true),
                 None => (count, self.requests(count) > REQUESTS_MIN),
             }
-        } else if limit > REQUESTS_MIN && carries_data(&calls[0], slots) {
+        } else if limit > REQUESTS_MIN && carries_data(first, slots) {
             let (count, carriers) = carrying(calls, slots);
             (
                 count,
@@ -204,7 +216,11 @@ impl Run<'_> {
         let (next, calls) = (self.replies.len(), self.calls);
         let calls = &calls[next..][..count];
         let all: Vec<Call<'_>> = calls.iter().flat_map(flattened).collect();
-        let outcome = transaction::run_stretch(context, &all, queues).await;
+        let mut outcome = transaction::run_stretch(context, &all, queues).await;
+        if matches!(outcome, Err(Failure::Again)) {
+            let again = Box::pin(unknown_scripts::run_without(context, &all, queues));
+            outcome = again.await.unwrap_or(outcome);
+        }
         let stretches = &mut self.stretches;
         if matches!(outcome, Err(Failure::Conflict)) {
             stretches.lost_at.get_or_insert(context.host.monotonic());

@@ -57,7 +57,9 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Aborts a transaction and drops its queued commands.",
             complexity: "O(N), N being the number of queued commands",
             role: Role::Discard,
-            traits: Traits::RUNS_WHILE_LOADING.with(Traits::NOT_QUEUED),
+            traits: Traits::RUNS_WHILE_LOADING
+                .with(Traits::NOT_QUEUED)
+                .with(Traits::INDEPENDENT),
             ..TRANSACTION
         },
         run: |session, _| {
@@ -87,7 +89,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "unwatch",
             summary: "Stops watching all keys.",
-            traits: Traits::RUNS_WHILE_LOADING,
+            traits: Traits::RUNS_WHILE_LOADING.with(Traits::INDEPENDENT),
             ..TRANSACTION
         },
         run: |session, _| {
