@@ -119,7 +119,7 @@ groups:
           summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}. Check its time synchronization."
 
       - alert: PiccoloBackupStale
-        expr: min by (namespace, job) (piccolo_backup_age_seconds) > 60
+        expr: min by (namespace, job) (piccolo_backup_age_seconds) > 60 unless min by (namespace, job) (piccolo_backup_age_seconds / piccolo_backup_interval_seconds) < 3
         for: 5m
         labels:
           severity: critical

@@ -14,7 +14,7 @@
 //! accepts is what was written is the log's checksum to say.
 
 use base::varint::{self, VarintError};
-use base::{Db, Feature, Format, Timestamp};
+use base::{Db, Feature, Format, Rng, Timestamp};
 use keyspace::{Budget, ShardState};
 
 use crate::scripts::guarded;
@@ -106,6 +106,15 @@ impl BatchHeader {
         state.set_format(self.format);
         if self.corrects_time {
             state.correct_time(self.stamp);
+        }
+    }
+
+    /// The [history](ShardState::history) after its entry. The seed is random, so it stands for the entry's commands.
+    #[inline]
+    pub fn extend_history(&self, history: u64) -> u64 {
+        match self.format.has(Feature::HistoryHashes) {
+            true => Rng::of(history ^ self.seed, self.stamp.millis()).id(),
+            false => history,
         }
     }
 

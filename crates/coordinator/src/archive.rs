@@ -7,12 +7,13 @@
 
 mod archiver;
 pub mod format;
+mod prefetch;
 pub mod read;
 mod retention;
 mod upload;
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use base::{ClusterId, Format, ShardId};
@@ -41,7 +42,7 @@ pub enum ArchiveError {
 /// The result of most functions of this module.
 pub type Result<T, E = ArchiveError> = std::result::Result<T, E>;
 
-/// A store of objects whose names are paths. It compresses, encrypts and checks their content.
+/// A store of objects whose names are paths. It compresses, encrypts and checks their content. A request that makes no progress must fail.
 pub trait Objects {
     /// Fetches an object. The request may begin before the future is polled.
     fn get(&self, name: String) -> impl Future<Output = Result<Vec<u8>>>;
@@ -94,11 +95,18 @@ pub struct Schedule {
 }
 
 impl Schedule {
+    const DEFAULT_INTERVAL: Duration = Duration::from_secs(5);
+
+    /// The unit of the waits that a long interval must not extend.
+    fn pace(&self) -> Duration {
+        self.interval.min(Schedule::DEFAULT_INTERVAL)
+    }
+
     /// That of a real node.
-    pub fn keeping(hours: u32) -> Schedule {
+    pub fn keeping(hours: u32, interval: Duration) -> Schedule {
         const HOUR: Duration = Duration::from_secs(3600);
         Schedule {
-            interval: Duration::from_secs(5),
+            interval,
             period: HOUR,
             periods_kept: hours as usize,
             base_age: 24 * HOUR,
@@ -121,6 +129,8 @@ pub struct Archive<O> {
     is_sole_writer: AtomicBool,
     /// The archiver's last report, and when it came.
     heard: Mutex<Option<(Duration, upload::Report)>>,
+    /// Each running upload of a log or snapshot holds a clone.
+    uploads: Arc<()>,
 }
 
 impl<O> Archive<O> {
@@ -133,6 +143,7 @@ impl<O> Archive<O> {
             seen_id: AtomicU64::new(0),
             is_sole_writer: AtomicBool::new(false),
             heard: Mutex::default(),
+            uploads: Arc::default(),
         }
     }
 }

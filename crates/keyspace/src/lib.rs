@@ -66,6 +66,7 @@ pub use ownership::SlotOwnership;
 pub use scripts::{Digest, FunctionIndex, ListFunctions, Scripts};
 pub use settings::{Settings, SettingsFull};
 pub use snapshot::digest::StateDigest;
+pub use snapshot::encoding::history_of_snapshot;
 pub use snapshot::loader::{SnapshotError, SnapshotLoader};
 pub use snapshot::scan::{Fragment, Scanned, scan_snapshot};
 pub use speculations::{SpeculatedScript, Speculations};

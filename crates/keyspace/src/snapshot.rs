@@ -25,8 +25,9 @@ use crate::ShardState;
 use crate::memory::size_class;
 use crate::scripts::Text;
 use crate::snapshot::encoding::{
-    END, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, REPLIES, SET_BACK, SETTINGS, SHARE, SLICE_BYTES,
-    STAGED, SliceHeader, StreamHeader, TEXT, VERSION, VERSIONS, WALK, encode_entry, encode_head,
+    END, HISTORY, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, REPLIES, SET_BACK, SETTINGS, SHARE,
+    SLICE_BYTES, STAGED, SliceHeader, StreamHeader, TEXT, VERSION, VERSIONS, WALK, encode_entry,
+    encode_head,
 };
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
@@ -420,6 +421,9 @@ impl ShardState {
             (SET_BACK, self.encode_set_back()),
         ];
         parts.retain(|(_, part)| !part.is_empty());
+        if self.history != 0 {
+            parts.insert(0, (HISTORY, self.history.to_le_bytes().to_vec()));
+        }
         parts.extend(
             self.locks
                 .records()

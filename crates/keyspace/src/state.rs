@@ -41,6 +41,9 @@ pub struct ShardState {
     pub staging: Staging,
     /// The sum of all [corrections](ShardState::correct_time) of the stamp.
     pub set_back_ms: u64,
+    /// A running hash of the applied entries; 0 before format 4. Copies of a replica that have diverged differ in it, even at the same
+    /// term and index. Snapshots have it, but digests do not.
+    pub history: u64,
     /// Large values of slots that are moving away. Not replicated. Pages are reads, so it has a lock of its own.
     pub(crate) frozen: Mutex<Frozen>,
     /// The encoded replies to transactions whose decisions are kept, for a coordinator that has lost them. Snapshots have them,
@@ -95,6 +98,7 @@ impl ShardState {
             slots: SlotOwnership::default(),
             staging: Staging::default(),
             set_back_ms: 0,
+            history: 0,
             frozen: Mutex::default(),
             metrics: Metrics::default(),
             speculations: Speculations::default(),

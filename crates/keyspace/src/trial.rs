@@ -38,6 +38,7 @@ impl ShardState {
             set_back_ms: _,
             // Only these, and the end of a committed entry.
             messages: _,
+            history: _,
             // These are not part of the state.
             frozen: _,
             kept_replies: _,

@@ -11,7 +11,7 @@ use wal::StoredEntry;
 use crate::dispatch::Storage;
 use crate::transfer::read_entries;
 
-/// The status warns once the newest point is this old.
+/// The status warns once the newest point is this old, or has missed two long intervals.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The first of a replica's committed entries after `after` up to `last`, until they have so many bytes; at least one. It reads
@@ -46,6 +46,8 @@ pub struct ArchiveStatus {
     pub error: Option<String>,
     /// Whether some node has lately reported that it archives.
     pub has_archiver: bool,
+    /// This node's time between two points.
+    pub interval: Duration,
 }
 
 impl ArchiveStatus {
@@ -61,7 +63,7 @@ impl ArchiveStatus {
         let absent = (!self.has_archiver && age >= AGE_MAX).then(|| absent.to_owned());
         let error = self.error.clone().or(absent);
         let seconds = age.as_secs();
-        let warning = match (&error, age >= AGE_MAX) {
+        let warning = match (&error, age >= AGE_MAX.max(3 * self.interval)) {
             (None, false) => None,
             (None, true) => Some(format!(
                 "the backup has had no restore point for {seconds} s: the store is slow, or a snapshot is being uploaded"
@@ -75,6 +77,7 @@ impl ArchiveStatus {
             url: self.url.clone(),
             newest_point_unix_ms: self.newest.map(Timestamp::millis),
             age_seconds: seconds,
+            interval_seconds: Some(self.interval.as_secs()),
             error,
         };
         (backup, warning)
@@ -92,8 +95,27 @@ mod tests {
             newest: Some(Timestamp::from_millis(86_400_000)),
             error: None,
             has_archiver: true,
+            interval: Duration::from_secs(5),
         };
         let (backup, warning) = status.report(Timestamp::from_millis(1000), AGE_MAX);
         assert_eq!((backup.age_seconds, warning.is_some()), (30, true));
+    }
+
+    #[test]
+    fn a_long_interval_is_no_fault() {
+        let status = ArchiveStatus {
+            url: String::new(),
+            newest: None,
+            error: None,
+            has_archiver: true,
+            interval: Duration::from_secs(60),
+        };
+        let warns = |seconds| {
+            status
+                .report(Timestamp::ZERO, Duration::from_secs(seconds))
+                .1
+                .is_some()
+        };
+        assert_eq!([70, 180].map(warns), [false, true]);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::{ClusterId, Format, ShardId};
 use coordinator::Replicas;
@@ -15,8 +16,14 @@ pub(crate) type Archive = archive::Archive<objects::Store>;
 
 impl Store {
     /// Turns the continuous backup on, before the cores start. `url` names the store.
-    pub fn set_archive(&self, objects: objects::Store, url: String, retention_hours: u32) {
-        let schedule = Schedule::keeping(retention_hours);
+    pub fn set_archive(
+        &self,
+        objects: objects::Store,
+        url: String,
+        retention_hours: u32,
+        interval: Duration,
+    ) {
+        let schedule = Schedule::keeping(retention_hours, interval);
         (self.archive).get_or_init(|| Archive::new(objects, url, schedule));
     }
 }

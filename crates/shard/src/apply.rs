@@ -424,6 +424,7 @@ impl Batch {
 
     fn finish(&self, keyspace: &mut ShardState, effects: &mut Effects) {
         effects.discarded.extend(keyspace.keep_pinned());
+        keyspace.history = self.header.extend_history(keyspace.history);
         let scheduled = self.position as usize + keyspace.take_scheduled_fields();
         keyspace.sweep(SWEEP_LIMIT.max(2 * scheduled));
         keyspace.enforce_budget(0, !self.header.seed);

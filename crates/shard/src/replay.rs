@@ -1,5 +1,6 @@
 //! Applies committed entries to a snapshot, without a replica.
 
+use commands::log::BatchHeader;
 use keyspace::{LogPosition, ShardState};
 
 use crate::effects::Effects;
@@ -20,6 +21,12 @@ impl Replay {
         let (term, index) = (meta.term, meta.index);
         let position = LogPosition { term, index };
         Replay { state, position }
+    }
+
+    /// What an entry makes of a [history](ShardState::history), without applying it.
+    pub fn history_after(history: u64, payload: &[u8]) -> u64 {
+        let header = entry::batch_of(payload).and_then(|mut it| BatchHeader::decode(&mut it).ok());
+        header.map_or(history, |it| it.extend_history(history))
     }
 
     /// Applies the next entry.

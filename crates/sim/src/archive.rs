@@ -1,5 +1,6 @@
 //! The store of the continuous backup, which is slow and fails while there are faults, and the checks of what it holds.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::pin;
@@ -43,6 +44,8 @@ pub(crate) enum Fate {
 #[derive(Debug)]
 pub struct ObjectStore {
     pub(crate) content: Content,
+    /// The content before points were last deleted.
+    unpruned: Content,
     rng: Rng,
     /// No request succeeds before this time.
     down_until: Duration,
@@ -57,7 +60,7 @@ pub struct ObjectStore {
     pub(crate) checked: (u64, u64),
 }
 
-/// The objects by name. As [`Objects`] it is only read, at once.
+/// The objects by name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Content(BTreeMap<String, Vec<u8>>);
 
@@ -65,6 +68,7 @@ impl ObjectStore {
     pub(crate) fn new(seed: u64) -> ObjectStore {
         ObjectStore {
             content: Content::default(),
+            unpruned: Content::default(),
             rng: Rng::of(seed, 140),
             down_until: Duration::ZERO,
             late: Vec::new(),
@@ -119,11 +123,13 @@ impl ObjectStore {
                     // The points that go are checked for the last time, and those that stay for the first without the data.
                     if directory.starts_with("points/") {
                         self.check(witness)?;
+                        self.unpruned = self.content.clone();
                     }
                     let prefix = format!("{directory}/");
                     self.content.0.retain(|name, _| !name.starts_with(&prefix));
                     if directory.starts_with("data/") {
                         self.check(witness)?;
+                        self.verify_beside_retention(now)?;
                     }
                 }
             }
@@ -131,13 +137,29 @@ impl ObjectStore {
         Ok(())
     }
 
+    /// A verification that began before the deletions finds no fault.
+    fn verify_beside_retention(&self, now: Duration) -> Result<(), Violation> {
+        let requests = Rng::new(now.as_nanos() as u64).index(self.unpruned.0.len() + 1);
+        let view = View {
+            earlier: &self.unpruned,
+            requests: Cell::new(requests),
+            content: &self.content.kept(),
+        };
+        let verified = at_once(read::verify(&view, &|_| {}, &mut |_, _| {}));
+        match verified.expect("the content is available").faults.first() {
+            Some((_, fault)) => violated(Invariant::Archive, format!("beside retention, {fault}")),
+            None => Ok(()),
+        }
+    }
+
     /// Each point of the periods that are kept restores the states that the replicas had.
     pub(crate) fn check(&mut self, witness: &Witness) -> Result<(), Violation> {
-        let mut kept = self.content.clone();
-        for period in (kept.names("points").into_iter().rev()).skip(SCHEDULE.periods_kept + 1) {
-            let prefix = format!("points/{period}/");
-            kept.0.retain(|name, _| !name.starts_with(&prefix));
-        }
+        let kept = self.content.kept();
+        let kept = View {
+            earlier: &kept,
+            requests: Cell::new(0),
+            content: &kept,
+        };
         let mut differing: Option<(ShardId, u64)> = None;
         let mut visit = |shard, replay: &shard::Replay| {
             let index = replay.position.index;
@@ -171,6 +193,16 @@ impl ObjectStore {
 }
 
 impl Content {
+    /// Without the points beyond the retention, which a deposed archiver may store after their data is gone.
+    fn kept(&self) -> Content {
+        let mut kept = self.clone();
+        for period in (kept.names("points").into_iter().rev()).skip(SCHEDULE.periods_kept + 1) {
+            let prefix = format!("points/{period}/");
+            kept.0.retain(|name, _| !name.starts_with(&prefix));
+        }
+        kept
+    }
+
     pub(crate) fn object(&self, name: &str) -> Result<Vec<u8>> {
         (self.0.get(name).cloned()).ok_or_else(|| ArchiveError::Missing(name.into()))
     }
@@ -186,13 +218,29 @@ impl Content {
     }
 }
 
-impl Objects for Content {
+/// Answers a reader at once: so many `requests` from the `earlier` content, and then from the present one.
+struct View<'c> {
+    earlier: &'c Content,
+    requests: Cell<usize>,
+    content: &'c Content,
+}
+
+impl View<'_> {
+    fn next(&self) -> &Content {
+        match self.requests.replace(self.requests.get().saturating_sub(1)) {
+            0 => self.content,
+            _ => self.earlier,
+        }
+    }
+}
+
+impl Objects for View<'_> {
     async fn get(&self, name: String) -> Result<Vec<u8>> {
-        self.object(&name)
+        self.next().object(&name)
     }
 
     async fn list(&self, directory: String) -> Result<Vec<String>> {
-        Ok(self.names(&directory))
+        Ok(self.next().names(&directory))
     }
 
     async fn put(&self, name: String, _: Vec<u8>) -> Result<()> {

@@ -237,6 +237,7 @@ pub struct Backup {
     pub newest_point_unix_ms: Option<u64>,
     /// Without a point, how long the node has waited for one.
     pub age_seconds: u64,
+    pub interval_seconds: Option<u64>,
     pub error: Option<String>,
 }
 

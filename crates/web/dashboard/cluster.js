@@ -21,7 +21,7 @@ import { decode } from './text.js';
  *   slots?: [number, number][], last_check: Check | null, last_mismatch: Check | null }} Shard
  * @typedef {{ shards: number, slots: number, slots_moved: number, bytes: number, bytes_moved: number, step: string,
  *   family_moves_left: number, waiting: string | null }} Resize
- * @typedef {{ url: string, newest_point_unix_ms: number | null, age_seconds: number, error: string | null }} Backup
+ * @typedef {{ url: string, newest_point_unix_ms: number | null, age_seconds: number, interval_seconds?: number, error: string | null }} Backup
  * @typedef {{ resize?: Resize | null, suggested_shards?: number | null,
  *   backup: Backup | null, spanning: { prefixes: string[] }[], time_unix_ms: number,
  *   cluster: { id: string | null, state: keyof typeof STATES, forming: string | null, epoch: number, replicas: number | null }, node: string,

@@ -40,6 +40,8 @@ pub struct Mark {
     pub flushed: PerDb<u64>,
     /// The same.
     pub flushed_at: Timestamp,
+    /// See [`ShardState::history`].
+    pub history: u64,
 }
 
 impl Mark {
@@ -61,6 +63,7 @@ impl Mark {
             position: state.position,
             flushed,
             flushed_at,
+            history: state.history,
         }
     }
 
@@ -80,7 +83,8 @@ impl Mark {
         self.slots.encode(&mut out);
         let (term, index) = self.position.map_or((0, 0), |it| (it.term, it.index));
         let flushes = self.flushed.numbers().chain([self.flushed_at.millis()]);
-        for field in [term, index].into_iter().chain(flushes) {
+        let history = Some(self.history).filter(|it| *it != 0);
+        for field in [term, index].into_iter().chain(flushes).chain(history) {
             varint::put(&mut out, field);
         }
         owned(out)
@@ -104,6 +108,7 @@ impl Mark {
                 .filter(|it| it.term > 0),
             flushed: PerDb::from_numbers(|| number(bytes)).unwrap_or_default(),
             flushed_at: time(bytes).unwrap_or_default(),
+            history: number(bytes).unwrap_or_default(),
         })
     }
 }

@@ -1,8 +1,9 @@
-//! The task of each node that has an archive. Most of it runs only at the leader of shard 0, in four loops:
+//! The task of each node that has an archive. Most of it runs only at the leader of shard 0, in five loops:
 //!
 //! - *Cuts* are taken on time, and queue while the store is slow.
 //! - *Points*: for each cut in turn, the logs are uploaded up to it, and then its point is stored.
-//! - *Upkeep* replaces bases, and deletes old objects.
+//! - *Bases* are replaced when they are old.
+//! - *Retention* deletes old objects.
 //! - *Reports* tell all nodes how far the archive is. Each keeps the rest of its logs, and shows the state.
 //!
 //! Nothing is stored outside the archive: a new leader continues from the newest point. A deposed one may still add points.
@@ -18,14 +19,15 @@ use std::time::Duration;
 use base::layout::{Layout, Plain};
 use base::{ClusterId, DbSet, Feature, Format, NodeId, Rng, ShardId, Timestamp, lock};
 use commands::cross::mark::Mark;
-use keyspace::LogPosition;
 use node::ArchiveStatus;
 use shard::Refusal;
 use tracing::{info, warn};
 
-use super::format::{self, Base, DATA, OWNERS, Owner, POINTS, Point, PointName, ShardPoint};
+use super::format::{
+    self, Base, DATA, EntryId, OWNERS, Owner, POINTS, Point, PointName, ShardPoint,
+};
 use super::upload::{Answer, Call, unavailable};
-use super::{Archive, ArchiveError, ArchiveHost, Objects, Result, read, retention};
+use super::{Archive, ArchiveError, ArchiveHost, Objects, Result, Schedule, read, retention};
 use crate::host::{InFlight, META, join, join_all, within};
 use crate::message::Message;
 use crate::{Cut, capture};
@@ -43,13 +45,11 @@ const PAUSE_MAX: Duration = Duration::from_millis(1500);
 const SLOW_GRACE: Duration = Duration::from_secs(10);
 /// The most cuts that wait for the store. Older ones get no point.
 const CUTS_MAX: usize = 720;
-/// The time that a replica has for the entries between two cuts.
-const LOG_TIMEOUT: Duration = Duration::from_secs(150);
 /// The time that a sick node has for any upload.
 const SICK_TIMEOUT: Duration = Duration::from_secs(5);
 /// So many shards upload at once.
 const WINDOW: usize = 16;
-/// The pause of the upkeep after a failure, in intervals.
+/// The pause after a failure to replace a base or to delete, in units of [`Schedule::pace`].
 const UPKEEP_RETRY: u32 = 12;
 
 /// All shards at one moment.
@@ -58,13 +58,15 @@ struct Moment {
     /// When its first attempt began, and its last.
     due: Duration,
     began: Duration,
-    marks: Vec<(ShardId, LogPosition, Mark)>,
+    marks: Vec<(ShardId, EntryId, Mark)>,
 }
 
 /// What the archive has, as far as this archiver builds on it.
 struct Chain {
     id: u64,
     opened_at: Duration,
+    /// The interval of the archiver whose point was the newest then.
+    found_interval: Duration,
     /// The name and the shards of the newest point.
     newest: Option<(PointName, Vec<ShardPoint>)>,
     /// The time in the newest name.
@@ -80,18 +82,18 @@ struct Chain {
 struct Track {
     base: Base,
     /// The last archived entry.
-    position: LogPosition,
+    position: EntryId,
     log_bytes: u64,
     /// A cut that began after this cannot be before `position`, unless the shard has lost entries.
     since: Duration,
     /// The last position of each term, in order.
-    ends: Vec<LogPosition>,
+    ends: Vec<EntryId>,
     /// A newer base, whose entry the log has not been seen to reach.
     next: Option<Base>,
 }
 
 impl Track {
-    fn new(base: Base, position: LogPosition, log_bytes: u64, since: Duration) -> Track {
+    fn new(base: Base, position: EntryId, log_bytes: u64, since: Duration) -> Track {
         Track {
             base,
             position,
@@ -103,7 +105,7 @@ impl Track {
     }
 
     /// The log is archived up to there.
-    fn advance(&mut self, position: LogPosition, bytes: u64) {
+    fn advance(&mut self, position: EntryId, bytes: u64) {
         (self.position, self.log_bytes) = (position, self.log_bytes + bytes);
         self.ends.pop_if(|last| last.term == position.term);
         self.ends.push(position);
@@ -111,7 +113,7 @@ impl Track {
             return;
         };
         // Otherwise its entry may have been lost since, as in a power cut without `fsync = always`.
-        let LogPosition { term, index } = next.position;
+        let EntryId { term, index, .. } = next.last();
         if (self.ends.iter()).any(|end| end.term == term && end.index >= index) {
             *self = Track::new(next, position, 0, self.since);
         }
@@ -136,7 +138,14 @@ pub async fn run<H: ArchiveHost>(host: &H, seed: u64) -> Infallible {
         foreign: Cell::default(),
     };
     let writing = join(archiver.take_cuts(), archiver.store_points());
-    let (never, _) = join(writing, join(archiver.keep_up(), archiver.report())).await;
+    let mut pruned_in = None;
+    let upkeep = join(
+        archiver.keep_up(Loop::Bases, async || archiver.replace_base().await),
+        archiver.keep_up(Loop::Retention, async || {
+            archiver.prune(&mut pruned_in).await
+        }),
+    );
+    let (never, _) = join(writing, join(upkeep, archiver.report())).await;
     never.0
 }
 
@@ -146,7 +155,8 @@ enum Loop {
     Points,
     Cuts,
     Reports,
-    Upkeep,
+    Bases,
+    Retention,
 }
 
 struct Archiver<'h, H: ArchiveHost> {
@@ -157,7 +167,7 @@ struct Archiver<'h, H: ArchiveHost> {
     /// Only the loop of points sets and clears it.
     chain: RefCell<Option<Chain>>,
     /// The last failure of each [`Loop`], until it succeeds.
-    errors: [RefCell<Option<String>>; 4],
+    errors: [RefCell<Option<String>>; 5],
     /// When the last cut began; `None` if the next is due at once.
     last_cut: Cell<Option<Duration>>,
     /// Since when a cut is due.
@@ -188,7 +198,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
 
     async fn take_cuts(&self) -> Infallible {
         let (host, interval) = (self.host, self.archive.schedule.interval);
-        let mut patience = PAUSE_MIN;
+        let (mut patience, mut versions) = (PAUSE_MIN, BTreeMap::new());
         loop {
             let began = host.monotonic();
             let is_due = self.last_cut.get().is_none_or(|at| began >= at + interval);
@@ -208,15 +218,17 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             });
             let seed = self.rng.borrow_mut().draw();
             let owners = host.routing().owners();
-            let taken = Cut::marks_within(host, seed, limit).await;
+            let taken = Cut::marks_within(host, seed, limit, &mut versions).await;
             let taken = taken.and_then(|(marks, paused)| {
-                let located = |(shard, mark): (_, Mark)| Some((shard, mark.position?, mark));
+                let located = |(shard, mark): (_, Mark)| {
+                    Some((shard, EntryId::new(mark.position?, mark.history), mark))
+                };
                 let marks: Option<_> = marks.into_iter().map(located).collect();
                 patience = PAUSE_MIN.max(2 * paused);
                 marks.ok_or(Refusal::Unreachable)
             });
             // Under load, single attempts fail.
-            if taken.is_ok() || late >= interval {
+            if taken.is_ok() || late >= self.archive.schedule.pace() {
                 let refused = |why: &Refusal| unavailable(capture::refused(*why));
                 self.note(Loop::Cuts, taken.as_ref().map_err(refused));
             }
@@ -311,15 +323,21 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         (self.archive.is_sole_writer).fetch_or(is_new, Ordering::Relaxed);
         let Owner { id } = format::fetch(objects, name).await?;
         let format = point.as_ref().map_or(0, |it| it.format);
+        let found_interval = match point.as_ref().map(|it| it.schedule) {
+            Some(Some((millis, _))) => Duration::from_millis(millis.into()),
+            Some(None) => Schedule::DEFAULT_INTERVAL,
+            None => self.archive.schedule.pace(),
+        };
         let (shards, now) = (point.map(|it| it.shards), self.host.monotonic());
         let track = |it: &ShardPoint| {
-            let track = Track::new(it.base.clone(), it.position, it.log_bytes, now);
+            let track = Track::new(it.base.clone(), it.last(), it.log_bytes, now);
             (it.shard, track)
         };
         let clock = last.map_or(Timestamp::ZERO, |it| it.name.time);
         self.chain.replace(Some(Chain {
             id,
             opened_at: now,
+            found_interval,
             format,
             tracks: shards.iter().flatten().map(track).collect(),
             newest: last.map(|it| it.name).zip(shards),
@@ -336,9 +354,11 @@ impl<H: ArchiveHost> Archiver<'_, H> {
     /// Looks once whether the archive has been quiet for long enough.
     async fn watch_for_writers(&self, cluster: ClusterId) -> Result<()> {
         let (schedule, url) = (&self.archive.schedule, &self.archive.url);
-        self.host.sleep(schedule.interval / 10).await;
+        self.host.sleep(schedule.pace() / 10).await;
         let (known, since) = self.with_chain(|chain| (chain.clock, chain.opened_at));
         let quiet = self.host.monotonic().saturating_sub(since);
+        let interval = self.with_chain(|chain| chain.found_interval);
+        let enough = interval + interval.min(Schedule::DEFAULT_INTERVAL);
         // Nobody can add a point while the store fails.
         let restart = |_: &_| self.with_chain(|chain| chain.opened_at = self.host.monotonic());
         let last = read::last_before(&self.archive.objects, None)
@@ -349,13 +369,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         if last.is_some_and(|it| it.name.time > known) {
             self.open(cluster).await?;
             self.foreign.update(|it| it.saturating_add(1));
-        } else if quiet
-            >= if has_rival() {
-                schedule.period
-            } else {
-                2 * schedule.interval
-            }
-        {
+        } else if quiet >= if has_rival() { schedule.period } else { enough } {
             if has_rival() {
                 // The newest point is of another history.
                 self.with_chain(|chain| chain.tracks.clear());
@@ -415,13 +429,18 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             self.late_since.set(Some(cut.due));
             return Ok(());
         }
-        let (name, shards) = self.with_chain(|chain| chain.point(cut, time));
+        let schedule = &self.archive.schedule;
+        let (name, shards) = self.with_chain(|chain| chain.point(cut, time, schedule));
         let format = (self.host.cluster()).map_or(0, |(_, format)| format.number().into());
         let previous = self.with_chain(|chain| chain.newest.as_ref().map(|it| it.0.time));
         let point = Point {
             cluster,
             format,
             previous: previous.unwrap_or_default(),
+            schedule: Some((
+                schedule.interval.as_millis() as u32,
+                schedule.periods_kept as u32,
+            )),
             shards,
         };
         let directory = format::directory_of(POINTS, self.period_of(time));
@@ -437,7 +456,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
     async fn upload_shard(
         &self,
         shard: ShardId,
-        position: LogPosition,
+        position: EntryId,
         cut_began: Duration,
         time: Timestamp,
     ) -> Result<bool> {
@@ -448,33 +467,44 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         if shard.0 >= self.host.shard_count() {
             return Ok(known.is_some_and(|(after, _)| after == position));
         }
-        if let Some((after, since)) = known {
-            let answer = if after == position {
-                Answer::Done(0)
-            } else if after.index < position.index {
-                let call = Call::Log(shard, self.stem(shard, time), after, position);
-                self.ask_replicas(shard, id, &mut || call.clone()).await?
-            } else if cut_began <= since {
+        if let Some((mut after, since)) = known {
+            if after != position && after.index >= position.index && cut_began <= since {
                 return Ok(false);
-            } else {
-                Answer::Gone
-            };
-            if let Answer::Done(bytes) = answer {
+            }
+            while after.index < position.index {
+                let (stem, history) = (self.stem(shard, time), Some(after.history));
+                let call = Call::Log(shard, stem, after.position(), position.position(), history);
+                let (last, bytes) = match self.ask_replicas(shard, id, &mut || call.clone()).await?
+                {
+                    Answer::Reached(last, bytes) => (last, bytes),
+                    Answer::Done(bytes) => (EntryId::new(position.position(), 0), bytes),
+                    _ => break,
+                };
                 self.with_chain(|chain| {
-                    (chain.tracks.entry(shard)).and_modify(|it| it.advance(position, bytes));
+                    (chain.tracks.entry(shard)).and_modify(|it| it.advance(last, bytes));
                 });
+                after = last;
+            }
+            // The histories agree only if the shard has had all archived entries.
+            if after == position {
                 return Ok(true);
             }
+            let cause = match after.index < position.index {
+                true => "no replica has the log after the last archived entry",
+                false => {
+                    "the shard lacks archived entries, as after a start from a copy or a loss of unsynced writes"
+                }
+            };
             warn!(
                 shard = shard.0,
                 index = after.index,
-                "no replica has the log after the last archived entry; the backup continues from a new snapshot"
+                "{cause}; the backup continues from a new snapshot"
             );
             self.with_chain(|chain| chain.tracks.remove(&shard));
         }
         // The cut's index may be of a history that is lost, or of a shard that had this id before.
         let base = self.new_base(shard, id, time, 0).await?;
-        let (at, now) = (base.position, self.host.monotonic());
+        let (at, now) = (base.last(), self.host.monotonic());
         self.with_chain(|chain| chain.tracks.insert(shard, Track::new(base, at, 0, now)));
         Ok(at == position)
     }
@@ -516,12 +546,8 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         for node in nodes {
             let call = call();
             let answer = crate::host::until(self.falls_sick(node), self.ask(node, id, &call));
-            let answer = match call {
-                Call::Log(..) => within(self.host, LOG_TIMEOUT, answer).await.flatten(),
-                _ => answer.await,
-            };
             let late = || Err(unavailable(format_args!("node {node} uploads too slowly")));
-            match answer.unwrap_or_else(late) {
+            match answer.await.unwrap_or_else(late) {
                 Ok(Answer::Gone) => is_gone = true,
                 Ok(answer) => return Ok(answer),
                 Err(error) => {
@@ -569,19 +595,11 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         format!("{directory}/{}/{}", shard.0, format::digits(time))
     }
 
-    async fn keep_up(&self) -> Infallible {
-        let mut pruned_in = None;
+    async fn keep_up(&self, of: Loop, mut work: impl AsyncFnMut() -> Result<()>) -> Infallible {
         loop {
-            let outcome = async {
-                if !self.is_sole_writer() {
-                    return Ok(());
-                }
-                self.prune(&mut pruned_in).await?;
-                self.replace_base().await
-            };
-            let pause = match self.note(Loop::Upkeep, outcome.await) {
-                Some(()) => SECOND,
-                None => UPKEEP_RETRY * self.archive.schedule.interval,
+            let pause = match self.is_sole_writer() && self.note(of, work().await).is_none() {
+                true => UPKEEP_RETRY * self.archive.schedule.pace(),
+                false => SECOND,
             };
             self.host.sleep(pause).await;
         }
@@ -596,9 +614,12 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         });
         if let Some((period, oldest)) = due.filter(|it| Some(it.0) != *pruned_in) {
             let (objects, schedule) = (&self.archive.objects, &self.archive.schedule);
-            retention::prune(objects, schedule.periods_kept, oldest).await?;
-            *pruned_in = Some(period);
             self.failing.take();
+            let pruned = retention::prune(objects, schedule.periods_kept, oldest).await;
+            pruned.map_err(|it| {
+                unavailable(format_args!("cannot delete old restore points: {it}"))
+            })?;
+            *pruned_in = Some(period);
         }
         Ok(())
     }
@@ -680,39 +701,54 @@ impl<H: ArchiveHost> Archiver<'_, H> {
                 false => Some("it begins once every node is upgraded".into()),
             },
             has_archiver,
+            interval: self.archive.schedule.interval,
         });
     }
 }
 
 impl Chain {
+    /// Whether the name of the next point may use that feature. An older restore skips names with an unknown suffix, so it must
+    /// first meet a point that it refuses.
+    fn may_name(&self, feature: Feature) -> bool {
+        Format::from_number(self.format).is_some_and(|it| it.has(feature))
+    }
+
     /// Sets the clock for a cut of that date. It keeps running after the nodes' clocks are set back, since periods and bases follow it.
     fn advance(&mut self, date: Timestamp) {
         let least = self.clock.millis() + 1;
-        // An older restore skips names with a suffix, so it must first meet a point that it refuses.
-        let may_correct =
-            Format::from_number(self.format).is_some_and(|it| it.has(Feature::TimeCorrections));
-        if may_correct && least > date.with_lead().millis() + self.ahead_ms {
+        if self.may_name(Feature::TimeCorrections)
+            && least > date.with_lead().millis() + self.ahead_ms
+        {
             self.ahead_ms = least - date.millis();
         }
         self.clock = Timestamp::from_millis(least.max(date.millis() + self.ahead_ms));
     }
 
     /// The point of a cut that all tracks have reached.
-    fn point(&self, cut: &Moment, time: Timestamp) -> (PointName, Vec<ShardPoint>) {
+    fn point(
+        &self,
+        cut: &Moment,
+        time: Timestamp,
+        schedule: &Schedule,
+    ) -> (PointName, Vec<ShardPoint>) {
         let shards = cut.marks.iter().map(|(shard, position, mark)| ShardPoint {
             shard: *shard,
             base: self.tracks[shard].base.clone(),
-            position: *position,
+            position: position.position(),
+            history: position.history,
             log_bytes: self.tracks[shard].log_bytes,
             version: mark.version,
             flushed: mark.flushed.clone(),
         });
         let shards = Vec::from_iter(shards);
+        let is_rare =
+            schedule.interval > Schedule::DEFAULT_INTERVAL && self.may_name(Feature::HistoryHashes);
         let mut name = PointName {
             time,
             ahead_ms: self.ahead_ms,
             oldest: shards.iter().map(|it| it.base.time).fold(time, Ord::min),
             flush: None,
+            interval_seconds: is_rare.then_some(schedule.interval.as_secs() as u32),
         };
         name.flush = self.flush(cut, name.date());
         (name, shards)

@@ -8,12 +8,12 @@
 //! | `data/PERIOD/SHARD/TIME-`[`LogName`] | entries; see [`encode_entries`] |
 //!
 //! Times are Unix milliseconds of 13 digits, and `PERIOD` is the start of the period that `TIME` is in. No object is ever changed.
-//! An index and a term name an entry and all before it, so an object is right whichever node wrote it, and whenever.
+//! An [`EntryId`] identifies an entry and all before it, so an object is right whichever node or copy of a node wrote it, and whenever.
 
 use std::fmt;
 
 use base::field::DecodeError;
-use base::layout::{Appended, Layout, List, Plain, Record, Repeated};
+use base::layout::{Appended, Layout, List, Omitted, Optional, Pair, Plain, Record, Repeated};
 use base::{ClusterId, DbSet, PerDb, ShardId, Timestamp, layout};
 use keyspace::LogPosition;
 use node::StoredEntry;
@@ -27,6 +27,38 @@ pub(super) const DATA: &str = "data";
 /// The layout of a [`LogPosition`].
 pub(super) struct Position;
 layout!(LogPosition as Position { term, index });
+
+/// An entry of one history. Copies of a replica can write different entries at the same position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EntryId {
+    /// Its index.
+    pub index: u64,
+    /// Its term.
+    pub term: u64,
+    /// The shard's [history](keyspace::ShardState::history) after it.
+    pub history: u64,
+}
+
+layout!(EntryId {
+    index,
+    term,
+    history
+});
+
+impl EntryId {
+    pub(super) fn new(LogPosition { term, index }: LogPosition, history: u64) -> EntryId {
+        EntryId {
+            index,
+            term,
+            history,
+        }
+    }
+
+    pub(super) fn position(self) -> LogPosition {
+        let EntryId { term, index, .. } = self;
+        LogPosition { term, index }
+    }
+}
 
 /// Marks the archive as that of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,13 +80,16 @@ pub struct Point {
     pub shards: Vec<ShardPoint>,
     /// The time of the point before it, so that the loss of that one shows; zero for the first.
     pub previous: Timestamp,
+    /// The archiver's [interval](super::Schedule::interval) in ms, and its [retention](super::Schedule::periods_kept). 0.3.0 omits them.
+    pub schedule: Option<(u32, u32)>,
 }
 
 layout!(Point {
     cluster,
     format,
     shards: List,
-    previous: Appended
+    previous: Appended,
+    schedule: Optional<Pair>
 });
 
 /// One shard of a [`Point`].
@@ -72,6 +107,8 @@ pub struct ShardPoint {
     pub version: (u64, u64),
     /// Its [flush marks](keyspace::Keyspace::flushes).
     pub flushed: PerDb<u64>,
+    /// See [`EntryId::history`].
+    pub history: u64,
 }
 
 layout!(ShardPoint {
@@ -80,8 +117,15 @@ layout!(ShardPoint {
     position: Position,
     log_bytes,
     version: (Plain, Plain),
-    flushed
+    flushed,
+    history: Omitted
 });
+
+impl ShardPoint {
+    pub(super) fn last(&self) -> EntryId {
+        EntryId::new(self.position, self.history)
+    }
+}
 
 /// An archived snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,6 +140,8 @@ pub struct Base {
     pub parts: u32,
     /// Their size together, before compression.
     pub bytes: u64,
+    /// See [`EntryId::history`].
+    pub history: u64,
 }
 
 layout!(Base {
@@ -103,17 +149,22 @@ layout!(Base {
     time,
     position: Position,
     parts,
-    bytes
+    bytes,
+    history: Omitted
 });
 
 impl Base {
+    pub(super) fn last(&self) -> EntryId {
+        EntryId::new(self.position, self.history)
+    }
+
     /// The name of a part; the first is 0.
     pub fn part(&self, number: u32) -> String {
         format!("{}-{number}", self.name)
     }
 }
 
-/// `TIME-OLDEST`, after a flush `-flush-DATE-DATABASES`, and then `-ahead-MS` unless that is 0.
+/// `TIME-OLDEST`, after a flush `-flush-DATE-DATABASES`, then `-ahead-MS` unless that is 0, and `-every-SECONDS` if known.
 /// Listing points and deleting old ones need nothing else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PointName {
@@ -125,6 +176,8 @@ pub struct PointName {
     pub oldest: Timestamp,
     /// When keys were flushed since the point before, and their databases.
     pub flush: Option<(Timestamp, DbSet)>,
+    /// The configured time between two points, if it is longer than the default (format 4).
+    pub interval_seconds: Option<u32>,
 }
 
 impl PointName {
@@ -135,7 +188,8 @@ impl PointName {
 
     /// `None` for any other name.
     pub fn parse(name: &str) -> Option<PointName> {
-        let (start, ahead_ms) = name.split_once("-ahead-").unwrap_or((name, "0"));
+        let (start, interval) = name.split_once("-every-").unwrap_or((name, ""));
+        let (start, ahead_ms) = start.split_once("-ahead-").unwrap_or((start, "0"));
         let (time, oldest, flush) = match start.split('-').collect::<Vec<_>>()[..] {
             [time, oldest] => (time, oldest, None),
             [time, oldest, "flush", at, databases] => {
@@ -148,6 +202,7 @@ impl PointName {
             time: parse_time(time)?,
             ahead_ms: ahead_ms.parse().ok()?,
             oldest: parse_time(oldest)?,
+            interval_seconds: interval.parse().ok(),
             flush,
         };
         (parsed.to_string() == name).then_some(parsed)
@@ -160,31 +215,44 @@ impl fmt::Display for PointName {
         if let Some((at, databases)) = self.flush {
             write!(f, "-flush-{}-{databases}", digits(at))?;
         }
-        match self.ahead_ms {
-            0 => Ok(()),
-            millis => write!(f, "-ahead-{millis}"),
+        if self.ahead_ms > 0 {
+            write!(f, "-ahead-{}", self.ahead_ms)?;
         }
+        (self.interval_seconds).map_or(Ok(()), |seconds| write!(f, "-every-{seconds}"))
     }
 }
 
-/// `log-INDEX-TERM-INDEX-TERM`.
+/// `HISTORY-HISTORY-log-INDEX-TERM-INDEX-TERM`. The histories are hexadecimal, and left out if both are 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogName {
     /// The entry before its first.
-    pub after: LogPosition,
+    pub after: EntryId,
     /// Its last entry.
-    pub last: LogPosition,
+    pub last: EntryId,
 }
 
 impl LogName {
     /// Takes the last part of an object's name, with its time. `None` for any other name.
     pub fn parse(name: &str) -> Option<LogName> {
-        let numbers = name.split_once("-log-")?.1.split('-').map(str::parse);
+        let (start, numbers) = name.split_once("-log-")?;
+        let histories = match start.split('-').collect::<Vec<_>>()[..] {
+            [_] => [Some(0); 2],
+            [_, after, last] => [after, last].map(|it| u64::from_str_radix(it, 16).ok()),
+            _ => return None,
+        };
+        let numbers = numbers.split('-').map(str::parse);
         let numbers: Vec<u64> = numbers.collect::<Result<_, _>>().ok()?;
         let [after, last] = numbers.as_chunks().0 else {
             return None;
         };
-        let [after, last] = [after, last].map(|&[index, term]| LogPosition { term, index });
+        let [after, last] =
+            [(after, histories[0]?), (last, histories[1]?)].map(|(&[index, term], history)| {
+                EntryId {
+                    index,
+                    term,
+                    history,
+                }
+            });
         (numbers.len() == 4 && after.index < last.index).then_some(LogName { after, last })
     }
 }
@@ -192,6 +260,9 @@ impl LogName {
 impl fmt::Display for LogName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let LogName { after, last } = self;
+        if (after.history, last.history) != (0, 0) {
+            write!(f, "{:016x}-{:016x}-", after.history, last.history)?;
+        }
         write!(f, "log-{}-{}-", after.index, after.term)?;
         write!(f, "{}-{}", last.index, last.term)
     }
@@ -232,7 +303,7 @@ pub(super) fn digits(time: Timestamp) -> String {
     format!("{:013}", time.millis())
 }
 
-fn parse_time(digits: &str) -> Option<Timestamp> {
+pub(super) fn parse_time(digits: &str) -> Option<Timestamp> {
     digits.parse().ok().map(Timestamp::from_millis)
 }
 
@@ -264,7 +335,7 @@ pub fn check_parsers(bytes: &[u8]) {
     if let Some(log) = LogName::parse(&name) {
         assert_eq!(LogName::parse(&format!("0-{log}")), Some(log));
         if let Some(entries) = decode_entries(log, content.get(1..).unwrap_or_default()) {
-            assert_eq!(entries.last().map(|it| it.0), Some(log.last));
+            assert_eq!(entries.last().map(|it| it.0), Some(log.last.position()));
         }
     }
 }
@@ -280,7 +351,8 @@ mod tests {
         LogPosition { term, index }
     }
 
-    fn samples() -> [Vec<u8>; 5] {
+    /// With 0, they have none of the fields of format 4.
+    fn samples(new: u32) -> [Vec<u8>; 5] {
         let time = Timestamp::from_millis;
         let shard = ShardPoint {
             shard: ShardId(2),
@@ -290,25 +362,30 @@ mod tests {
                 position: at(5, 6),
                 parts: 7,
                 bytes: 8,
+                history: (15 * new).into(),
             },
             position: at(9, 10),
             log_bytes: 11,
+            history: (16 * new).into(),
             version: (12, 13),
             flushed: base::Db::standard().zip(0..).collect(),
         };
         let point = Point {
             cluster: ClusterId(1),
-            format: 3,
+            format: 3 + new,
+            schedule: (new > 0).then_some((22, 17)),
             shards: vec![shard],
             previous: time(14),
         };
         let name = |flush| PointName {
-            ahead_ms: 0,
+            ahead_ms: (18 * new).into(),
+            interval_seconds: (new > 0).then_some(19),
             time: time(1_750_000_005_000),
             oldest: time(7),
             flush,
         };
-        let (after, last) = (at(5, 1), at(7, 2));
+        let after = EntryId::new(at(5, 1), (20 * new).into());
+        let last = EntryId::new(at(7, 2), (21 * new).into());
         let entries =
             [(1, 6, vec![]), (2, 7, vec![8, 9])].map(|(term, index, payload)| StoredEntry {
                 term,
@@ -329,15 +406,17 @@ mod tests {
 
     #[test]
     fn the_format_is_pinned() {
-        check("archive", samples(), |bytes| {
-            check_parsers(bytes);
-            Some(bytes.to_vec())
-        });
+        for (name, new) in [("archive", 0), ("archive-4", 1)] {
+            check(name, samples(new), |bytes| {
+                check_parsers(bytes);
+                Some(bytes.to_vec())
+            });
+        }
     }
 
     #[test]
     fn a_log_object_must_hold_what_its_name_says() {
-        let sample = &samples()[4];
+        let sample = &samples(0)[4];
         let content = sample.split(|it| *it == b'\n').nth(1).unwrap();
         let decode = |name| decode_entries(LogName::parse(name)?, content);
         let expected = vec![(at(6, 1), &[][..]), (at(7, 2), &[8, 9])];
@@ -356,7 +435,7 @@ mod tests {
     #[test]
     fn spoilt_objects_are_refused_or_read_back() {
         let mut rng = Rng::new(1);
-        for mut sample in std::iter::repeat_n(samples(), 400).flatten() {
+        for mut sample in (0..800).flat_map(|it| samples(it % 2)) {
             let at = rng.index(sample.len());
             match rng.below(3) {
                 0 => sample.truncate(at),

@@ -1,21 +1,20 @@
 //! Finds the points of an archive, replays shards up to them, and verifies all of them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
 use base::{Format, ShardId, Timestamp};
 use commands::cross::mark::Mark;
-use keyspace::{LogPosition, ShardState, StateDigest};
+use keyspace::{ShardState, StateDigest};
 use node::startup::{LoadError, SnapshotDecoder};
 use shard::Replay;
 
 pub use super::format::Point;
-use super::format::{self, Base, DATA, LogName, POINTS, PointName, ShardPoint};
-use super::{ArchiveError, Objects, Result};
-
-/// So many objects are fetched ahead.
-const PREFETCHED: usize = 8;
+use super::format::{self, Base, DATA, EntryId, LogName, POINTS, PointName, ShardPoint};
+use super::prefetch::{PREFETCHED, Prefetch};
+use super::{ArchiveError, Objects, Result, retention};
 
 /// See [`last_dated_before`].
 const AS_CLOSE: Duration = Duration::from_secs(30);
@@ -152,10 +151,10 @@ pub async fn restore(
     let mut reader = ShardReader::new(objects, point.shard, progress).await?;
     let target = Target::of(point, time, Rc::new(point.base.clone()));
     // Before the base, which may take long.
-    let path = reader.path(point.base.position, &target).await?;
+    let path = reader.path(point.base.position.index, &target).await?;
     let mut replay = reader.load(&point.base).await?;
     reader
-        .replay(&mut replay, path, &target, &mut |_| {})
+        .replay(&mut replay, &path, None, &target, &mut |_| {})
         .await?;
     Ok(replay.state)
 }
@@ -169,6 +168,8 @@ pub struct Verified {
     pub digests: usize,
     /// Each with the time of the first point that it affects.
     pub faults: Vec<(Timestamp, ArchiveError)>,
+    /// Objects that were not found, with the times of the points that need them.
+    missing: Vec<(RangeInclusive<Timestamp>, ArchiveError)>,
 }
 
 /// Replays each shard through all points. After a fault it continues at the shard's next base. `visit` sees each state that differs
@@ -198,12 +199,17 @@ pub async fn verify(
             let time = listed.name.time;
             let lost = point.as_ref().ok().map(|it| it.previous).filter(is_lost);
             verified
-                .faults
-                .extend(lost.map(|it| (it, missing_point(it))));
-            for shard in verified.note(time, point)?.iter().flat_map(|it| &it.shards) {
+                .missing
+                .extend(lost.map(|it| (it..=it, missing_point(it))));
+            for shard in verified
+                .note(time..=time, point)?
+                .iter()
+                .flat_map(|it| &it.shards)
+            {
                 let targets = shards.entry(shard.shard).or_default();
-                let base = match targets.last().filter(|it| *it.base == shard.base) {
-                    Some(it) if (it.position, it.version) == (shard.position, shard.version) => {
+                let base = match targets.last_mut().filter(|it| *it.base == shard.base) {
+                    Some(it) if (it.last, it.version) == (shard.last(), shard.version) => {
+                        it.until = time;
                         continue;
                     }
                     Some(last) => Rc::clone(&last.base),
@@ -222,6 +228,21 @@ pub async fn verify(
             expected = (reader.verify(run, expected, next, &mut verified, visit)).await?;
         }
     }
+    if !verified.missing.is_empty() {
+        // Retention may have deleted them meanwhile.
+        let kept_from = retention::kept_from(objects).await?;
+        let left = BTreeSet::from_iter(points(objects).await?.iter().map(|it| it.name.time));
+        let needed = (verified.missing.drain(..)).filter(|(times, _)| {
+            *times.end() >= kept_from
+                || left
+                    .range(*times.start()..)
+                    .next()
+                    .is_some_and(|it| it <= times.end())
+        });
+        verified
+            .faults
+            .extend(needed.map(|(times, fault)| (*times.start(), fault)));
+    }
     verified.faults.sort_by_key(|(time, _)| *time);
     for (time, _) in &mut verified.faults {
         if let Some(point) = listed.iter().rfind(|it| it.name.time <= *time) {
@@ -237,10 +258,15 @@ pub async fn verify(
 
 impl Verified {
     /// Records a fault of the archive, and returns that of the store.
-    fn note<T>(&mut self, time: Timestamp, outcome: Result<T>) -> Result<Option<T>> {
+    fn note<T>(
+        &mut self,
+        times: RangeInclusive<Timestamp>,
+        outcome: Result<T>,
+    ) -> Result<Option<T>> {
         match outcome {
             Err(error @ ArchiveError::Unavailable(_)) => return Err(error),
-            Err(fault) => self.faults.push((time, fault)),
+            Err(fault @ ArchiveError::Missing(_)) => self.missing.push((times, fault)),
+            Err(fault) => self.faults.push((*times.start(), fault)),
             Ok(value) => return Ok(Some(value)),
         }
         Ok(None)
@@ -251,7 +277,9 @@ impl Verified {
 struct Target {
     base: Rc<Base>,
     time: Timestamp,
-    position: LogPosition,
+    /// The time of the last point with this state.
+    until: Timestamp,
+    last: EntryId,
     version: (u64, u64),
 }
 
@@ -260,7 +288,8 @@ impl Target {
         Target {
             base,
             time,
-            position: point.position,
+            until: time,
+            last: point.last(),
             version: point.version,
         }
     }
@@ -275,8 +304,8 @@ struct ShardReader<'r, O> {
     progress: &'r dyn Fn(usize),
     periods: Vec<Timestamp>,
     listed: BTreeSet<Timestamp>,
-    /// By the index and term of their last entry.
-    logs: BTreeMap<(u64, u64), Vec<Log>>,
+    /// By their last entry, each with its time.
+    logs: BTreeMap<EntryId, Vec<(Timestamp, Log)>>,
 }
 
 impl<'r, O: Objects> ShardReader<'r, O> {
@@ -305,51 +334,54 @@ impl<'r, O: Objects> ShardReader<'r, O> {
             }
             let directory = format!("{}/{}", format::directory_of(DATA, *period), self.shard.0);
             for name in self.objects.list(directory.clone()).await? {
-                if let Some(log @ LogName { last, .. }) = LogName::parse(&name) {
-                    let ending = self.logs.entry((last.index, last.term)).or_default();
-                    ending.push((format!("{directory}/{name}"), log));
+                let time = name.split('-').next().and_then(format::parse_time);
+                if let Some((time, log)) = time.zip(LogName::parse(&name)) {
+                    let ending = self.logs.entry(log.last).or_default();
+                    ending.push((time, (format!("{directory}/{name}"), log)));
                 }
             }
         }
         Ok(())
     }
 
-    /// The objects with the entries after `from` up to the target, in order. Retries and failovers leave some that lead nowhere, so
+    /// The objects with the entries after the index `from` up to the target, in order. Retries and failovers leave some that lead nowhere, so
     /// it searches backwards.
-    async fn path(&mut self, from: LogPosition, target: &Target) -> Result<Vec<Log>> {
+    async fn path(&mut self, from: u64, target: &Target) -> Result<Vec<Log>> {
         self.list(target).await?;
-        let key = |it: LogPosition| (it.index, it.term);
-        let (mut open, mut next) = (BTreeSet::from([key(target.position)]), BTreeMap::new());
-        let mut lowest = key(target.position);
+        let (mut open, mut next) = (BTreeSet::from([target.last]), BTreeMap::new());
+        let mut lowest = target.last;
         while let Some(end) = open.pop_last() {
-            if end.0 <= from.index {
-                let follow = |end: &(u64, u64)| next.get(end).copied();
-                let logs = std::iter::successors(follow(&end), |it: &&Log| follow(&key(it.1.last)));
+            if end.index <= from {
+                let follow = |end: &EntryId| next.get(end).copied();
+                let logs = std::iter::successors(follow(&end), |it: &&Log| follow(&it.1.last));
                 return Ok(logs.cloned().collect());
             }
             lowest = end;
-            for log in self.logs.get(&end).into_iter().flatten() {
-                open.insert(key(log.1.after));
-                next.insert(key(log.1.after), log);
+            // In format 3, only its time tells a later object of a copy from the right one.
+            let logs = self.logs.get(&end).into_iter().flatten();
+            for (_, log) in logs.filter(|it| it.0 <= target.time) {
+                open.insert(log.1.after);
+                next.insert(log.1.after, log);
             }
         }
-        let (shard, (index, term)) = (self.shard.0, lowest);
+        let (shard, EntryId { index, term, .. }) = (self.shard.0, lowest);
         let name = format!("{DATA}/*/{shard}/*-log-*-{index}-{term}");
         Err(ArchiveError::Missing(name))
     }
 
-    /// Passes the content of each object to `take`, in order, with its position.
+    /// Passes the content of each object to `take`, in order, with its position. `begun` may have requested them already.
     async fn fetch(
         &self,
-        names: impl Iterator<Item = String>,
+        names: impl Iterator<Item = String> + Clone,
+        mut begun: Option<&mut Prefetch<'r, O>>,
         mut take: impl FnMut(usize, &[u8]) -> Result<(), String>,
     ) -> Result<()> {
-        let begin = |(at, name): (_, String)| (at, name.clone(), Box::pin(self.objects.get(name)));
-        let mut requests = names.enumerate().map(begin);
-        let mut ahead: VecDeque<_> = requests.by_ref().take(PREFETCHED).collect();
-        while let Some((at, name, request)) = ahead.pop_front() {
-            let content = request.await?;
-            ahead.extend(requests.next());
+        let mut own = Prefetch::new(self.objects, names.clone());
+        for (at, name) in names.enumerate() {
+            let content = match &mut begun {
+                Some(begun) => begun.get(&name).await?,
+                None => own.get(&name).await?,
+            };
             take(at, &content).map_err(|reason| ArchiveError::Unreadable(name, reason))?;
             (self.progress)(content.len());
         }
@@ -360,12 +392,12 @@ impl<'r, O: Objects> ShardReader<'r, O> {
         let mut decoder = SnapshotDecoder::default();
         let parts = (0..base.parts).map(|number| base.part(number));
         let feed = |_, part: &[u8]| decoder.feed(part).map_err(|error| error.to_string());
-        self.fetch(parts, feed).await?;
+        self.fetch(parts, None, feed).await?;
         let unreadable = |reason| ArchiveError::Unreadable(base.part(0), reason);
         let finished = decoder.finish();
         let (meta, state) = finished.map_err(|it: LoadError| unreadable(it.to_string()))?;
         let replay = Replay::new(&meta, state);
-        match replay.position == base.position {
+        match last_of(&replay) == base.last() {
             true => Ok(replay),
             false => Err(unreadable(
                 "it is not the snapshot that the point names".into(),
@@ -377,14 +409,15 @@ impl<'r, O: Objects> ShardReader<'r, O> {
     async fn replay(
         &self,
         replay: &mut Replay,
-        path: Vec<Log>,
+        path: &[Log],
+        begun: Option<&mut Prefetch<'r, O>>,
         target: &Target,
         visit: &mut dyn FnMut(&mut Replay),
     ) -> Result<()> {
         let apply = |at: usize, content: &[u8]| {
             let name = path[at].1;
             let entries = format::decode_entries(name, content).ok_or("it is malformed")?;
-            let mut before = name.after;
+            let mut before = name.after.position();
             for (position, payload) in entries {
                 if position.index > replay.position.index {
                     if before != replay.position {
@@ -397,9 +430,9 @@ impl<'r, O: Objects> ShardReader<'r, O> {
             }
             Ok(())
         };
-        self.fetch(path.iter().map(|it| it.0.clone()), apply)
+        self.fetch(path.iter().map(|it| it.0.clone()), begun, apply)
             .await?;
-        if (replay.position, Mark::version_of(&replay.state)) == (target.position, target.version) {
+        if (last_of(replay), Mark::version_of(&replay.state)) == (target.last, target.version) {
             return Ok(());
         }
         let name = path.last().map_or(target.base.part(0), |it| it.0.clone());
@@ -417,8 +450,8 @@ impl<'r, O: Objects> ShardReader<'r, O> {
         verified: &mut Verified,
         visit: &mut dyn FnMut(ShardId, &Replay),
     ) -> Result<Option<u64>> {
-        let (base, time) = (&run[0].base, run[0].time);
-        let Some(mut replay) = verified.note(time, self.load(base).await)? else {
+        let (base, time, until) = (&run[0].base, run[0].time, run[run.len() - 1].until);
+        let Some(mut replay) = verified.note(time..=until, self.load(base).await)? else {
             return Ok(None);
         };
         match expected.map(|it| it == digest(&mut replay.state)) {
@@ -432,37 +465,57 @@ impl<'r, O: Objects> ShardReader<'r, O> {
         }
         let found = std::cell::Cell::new(None);
         let mut look = |replay: &mut Replay| {
-            if next.is_some_and(|it| it.base.position == replay.position) {
+            if next.is_some_and(|it| it.base.last() == last_of(replay)) {
                 found.set(Some(digest(&mut replay.state)));
             }
         };
         look(&mut replay);
+        let (mut paths, mut from) = (Vec::new(), base.position.index);
         for target in run {
+            paths.push(match self.path(from, target).await {
+                Err(error @ ArchiveError::Unavailable(_)) => return Err(error),
+                path => path.ok(),
+            });
+            from = target.last.index;
+        }
+        let names = Vec::from_iter(paths.iter().flatten().flatten().map(|it| it.0.clone()));
+        let mut begun = Prefetch::new(self.objects, names.into_iter());
+        for (target, path) in run.iter().zip(&paths) {
             let outcome = async {
                 // The point of a deposed archiver may be behind the one before it, or in a history that was lost.
-                if let Ok(path) = self.path(replay.position, target).await
-                    && (self.replay(&mut replay, path, target, &mut look).await).is_ok()
+                if let Some(path) = path
+                    && (self
+                        .replay(&mut replay, path, Some(&mut begun), target, &mut look)
+                        .await)
+                        .is_ok()
                 {
                     return Ok(());
                 }
-                let path = self.path(base.position, target).await?;
+                let path = self.path(base.position.index, target).await?;
                 replay.state = ShardState::new(0);
                 replay = self.load(base).await?;
-                self.replay(&mut replay, path, target, &mut look).await
+                self.replay(&mut replay, &path, None, target, &mut look)
+                    .await
             };
-            if verified.note(target.time, outcome.await)?.is_none() {
+            if verified.note(target.time..=until, outcome.await)?.is_none() {
                 return Ok(found.get());
             }
             visit(self.shard, &replay);
         }
         // No point needs these entries, so they may be missing.
         if let Some(next) = next.filter(|_| found.get().is_none())
-            && let Ok(path) = self.path(replay.position, next).await
+            && let Ok(path) = self.path(replay.position.index, next).await
         {
-            self.replay(&mut replay, path, next, &mut look).await.ok();
+            self.replay(&mut replay, &path, None, next, &mut look)
+                .await
+                .ok();
         }
         Ok(found.get())
     }
+}
+
+fn last_of(replay: &Replay) -> EntryId {
+    EntryId::new(replay.position, replay.state.history)
 }
 
 fn digest(state: &mut ShardState) -> u64 {
@@ -489,6 +542,7 @@ mod tests {
                 ahead_ms: 1000 * (time - date),
                 oldest: at(1),
                 flush: None,
+                interval_seconds: None,
             },
         }));
         for (wanted, date) in [

@@ -6,7 +6,21 @@
 use base::Timestamp;
 
 use super::format::{DATA, POINTS, directory_of, periods};
-use super::{Objects, Result, read};
+use super::{ArchiveError, Objects, Result, read};
+
+/// The points before this time are deleted, or about to be.
+pub(super) async fn kept_from(objects: &impl Objects) -> Result<Timestamp> {
+    let all = periods(objects, POINTS).await?;
+    let Some(newest) = read::last_before(objects, None).await? else {
+        return Ok(Timestamp::ZERO);
+    };
+    let schedule = match newest.fetch(objects).await {
+        Err(error @ ArchiveError::Unavailable(_)) => return Err(error),
+        point => point.ok().and_then(|it| it.schedule),
+    };
+    let first = schedule.map_or(0, |(_, kept)| all.len().saturating_sub(kept as usize + 1));
+    Ok(all.get(first).copied().unwrap_or_default())
+}
 
 /// Keeps the points of the newest period and of `periods_kept` before it, and all that is needed from the base of `in_use` on.
 pub(super) async fn prune(

@@ -2,24 +2,31 @@
 //! the archiver.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use base::layout::{Layout, List, OrZero, Plain, Record};
+use base::layout::{Layout, List, Optional, OrZero, Plain, Record};
 use base::{ShardId, Timestamp, layout, lock, tagged};
-use keyspace::LogPosition;
+use keyspace::{LogPosition, history_of_snapshot};
 use node::LogError;
-use shard::{SnapshotMeta, SnapshotMetaError};
+use shard::{Replay, SnapshotMeta, SnapshotMetaError};
 
-use super::format::{self, Base, LogName, OWNERS, Owner, Position};
+use super::format::{self, Base, EntryId, LogName, OWNERS, Owner, Position};
 use super::{Archive, ArchiveError, ArchiveHost, Objects, Result};
 use crate::capture::{FileId, Files};
-use crate::host::within;
+use crate::host::{InFlight, within};
 use crate::message::Capture;
 
 /// The pause before a replica looks again whether its log has reached an entry.
 const LAG_PAUSE: Duration = Duration::from_millis(20);
 const LAGS: &str = "its replica lags behind";
+/// The most objects in flight for one upload, and for a node unless it has more uploads than that.
+const PUTS_PER_UPLOAD: usize = 4;
+const PUTS_PER_NODE: usize = 8;
+/// Once a part of a snapshot is stored, each further one is sent again for this long before the snapshot is given up.
+const PART_PATIENCE: Duration = Duration::from_secs(120);
+const PART_PAUSE: Duration = Duration::from_millis(500);
 
 /// What every node hears from the archiver each second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,15 +52,16 @@ layout!(Report {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Call {
     Report(Report),
-    /// Upload these entries, with this start of the objects' names.
-    Log(ShardId, String, LogPosition, LogPosition),
+    /// Upload these entries, with this start of the objects' names. An archiver that knows [`Answer::Reached`] adds the
+    /// history before them.
+    Log(ShardId, String, LogPosition, LogPosition, Option<u64>),
     /// Upload a snapshot at or after this index, with this [`Base::name`] and [`Base::time`].
     Base(ShardId, String, Timestamp, u64),
 }
 
 tagged!(Call, "archive call", {
     1 => Report(report: Record),
-    2 => Log(shard, stem, after: Position, last: Position),
+    2 => Log(shard, stem, after: Position, last: Position, history: Optional),
     3 => Base(shard, name, time, index),
 });
 
@@ -65,9 +73,11 @@ pub(super) enum Answer {
     /// The replica's log does not have these entries, and never will.
     Gone,
     Failed(String),
+    /// The entries up to this one are stored, and have this size. After a failure, they are fewer than were asked for.
+    Reached(EntryId, u64),
 }
 
-tagged!(Answer, "archive answer", { 1 => Done(bytes), 2 => Base(base: Record), 3 => Gone, 4 => Failed(reason) });
+tagged!(Answer, "archive answer", { 1 => Done(bytes), 2 => Base(base: Record), 3 => Gone, 4 => Failed(reason), 5 => Reached(last, bytes) });
 
 /// Answers [`Message::Archive`](crate::message::Message::Archive). `file` names the call.
 pub(crate) async fn serve(host: &impl ArchiveHost, file: FileId, id: u64, call: &[u8]) -> Vec<u8> {
@@ -100,8 +110,15 @@ async fn answer<H: ArchiveHost>(
         Call::Log(shard, ..) | Call::Base(shard, ..) if shard.0 >= host.shard_count() => {
             Err(unavailable("it does not know the shard yet"))
         }
-        Call::Log(shard, stem, after, last) => {
-            upload_log(host, archive, shard, &stem, LogName { after, last }).await
+        Call::Log(shard, stem, after, last, history) => {
+            let after = EntryId::new(after, history.unwrap_or(0));
+            match upload_log(host, archive, (shard, &stem), after, last).await? {
+                Answer::Reached(entry, bytes) if history.is_none() => {
+                    let done = (entry.position() == last).then_some(Answer::Done(bytes));
+                    done.ok_or_else(|| unavailable("its upload was interrupted"))
+                }
+                answer => Ok(answer),
+            }
         }
         Call::Base(shard, name, time, index) => {
             host.create(file);
@@ -139,18 +156,64 @@ async fn check_store<H: ArchiveHost>(
     }
 }
 
+/// The objects of one upload. The first goes alone, so that a failing store gets no more than one per attempt.
+struct Puts<F> {
+    in_flight: InFlight<F>,
+    /// See [`Archive::uploads`].
+    uploads: Arc<()>,
+    /// How many have begun, and how many of those have ended.
+    begun: usize,
+    ended: usize,
+    /// The number of the first that has failed, and why.
+    failure: Option<(usize, ArchiveError)>,
+}
+
+impl<F: Future<Output = Result<(), (usize, ArchiveError)>>> Puts<F> {
+    fn new<O>(archive: &Archive<O>) -> Puts<F> {
+        Puts {
+            in_flight: InFlight::from_iter([]),
+            uploads: Arc::clone(&archive.uploads),
+            begun: 0,
+            ended: 0,
+            failure: None,
+        }
+    }
+
+    /// Adds a request, whose error has its number, and waits until there is room for another.
+    async fn add(&mut self, put: F) {
+        self.in_flight.push(put);
+        self.begun += 1;
+        let share = PUTS_PER_NODE / (Arc::strong_count(&self.uploads) - 1);
+        let window = share.clamp(1, PUTS_PER_UPLOAD);
+        self.drain_to(if self.begun == 1 { 0 } else { window - 1 })
+            .await;
+    }
+
+    async fn drain_to(&mut self, left: usize) {
+        while self.begun - self.ended > left {
+            let outcomes = self.in_flight.next().await;
+            self.ended += outcomes.len();
+            let failures = outcomes.into_iter().filter_map(Result::err);
+            self.failure = failures.chain(self.failure.take()).min_by_key(|it| it.0);
+        }
+    }
+}
+
+/// Fails only if it has stored nothing that continues `after`.
 async fn upload_log<H: ArchiveHost>(
     host: &H,
     archive: &Archive<H::Objects>,
-    shard: ShardId,
-    stem: &str,
-    LogName { mut after, last }: LogName,
+    (shard, stem): (ShardId, &str),
+    mut after: EntryId,
+    last: LogPosition,
 ) -> Result<Answer> {
     let (mut bytes, deadline) = (0, host.monotonic() + host.timeout());
-    while after != last {
-        let read = host.read_log(shard, after, last, archive.schedule.object_bytes);
+    let (mut puts, mut reached) = (Puts::new(archive), Vec::new());
+    while after.position() != last && puts.failure.is_none() {
+        let read = host.read_log(shard, after.position(), last, archive.schedule.object_bytes);
         let entries = match read.await {
             Ok(entries) => entries,
+            Err(_) if !reached.is_empty() => break,
             Err(LogError::Gone) => return Ok(Answer::Gone),
             Err(LogError::Lags) if host.monotonic() >= deadline => return Err(unavailable(LAGS)),
             Err(LogError::Lags) => {
@@ -158,16 +221,33 @@ async fn upload_log<H: ArchiveHost>(
                 continue;
             }
         };
-        let newest = entries.last().expect("a read returns an entry");
-        let (term, index) = (newest.term, newest.index);
-        let last = LogPosition { term, index };
-        let content = format::encode_entries(&entries);
+        let last = entries.iter().fold(after, |before, it| EntryId {
+            index: it.index,
+            term: it.term,
+            history: Replay::history_after(before.history, &it.payload),
+        });
+        let (content, number) = (format::encode_entries(&entries), puts.begun);
+        drop(entries);
+        // One entry can have hundreds of megabytes.
+        let is_large = content.len() > 2 * archive.schedule.object_bytes;
         bytes += content.len() as u64;
-        let name = format!("{stem}-{}", LogName { after, last });
-        archive.objects.put(name, content).await?;
+        let put = archive
+            .objects
+            .put(format!("{stem}-{}", LogName { after, last }), content);
+        puts.add(async move { put.await.map_err(|error| (number, error)) })
+            .await;
+        if is_large {
+            puts.drain_to(0).await;
+        }
+        reached.push(Answer::Reached(last, bytes));
         after = last;
     }
-    Ok(Answer::Done(bytes))
+    puts.drain_to(0).await;
+    match puts.failure {
+        Some((0, error)) => Err(error),
+        Some((number, _)) => Ok(reached.swap_remove(number - 1)),
+        None => Ok(Answer::Reached(after, bytes)),
+    }
 }
 
 async fn open_snapshot(host: &impl Files, file: FileId, shard: ShardId, index: u64) -> Result<()> {
@@ -195,11 +275,19 @@ async fn upload_base<H: ArchiveHost>(
         let number = chunks.next().unwrap_or_default();
         checked(host.read_chunk(file, number).await)
     };
-    let position = loop {
+    let (position, history) = loop {
         let chunk = next_chunk().await?;
         part.extend(&chunk);
         match SnapshotMeta::decode(&part) {
-            Ok((SnapshotMeta { term, index, .. }, _)) => break LogPosition { term, index },
+            Ok((SnapshotMeta { term, index, .. }, length)) => {
+                match history_of_snapshot(&part[length..]) {
+                    Some(history) => break (LogPosition { term, index }, history),
+                    None if chunk.is_empty() => {
+                        return Err(unavailable("its snapshot is truncated"));
+                    }
+                    None => {}
+                }
+            }
             Err(SnapshotMetaError::Truncated) if !chunk.is_empty() => {}
             Err(error) => return Err(unavailable(error)),
         }
@@ -210,17 +298,31 @@ async fn upload_base<H: ArchiveHost>(
         position,
         parts: 0,
         bytes: 0,
+        history,
     };
-    while !part.is_empty() {
+    let put = async |number: usize, name: String, content: Vec<u8>| {
+        let mut failed_at = None;
+        while let Err(error) = archive.objects.put(name.clone(), content.clone()).await {
+            let now = host.monotonic();
+            if number == 0 || now >= *failed_at.get_or_insert(now) + PART_PATIENCE {
+                return Err((number, error));
+            }
+            host.sleep(PART_PAUSE).await;
+        }
+        Ok(())
+    };
+    let mut puts = Puts::new(archive);
+    while !part.is_empty() && puts.failure.is_none() {
         let chunk = next_chunk().await?;
         if chunk.is_empty() || part.len() >= archive.schedule.object_bytes {
             let (name, content) = (base.part(base.parts), std::mem::take(&mut part));
             (base.parts, base.bytes) = (base.parts + 1, base.bytes + content.len() as u64);
-            archive.objects.put(name, content).await?;
+            puts.add(put(puts.begun, name, content)).await;
         }
         part.extend(chunk);
     }
-    Ok(base)
+    puts.drain_to(0).await;
+    puts.failure.map_or(Ok(base), |(_, error)| Err(error))
 }
 
 /// The bytes of an answer of [`Files`], if it has any.

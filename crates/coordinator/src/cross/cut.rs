@@ -7,7 +7,7 @@
 //! The first attempt takes no lock, so it writes to no log. Later ones take a shared lock on each whole shard, as a transaction
 //! that never commits. Locks only make success likely: the marks decide, so a lock may be refused or lost at any time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::{Prefix, Rng, ShardId, Slot, Timestamp};
@@ -47,6 +47,8 @@ pub struct Cut {
     id: TransactionId,
     /// The shards on which the attempt may hold or await a lock.
     holding: Vec<ShardId>,
+    /// The shards that it does not lock.
+    idle: BTreeSet<ShardId>,
     /// The marks before the read.
     before: Vec<Mark>,
     /// The error once no attempt is left.
@@ -68,6 +70,7 @@ impl Cut {
                 epoch: 0,
             },
             holding: Vec::new(),
+            idle: BTreeSet::new(),
             before: Vec::new(),
             refusal: Refusal::Busy,
         }
@@ -76,12 +79,15 @@ impl Cut {
     /// The marks of all shards at one moment, and how long they took under locks. It makes one attempt without locks, and one
     /// that releases them after at most `patience`.
     ///
+    /// A lock is a log entry, so shards that still have the `versions` of the last cut get none, unless that has spoilt an attempt.
+    ///
     /// # Errors
     /// A shard has no leader, or both attempts have failed.
     pub(crate) async fn marks_within(
         host: &impl Host,
         seed: u64,
         patience: Duration,
+        versions: &mut BTreeMap<ShardId, (u64, u64)>,
     ) -> Result<(Vec<(ShardId, Mark)>, Duration), Refusal> {
         let mut cut = Cut::new(host, seed, TIMEOUT);
         let marks = cut.marks(host).await;
@@ -89,6 +95,11 @@ impl Cut {
         let mut paused = Duration::ZERO;
         if !cut.holds(&cut.before, &cut.before) || !cut.end(host).await? {
             cut.attempts = ATTEMPTS_MAX - 1;
+            for (shard, mark) in cut.shards.iter().zip(&cut.before) {
+                if versions.get(shard) == Some(&mark.version) && !mark.has_prepared {
+                    cut.idle.insert(*shard);
+                }
+            }
             let (start, attempt) = (host.monotonic(), async {
                 cut.begin(host).await?;
                 let after = cut.marks(host).await?;
@@ -98,11 +109,16 @@ impl Cut {
             paused = host.monotonic().saturating_sub(start);
             // The attempt holds however long this takes.
             cut.release(host, &cut.holding).await;
+            if holds.is_some() {
+                versions.clear();
+            }
             if !holds.transpose()?.unwrap_or(false) {
                 return Err(cut.refusal);
             }
         }
-        Ok((cut.shards.into_iter().zip(cut.before).collect(), paused))
+        let marks = Vec::from_iter(cut.shards.into_iter().zip(cut.before));
+        *versions = marks.iter().map(|it| (it.0, it.1.version)).collect();
+        Ok((marks, paused))
     }
 
     /// The shards to read, in ascending order from shard 0. [`Cut::begin`] updates them, because slots move.
@@ -221,10 +237,12 @@ impl Cut {
         let timeout_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
         let argument = protocol::lock_argument(self.id, timeout_ms, &claim);
         let (mut next, mut waits) = (0, 0);
-        while next < self.shards.len() {
-            let end = self.shards.len().min(next + WINDOW);
-            self.holding = self.shards[..end].to_vec();
-            let window = self.shards[next..end].iter();
+        let mut shards = self.shards.clone();
+        shards.retain(|it| !self.idle.contains(it));
+        while next < shards.len() {
+            let end = shards.len().min(next + WINDOW);
+            self.holding = shards[..end].to_vec();
+            let window = shards[next..end].iter();
             let requests = window.map(|shard| (*shard, request(&LOCK, &argument)));
             let mut queued = None;
             for (at, (_, outcome)) in (next..).zip(ask_all(host, &LOCK, requests.collect()).await) {
@@ -243,7 +261,7 @@ impl Cut {
                 let higher = self.holding.split_off(next);
                 self.release(host, &higher).await;
                 let granted = protocol::await_argument(self.id, true);
-                while ask(host, self.shards[at], &AWAIT, &granted).await == Ok(Outcome::Pending) {
+                while ask(host, shards[at], &AWAIT, &granted).await == Ok(Outcome::Pending) {
                     waits += 1;
                     if waits == WAITS_MAX {
                         return Ok(());

@@ -13,7 +13,7 @@
 //! one entry whose value is made of parts; those that the walk meets stand where it meets them. No key
 //! stands in a snapshot twice.
 //!
-//! The first slice is of kind [`VERSIONS`] and has what [`crate::versions`] keeps, the second of kind [`SETTINGS`] and has
+//! Apart from [`HISTORY`], the first slice is of kind [`VERSIONS`] and has what [`crate::versions`] keeps, the second of kind [`SETTINGS`] and has
 //! what [`crate::settings`] writes; its count is 1 if the shard is full, else 0. Those of kind [`TEXT`] have a text of
 //! [`crate::scripts`] each, and one of kind [`SHARE`] tells which shard this is, where there are several. Those of kind
 //! [`LOCKS`] have a record of [`crate::locks`] each. Those of kind [`REPLIES`] can differ between replicas.
@@ -66,6 +66,8 @@ pub(crate) const SET_BACK: u8 = 25;
 pub(crate) const OPTIONAL: u8 = 64;
 /// The id of a transaction and its [kept replies](crate::ShardState::kept_replies).
 pub(crate) const REPLIES: u8 = 80;
+/// The [history](crate::ShardState::history), unless it is 0. It precedes all other slices.
+pub(crate) const HISTORY: u8 = 81;
 
 pub(crate) const MAGIC: [u8; 8] = *b"PICCOLOK";
 pub(crate) const VERSION: (u16, u16) = (1, 0);
@@ -73,6 +75,16 @@ pub(crate) const CRC_BYTES: usize = 4;
 
 /// The least that an entry takes.
 pub(crate) const MIN_ENTRY_BYTES: usize = 7;
+
+/// The [history](crate::ShardState::history) of the snapshot that starts with these bytes; `None` if they are too few.
+pub fn history_of_snapshot(start: &[u8]) -> Option<u64> {
+    let slice = start.get(StreamHeader::BYTES + CRC_BYTES..)?;
+    if *slice.first()? != HISTORY {
+        return Some(0);
+    }
+    let body = slice.get(SliceHeader::BYTES + CRC_BYTES..)?;
+    body.first_chunk().copied().map(u64::from_le_bytes)
+}
 
 /// The start of a snapshot.
 ///

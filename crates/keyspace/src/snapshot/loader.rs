@@ -9,8 +9,8 @@ use crate::messages::MessageMarks;
 use crate::ownership::SlotOwnership;
 use crate::settings::Settings;
 use crate::snapshot::encoding::{
-    CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES, MIN_ENTRY_BYTES, OPTIONAL, PIECE,
-    REPLIES, SET_BACK, SETTINGS, SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT,
+    CRC_BYTES, END, HISTORY, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES, MIN_ENTRY_BYTES, OPTIONAL,
+    PIECE, REPLIES, SET_BACK, SETTINGS, SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT,
     VERSION, VERSIONS, WALK, decode_entry, decode_head,
 };
 use crate::tables::entry::{Head, Item};
@@ -243,7 +243,7 @@ impl SnapshotLoader {
         match header.kind {
             PIECE => self.load_piece(header, body)?,
             VERSIONS | SETTINGS | SHARE | IMPORTS | MESSAGES | SET_BACK | LOCKS | REPLIES
-            | STAGED | TEXT => {
+            | STAGED | TEXT | HISTORY => {
                 let loaded = load_part(self.state(), header, body);
                 loaded.map_err(|what| self.malformed(what))?;
                 self.first += usize::from(is_first);
@@ -402,6 +402,9 @@ fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result
         }
         SET_BACK => {
             state.set_back_ms = u64::from_le_bytes(body.try_into().or(Err("malformed time"))?);
+        }
+        HISTORY => {
+            state.history = u64::from_le_bytes(body.try_into().or(Err("malformed history"))?);
         }
         IMPORTS => state.imports = Imports::decode(body).or(Err("malformed imports"))?,
         LOCKS => state.locks.load(body).ok_or("malformed locks")?,

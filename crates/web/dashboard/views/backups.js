@@ -12,17 +12,20 @@ import { importAlerts } from './imports.js';
 
 /** @import { Backup, Status } from '../cluster.js' */
 
-/** As in the warnings of the status. */
-const OVERDUE_SECONDS = 30;
+/**
+ * As in the warnings of the status.
+ * @param {Backup} backup
+ */
+const isOverdue = (backup) => backup.age_seconds >= Math.max(30, 3 * (backup.interval_seconds ?? 0));
 
 /** @param {Backup} backup */
-export const isBehind = (backup) => Boolean(backup.error) || backup.age_seconds >= OVERDUE_SECONDS;
+export const isBehind = (backup) => Boolean(backup.error) || isOverdue(backup);
 
 /** @type {(now: Status) => import('./alerts.js').Alert[]} */
 export function backupAlerts({ backup, shards }) {
   if (!backup || !isBehind(backup)) return [];
   const cause = sentence(backup.error ?? 'the store is slow, or a snapshot is being uploaded');
-  const overdue = backup.age_seconds < OVERDUE_SECONDS ? '' : `: no restore point for ${duration(backup.age_seconds)}`;
+  const overdue = isOverdue(backup) ? `: no restore point for ${duration(backup.age_seconds)}` : '';
   const title = `The backup is ${backup.error ? 'failing' : 'behind'}${overdue}`;
   if (!shards.length || !shards.every(hasLeader)) return [{ tone: 'warn', title, detail: cause }];
   return [{ tone: 'warn', title, detail: `${cause} Take an export meanwhile:`, command: shellCommand('export', 'backup.rdb') }];

@@ -61,6 +61,7 @@ const OWN_REPLICA: &[Gauge<Replica>] = &[
 #[rustfmt::skip]
 const BACKUP: &[Gauge<Backup>] = &[
     ("piccolo_backup_age_seconds", "Age of the newest restore point; without one, the time waited for it.", |backup| Some(backup.age_seconds as f64)),
+    ("piccolo_backup_interval_seconds", "Configured time between two restore points.", |backup| backup.interval_seconds.map(|it| it as f64)),
     ("piccolo_backup_failing", "1 while the continuous backup reports an error.", |backup| Some(backup.error.is_some().into())),
 ];
 

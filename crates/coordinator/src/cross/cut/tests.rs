@@ -279,11 +279,27 @@ fn a_slow_release_does_not_fail_the_attempt() {
     let cluster = Cluster::new();
     cluster.prepare(3);
     cluster.release_is_slow.set(true);
-    let mut taken = pin!(Cut::marks_within(&cluster, 7, TIMEOUT));
+    let versions = &mut BTreeMap::new();
+    let mut taken = pin!(Cut::marks_within(&cluster, 7, TIMEOUT, versions));
     let context = &mut task::Context::from_waker(Waker::noop());
     assert!(taken.as_mut().poll(context).is_pending());
     cluster.release_is_slow.set(false);
     cluster.waker.take().unwrap().wake();
     assert_eq!(now(taken).map(|it| it.0.len()), Ok(SHARDS as usize));
     assert!(cluster.locked().is_empty());
+}
+
+#[test]
+fn only_the_shards_that_have_changed_are_locked() {
+    let cluster = Cluster::new();
+    let versions = &mut BTreeMap::new();
+    now(Cut::marks_within(&cluster, 7, TIMEOUT, versions)).unwrap();
+    cluster.set(2);
+    cluster.prepare(3);
+    let (marks, _) = now(Cut::marks_within(&cluster, 8, TIMEOUT, versions)).unwrap();
+    let locked = marks.iter().filter(|it| it.1.is_locked).map(|it| it.0.0);
+    assert_eq!(
+        (Vec::from_iter(locked), cluster.entries.get()),
+        (vec![2, 3], 4)
+    );
 }

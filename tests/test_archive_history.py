@@ -1,0 +1,102 @@
+"""Which entries the archive of a continuous backup takes: after a fork, through an upgrade, and of idle shards."""
+
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
+
+import pytest
+
+from support.archive import Archive, wait_for_point
+from test_continuous_backup import after
+from test_upgrade import NEW, start, switch, wait_for_current_format
+
+QUICK = {"backup.interval_seconds": 1}
+
+
+def bases(archive):
+    return len(list(archive.folder.rglob("*-base-*-0")))
+
+
+@pytest.mark.parametrize("writes", [1, 5], ids=["same index", "longer log"])
+def test_each_point_keeps_its_history_when_a_copy_and_its_original_take_turns(make_node, tmp_path, writes):
+    archive, expected = Archive(tmp_path / "archive"), {}
+    node = make_node(**archive.settings, **QUICK)
+
+    def run(word, times=1):
+        client = node.start().client()
+        for _ in range(times):
+            client.rpush("words", word)
+        wait_for_point(node)
+        expected[archive.list()["points"][-1]] = client.lrange("words", 0, -1)
+        assert node.stop() == 0
+
+    def swap():
+        data.rename(tmp_path / "swapped")
+        (tmp_path / "other").rename(data)
+        (tmp_path / "swapped").rename(tmp_path / "other")
+
+    run("common")
+    data = node.data
+    shutil.copytree(data, tmp_path / "other")
+    run("before")
+    assert bases(archive) == 1
+    swap()
+    run("after", writes)
+    swap()
+    run("again")
+    target = make_node().start()
+    for point, words in expected.items():
+        archive.restore(target, "--flush", "--at", after(point))
+        assert target.client().lrange("words", 0, -1) == words
+    assert (bases(archive), archive.run("backup", "verify", "--json")["faults"]) == (3, [])
+
+
+def test_an_archive_of_format_3_continues_through_an_upgrade(make_cluster, make_node, released, tmp_path):
+    archive, points = Archive(tmp_path / "archive"), []
+    cluster = start(make_cluster, released(3), cluster__shards=2, **archive.settings)
+
+    def write(node):
+        node.client().mset(dict.fromkeys(["{a}step", "{b}step"], len(points)))
+        wait_for_point(node)
+        points.append(archive.list()["points"][-1])
+
+    for node in cluster.nodes:
+        write(node)
+        switch(cluster, node, NEW)
+    wait_for_current_format(cluster)
+    write(cluster.nodes[0])
+    target = make_node().start()
+    for step, point in enumerate(points):
+        archive.restore(target, "--flush", "--at", after(point))
+        assert target.client().mget("{a}step", "{b}step") == [str(step)] * 2
+    # The log of each shard has no gap. A base may have been uploaded twice before the first point.
+    oldest = {path.name.split("-")[1] for path in archive.folder.glob("points/*/*")}
+    first = min(path.name[:13] for path in archive.folder.glob("points/*/*"))
+    assert len(oldest) == 1 and all(path.name[:13] <= first for path in archive.folder.rglob("*-base-*"))
+    assert archive.run("backup", "verify", "--json")["faults"] == []
+
+
+def test_only_the_shards_that_change_upload_their_logs(make_cluster, tmp_path):
+    archive, stop = Archive(tmp_path / "archive"), Event()
+    cluster = make_cluster(3, cluster__shards=16, **archive.settings, **QUICK).start().wait_until_balanced()
+    node = cluster.nodes[0]
+    wait_for_point(node)
+
+    def write(key):
+        with node.connect() as connection:
+            while not stop.is_set():
+                connection.call("INCR", key)
+
+    with ThreadPoolExecutor(8) as pool:
+        writers = pool.map(write, ["a", "b"] * 4)
+        try:
+            wait_for_point(node)
+            before = set(archive.folder.rglob("*-log-*"))
+            for _ in range(4):
+                wait_for_point(node)
+        finally:
+            stop.set()
+        list(writers)
+    # An election adds an entry too. The name of a log ends with the index and term of both its ends.
+    logs = [(path.parent.name, *path.name.split("-")[-3::2]) for path in set(archive.folder.rglob("*-log-*")) - before]
+    assert len({shard for shard, first_term, last_term in logs if first_term == last_term} - {"0"}) == 2
