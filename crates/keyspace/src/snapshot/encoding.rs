@@ -66,7 +66,7 @@ pub(crate) const SET_BACK: u8 = 25;
 pub(crate) const OPTIONAL: u8 = 64;
 /// The id of a transaction and its [kept replies](crate::ShardState::kept_replies).
 pub(crate) const REPLIES: u8 = 80;
-/// The [history](crate::ShardState::history), unless it is 0. It precedes all other slices.
+/// The [history](crate::ShardState::history), unless it is 0. Only optional slices may precede it.
 pub(crate) const HISTORY: u8 = 81;
 
 pub(crate) const MAGIC: [u8; 8] = *b"PICCOLOK";
@@ -78,12 +78,16 @@ pub(crate) const MIN_ENTRY_BYTES: usize = 7;
 
 /// The [history](crate::ShardState::history) of the snapshot that starts with these bytes; `None` if they are too few.
 pub fn history_of_snapshot(start: &[u8]) -> Option<u64> {
-    let slice = start.get(StreamHeader::BYTES + CRC_BYTES..)?;
-    if *slice.first()? != HISTORY {
-        return Some(0);
+    let mut slice = start.get(StreamHeader::BYTES + CRC_BYTES..)?;
+    loop {
+        let header = SliceHeader::decode(slice.first_chunk()?);
+        let body = slice.get(SliceHeader::BYTES + CRC_BYTES..)?;
+        match header.kind {
+            HISTORY => return body.first_chunk().copied().map(u64::from_le_bytes),
+            OPTIONAL.. => slice = body.get(header.body_bytes as usize + CRC_BYTES..)?,
+            _ => return Some(0),
+        }
     }
-    let body = slice.get(SliceHeader::BYTES + CRC_BYTES..)?;
-    body.first_chunk().copied().map(u64::from_le_bytes)
 }
 
 /// The start of a snapshot.
