@@ -160,10 +160,15 @@ def test_a_batch_that_is_split_after_it_was_applied_is_not_repeated(node):
     assert node.client().mget("first", "second", "third", "last") == ["1"] * 4
 
 
+def test_a_key_that_a_client_has_taken_was_stored(node):
+    with answering(node, [b"EXISTS"], b":0\r\n") as relay:
+        assert report_of(dump(string("job")), relay, "--replace")["keys"] == 1
+
+
 def test_a_running_keydb_may_have_member_ttls(node, make_node):
     node.client().sadd("set", "a")
     with answering(node, [b"INFO", b"keydb"], b"$12\r\nmvcc_depth:0\r\n") as relay:
-        output = imports("{}:{}".format(*relay.redis_address), make_node().start(), code=3)
+        output = imports("{}:{}".format(*relay.redis_address), make_node().start())
     assert "imported 1 key" in output and "any TTLs of members" in output
 
 

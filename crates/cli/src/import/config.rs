@@ -82,6 +82,8 @@ pub(super) fn divide(target: &Target, settings: Pairs) -> (Pairs, Pairs) {
         .into_iter()
         .partition(|(name, value)| match &name[..] {
             b"maxmemory" => memory::is_raised_by(target, value) == Some(true),
+            // The import must not evict keys that the target would have kept.
+            b"maxmemory-policy" => value == b"noeviction",
             name => !AFTER_KEYS.contains(&name),
         })
 }

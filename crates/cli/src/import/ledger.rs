@@ -76,6 +76,7 @@ impl Ledger {
     /// Counts each key that the target no longer has as expired or as lost instead.
     pub(super) fn check(&mut self, target: &Target, tally: &mut Tally) -> Result<()> {
         memory::await_evictions(target);
+        let may_evict = memory::may_evict(target);
         let stop = AtomicBool::new(false);
         let mut link = Link::new(target, &stop)?;
         let clocks = Clocks::compare(&mut link)?;
@@ -89,7 +90,13 @@ impl Ledger {
             }
             for (db, records) in page {
                 for (record, reply) in records.iter().zip(exist(&mut link, &stop, db, &records)?) {
-                    recount(record, &reply, clocks, tally);
+                    // Otherwise only a client can have removed it.
+                    if may_evict
+                        || clocks.is_early(record.ends_at)
+                        || is_due(record, clocks) && reply == Value::Integer(0)
+                    {
+                        recount(record, &reply, clocks, tally);
+                    }
                 }
                 checked += records.len() as u64;
             }
@@ -133,6 +140,10 @@ fn exist(
     }
 }
 
+fn is_due(record: &Record, clocks: Clocks) -> bool {
+    record.ends_at <= clocks.now() + TOLERANCE_MILLIS
+}
+
 fn recount(record: &Record, reply: &Value, clocks: Clocks, tally: &mut Tally) {
     if let Value::Error(text) = reply {
         let reason = format!("possibly keys that cannot be checked ({text})");
@@ -144,7 +155,7 @@ fn recount(record: &Record, reply: &Value, clocks: Clocks, tally: &mut Tally) {
         }
         if clocks.is_early(record.ends_at) {
             tally.refuse(EARLY_KEYS, &record.key);
-        } else if record.ends_at <= clocks.now() + TOLERANCE_MILLIS {
+        } else if is_due(record, clocks) {
             tally.expired += 1;
         } else {
             tally.refuse(EVICTED, &record.key);

@@ -30,7 +30,7 @@ impl Memory {
             guard: number("memory_guard")
                 .filter(|it| *it > 0)
                 .unwrap_or(u64::MAX),
-            evicts: maxmemory > 0 && info.get("maxmemory_policy")? != "noeviction",
+            evicts: info.get("maxmemory_policy")? != "noeviction",
         })
     }
 }
@@ -42,12 +42,18 @@ pub(super) fn is_raised_by(target: &Target, maxmemory: &[u8]) -> Option<bool> {
     Some(limit(str::from_utf8(maxmemory).ok()?.parse().ok()?) > limit(memory.maxmemory))
 }
 
+/// False if its policy is known to be `noeviction`.
+pub(super) fn may_evict(target: &Target) -> bool {
+    let memory = Control::connect(target).ok().as_mut().and_then(Memory::of);
+    memory.is_none_or(|it| it.evicts)
+}
+
 /// Waits for the evictions that the writes so far cause, which can come after their replies.
 pub(super) fn await_evictions(target: &Target) {
     let Ok(mut first) = Control::connect(target) else {
         return;
     };
-    if !Memory::of(&mut first).is_some_and(|it| it.evicts) {
+    if !Memory::of(&mut first).is_some_and(|it| it.evicts && it.maxmemory > 0) {
         return;
     }
     let status: status::Status = match first.call(&[b"PICCOLO", b"STATUS"]) {

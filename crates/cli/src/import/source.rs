@@ -234,8 +234,9 @@ impl Source {
                 format!("cannot confirm that the source {target} was read completely")
             })?;
             if state.is_keydb {
-                let reason = "any TTLs of members, which KeyDB's DUMP omits (--follow or an RDB file shows them)";
-                tally.refuse(reason, target.to_string().as_bytes());
+                eprintln!(
+                    "warning: KeyDB's DUMP omits any TTLs of members on {target}; --follow or an RDB file lists their keys"
+                );
             }
             let reason = if state.is_detached || now.is_detached {
                 "any keys that a replica lacks while its link to the master is down"
