@@ -11,7 +11,7 @@ import pytest
 
 from support.archive import CREDENTIALS, EACH_SECOND, Archive, backup_error, backup_status, wait_for_point
 from support.node import free_port, run
-from support.s3_mock import DENIED, HALF_ANSWER, NO_ANSWER, SLOW_DOWN, S3Mock
+from support.s3_mock import DENIED, HALF_ANSWER, MOVED, NO_ANSWER, SLOW_DOWN, S3Mock
 from support.sizes import FULL
 from support.waiting import wait_until
 
@@ -222,6 +222,17 @@ def test_aws_ca_bundle_is_trusted(make_s3, start, assert_restores, ca, monkeypat
     assert "invalid peer certificate" in archive.run("backup", "list", code=1)
 
 
+def test_an_unusable_ca_bundle_is_a_warning(s3, start, assert_restores, monkeypatch, tmp_path):
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "missing"))
+    assert_restores(s3.archive(), start(s3.archive()))
+    assert "warning" in s3.archive().run("backup", "list")
+
+
+def test_uploads_follow_a_redirect(s3, start, assert_restores):
+    s3.fault = lambda it: MOVED if it.matches("PUT") and len(s3.seen("PUT", it.name)) == 1 else None
+    assert_restores(s3.archive(), start(s3.archive()))
+
+
 def test_all_requests_use_a_proxy(s3, start, assert_restores, monkeypatch):
     monkeypatch.setenv("HTTP_PROXY", s3.endpoint)
     s3.endpoint = f"http://127.0.0.1:{free_port()}"
@@ -298,8 +309,8 @@ def test_verify_fetches_the_logs_of_several_points_together(s3, start):
 @pytest.mark.parametrize(
     ("setting", "expected"),
     [
-        ("backup.interval_seconds=0", "from 1 to 3600"),
-        ("backup.interval_seconds=3601", "from 1 to 3600"),
+        ("backup.interval_seconds=0", "from 1 to 300"),
+        ("backup.interval_seconds=301", "from 1 to 300"),
         ("backup.other_key_file=key", "expected backup.key_file too"),
     ],
 )

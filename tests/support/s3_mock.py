@@ -19,6 +19,7 @@ CHUNK_BYTES = 16 << 10
 NO_ANSWER = "no answer"
 HALF_ANSWER = "half an answer"
 SLOW_DOWN = 503, "SlowDown"
+MOVED = 307, "TemporaryRedirect"
 DENIED = 403, "AccessDenied"
 
 
@@ -139,6 +140,8 @@ class Handler(BaseHTTPRequestHandler):
             request.status, content = error(*fault) if isinstance(fault, tuple) else server.perform(request, query, body)
             self.send_response(request.status)
             self.send_header("Content-Length", len(content))
+            if fault == MOVED:
+                self.send_header("Location", f"{url.path}?moved")
             self.send_header("ETag", '"1"')
             self.end_headers()
             self.write_body(content[: len(content) // 2] if fault == HALF_ANSWER else content)

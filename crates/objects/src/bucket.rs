@@ -68,6 +68,14 @@ impl Bucket {
         };
         let bundle = std::env::var_os(CA_BUNDLE).filter(|it| !it.is_empty());
         let tls = tls::https_config(CA_BUNDLE, bundle.as_ref().map(Path::new));
+        // It may be inherited, and not needed for this store.
+        let tls = tls.or_else(|error| {
+            match role {
+                Role::Node => tracing::warn!(%error, "the backup trusts only the system's CAs"),
+                Role::Command => eprintln!("warning: {error}; trusting only the system's CAs"),
+            }
+            tls::https_config(CA_BUNDLE, None)
+        });
         let tls = tls.map_err(LocationError::client)?;
         // Only an endpoint that says `http://` is reached without TLS.
         let builder = builder

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::header::{HeaderValue, USER_AGENT};
+use hyper::header::{AUTHORIZATION, HOST, HeaderValue, LOCATION, USER_AGENT};
+use hyper::http::request::Parts;
 use hyper::{Method, Request, Response};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::{Client, connect};
@@ -29,6 +30,7 @@ use crate::stall::{Class, Link, Progress, Watchdog};
 
 const AGENT: &str = concat!("piccolo/", env!("CARGO_PKG_VERSION"));
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const REDIRECTS_MAX: usize = 10;
 /// A server is down once all attempts have failed for this long without a response.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
 /// The unit of an upload's progress.
@@ -165,14 +167,25 @@ impl Transport {
         let (mut head, body) = request.into_parts();
         (head.headers).insert(USER_AGENT, HeaderValue::from_static(AGENT));
         let content = body.collect().await?.to_bytes();
-        let body = match is_upload {
-            true => counted(content, progress.clone()),
-            false => content.into(),
-        };
-        let request = Request::from_parts(head, body);
-        let response: Response<Body> = match is_direct {
-            true => self.uploads.request(request).await?.map(Body::wrap),
-            false => self.general.execute(request.try_into()?).await?.into(),
+        let mut redirects = 0..REDIRECTS_MAX;
+        let response = loop {
+            let body = match is_upload {
+                true => counted(content.clone(), progress.clone()),
+                false => content.clone().into(),
+            };
+            let request = Request::from_parts(head.clone(), body);
+            let response: Response<Body> = match is_direct {
+                true => self.uploads.request(request).await?.map(Body::wrap),
+                false => self.general.execute(request.try_into()?).await?.into(),
+            };
+            // Neither client can send a counted body again.
+            let is_moved = is_upload && matches!(response.status().as_u16(), 301 | 302 | 307 | 308);
+            match response.headers().get(LOCATION) {
+                Some(to) if is_moved && redirects.next().is_some() => {
+                    redirect(&mut head, to.to_str()?)?
+                }
+                _ => break response,
+            }
         };
         let ((head, mut body), mut content) = (response.into_parts(), Vec::new());
         // The head is progress too, and the body may be queued behind other downloads.
@@ -185,6 +198,23 @@ impl Transport {
         }
         Ok(Response::from_parts(head, content.into()))
     }
+}
+
+/// Points a request at that location. Another origin gets no credentials.
+fn redirect(head: &mut Parts, location: &str) -> Result<(), BoxError> {
+    let from = reqwest::Url::parse(&head.uri.to_string())?;
+    let to = from.join(location)?;
+    if to.origin() != from.origin() {
+        for name in [
+            AUTHORIZATION.as_str(),
+            HOST.as_str(),
+            "x-amz-security-token",
+        ] {
+            head.headers.remove(name);
+        }
+    }
+    head.uri = to.as_str().parse()?;
+    Ok(())
 }
 
 fn is_upload(request: &HttpRequest) -> bool {

@@ -337,7 +337,7 @@ fn transfer(config: &Config, found: &mut Found) {
 fn backup(config: &Config, found: &mut Found) {
     let backup = &config.backup;
     let seconds = backup.interval_seconds.into();
-    within(found, "backup.interval_seconds", seconds, 1..=3600);
+    within(found, "backup.interval_seconds", seconds, 1..=300);
     let hours = backup.retention_hours.into();
     within(found, "backup.retention_hours", hours, 1..=100_000);
     let is_s3 = backup.url.as_ref().is_some_and(|it| it.starts_with("s3:"));
