@@ -191,6 +191,8 @@ impl<D: Disk> Snapshotter<D> {
     }
 
     fn due_by_policy(&mut self, driver: &mut impl Storage) -> Option<ShardId> {
+        // `with_wal` clears this if there is a spare segment, even one that is too small for the append that waits.
+        let was_full = driver.is_disk_full();
         let (pin, room) = driver.with_wal(|wal| {
             self.policy.note_log(wal.log_bytes(), self.ended);
             (wal.pinned(), wal.room_on_disk())
@@ -200,7 +202,7 @@ impl<D: Disk> Snapshotter<D> {
         {
             driver.order(pin.shard, Order::KeepLog(None));
         }
-        let by_size = self.policy.due_by_size(pin, driver.is_disk_full());
+        let by_size = self.policy.due_by_size(pin, was_full);
         by_size
             .filter(|shard| has_outgrown(*shard, driver))
             .or_else(|| {

@@ -52,3 +52,9 @@ fn a_run_is_a_function_of_its_plan() {
         assert_eq!(first.trace, second.trace);
     }
 }
+
+#[test]
+fn a_full_log_is_compacted_although_it_has_a_spare_segment() {
+    let result = run(&Plan::of(1397), None, false).result;
+    assert!(result.is_ok(), "{:?}", result.err());
+}
