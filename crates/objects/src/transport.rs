@@ -182,7 +182,7 @@ impl Transport {
             let is_moved = is_upload && matches!(response.status().as_u16(), 301 | 302 | 307 | 308);
             match response.headers().get(LOCATION) {
                 Some(to) if is_moved && redirects.next().is_some() => {
-                    redirect(&mut head, to.to_str()?)?
+                    redirect(&mut head, to.to_str()?)?;
                 }
                 _ => break response,
             }
