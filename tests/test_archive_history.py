@@ -1,7 +1,9 @@
 """Which entries the archive of a continuous backup takes: after a fork, through an upgrade, and of idle shards."""
 
 import shutil
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from statistics import median_low
 from threading import Event
 
 import pytest
@@ -97,6 +99,6 @@ def test_only_the_shards_that_change_upload_their_logs(make_cluster, tmp_path):
         finally:
             stop.set()
         list(writers)
-    # An election adds an entry too. The name of a log ends with the index and term of both its ends.
-    logs = [(path.parent.name, *path.name.split("-")[-3::2]) for path in set(archive.folder.rglob("*-log-*")) - before]
-    assert len({shard for shard, first_term, last_term in logs if first_term == last_term} - {"0"}) == 2
+    # An election or an overdue point adds entries to idle shards too.
+    uploads = {(path.name[:13], path.parent.name) for path in set(archive.folder.rglob("*-log-*")) - before}
+    assert median_low(Counter(time for time, _ in uploads).values()) == 2

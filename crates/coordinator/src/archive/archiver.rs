@@ -218,6 +218,11 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             });
             let seed = self.rng.borrow_mut().draw();
             let owners = host.routing().owners();
+            // An overdue cut must not be spoilt by a shard that was idle.
+            if late >= PAUSE_MAX {
+                versions.clear();
+            }
+            let known = versions.len();
             let taken = Cut::marks_within(host, seed, limit, &mut versions).await;
             let taken = taken.and_then(|(marks, paused)| {
                 let located = |(shard, mark): (_, Mark)| {
@@ -235,9 +240,9 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             let Ok(marks) = taken else {
                 // Writes get as much time as the attempt had. They have had it, if it has waited for a slow shard.
                 let took = host.monotonic().saturating_sub(began);
-                let rest = match host.routing().owners() == owners {
+                let rest = match host.routing().owners() == owners && versions.len() == known {
                     true => (2 * limit).saturating_sub(took),
-                    // A resize has spoilt the attempt, which may have been quick.
+                    // A resize or such a shard has spoilt the attempt, which may have been quick.
                     false => took.min((2 * limit).saturating_sub(took)),
                 };
                 host.sleep(rest.min(limit).max(POLL)).await;
