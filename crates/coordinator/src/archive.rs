@@ -12,6 +12,7 @@ pub mod read;
 mod retention;
 mod upload;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -131,6 +132,8 @@ pub struct Archive<O> {
     heard: Mutex<Option<(Duration, upload::Report)>>,
     /// Each running upload of a log or snapshot holds a clone.
     uploads: Arc<()>,
+    /// What the last upload of each shard's log has stored, if one of its objects failed.
+    stranded: Mutex<BTreeMap<ShardId, upload::Stranded>>,
 }
 
 impl<O> Archive<O> {
@@ -144,6 +147,7 @@ impl<O> Archive<O> {
             is_sole_writer: AtomicBool::new(false),
             heard: Mutex::default(),
             uploads: Arc::default(),
+            stranded: Mutex::default(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The calls of the archiver, and how a node answers them. A replica uploads straight to the store, so that no data passes through
 //! the archiver.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -112,7 +113,7 @@ async fn answer<H: ArchiveHost>(
         }
         Call::Log(shard, stem, after, last, history) => {
             let after = EntryId::new(after, history.unwrap_or(0));
-            match upload_log(host, archive, (shard, &stem), after, last).await? {
+            match upload_log(host, archive, (id, shard, &stem), after, last).await? {
                 Answer::Reached(entry, bytes) if history.is_none() => {
                     let done = (entry.position() == last).then_some(Answer::Done(bytes));
                     done.ok_or_else(|| unavailable("its upload was interrupted"))
@@ -199,15 +200,35 @@ impl<F: Future<Output = Result<(), (usize, ArchiveError)>>> Puts<F> {
     }
 }
 
+/// Log objects that need not be sent again.
+pub(super) struct Stranded {
+    /// The [`Owner::id`] of their archive.
+    id: u64,
+    /// The latest start of their names.
+    stem: String,
+    names: Vec<LogName>,
+}
+
+impl Stranded {
+    /// Whether a reader finds them for a point with this stem: they are in its directory, and not newer.
+    fn suits(&self, id: u64, stem: &str) -> bool {
+        let [own, other] = [self.stem.as_str(), stem].map(|it| it.rsplit_once('/').map(|it| it.0));
+        self.id == id && own == other && self.stem.as_str() <= stem
+    }
+}
+
 /// Fails only if it has stored nothing that continues `after`.
 async fn upload_log<H: ArchiveHost>(
     host: &H,
     archive: &Archive<H::Objects>,
-    (shard, stem): (ShardId, &str),
+    (id, shard, stem): (u64, ShardId, &str),
     mut after: EntryId,
     last: LogPosition,
 ) -> Result<Answer> {
     let (mut bytes, deadline) = (0, host.monotonic() + host.timeout());
+    let stranded = lock(&archive.stranded).remove(&shard);
+    let stranded = stranded.filter(|it| it.suits(id, stem));
+    let stored = &RefCell::new(stranded.map_or(Vec::new(), |it| it.names));
     let (mut puts, mut reached) = (Puts::new(archive), Vec::new());
     while after.position() != last && puts.failure.is_none() {
         let read = host.read_log(shard, after.position(), last, archive.schedule.object_bytes);
@@ -231,11 +252,17 @@ async fn upload_log<H: ArchiveHost>(
         // One entry can have hundreds of megabytes.
         let is_large = content.len() > 2 * archive.schedule.object_bytes;
         bytes += content.len() as u64;
-        let put = archive
-            .objects
-            .put(format!("{stem}-{}", LogName { after, last }), content);
-        puts.add(async move { put.await.map_err(|error| (number, error)) })
-            .await;
+        let name = LogName { after, last };
+        let is_new = !stored.borrow().contains(&name);
+        let put = is_new.then(|| archive.objects.put(format!("{stem}-{name}"), content));
+        puts.add(async move {
+            if let Some(put) = put {
+                put.await.map_err(|error| (number, error))?;
+                stored.borrow_mut().push(name);
+            }
+            Ok(())
+        })
+        .await;
         if is_large {
             puts.drain_to(0).await;
         }
@@ -243,6 +270,10 @@ async fn upload_log<H: ArchiveHost>(
         after = last;
     }
     puts.drain_to(0).await;
+    if puts.failure.is_some() {
+        let (stem, names) = (stem.to_owned(), stored.take());
+        lock(&archive.stranded).insert(shard, Stranded { id, stem, names });
+    }
     match puts.failure {
         Some((0, error)) => Err(error),
         Some((number, _)) => Ok(reached.swap_remove(number - 1)),
