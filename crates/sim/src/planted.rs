@@ -129,6 +129,12 @@ pub enum Planted {
     HungDiskUnnoticed,
     /// A candidate never waits longer than one election timeout for its votes.
     NoElectionBackoff,
+    /// Shard 0 overwrites the libraries of a shard that is ahead of it.
+    NewerLibrariesOverwritten,
+    /// A quarantined replica refuses its vote to shorter logs, and does not pass on its entries.
+    QuarantineBlocksElections,
+    /// The archive identifies entries by term and index only, and ignores the history hash.
+    ArchiveIgnoresHistory,
 }
 
 impl Planted {
@@ -266,7 +272,9 @@ impl Planted {
             Planted::ApplyBlocksConsensus => several && plan.apply_allowance.is_some(),
             Planted::GapIgnored | Planted::SubscribedWhileBehind => several && plan.pubsub,
             Planted::SkippedCutValidation => plan.has_calls(),
-            Planted::ArchiverHangs => plan.archive,
+            Planted::ArchiverHangs | Planted::ArchiveIgnoresHistory => plan.archive,
+            Planted::NewerLibrariesOverwritten => several && plan.shards > 1,
+            Planted::QuarantineBlocksElections => several,
             Planted::StaleReadIndex | Planted::AnswerToPreviousProcess => {
                 several && plan.has_calls()
             }

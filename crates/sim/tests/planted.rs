@@ -71,6 +71,9 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::HungDiskUnnoticed => &[11],
         Planted::NoElectionBackoff => &[6, 12],
         Planted::ArchiverHangs => &[19, 39],
+        Planted::NewerLibrariesOverwritten
+        | Planted::QuarantineBlocksElections
+        | Planted::ArchiveIgnoresHistory => &[],
         Planted::LostInquiries | Planted::NoReceipts | Planted::OwnClockTrusted => &[2, 4, 5],
     }
 }
