@@ -7,7 +7,8 @@
 //! | `data/PERIOD/SHARD/TIME-base-NONCE-PART` | a part of a snapshot file; see [`Base`] |
 //! | `data/PERIOD/SHARD/TIME-`[`LogName`] | entries; see [`encode_entries`] |
 //!
-//! Times are Unix milliseconds of 13 digits, and `PERIOD` is the start of the period that `TIME` is in. No object is ever changed.
+//! Times are Unix milliseconds of 13 digits, and `PERIOD` is the start of the period that `TIME` is in.
+//! No object is ever changed, except that the one in `owners/` is encrypted again when the key is rotated.
 //! An [`EntryId`] identifies an entry and all before it, so an object is right whichever node or copy of a node wrote it, and whenever.
 
 use std::fmt;
