@@ -198,6 +198,8 @@ features! {
         ImportEvictions,
         /// A shard keeps a hash of its history, and the archive identifies entries by it. Points name their interval.
         HistoryHashes,
+        /// A recovery suspends the recovered shards until each slot has one owner again, so it works during a resize.
+        Reconciliation,
     }
 }
 

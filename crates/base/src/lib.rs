@@ -33,5 +33,5 @@ pub use lock::lock;
 pub use rng::Rng;
 pub use shell::shell_word;
 pub use slot::Slot;
-pub use slot_map::{SlotMap, SlotRange};
+pub use slot_map::{Reconciled, SlotMap, SlotRange};
 pub use time::{Clock, Moment, Timestamp};

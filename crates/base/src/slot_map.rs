@@ -10,12 +10,14 @@
 //! [Dropping planes](SlotMap::pruned) begins a new *generation*, whose epochs count from 0. It replaces all maps of earlier ones.
 
 mod plane;
+mod reconcile;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use plane::Plane;
+pub use reconcile::Reconciled;
 
 use crate::slot::hash_tag;
 use crate::{FAMILIES_MAX, KeyFilter, Prefix, ShardId, Slot, varint};

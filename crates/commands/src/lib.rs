@@ -60,6 +60,7 @@ mod object;
 pub mod permission;
 mod ranges;
 mod reply;
+pub mod reconcile;
 pub mod resize;
 pub mod returned;
 mod scan;

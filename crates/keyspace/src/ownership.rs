@@ -112,7 +112,8 @@ impl SlotOwnership {
         true
     }
 
-    pub(crate) fn set_map(&mut self, map: SlotMap) {
+    /// Replaces the map. The shard must have no keys that it gives to others.
+    pub fn set_map(&mut self, map: SlotMap) {
         *self = SlotOwnership {
             last_move: self.last_move,
             ..SlotOwnership::new(self.shard, map)

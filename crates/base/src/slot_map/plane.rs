@@ -1,5 +1,7 @@
 //! The owner and the epoch of each slot, for the keys of one family or for those of none.
 
+use std::ops::Range;
+
 use super::{END, SlotRange, number};
 use crate::{ShardId, Slot, varint};
 
@@ -34,6 +36,24 @@ impl Plane {
             owner: ShardId(shard),
             epoch: 0,
         }))
+    }
+
+    /// All epochs are 0.
+    pub(super) fn of_owners(owner: impl Fn(Slot) -> ShardId) -> Plane {
+        Plane::of_runs(SlotRange::ALL.slots().map(|slot| Run {
+            end: slot.number() + 1,
+            owner: owner(slot),
+            epoch: 0,
+        }))
+    }
+
+    /// The indexes of one shard's slots, with their epochs.
+    pub(super) fn epochs_of(&self, shard: ShardId) -> impl Iterator<Item = (Range<usize>, u32)> {
+        let mut start = 0;
+        self.runs.iter().filter_map(move |run| {
+            let slots = std::mem::replace(&mut start, run.end.into())..run.end.into();
+            (run.owner == shard).then_some((slots, run.epoch))
+        })
     }
 
     /// The ends must ascend to [`END`].

@@ -25,6 +25,7 @@ use keyspace::{
 use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, may_enter, number};
 use super::{Halt, Outcome};
 use crate::argument::owned;
+use crate::reconcile::{ASSIGN, CLAIM, SUSPEND};
 use crate::resize::LIMIT;
 use crate::table::internal;
 use crate::{Command, Flags, Handler, Reach, Reply, log};
@@ -33,7 +34,7 @@ use crate::{Command, Flags, Handler, Reach, Reply, log};
 /// power failure must not leave a slot with two owners or none.
 pub const NONCE_MARK: u64 = 0xffff << 48;
 
-const SUPERSEDED: Reply<'static> = Reply::refusal("ERR a later move of slots has begun");
+pub(crate) const SUPERSEDED: Reply<'static> = Reply::refusal("ERR a later move of slots has begun");
 const IMPORTING: Reply<'static> =
     Reply::refusal("ERR an import is running; slots move again when it has ended");
 const NOT_OWNER: Reply<'static> = Reply::refusal("ERR the slots have moved already");
@@ -53,7 +54,7 @@ const LEAST_HEADROOM_BYTES: usize = 1 << 20;
 /// A page up to this size may use that headroom, so that nearly empty slots always move.
 const SMALL_PAGE_BYTES: usize = 16 << 10;
 /// The [cost](crate::cost) of freeing one key.
-const FREED_KEY: usize = 128;
+pub(crate) const FREED_KEY: usize = 128;
 
 /// Takes [`survey_argument`] and returns a [`Survey`].
 pub static SURVEY: Command = internal(
@@ -476,6 +477,10 @@ pub fn must_be_synced(mut writes: &[u8]) -> bool {
             let nonce = std::iter::from_fn(|| number(&mut writes)).nth(3);
             nonce.is_some_and(|nonce| nonce & NONCE_MARK == NONCE_MARK)
         }
-        id => id.is_some_and(|id| is(&LEAVE, id) || is(&ACCEPT, id) || is(&LIMIT, id)),
+        id => id.is_some_and(|id| {
+            [&LEAVE, &ACCEPT, &LIMIT, &SUSPEND, &CLAIM, &ASSIGN]
+                .iter()
+                .any(|it| is(it, id))
+        }),
     }
 }
