@@ -84,7 +84,7 @@ pub struct LogEnd {
     pub time: Timestamp,
     /// A checksum of the slots that it owns.
     pub share: u32,
-    /// Whether the replica is a member by its own log, and so can lead.
+    /// Whether the replica is a member by its own log, and can pass that on to the others.
     pub is_member: bool,
 }
 

@@ -1,6 +1,7 @@
 //! The shard itself: from requests to records and messages, from committed entries to replies.
 
 mod apply_ahead;
+mod caretaker;
 mod disks;
 mod filling;
 mod follower_reads;
@@ -88,6 +89,7 @@ pub struct Shard {
     check: Check,
     /// See [`Shard::quarantine`].
     is_quarantined: bool,
+    caretaker: caretaker::Caretaker,
     tail: lost_tail::LostTail,
     /// During a [recovery](Shard::recover).
     lost_voters: Option<Box<lost_voters::LostVoters>>,
@@ -218,6 +220,7 @@ impl Shard {
             watch: Watch::default(),
             check: Check::default(),
             is_quarantined: false,
+            caretaker: caretaker::Caretaker::default(),
             tail: lost_tail::LostTail::default(),
             lost_voters: None,
             handed_out: Mark(0),
@@ -257,11 +260,14 @@ impl Shard {
 
     /// Whether this replica leads the shard.
     pub fn is_leader(&self) -> bool {
-        self.raft.raft.state == StateRole::Leader
+        self.replicates() && !self.is_quarantined
     }
 
     /// Whom this replica believes to lead, with where that is.
     pub fn leader(&self) -> Option<Member> {
+        if self.is_quarantined && self.replicates() {
+            return None;
+        }
         let replica = ReplicaId(self.raft.raft.leader_id);
         if let Some(member) = self.membership().get(replica) {
             return Some(*member);
@@ -353,10 +359,10 @@ impl Shard {
         self.time.tick(now);
         self.note_role(effects);
         self.watch_syncs();
-        if !self.is_leader() {
+        if !self.replicates() {
             self.election.note_persisted(now, self.persisted);
         }
-        if self.is_leader() {
+        if self.replicates() {
             if now >= self.next_beat {
                 self.next_beat = self.config.beat_after(now);
                 if self.pacing.grace(now).is_zero() {
@@ -380,6 +386,7 @@ impl Shard {
             drop(self.raft.campaign());
         }
         self.stand_in_for_lost();
+        self.end_caretaking();
         self.pacing.tick();
         self.record_standby_commit(effects);
         // Entries behind a long apply may well be committed.
@@ -392,7 +399,7 @@ impl Shard {
     pub fn lost(&mut self, now: Duration, node: NodeId, effects: &mut Effects) {
         self.now = now;
         self.record_standby_commit(effects);
-        if self.is_leader() {
+        if self.replicates() {
             self.lost_follower(node);
         } else if let Some(leader) = self.leader().filter(|leader| leader.node == node) {
             let voters = self.membership().voters();
@@ -410,7 +417,7 @@ impl Shard {
 
     /// Notices that this replica began or ceased to lead since the last look.
     fn note_role(&mut self, effects: &mut Effects) {
-        let role = (self.term(), self.is_leader());
+        let role = (self.term(), self.replicates());
         if role == self.led {
             return;
         }
@@ -715,7 +722,7 @@ impl Shard {
     }
 
     /// The state differs from the majority's. The replica steps down, never leads again and computes no replies.
-    /// It still votes and stores entries, so the shard keeps its quorum until the replica is replaced.
+    /// It still votes, stores entries and passes them on (`caretaker.rs`), so the shard keeps its quorum until the replica is replaced.
     pub fn quarantine(&mut self, effects: &mut Effects) {
         self.is_quarantined = true;
         if self.raft.raft.state != StateRole::Follower {

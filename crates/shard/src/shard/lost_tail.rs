@@ -48,6 +48,12 @@ enum Fork {
     KeepForRescue,
 }
 
+impl LostTail {
+    pub(super) fn is_forked(&self) -> bool {
+        self.fork.is_some()
+    }
+}
+
 impl Shard {
     /// At the start: restores the `stored` suspicion and adds the outage of the last process. Returns what to store.
     pub fn suspect(
@@ -152,7 +158,7 @@ impl Shard {
     /// Looks at an incoming message before Raft does. True if Raft must not see it.
     pub(super) fn intercept(&mut self, message: &Message, offer: Option<&Offer>) -> bool {
         let (now, election) = (self.now, self.config.election);
-        if self.is_leader() {
+        if self.replicates() {
             self.tail.led = self.term();
         }
         self.tail.skips_terms &= self.raft.raft.leader_id == 0;
@@ -176,7 +182,7 @@ impl Shard {
                 if !message.context.is_empty() && message.term == self.term() + 1 =>
             {
                 let term = self.term();
-                if self.is_leader() {
+                if self.replicates() {
                     self.raft.raft.become_follower(term, 0);
                     self.tail.renews = Some(term);
                 }
@@ -206,7 +212,7 @@ impl Shard {
         }
     }
 
-    fn votes(&self, replica: u64) -> bool {
+    pub(super) fn votes(&self, replica: u64) -> bool {
         self.membership()
             .get(ReplicaId(replica))
             .is_some_and(|it| it.role == Role::Voter)

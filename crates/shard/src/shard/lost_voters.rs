@@ -46,7 +46,7 @@ pub(crate) fn restore_settings(change: &Change, state: &mut ShardState) -> bool 
 impl Shard {
     /// The term and the time of the log's last entry, if this replica has data, and has had no leader for an election timeout.
     pub fn leaderless_end(&self) -> Option<(u64, Timestamp)> {
-        (self.last_index() > 0 && !self.is_leader() && self.election.may_vote(self.now))
+        (self.last_index() > 0 && !self.replicates() && self.election.may_vote(self.now))
             .then(|| (self.raft.raft.raft_log.last_term(), self.time.stamp()))
     }
 
@@ -156,7 +156,7 @@ impl Shard {
             // Raft ignores the votes beyond its majority.
             drop(self.raft.step(message(grant, voter, own)));
         }
-        if let Some(change) = lost.survivors.change.as_ref().filter(|_| self.is_leader()) {
+        if let Some(change) = lost.survivors.change.as_ref().filter(|_| self.replicates()) {
             drop(self.raft.propose(Vec::new(), entry::meta_payload(change)));
         }
     }

@@ -191,7 +191,7 @@ impl Shard {
         // would have it lead on, and panics at the next entry that is committed.
         let is_removed = self.membership().get(self.config.replica).is_none();
         self.lost_voters.take_if(|_| is_removed);
-        if is_removed && self.is_leader() {
+        if is_removed && self.replicates() {
             let term = self.term();
             self.raft.raft.become_follower(term, 0);
         }

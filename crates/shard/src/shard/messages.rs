@@ -6,6 +6,7 @@ use base::{NodeId, ReplicaId};
 use raft::eraftpb::{Message, MessageType};
 
 use super::Shard;
+use super::caretaker::Caretaker;
 use crate::effects::Effects;
 use crate::message::{self, MessageError};
 use crate::pacing::GRACE_MAX;
@@ -43,11 +44,12 @@ impl Shard {
         }
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-                if !self.is_leader() && message.context != TRANSFER =>
+                if !self.replicates() && message.context != TRANSFER =>
             {
                 if !self.election.may_vote(now) {
                     return Ok(());
                 }
+                self.note_candidate(&message);
                 // Raft counts ticks to the same end, and has had none.
                 self.raft.raft.election_elapsed = self.config.election_ticks();
             }
@@ -109,9 +111,12 @@ impl Shard {
                 self.election.promise(now, promise);
             }
             self.election.heard(now);
+            if self.is_quarantined {
+                self.caretaker = Caretaker::default();
+            }
         }
         if let Some(lowest_priority) = lowest_priority
-            && self.is_leader()
+            && self.replicates()
             && let Some(progress) = self.raft.raft.prs().get(sender)
         {
             self.thrift.heard(sender, progress.matched, is_watched);

@@ -40,6 +40,13 @@ impl Shard {
         let is_tight = self.disks.is_full
             || now < self.purge_delay.suspended_until
             || log.outline().bytes_after(snapshot) > self.catch_up_bytes as u64;
+        // A caretaker cannot send its snapshot instead.
+        if self.is_quarantined
+            && !is_tight
+            && log.outline().bytes_after(log.purged()) <= self.catch_up_bytes as u64
+        {
+            return 0;
+        }
         let delayed = &mut self.purge_delay.delayed;
         delayed.take_if(|(index, _)| *index <= log.purged());
         let (index, since) = *delayed.get_or_insert((snapshot, now));

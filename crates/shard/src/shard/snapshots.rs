@@ -132,7 +132,7 @@ impl Shard {
             bytes,
             keyspace,
         });
-        if self.is_leader() {
+        if self.replicates() {
             // Another one leads if somebody else is ahead.
         } else if leader != 0 && is_leaders {
             let mut message = Message::default();
@@ -198,13 +198,15 @@ impl Shard {
 
     /// Whether Raft can be told to campaign: it looks for changes of members among the entries that are
     /// committed and not applied, and panics if it finds them gone. From when Raft has gone on from a
-    /// snapshot until the keyspace follows, they are. A quarantined replica never campaigns.
+    /// snapshot until the keyspace follows, they are. A quarantined replica campaigns only as a caretaker.
     pub(super) fn may_campaign(&self) -> bool {
         let next = self.raft.raft.raft_log.applied + 1;
         let first = self.raft.store().first_index();
         // A sole voter wins without waiting for its log.
         let waits = self.membership().voter_count() == 1 && !self.is_persisted();
-        !waits && !self.is_quarantined && first.is_ok_and(|first| first <= next)
+        !waits
+            && (!self.is_quarantined || self.is_caretaker_needed())
+            && first.is_ok_and(|first| first <= next)
     }
 
     /// The whole state follows.
@@ -263,7 +265,9 @@ impl Shard {
         self.snapshots.offered.insert(message.to, self.now);
         let index = message.get_snapshot().get_metadata().index;
         let offer = self.raft.store().snapshot_offer();
-        offer.filter(|offer| offer.index == index).cloned()
+        offer
+            .filter(|offer| offer.index == index && !self.is_quarantined)
+            .cloned()
     }
 
     /// Those that were offered a snapshot and have not said anything since are offered one again.

@@ -92,7 +92,7 @@ impl Shard {
     /// [`Shard::entries_read`]; until then there are no others.
     pub fn wanted_entries(&mut self) -> Option<WantedEntries> {
         let log = self.raft.store();
-        if self.reads_entries || !log.take_missed() || !self.is_leader() {
+        if self.reads_entries || !log.take_missed() || !self.replicates() {
             return None;
         }
         let outline = log.outline();
@@ -155,7 +155,7 @@ impl Shard {
             let stored = self.raft.store().stored();
             self.raft.mut_store().purge(stored);
         }
-        if entries.is_empty() || !self.is_leader() {
+        if entries.is_empty() || !self.replicates() {
             return;
         }
         let entries = entries
@@ -184,7 +184,7 @@ impl Shard {
     /// The last entry that all have who are being sent entries from the disk.
     pub(super) fn least_read_back(&self) -> Option<u64> {
         let log = self.raft.store();
-        if !self.is_leader() || self.disks.is_full {
+        if !self.replicates() || self.disks.is_full {
             return None;
         }
         let snapshot = log.snapshot_offer().map_or(0, |snapshot| snapshot.bytes);

@@ -74,7 +74,7 @@ impl Shard {
 
     /// Sets each follower's window. Entries count once the log store has them.
     pub(super) fn adjust_windows(&mut self) {
-        if !self.is_leader() {
+        if !self.replicates() {
             return;
         }
         for position in 0..self.membership().members().len() {

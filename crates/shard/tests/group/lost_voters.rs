@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::{NodeId, ReplicaId};
 use commands::Reply;
 use meta::Change;
-use shard::{MemberChange, Survivors};
+use shard::{Effects, MemberChange, Survivors};
 
 use super::world::World;
 
@@ -171,4 +171,55 @@ fn a_survivor_whose_log_ends_with_its_removal_stops_campaigning() {
     recover(&mut world, &[survivor], None);
     assert_eq!(world.leaders(), []);
     assert!(!voters(&mut world, survivor).contains(&survivor));
+}
+
+/// Only two followers are left. Returns the one that has missed an acknowledged write, and the other one, which is quarantined.
+fn with_longest_log_quarantined(voters: u64, is_compacted: bool) -> (World, u64, u64) {
+    let (mut world, leader) = World::led(voters);
+    let [behind, quarantined] = [leader % voters + 1, (leader + 1) % voters + 1];
+    world.isolate(behind);
+    world.write(leader, 1, &["set", "k", "v"]);
+    assert_eq!(world.outcome(leader, 1), Some(Ok(vec![Reply::Ok])));
+    world.run(SECOND);
+    if is_compacted {
+        world.make_snapshot(quarantined);
+        world.run(5 * SECOND);
+        let gone = world.kill(quarantined);
+        world.restart(quarantined, gone);
+    }
+    world
+        .replica(quarantined)
+        .shard
+        .quarantine(&mut Effects::default());
+    for id in (1..=voters).filter(|it| ![behind, quarantined].contains(it)) {
+        world.kill(id);
+    }
+    world.cut.clear();
+    (world, behind, quarantined)
+}
+
+#[test]
+fn a_quarantined_replica_passes_on_the_longest_log() {
+    let (mut world, behind, _) = with_longest_log_quarantined(3, false);
+    assert_eq!(world.elect(), behind);
+    assert_eq!(get(&mut world, behind), Reply::Bulk(b"v".into()));
+}
+
+#[test]
+fn a_recovery_keeps_the_log_of_a_quarantined_replica() {
+    let (mut world, behind, quarantined) = with_longest_log_quarantined(5, false);
+    recover(&mut world, &[behind, quarantined], None);
+    assert_eq!(world.elect(), behind);
+    assert_eq!(get(&mut world, behind), Reply::Bulk(b"v".into()));
+}
+
+#[test]
+fn a_quarantined_replica_never_passes_on_its_state() {
+    let (mut world, behind, quarantined) = with_longest_log_quarantined(3, true);
+    world.run(10 * SECOND);
+    assert_eq!(world.leaders(), []);
+    assert_eq!(world.replica(behind).shard.incoming(), None);
+    assert!(!world.replica(quarantined).shard.can_supply_log());
+    recover(&mut world, &[behind], None);
+    assert_eq!(get(&mut world, behind), Reply::Null);
 }

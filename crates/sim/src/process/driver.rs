@@ -70,6 +70,13 @@ impl Driver for SimDriver<'_> {
         {
             return;
         }
+        if self.scene.has(Planted::QuarantineBlocksElections)
+            && let FromPeer::Raft { bytes, .. } = &message
+            && bytes.starts_with(&crate::planted::PRE_VOTE)
+            && host.turn.shard().is_some_and(shard::Shard::is_quarantined)
+        {
+            return;
+        }
         if self.scene.has(Planted::ClampedCommit)
             && let (FromPeer::Raft { bytes, .. }, Some(replica)) = (&mut message, host.turn.shard())
         {
