@@ -28,12 +28,19 @@ pub static STATE: Command = internal(
     -1,
     Handler::Read(|state, _, _| encode_state(state)),
 );
-/// Returns the generation as an integer.
+/// Returns the generation as an integer. Given an earlier generation, a shard with a [copy](keyspace::Scripts::is_copy) returns the
+/// state instead; nodes before 0.4.0 ignore the argument.
 pub static GENERATION: Command = internal(
     403,
     "libraries-generation",
     -1,
-    Handler::Read(|state, _, _| Reply::Integer(state.scripts.generation() as i64)),
+    Handler::Read(|state, args, _| {
+        let generation = state.scripts.generation();
+        match args.get(1).map(|known| Fields(known).u64("generation")) {
+            Some(Ok(known)) if known < generation && state.scripts.is_copy() => encode_state(state),
+            _ => Reply::Integer(generation.cast_signed()),
+        }
+    }),
 );
 
 /// See [`ADOPT`]. It is shorter than a generation.

@@ -3,7 +3,8 @@
 //! A change runs on shard 0 alone, and the same log entry starts a new generation. Every other shard then adopts the complete
 //! set of that generation, unless it has a later one. So concurrent changes end in shard 0's order everywhere. After FUNCTION
 //! LOAD or DELETE, a shard that has the previous generation gets only that change. [`Repair`]
-//! finishes the work of a node that died halfway, or that could not reach a shard.
+//! finishes the work of a node that died halfway, or that could not reach a shard. If shard 0 has lost the end of its log, it takes
+//! the newest copy back.
 //!
 //! A transaction that changes the libraries locks all of shard 0, and from format 3 on `FUNCTION` commands wait for that lock.
 
@@ -151,8 +152,34 @@ pub(crate) async fn distribute(host: &impl Host, shards: impl Iterator<Item = Sh
     replies.iter().all(|reply| *reply == Reply::Ok)
 }
 
+/// Has shard 0 adopt any later copy of its libraries from the shards below `shards`. Returns its generation then, if all answered.
+pub(crate) async fn reclaim(host: &impl Host, shards: u32) -> Option<u64> {
+    let known = generation(host).await?.to_le_bytes();
+    let take = async |shard| match call(host, ShardId(shard), &GENERATION, &[&known]).await {
+        Reply::Bulk(state) => call(host, META, &ADOPT, &[&state]).await,
+        other => other,
+    };
+    match join_all((1..shards).map(&take))
+        .await
+        .iter()
+        .any(Reply::is_error)
+    {
+        true => None,
+        false => generation(host).await,
+    }
+}
+
+/// That of shard 0.
+async fn generation(host: &impl Host) -> Option<u64> {
+    match call(host, META, &GENERATION, &[]).await {
+        Reply::Integer(generation) => Some(generation.cast_unsigned()),
+        _ => None,
+    }
+}
+
 /// A comparison of the shards that this node leads with shard 0.
 pub struct Repair {
+    shards: u32,
     generations: Vec<(ShardId, u64)>,
     has_libraries: bool,
 }
@@ -167,6 +194,7 @@ impl Repair {
             return None;
         }
         let mut repair = Repair {
+            shards: replicas.shards(),
             generations: Vec::new(),
             has_libraries: false,
         };
@@ -184,19 +212,25 @@ impl Repair {
 
     /// Updates the shards that differ. After a failure the next run tries again.
     pub async fn run(mut self, host: &impl Host) {
-        let Reply::Integer(current) = call(host, META, &GENERATION, &[]).await else {
+        let Some(mut current) = generation(host).await else {
             return;
         };
-        let current = current as u64;
         let highest = self
             .generations
             .iter()
             .map(|(_, generation)| *generation)
             .max()
             .unwrap_or(0);
-        // Libraries of format 1 have no generation and may differ between shards. A shard is ahead if a node that still
-        // used format 1 changed it directly, or if shard 0 lost entries in a power failure without `fsync = always`.
-        if highest > current || current == 0 && self.has_libraries {
+        let is_behind = |current| highest > current || current == 0 && self.has_libraries;
+        if is_behind(current) {
+            let Some(reclaimed) = reclaim(host, self.shards).await else {
+                return;
+            };
+            current = reclaimed;
+        }
+        // Libraries of format 1 have no generation and may differ between shards. A shard is still ahead if a node that
+        // used format 1 changed it directly, and may lack a concurrent change then. In both cases shard 0 wins.
+        if is_behind(current) {
             call(host, META, &ADVANCE, &[&highest.to_le_bytes()]).await;
         } else {
             self.generations

@@ -86,6 +86,8 @@ pub struct Scripts {
     libraries: BTreeMap<Vec<u8>, Arc<[u8]>>,
     /// See [`Scripts::generation`].
     generation: u64,
+    /// The generation began on this shard. Not part of the state: a snapshot forgets it.
+    is_own_generation: bool,
     /// How often a script was kept or used: who was last has the greatest number.
     uses: u64,
     bytes: usize,
@@ -289,11 +291,17 @@ impl Scripts {
         self.generation
     }
 
+    /// Whether the libraries are a copy of shard 0's. A node that uses format 1 changes them on each shard instead.
+    pub fn is_copy(&self) -> bool {
+        !self.is_own_generation
+    }
+
     /// Starts a new generation unless the current one is above `floor`.
     pub fn raise_generation(&mut self, floor: u64, now: Timestamp) {
         if self.generation <= floor {
             // With the time in it, a generation that was lost in a power failure is not used again.
             self.generation = floor.max(now.millis()).saturating_add(1);
+            self.is_own_generation = true;
         }
     }
 
@@ -301,7 +309,7 @@ impl Scripts {
     pub fn adopt_libraries(&mut self, generation: u64, libraries: BTreeMap<Vec<u8>, Arc<[u8]>>) {
         if generation > self.generation {
             self.bytes = self.bytes - self.library_bytes + size(libraries.values());
-            self.generation = generation;
+            (self.generation, self.is_own_generation) = (generation, false);
             self.replace_libraries(libraries);
             self.make_room(0);
         }

@@ -210,6 +210,8 @@ pub struct Control {
     new_settings: Throttle,
     /// Those of the last map that was adopted.
     settings: keyspace::Settings,
+    /// Those in force on this node, which gets changes before its map has them.
+    pub(crate) newest_settings: std::sync::Arc<keyspace::Settings>,
     /// What was told last of [`Action::Voters`].
     voters: usize,
 }
@@ -280,6 +282,7 @@ impl Control {
             broadcast: Throttle::default(),
             new_settings: Throttle::default(),
             settings: keyspace::Settings::default(),
+            newest_settings: std::sync::Arc::default(),
             voters: 0,
             config,
         })
@@ -454,6 +457,7 @@ impl Control {
             Message::Map(map) if self.fences_sender(from, &map, actions) => {}
             Message::Map(map) => {
                 self.map_is_current |= map.epoch >= self.epoch();
+                self.take_shared_settings(&map, actions);
                 self.adopt(map, actions);
             }
             Message::Order { term, shard, order } => {

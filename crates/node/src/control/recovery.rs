@@ -16,6 +16,7 @@ use status::{LostNode, Recovery, Survivor};
 use super::action::{Action, ShardOrder};
 use super::balance::Purpose;
 use super::message::Message;
+use super::spread::send_to_all;
 use super::{Control, META};
 use crate::Outside;
 
@@ -26,7 +27,7 @@ const ELSEWHERE: &str =
 pub(crate) fn log_end(shard: &Shard, outside: &mut impl Outside) -> Option<LogEnd> {
     let (term, time) = shard.leaderless_end()?;
     let share = outside.read_keyspace(|state| share_of(state.slots.map(), shard.id()));
-    let is_member = shard.membership().get(shard.replica()).is_some();
+    let is_member = shard.can_supply_log();
     Some(LogEnd {
         term,
         time,
@@ -148,18 +149,26 @@ impl Control {
         Ok(())
     }
 
-    /// The replicas of a shard that a new leader can use.
+    /// The replicas of a shard that a new leader can use. A quarantined one counts only for as long as it has entries to pass on.
     fn survivors<'c>(
         &'c self,
         map: &'c ClusterMap,
         shard: ShardId,
     ) -> impl Iterator<Item = (NodeId, &'c ReplicaStatus)> {
-        map.placements_of(shard)
-            .filter_map(move |(replica, placed)| {
-                let status = self.replica_on(placed.node, shard, replica)?;
-                let may_lead = status.end.is_none_or(|end| end.is_member);
-                (may_lead && !status.quarantined && !status.forked).then_some((placed.node, status))
-            })
+        let all = Vec::from_iter(map.placements_of(shard).filter_map(|(replica, placed)| {
+            let status = self.replica_on(placed.node, shard, replica)?;
+            let may_lead = status.end.is_none_or(|end| end.is_member);
+            (may_lead && !status.forked).then_some((placed.node, status))
+        }));
+        let position = |it: &ReplicaStatus| Some((it.end?.term, it.last));
+        let sound = all.iter().filter(|(_, it)| !it.quarantined && it.last > 0);
+        let newest = sound.map(|(_, it)| position(it)).max();
+        // A caretaker reports no end.
+        let is_ahead = move |it: &ReplicaStatus| {
+            newest.is_some_and(|newest| it.end.is_none() || position(it) > newest)
+        };
+        all.into_iter()
+            .filter(move |(_, it)| !it.quarantined || is_ahead(it))
     }
 
     /// Takes this node's next step.
@@ -177,7 +186,10 @@ impl Control {
         let is_fenced = members.is_empty() && self.leading(META).is_some();
         let change = Change::Recover {
             lost: members,
-            newest: Box::new(map.clone()),
+            newest: Box::new(
+                self.with_newest_settings(&map)
+                    .unwrap_or_else(|| map.clone()),
+            ),
         };
         if !is_fenced && self.knows_the_map() {
             self.change(change, Purpose::Plan, self.now, actions);
@@ -192,6 +204,41 @@ impl Control {
             };
             let order = ShardOrder::Recover(survivors);
             actions.push(Action::Shard { shard, order });
+        }
+    }
+
+    /// The map with the settings of this node, if those are newer.
+    fn with_newest_settings(&self, map: &ClusterMap) -> Option<ClusterMap> {
+        let (version, bytes) = (
+            self.newest_settings.version(),
+            self.newest_settings.encoded().clone(),
+        );
+        (version > map.settings.version).then(|| ClusterMap {
+            settings: meta::Settings { version, bytes },
+            ..map.clone()
+        })
+    }
+
+    /// While shard 0 has no leader, passes on the settings that its last map lacks, so that a recovery keeps them.
+    pub(super) fn share_settings(&self, actions: &mut Vec<Action>) {
+        let map = self.map.as_ref().filter(|_| self.quorum_of(META).is_none());
+        if let Some(map) = map.and_then(|map| self.with_newest_settings(map)) {
+            // A node with an older map would adopt this one, which is in no log.
+            let peers = self
+                .statuses()
+                .filter(|(node, it)| *node != self.node() && it.epoch == self.epoch());
+            send_to_all(peers.map(|(node, _)| node), &Message::Map(map), actions);
+        }
+    }
+
+    /// See [`Self::share_settings`].
+    pub(super) fn take_shared_settings(&self, theirs: &ClusterMap, actions: &mut Vec<Action>) {
+        let is_news = |own: &ClusterMap| {
+            own.epoch == theirs.epoch && own.settings.version < theirs.settings.version
+        };
+        if self.map.as_ref().is_some_and(is_news) {
+            actions
+                .extend(keyspace::Settings::decode(&theirs.settings.bytes).map(Action::Settings));
         }
     }
 

@@ -316,6 +316,7 @@ impl Control {
         }
         self.record_own_status(&status);
         self.own = Some(status);
+        self.share_settings(actions);
         self.reconcile(actions);
         self.refresh_leaders(actions);
     }

@@ -37,6 +37,12 @@ impl Process {
         }
         let (command, db, args) = request.commands.call();
         let step = ProtocolStep::of(command);
+        if scene.has(Planted::NewerLibrariesOverwritten)
+            && command.id == commands::libraries::GENERATION.id
+        {
+            request.commands = Commands::at_once(command, db, &args[..1]);
+            return true;
+        }
         if scene.has(Planted::ReadPastLock)
             && step.is_none()
             && let Handler::Read(read) = command.handler
