@@ -37,7 +37,7 @@ pub use verify::verify;
 pub enum Ended {
     /// As it should.
     Well,
-    /// There is a status, but the state of the cluster in it is not `ok`.
+    /// There is a status, but the state of the cluster in it is not `ok`; or a recovery has lost slots.
     NotOk,
 }
 

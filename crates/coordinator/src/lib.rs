@@ -34,6 +34,7 @@ pub mod pause;
 mod pins;
 pub mod pubsub;
 pub mod read_index;
+pub mod reconcile;
 pub mod refusals;
 pub mod replication;
 pub mod resize;

@@ -7,24 +7,24 @@ use std::time::Duration;
 
 use base::layout::{Layout, List, Plain};
 use base::usage::StemSizes;
-use base::{KeyFilter, Prefix, ShardId, Slot, SlotMap, varint};
+use base::{KeyFilter, Prefix, Reconciled, ShardId, Slot, SlotMap, varint};
 use commands::libraries::ADVANCE;
 use commands::resize::{LIMIT, SIZES};
 use commands::{Command, Reply};
 use keyspace::Settings;
 use node::{ResizeTask, ResizeWork};
 
-use crate::Host;
 use crate::archive::ArchiveHost;
 use crate::host::{META, call, join_all};
 use crate::moves::{Move, Pace, move_slots};
 use crate::pubsub::catch_up_all;
+use crate::{Host, reconcile};
 
 /// The pause after a task has failed.
 pub const RETRY: Duration = Duration::from_millis(200);
 
 /// A move takes `keys`, and `slots` are those of the cluster map. `settings` are the newest that this node knows, and `seed` is random.
-/// The caller keeps `pace` from task to task.
+/// The caller keeps `pace` from task to task. Only a survey has a result.
 ///
 /// # Errors
 /// Why the task has to be tried again.
@@ -34,9 +34,17 @@ pub async fn run_task(
     settings: &Settings,
     seed: u64,
     pace: &mut Pace,
-) -> Result<(), String> {
+) -> Result<Option<Reconciled>, String> {
     let ResizeTask { number, shards, .. } = task;
-    match task.work {
+    let done = match task.work {
+        ResizeWork::Survey => {
+            // Each new reason would change the map, on which the survivors must agree.
+            let found = reconcile::survey(host, task, slots).await;
+            return Ok(Some(
+                found.ok_or("not all shards have reported their slots")?,
+            ));
+        }
+        ResizeWork::Assign => reconcile::assign(host, task, slots, settings).await,
         ResizeWork::Equip => {
             pace.reset();
             limit(host, 0..shards, number, shards, slots).await?;
@@ -59,7 +67,8 @@ pub async fn run_task(
             catch_up_all(host).await;
             limit(host, 0..keep, number, keep, slots).await
         }
-    }
+    };
+    done.map(|()| None)
 }
 
 /// Keeps new transactions away from the shards from `count` on, and fails while these `shards` have old ones.
@@ -83,7 +92,7 @@ async fn limit(
 }
 
 /// Later changes reach new shards as they reach any shard that has missed them.
-async fn copy_shared_state(
+pub(crate) async fn copy_shared_state(
     host: &impl Host,
     shards: u32,
     settings: &Settings,
@@ -175,7 +184,7 @@ fn refused(shard: ShardId, reply: Reply<'static>) -> Result<Reply<'static>, Stri
     }
 }
 
-async fn ask_all(
+pub(crate) async fn ask_all(
     host: &impl Host,
     shards: Range<u32>,
     command: &Command,

@@ -1,6 +1,8 @@
 //! A client of a node that learns of moves only from the shards gets the replies of a single keyspace, although slots move
 //! between any two of its requests.
 
+mod recovery;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -41,7 +43,11 @@ struct Cluster {
     elapsed: Cell<Duration>,
     /// The memory of each shard but the first for its data and its staged pages.
     memory_bytes: Option<usize>,
+    /// If wanted, a snapshot of each shard before each of its requests.
+    history: RefCell<Option<Vec<Snapshots>>>,
 }
+
+type Snapshots = Vec<Vec<u8>>;
 
 struct Node<'c> {
     cluster: &'c Cluster,
@@ -78,6 +84,7 @@ impl Cluster {
             latency: Duration::ZERO,
             elapsed: Cell::default(),
             memory_bytes: None,
+            history: RefCell::default(),
         }
     }
 
@@ -155,6 +162,9 @@ impl Host for Node<'_> {
         }
         self.cluster.elapsed.update(|it| it + self.cluster.latency);
         let keyspace = &mut self.cluster.shards.borrow_mut()[shard.0 as usize];
+        if let Some(history) = &mut *self.cluster.history.borrow_mut() {
+            history[shard.0 as usize].push(recovery::snapshot(keyspace));
+        }
         if let Some(bytes) = self.cluster.memory_bytes.filter(|_| shard != ShardId(0)) {
             let staged = keyspace.staging.bytes() + keyspace.staging.decoded_bytes();
             keyspace.set_budget(Budget {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use base::{NodeId, ReplicaId, ShardId};
+use base::{Feature, NodeId, ReplicaId, ShardId};
 
 use crate::{
     Change, ClusterMap, Founder, NODES_MAX, NodeEntry, NodeState, Outcome, Placement, REMOVED_MAX,
@@ -145,7 +145,14 @@ impl ClusterMap {
         if (self.nodes.values()).all(|it| it.state != NodeState::Member) {
             (self.nodes.values_mut()).for_each(|it| it.state = NodeState::Member);
         }
-        self.raise_formats() || self.nodes.len() < before
+        let (reconciles, has_lost_nodes) = (
+            self.format().has(Feature::Reconciliation),
+            self.nodes.len() < before,
+        );
+        if reconciles {
+            self.begin_survey(has_lost_nodes);
+        }
+        self.raise_formats() || has_lost_nodes || reconciles
     }
 
     fn allocate(&mut self, shard: ShardId, node: NodeId) -> Result<ReplicaId, Rejected> {

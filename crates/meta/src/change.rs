@@ -65,7 +65,7 @@ pub enum Change {
         /// The replication factor.
         replicas: u32,
     },
-    /// Nodes are lost for good: they are removed with their placements. Needs format 3.
+    /// Nodes are lost for good: they are removed with their placements. Needs format 3, and in format 4 begins a [survey](crate::Work::Survey).
     Recover {
         /// The nodes.
         lost: Vec<NodeId>,

@@ -34,7 +34,8 @@ pub use plan::{
     Move, Observed, ObservedShard, PlanConfig, Step, plan, shards_awaiting, shards_without_memory,
 };
 pub use resize::{
-    AddedShard, Group, Layout, Next, Resize, ResizeChange, Resizing, SlotMove, Task, Wait, Work,
+    AddedShard, Group, Layout, Next, Recoveries, Resize, ResizeChange, Resizing, SlotMove, Task,
+    Wait, Work,
 };
 pub use slowness::{Resource, SlowNodes, Slowness, slowness_rank};
 pub use status::{LogEnd, NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use base::field::{DecodeError, Fields, put_list, put_record};
-use base::layout::{Appended, Decoded, Layout, List, OrZero, Plain, Record, Versioned, require};
+use base::layout::{
+    Appended, Decoded, Layout, List, Omitted, OrZero, Plain, Record, Versioned, require,
+};
 use base::{Feature, ReplicaId, ShardId, SlotMap, layout, tagged};
 
 use crate::{ClusterMap, NodeEntry, NodeState, Placement, Resizing, SHARDS_MAX, Settings};
@@ -37,7 +39,7 @@ tagged!(NodeState, "node state", { 1 => Member, 2 => Draining, 3 => Leaving });
 layout!(Placement { node, role });
 
 /// The head, then a record that is empty before the first resize: a record of the slot map, and the state of resizes. Then the format
-/// at the bootstrap, if the cluster's format has that.
+/// at the bootstrap and the recoveries, if the cluster's format has them.
 impl Layout<'_, ClusterMap> for Plain {
     fn put(map: &ClusterMap, out: &mut Vec<u8>) {
         Head::put(map, out);
@@ -49,6 +51,9 @@ impl Layout<'_, ClusterMap> for Plain {
         });
         if map.format().has(Feature::FirstFormat) {
             Plain::put(&map.first_format, out);
+        }
+        if map.format().has(Feature::Reconciliation) {
+            <Omitted<Record>>::put(&map.resizing.recovery, out);
         }
     }
 
@@ -65,6 +70,9 @@ impl Layout<'_, ClusterMap> for Plain {
         }
         if map.format().has(Feature::FirstFormat) {
             map.first_format = <Appended>::read(fields, "format at the bootstrap")?;
+        }
+        if map.format().has(Feature::Reconciliation) {
+            map.resizing.recovery = <Omitted<Record>>::read(fields, "recoveries")?;
         }
         Ok(map)
     }

@@ -8,7 +8,7 @@
 //!
 //! Equip, Move and Retire are [`Task`]s: work in the logs of the shards, recorded here before it begins and repeated by
 //! whoever leads shard 0 until it is done. Another Start begins the steps again, but never cancels a move.
-//! `layout` and `planner` choose the moves, and `next` the next step.
+//! `layout` and `planner` choose the moves, and `next` the next step. `recovery` has the steps after a lost quorum.
 //! A change of the [`Rules`] of key families is a resize too, to the same number of shards.
 //!
 //! Invariants:
@@ -19,12 +19,14 @@ mod encoding;
 mod layout;
 mod next;
 mod planner;
+mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use base::{
-    FAMILIES_MAX, Feature, KeyFilter, NodeId, Prefix, ReplicaId, ShardId, Slot, SlotMap, SlotRange,
+    FAMILIES_MAX, Feature, KeyFilter, NodeId, Prefix, Reconciled, ReplicaId, ShardId, Slot,
+    SlotMap, SlotRange,
 };
 
 use crate::families::covers_library;
@@ -33,6 +35,7 @@ use crate::{
 };
 pub use layout::{Group, Layout};
 pub use next::{Next, Wait};
+pub use recovery::Recoveries;
 
 /// A removed shard may go on for a while on nodes that have not heard of its removal. Later shards begin at least this many
 /// terms and entries above it.
@@ -54,6 +57,8 @@ pub struct Resizing {
     pub current: Option<Resize>,
     /// Where key families are, or will be at the end of that resize.
     pub rules: Rules,
+    /// Empty before format 4.
+    pub recovery: Recoveries,
 }
 
 /// The initial state of a shard that a resize has added.
@@ -134,6 +139,10 @@ pub enum Work {
         /// The number of shards that stay.
         keep: u32,
     },
+    /// Finds the owners of the slots after a recovery, and ends with [`ResizeChange::Reconcile`].
+    Survey,
+    /// Brings them to all shards.
+    Assign,
 }
 
 /// A change of [`Resizing`].
@@ -168,6 +177,22 @@ pub enum ResizeChange {
     Finish,
     /// Drops the planes of these families, while no move is left; format 4. The shards follow at the next [`Work::Equip`].
     Prune(Vec<Prefix>),
+    /// Ends [`Work::Survey`], and begins [`Work::Assign`].
+    Reconcile {
+        /// The result of the survey.
+        found: Reconciled,
+        /// They replace the remaining moves.
+        moves: Vec<SlotMove>,
+    },
+    /// Replaces a shard that has lost all replicas by an empty one, during [`Work::Survey`].
+    Recreate {
+        /// Never shard 0.
+        shard: ShardId,
+        /// The nodes of its voters.
+        voters: Vec<NodeId>,
+        /// The highest term and log index that any shard is known to have reached.
+        reached: (u64, u64),
+    },
 }
 
 impl SlotMove {
@@ -311,11 +336,15 @@ impl ClusterMap {
             self.slots = self.slots.pruned(families);
             return require(self.may_prune());
         }
+        let is_surveying = self.is_surveying();
         let mut resize = self.resizing.current.take()?;
         let is_idle = resize.task.is_none();
         match change {
             ResizeChange::AddShards(all) if is_idle => {
-                all.iter().try_for_each(|voters| self.add_shard(voters))?;
+                for voters in all {
+                    self.create_shard(ShardId(self.shards), voters)?;
+                    self.shards += 1;
+                }
                 resize.is_equipped = false;
                 self.resizing.routed_at = self.epoch + 1;
             }
@@ -324,6 +353,8 @@ impl ClusterMap {
             ResizeChange::End => {
                 resize.failure.clear();
                 match resize.task.take()?.work {
+                    Work::Survey => return None,
+                    Work::Assign => {}
                     Work::Equip => resize.is_equipped = true,
                     Work::Retire { .. } => resize.is_retired = true,
                     Work::Move(moved) => {
@@ -337,6 +368,14 @@ impl ClusterMap {
                 let retired = resize.is_retired.then_some(resize.shards);
                 self.remove_shards(*keep, retired, *reached)?;
             }
+            ResizeChange::Reconcile { found, moves } if is_surveying => {
+                self.reconcile(&mut resize, found, moves)?;
+            }
+            ResizeChange::Recreate {
+                shard,
+                voters,
+                reached,
+            } if is_surveying => self.recreate(*shard, voters, *reached)?,
             ResizeChange::Finish if is_idle => {
                 return require(resize.remaining.is_empty() && self.shards == resize.shards);
             }
@@ -349,6 +388,7 @@ impl ClusterMap {
     fn start_resize(&mut self, shards: u32, moves: &[SlotMove], rules: &Rules) -> Option<()> {
         require(self.format().has(Feature::Resize) && (1..=SHARDS_MAX).contains(&shards))?;
         require(self.format().has(Feature::Families) || *rules == Rules::default())?;
+        require(!self.is_recovering())?;
         let (slots, mut families) = (self.future_slots(), self.families_under(rules));
         require(families.len().max(rules.iter().count()) <= FAMILIES_MAX)?;
         families.insert(Prefix::EMPTY);
@@ -383,15 +423,14 @@ impl ClusterMap {
         Some(())
     }
 
-    fn add_shard(&mut self, voters: &[NodeId]) -> Option<()> {
+    fn create_shard(&mut self, shard: ShardId, voters: &[NodeId]) -> Option<()> {
         let is_member = |node| {
             let entry = self.nodes.get(node);
             entry.is_some_and(|entry| entry.state == NodeState::Member)
         };
         let distinct = voters.iter().collect::<BTreeSet<_>>().len();
-        require(self.shards < SHARDS_MAX && voters.iter().all(is_member))?;
+        require(shard.0 < SHARDS_MAX && voters.iter().all(is_member))?;
         require(distinct > 0 && distinct == voters.len())?;
-        let shard = ShardId(self.shards);
         let added = AddedShard {
             first_replica: ReplicaId(self.next_replica),
             voters: voters.to_vec(),
@@ -406,17 +445,13 @@ impl ClusterMap {
             .collect();
         self.placements.insert(shard, placed);
         self.resizing.added.insert(shard, added);
-        self.shards += 1;
         Some(())
     }
 
     fn begin_task(&mut self, resize: &mut Resize, work: Work) -> Option<()> {
         match work {
-            Work::Equip => {
-                for added in self.resizing.added.values_mut() {
-                    added.is_unused = false;
-                }
-            }
+            Work::Survey | Work::Assign => return None,
+            Work::Equip => self.use_added_shards(),
             Work::Move(part) => {
                 let whole = resize.remaining.first_mut()?;
                 require(resize.is_equipped && part.to.0 < self.shards && part.last <= whole.last)?;
@@ -437,12 +472,24 @@ impl ClusterMap {
             }
             Work::Retire { keep } => require(keep == resize.shards && resize.remaining.is_empty())?,
         }
-        resize.task = Some(Task {
-            number: self.epoch + 1,
+        resize.task = Some(self.task(work));
+        Some(())
+    }
+
+    /// The task that begins with the next change.
+    fn task(&self, work: Work) -> Task {
+        let number = Recoveries::fence(self.resizing.recovery.count).saturating_add(self.epoch + 1);
+        Task {
+            number,
             shards: self.shards,
             work,
-        });
-        Some(())
+        }
+    }
+
+    fn use_added_shards(&mut self) {
+        for added in self.resizing.added.values_mut() {
+            added.is_unused = false;
+        }
     }
 
     /// The shards from `retired` on have consented.
@@ -461,6 +508,10 @@ impl ClusterMap {
             self.placements.remove(&shard);
         }
         self.shards = keep;
+        self.raise_floor(reached)
+    }
+
+    fn raise_floor(&mut self, reached: (u64, u64)) -> Option<()> {
         let above = |reached: u64, floor: u64, margin: u64| {
             (reached.max(floor) / margin + 2).checked_mul(margin)
         };

@@ -116,6 +116,7 @@ fn maps() {
         floor: (0x47, 0x48),
         added: [(ShardId(0x49), added.clone()), (ShardId(0x4a), added)].into(),
         current: None,
+        recovery: meta::Recoveries::default(),
         rules: meta::Rules::default(),
     };
     let mut resizing = resized.clone();

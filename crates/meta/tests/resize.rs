@@ -261,3 +261,51 @@ fn steps_out_of_order_are_rejected() {
     }
     assert!(cluster.apply(remove).is_err(), "shard 1 has not consented");
 }
+
+#[test]
+fn a_recovery_at_any_step_ends_with_the_planned_owners() {
+    for (before, after) in [(2, 3), (3, 2)] {
+        let mut original = Cluster::new(6, before, 4);
+        original.start(after).unwrap();
+        let mut maps = vec![original.0.clone()];
+        while original.step() {
+            maps.push(original.0.clone());
+        }
+        let moments = [&maps[0], &maps[maps.len() / 2], &original.0];
+        for (map, survived) in maps.iter().flat_map(|map| moments.map(|it| (map, it))) {
+            let mut cluster = Cluster(maps[0].clone(), Vec::new());
+            let (lost, newest) = (vec![NodeId(6)], Box::new(map.clone()));
+            cluster.0.apply(&Change::Recover { lost, newest }).unwrap();
+            let number = cluster.0.resize().unwrap().task.unwrap().number;
+            assert!(number > original.0.epoch);
+            assert!(cluster.start(5).is_err() && cluster.apply(ResizeChange::End).is_err());
+            let (shard, voters) = (ShardId(1), [1, 2, 3].map(NodeId).into());
+            cluster
+                .apply(ResizeChange::Recreate {
+                    shard,
+                    voters,
+                    reached: (7, 9),
+                })
+                .unwrap();
+            assert!(
+                map.placements_of(shard)
+                    .all(|(it, _)| !cluster.0.is_current(shard, it))
+            );
+            let mut states = vec![survived.slots.clone(); map.shards as usize];
+            states[1] = base::SlotMap::default();
+            cluster
+                .apply(
+                    cluster
+                        .0
+                        .reconciliation(map.slots.reconciled(&states, number)),
+                )
+                .unwrap();
+            cluster.finish();
+            assert!(cluster.0.slots.ranges().eq(original.0.slots.ranges()));
+            assert_eq!(
+                (cluster.0.shards, cluster.0.resizing.recovery.missing.len()),
+                (after, 1)
+            );
+        }
+    }
+}

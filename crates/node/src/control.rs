@@ -109,6 +109,7 @@ pub use clocks::ClockLimits;
 pub use conflict::ClusterSide;
 pub use health::Vitals;
 pub use input::{ControlConfig, ControlInput, HostState, HostView, PeerInfo, Restored};
+pub use resize::TaskOutcome;
 
 use balance::Balancer;
 use conflict::Conflicts;

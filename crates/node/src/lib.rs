@@ -28,7 +28,8 @@ pub use archive::{ArchiveStatus, read_committed};
 pub use calls::Calls;
 pub use control::{
     Action, AdminCommand, ClockLimits, ClusterSide, ClusterState, Control, ControlConfig,
-    ControlInput, HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder, Vitals,
+    ControlInput, HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder, TaskOutcome,
+    Vitals,
 };
 pub use interest::{Interest, SharedInterest};
 pub use lease::{Lease, ReadView};

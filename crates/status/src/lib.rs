@@ -89,6 +89,14 @@ pub struct Recovery {
     pub shards: Vec<Survivor>,
     /// The `backup.url` of the node that answers.
     pub backup_url: Option<String>,
+    /// Whether one of `shards` may lack a part of a resize.
+    pub resized: bool,
+    /// The shards without any replica, which begin empty.
+    pub empty_shards: Vec<u32>,
+    /// The slots that no shard had at the last recovery, by key family.
+    pub missing_slots: Vec<String>,
+    /// The slots that only a former owner had.
+    pub outdated_slots: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]

@@ -54,7 +54,8 @@ pub fn recover(args: &RecoverArgs, out: &mut dyn Write) -> Result<Ended> {
         words.extend(plan.lost.iter().map(|node| node.id.as_str()));
         let outcome = repeat(&asker, &words, &mut progress);
         progress.clear();
-        outcome?;
+        let last = outcome?;
+        (plan.missing_slots, plan.outdated_slots) = (last.missing_slots, last.outdated_slots);
         plan.done = true;
         if !args.node.json {
             writeln!(
@@ -63,18 +64,41 @@ pub fn recover(args: &RecoverArgs, out: &mut dyn Write) -> Result<Ended> {
             )?;
         }
     }
+    let losses = describe_losses(&plan);
     if args.node.json {
         writeln!(out, "{}", serde_json::json!(plan))?;
+    } else if plan.done {
+        write!(out, "{losses}")?;
     }
-    Ok(Ended::Well)
+    Ok(match is_needed && plan.done && !losses.is_empty() {
+        true => Ended::NotOk,
+        false => Ended::Well,
+    })
 }
 
-fn repeat(asker: &Asker, words: &[&str], progress: &mut Status) -> Result<()> {
+fn describe_losses(plan: &Recovery) -> String {
+    let lists = [
+        (
+            "No shard had these keys at the last recovery, so they are lost",
+            &plan.missing_slots,
+        ),
+        (
+            "Only a former owner had these keys at the last recovery, so they are as before their move",
+            &plan.outdated_slots,
+        ),
+    ];
+    let lists = lists.into_iter().filter(|(_, slots)| !slots.is_empty());
+    lists.fold(String::new(), |text, (title, slots)| {
+        format!("{text}{title}:\n  {}\n", slots.join("\n  "))
+    })
+}
+
+fn repeat(asker: &Asker, words: &[&str], progress: &mut Status) -> Result<Recovery> {
     let (mut pending, mut since) = (Vec::new(), Instant::now());
     loop {
         let answer = ask(asker, words, progress)?;
         if answer.done {
-            return Ok(());
+            return Ok(answer);
         }
         let shards = Vec::from_iter(answer.shards.iter().map(|it| it.shard.to_string()));
         if shards != pending {
@@ -82,7 +106,7 @@ fn repeat(asker: &Asker, words: &[&str], progress: &mut Status) -> Result<()> {
         }
         let text = match pending.join(", ") {
             none if none.is_empty() => {
-                "removing the lost replicas, and settling transactions".to_owned()
+                "removing the lost replicas, and settling transactions and slots".to_owned()
             }
             shards => format!("shards without a leader: {shards}"),
         };
@@ -120,6 +144,9 @@ fn describe(plan: &Recovery) -> String {
     if plan.done {
         return "every shard has a quorum: there is nothing to recover\n".into();
     }
+    if plan.shards.is_empty() && plan.empty_shards.is_empty() && plan.lost.is_empty() {
+        return "every shard has a quorum, but the last recovery has not finished\n".into();
+    }
     let mut text = String::from(
         "These shards have no quorum. Each continues from its newest surviving replica, and loses any later writes:\n",
     );
@@ -128,6 +155,12 @@ fn describe(plan: &Recovery) -> String {
         let time = time.map_or("no writes".into(), |it| format!("last write at {it}"));
         let (number, name, last) = (shard.shard, &shard.name, shard.last);
         text += &format!("  shard {number}: on {name}, log index {last}, {time}\n");
+    }
+    for number in &plan.empty_shards {
+        text += &format!("  shard {number}: no replica is left, so it loses all its keys\n");
+    }
+    if plan.resized {
+        text += "Keys that a resize moved to these shards after those times are lost too, however old they are. Their slots are listed at the end.\n";
     }
     text += "A transaction across shards that was among those writes may remain in part.\n";
     if let Some(url) = &plan.backup_url {

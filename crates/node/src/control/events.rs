@@ -323,6 +323,9 @@ fn changes(before: &ClusterMap, map: &ClusterMap) -> Vec<Event> {
     let target = |map: &ClusterMap| map.resize().map(|it| it.shards);
     if let Some(shards) = target(map).filter(|it| target(before) != Some(*it)) {
         let text = match shards == before.shards && target(before).is_none() {
+            true if map.is_recovering() => {
+                "checking the owners of the slots after a recovery".to_owned()
+            }
             true => "moving keys between the shards".to_owned(),
             false => format!(
                 "changing the number of shards from {} to {shards}",

@@ -118,8 +118,8 @@ pub enum ControlInput {
     TaskDone {
         /// The number of the task.
         number: u64,
-        /// Why this attempt failed, if it did.
-        outcome: Result<(), String>,
+        /// That of this attempt.
+        outcome: super::TaskOutcome,
     },
     /// An operator wants something; answered by [`Action::AdminReply`](super::Action::AdminReply).
     Admin {

@@ -3,13 +3,14 @@
 //! The node that is asked passes each repetition of the command on to all survivors, and each of them takes the step that is due:
 //! 1. Shard 0 removes the lost nodes from the newest map that a survivor has, after it has regained its own quorum if need be.
 //! 2. Every other shard without a leader regains its quorum.
+//! 3. From format 4 on, two tasks of a resize give each slot one owner. The recovered shards serve only after that.
 //!
 //! The balancer then restores the replication factor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Feature, NodeId, ShardId, SlotMap};
-use meta::{Change, ClusterMap, LogEnd, ReplicaStatus};
+use meta::{Change, ClusterMap, LogEnd, NodeState, Recoveries, ReplicaStatus, ResizeChange};
 use shard::{Shard, Survivors};
 use status::{LostNode, Recovery, Survivor};
 
@@ -73,6 +74,8 @@ impl Control {
         let silences = self.observed(self.now).alive;
         let mut plan = Recovery {
             backup_url: self.archive.as_ref().map(|(it, _)| it.url.clone()),
+            missing_slots: map.resizing.recovery.missing.clone(),
+            outdated_slots: map.resizing.recovery.outdated.clone(),
             ..Recovery::default()
         };
         for (node, entry) in &map.nodes {
@@ -92,6 +95,12 @@ impl Control {
         }
         for shard in map.shard_ids().filter(|it| self.leading(*it).is_none()) {
             let (number, survivors) = (shard.0, || self.survivors(map, shard));
+            if self.may_begin_empty(map, shard) {
+                let is_new = self.awaits_initial_voter(map, shard)
+                    && map.placements_of(shard).all(|(_, it)| self.is_up(it.node));
+                plan.empty_shards.extend((!is_new).then_some(number));
+                continue;
+            }
             if survivors().all(|(_, it)| it.last == 0) {
                 return Err(format!(
                     "ERR no running node has a usable replica of shard {number}; start one that has, if any is left; otherwise {ELSEWHERE}"
@@ -103,10 +112,11 @@ impl Control {
             else {
                 return Err(format!("TRYAGAIN shard {number} may be electing a leader"));
             };
+            plan.resized |= map.resize().is_some() || end.share != share_of(&map.slots, shard);
             // Slots could end up with two owners, or with none.
-            if map.resize().is_some() || end.share != share_of(&map.slots, shard) {
+            if plan.resized && map.format().lacks(Feature::Reconciliation) {
                 return Err(format!(
-                    "ERR the surviving replicas of shard {number} may lack a part of the last resize; {ELSEWHERE}"
+                    "ERR the surviving replicas of shard {number} may lack a part of the last resize, and the cluster does not use format 4; {ELSEWHERE}"
                 ));
             }
             plan.shards.push(Survivor {
@@ -116,8 +126,53 @@ impl Control {
                 last_write_ms: Some(end.time.millis()).filter(|it| *it > 0),
             });
         }
-        plan.done = plan.shards.is_empty();
+        plan.done = plan.shards.is_empty() && plan.empty_shards.is_empty() && !map.is_recovering();
         Ok(plan)
+    }
+
+    /// Whether nothing is left of a shard during a resize, which may have just added or emptied it.
+    fn may_begin_empty(&self, map: &ClusterMap, shard: ShardId) -> bool {
+        let has_data = |it: &ReplicaStatus| {
+            it.shard == shard && it.last > 0 && map.is_current(shard, it.replica)
+        };
+        shard != META
+            && map.format().has(Feature::Reconciliation)
+            && map.resize().is_some()
+            && !self.replicas().any(|(_, it)| has_data(it))
+    }
+
+    /// Whether a running node has yet to create its replica of an added shard. The survivors are not known until then.
+    fn awaits_initial_voter(&self, map: &ClusterMap, shard: ShardId) -> bool {
+        let initial = map
+            .resizing
+            .added
+            .get(&shard)
+            .map(meta::AddedShard::membership);
+        map.placements_of(shard).any(|(replica, placed)| {
+            initial.as_ref().is_some_and(|it| it.get(replica).is_some())
+                && self.is_up(placed.node)
+                && self.replica_on(placed.node, shard, replica).is_none()
+        })
+    }
+
+    /// The change that replaces a shard by an empty one, on the nodes with the fewest replicas.
+    fn recreation(&self, map: &ClusterMap, shard: ShardId) -> Change {
+        let members = map
+            .nodes
+            .iter()
+            .filter(|(_, it)| it.state == NodeState::Member);
+        let mut voters = Vec::from_iter(members.map(|(node, _)| *node));
+        voters.sort_by_cached_key(|node| map.shards_on(*node).len());
+        voters.truncate(map.wanted_voters());
+        let reached = self.reached_from(0);
+        Change::Resize {
+            version: map.resizing.version,
+            change: ResizeChange::Recreate {
+                shard,
+                voters,
+                reached,
+            },
+        }
     }
 
     /// The operator must name exactly the nodes that are down, and only for the sake of a quorum.
@@ -136,7 +191,7 @@ impl Control {
             let problem = match (lost.contains(node), self.is_up(*node)) {
                 (true, true) => "is running",
                 (false, false) => "is down too",
-                (true, false) if plan.shards.is_empty() && !self.lost.contains(node) => {
+                (true, false) if plan.done && !self.lost.contains(node) => {
                     "is not needed for a quorum"
                 }
                 _ => continue,
@@ -183,7 +238,10 @@ impl Control {
         if !self.all_have_map(&map, lost) {
             return;
         }
-        let is_fenced = members.is_empty() && self.leading(META).is_some();
+        let leaderless = Vec::from_iter(map.shard_ids().filter(|it| self.leading(*it).is_none()));
+        let reconciles = map.format().has(Feature::Reconciliation);
+        let needs_survey = reconciles && !leaderless.is_empty() && !map.is_surveying();
+        let is_fenced = members.is_empty() && self.leading(META).is_some() && !needs_survey;
         let change = Change::Recover {
             lost: members,
             newest: Box::new(
@@ -195,12 +253,31 @@ impl Control {
             self.change(change, Purpose::Plan, self.now, actions);
             return;
         }
-        let due = map.shard_ids().filter(|it| (*it == META) != is_fenced);
-        for shard in due.filter(|it| self.leading(*it).is_none() && self.has_replica(*it)) {
+        // The change begins the next recovery.
+        let count = map.resizing.recovery.count + u32::from(!is_fenced);
+        for shard in leaderless
+            .into_iter()
+            .filter(|it| (*it == META) != is_fenced)
+        {
+            if self.awaits_initial_voter(&map, shard) {
+                continue;
+            }
+            if self.may_begin_empty(&map, shard) && self.knows_the_map() {
+                self.change(
+                    self.recreation(&map, shard),
+                    Purpose::Plan,
+                    self.now,
+                    actions,
+                );
+            }
+            if !self.has_replica(shard) {
+                continue;
+            }
             let replicas = self.survivors(&map, shard);
             let survivors = Survivors {
                 replicas: BTreeMap::from_iter(replicas.map(|(node, it)| (it.replica, node))),
                 change: (shard == META).then(|| change.clone()),
+                fence: reconciles.then(|| Recoveries::fence(count)),
             };
             let order = ShardOrder::Recover(survivors);
             actions.push(Action::Shard { shard, order });
@@ -260,7 +337,9 @@ impl Control {
                 is_purged && leader.keys_in_doubt.is_empty()
             })
         };
-        lost.iter().all(|node| map.removed.contains_key(node)) && map.shard_ids().all(serves)
+        lost.iter().all(|node| map.removed.contains_key(node))
+            && map.shard_ids().all(serves)
+            && !map.is_recovering()
     }
 
     /// Whether nothing that the node says may count. It may have formed a quorum with others like it.

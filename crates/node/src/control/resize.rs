@@ -8,7 +8,7 @@ mod spanning;
 
 use std::time::Duration;
 
-use base::{Feature, ShardId};
+use base::{Feature, Reconciled, ShardId};
 use meta::{
     Change, Choice, ClusterMap, Next, NodeState, Observed, PlanConfig, Resize, ResizeChange,
     RuleChange, Rules, Task, Wait, Work, Workload,
@@ -23,12 +23,15 @@ use super::balance::Purpose;
 /// The most bytes of a reason in the map.
 const REASON_BYTES: usize = 512;
 
+/// The result of a task, which only a survey has, or why it has failed.
+pub type TaskOutcome = Result<Option<Reconciled>, String>;
+
 #[derive(Debug, Default)]
 pub(super) struct Resizer {
     /// An operator's request that the map lacks so far.
     request: Option<Request>,
     /// The last task that ran here, by its number, and what came of it.
-    outcome: Option<(u64, Result<(), String>)>,
+    outcome: Option<(u64, TaskOutcome)>,
     /// The last step that was proposed, by the version that it was made for, and when.
     proposed: Option<(u64, Duration)>,
     /// The next step may follow from any status.
@@ -106,7 +109,7 @@ impl Control {
     pub fn resize_task(&self) -> Option<Task> {
         let task = self.map.as_ref()?.resize()?.task?;
         let is_done =
-            matches!(self.resizer.outcome, Some((number, Ok(()))) if number == task.number);
+            matches!(self.resizer.outcome, Some((number, Ok(_))) if number == task.number);
         (self.leads_meta() && !is_done).then_some(task)
     }
 
@@ -117,7 +120,7 @@ impl Control {
             || self.map.as_ref().is_some_and(|map| map.resize().is_some())
     }
 
-    pub(super) fn task_done(&mut self, number: u64, outcome: Result<(), String>) {
+    pub(super) fn task_done(&mut self, number: u64, outcome: TaskOutcome) {
         self.resizer.outcome = Some((number, outcome));
         self.balance_is_due = true;
     }
@@ -166,7 +169,12 @@ impl Control {
         observed: &Observed,
         config: &PlanConfig,
     ) -> Option<ResizeChange> {
-        if let Some(request) = &self.resizer.request {
+        if let Some(request) = self
+            .resizer
+            .request
+            .as_ref()
+            .filter(|_| !map.is_recovering())
+        {
             let (shards, Choice { rules, .. }) = request.goal.choose(map, &request.workload);
             let moves =
                 (map.plan_layout(shards, &rules, &request.slot_bytes, &request.workload)).moves;
@@ -188,15 +196,13 @@ impl Control {
             }
             Next::Change(change) => Some(change),
             Next::Remove(keep) => {
-                let removed = self.replicas().filter(|(_, it)| it.shard.0 >= keep);
-                let reached = removed.fold((0, 0), |(term, index), (_, it)| {
-                    (it.term.max(term), it.last.max(index))
-                });
+                let reached = self.reached_from(keep);
                 Some(ResizeChange::RemoveShards { keep, reached })
             }
             Next::Run => match self.resizer.outcome.as_ref()? {
                 (number, _) if *number != resize.task?.number => None,
-                (_, Ok(())) => Some(ResizeChange::End),
+                (_, Ok(Some(found))) => Some(map.reconciliation(found.clone())),
+                (_, Ok(None)) => Some(ResizeChange::End),
                 (_, Err(reason)) => {
                     let reason = &reason[..reason.floor_char_boundary(REASON_BYTES)];
                     (reason != resize.failure).then(|| ResizeChange::Fail(reason.to_owned()))
@@ -204,6 +210,14 @@ impl Control {
             },
             Next::Wait(_) => None,
         }
+    }
+
+    /// The highest term and log index that the shards from this one on are known to have reached.
+    pub(super) fn reached_from(&self, shard: u32) -> (u64, u64) {
+        let replicas = self.replicas().filter(|(_, it)| it.shard.0 >= shard);
+        replicas.fold((0, 0), |(term, index), (_, it)| {
+            (it.term.max(term), it.last.max(index))
+        })
     }
 
     /// Whether all live nodes know the present shards and their slots.
@@ -218,6 +232,7 @@ impl Control {
         let resize = map.resize()?;
         let (slots_moved, bytes_moved) = resize.progress();
         let step = match resize.remaining.is_empty() && resize.moving().is_none() {
+            _ if map.is_recovering() => "recovering",
             _ if map.shards < resize.shards => "adding shards",
             _ if !resize.is_equipped => "preparing shards",
             false => "moving slots",

@@ -5,13 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use base::{NodeId, ReplicaId, Timestamp};
-use keyspace::{Settings, ShardState};
+use base::{Db, Feature, NodeId, ReplicaId, Timestamp};
+use commands::cross::handover::numbers;
+use commands::log::{self, BatchHeader};
+use commands::reconcile::SUSPEND;
+use keyspace::{Budget, Settings, ShardState};
 use meta::Change;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Shard;
+use super::proposals::batch;
 use crate::entry::{self, MemberChange};
 
 /// The new term is this far beyond the log's, and so beyond any that the lost voters have used or will reach.
@@ -24,12 +28,16 @@ pub struct Survivors {
     pub replicas: BTreeMap<ReplicaId, NodeId>,
     /// In shard 0: what the new leader proposes before anything else.
     pub change: Option<Change>,
+    /// From format 4 on: the number with which it then [suspends](SUSPEND) the shard.
+    pub fence: Option<u64>,
 }
 
 pub(super) struct LostVoters {
     survivors: Survivors,
     /// The type and term of each survivor's last granted vote.
     grants: BTreeMap<ReplicaId, (MessageType, u64)>,
+    /// The last entry that this replica proposed at its election. It must not serve reads before that is committed.
+    opening: u64,
 }
 
 /// After a [`Change::Recover`], shard 0 has the newest settings that survive, and all nodes adopt them. Returns whether it is one.
@@ -67,7 +75,11 @@ impl Shard {
         (self.routes).extend(routes.map(|(replica, node)| (replica.0, *node)));
         let grants = self.lost_voters.take().map(|it| it.grants);
         let grants = grants.unwrap_or_default();
-        self.lost_voters = Some(Box::new(LostVoters { survivors, grants }));
+        self.lost_voters = Some(Box::new(LostVoters {
+            survivors,
+            grants,
+            opening: 0,
+        }));
     }
 
     fn voter_ids(&self) -> impl Iterator<Item = ReplicaId> {
@@ -106,14 +118,15 @@ impl Shard {
 
     /// Answers for the lost voters, on each tick.
     pub(super) fn stand_in_for_lost(&mut self) {
-        let Some(lost) = self.lost_voters.take() else {
+        let Some(mut lost) = self.lost_voters.take() else {
             return;
         };
         let is_done = match self.raft.raft.state {
-            StateRole::Leader => self.lead_without(&lost.survivors),
+            StateRole::Leader => self.lead_without(&lost.survivors, lost.opening),
             StateRole::Follower => false,
             StateRole::PreCandidate | StateRole::Candidate => {
                 self.campaign_without(&lost);
+                lost.opening = self.last_index();
                 false
             }
         };
@@ -159,10 +172,27 @@ impl Shard {
         if let Some(change) = lost.survivors.change.as_ref().filter(|_| self.replicates()) {
             drop(self.raft.propose(Vec::new(), entry::meta_payload(change)));
         }
+        if let Some(fence) = lost.survivors.fence.filter(|_| self.replicates()) {
+            self.raise_format(Feature::Reconciliation.first_format());
+            let header = BatchHeader {
+                format: self.format,
+                stamp: self.time.stamp(),
+                corrects_time: false,
+                seed: 0,
+                budget: Budget::UNLIMITED,
+                slice_steps: self.slice_steps,
+            };
+            let mut write = Vec::new();
+            log::encode(&mut write, SUSPEND.id, Db::default(), &[&numbers([fence])]);
+            drop(
+                self.raft
+                    .propose(Vec::new(), batch(&[], header, [&write[..]].into_iter())),
+            );
+        }
     }
 
     /// Returns whether no lost member is left.
-    fn lead_without(&mut self, survivors: &Survivors) -> bool {
+    fn lead_without(&mut self, survivors: &Survivors, opening: u64) -> bool {
         let own = self.config.replica;
         let (others, lost): (Vec<_>, Vec<_>) = (self.voter_ids().filter(|it| *it != own))
             .partition(|it| survivors.replicas.contains_key(it));
@@ -181,7 +211,9 @@ impl Shard {
         for replica in lost {
             if let Some(progress) = self.raft.raft.mut_prs().get_mut(replica.0) {
                 progress.recent_active = true;
-                progress.maybe_update(matched);
+                if matched >= opening {
+                    progress.maybe_update(matched);
+                }
             }
         }
         if self.raft.raft.maybe_commit() {

@@ -14,7 +14,11 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Tells the running replicas, as the operator's command does, that these survive.
 fn recover(world: &mut World, ids: &[u64], change: Option<Change>) {
     let replicas = ids.iter().map(|id| (ReplicaId(*id), NodeId(*id))).collect();
-    let survivors = Survivors { replicas, change };
+    let survivors = Survivors {
+        replicas,
+        change,
+        fence: None,
+    };
     for _ in 0..10 {
         for replica in world.replicas.values_mut() {
             replica.shard.recover(survivors.clone());

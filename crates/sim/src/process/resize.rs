@@ -13,7 +13,7 @@ use super::connection::{Task, poll};
 /// The resize task of a process.
 #[derive(Default)]
 pub(super) struct ResizeDriver {
-    running: Option<(ResizeTask, Task<Result<(), String>>)>,
+    running: Option<(ResizeTask, Task<node::TaskOutcome>)>,
     done: Option<ResizeTask>,
     retry_at: Duration,
 }
@@ -52,7 +52,7 @@ impl Process {
         };
         driver.running = None;
         match outcome {
-            Ok(()) => driver.done = Some(task),
+            Ok(_) => driver.done = Some(task),
             Err(_) => driver.retry_at = now + RETRY,
         }
         let number = task.number;
