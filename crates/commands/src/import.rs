@@ -13,10 +13,11 @@
 //! A command is one argument: the database as a byte, then each word with its length as a varint. It runs as on a Redis
 //! replica, where keys expire only when the source deletes them. If it fails, it is counted in the state and the batch goes on.
 //! Two commands exist only here: `FLUSHSLOTS bitmap`, and `REFUSE reason key`, which counts what the importer left out.
+//! Format 4 adds `SETTLE time`, for a batch of its own; see [`ShardState::settle_import`].
 
 pub mod atomic;
 
-use base::{Db, DbSet, ShardId, Slot, SlotMap, Timestamp, varint};
+use base::{Db, DbSet, Feature, ShardId, Slot, SlotMap, Timestamp, varint};
 use keyspace::{Discarded, Import, Keyspace, ShardState};
 
 use crate::argument::{SYNTAX, is, parse_integer};
@@ -51,7 +52,7 @@ pub static IMPORTED: Command = Command {
         split: Split::Everywhere(Gather::Append),
         ..Spec::EMPTY
     },
-    handler: Handler::Read(|state, args, _| progress(state, args[2])),
+    handler: Handler::Read(|state, args, _| progress(state, args[2], evictions(state))),
 };
 
 /// Option: the import starts over; see [`Import::restart`].
@@ -117,6 +118,10 @@ fn staged(words: &[&[u8]]) -> Option<&'static Command> {
     [&PUT, &CACHE, &PUBLISH].into_iter().find(is_called)
 }
 
+fn scans_shard(name: &[u8]) -> bool {
+    is(name, "flushslots") || is(name, "settle")
+}
+
 /// The call for each shard.
 pub fn parts<'a>(args: &[&'a [u8]], slots: &SlotMap) -> Vec<Part<'a>> {
     let shards = slots.shards();
@@ -131,7 +136,7 @@ pub fn parts<'a>(args: &[&'a [u8]], slots: &SlotMap) -> Vec<Part<'a>> {
         owners.clear();
         match decode(encoded, &mut words).map(|_| known(&words)) {
             None => owners.extend(0..shards),
-            Some(None) if is(words[0], "flushslots") => owners.extend(0..shards),
+            Some(None) if scans_shard(words[0]) => owners.extend(0..shards),
             Some(None) => {}
             Some(Some(command)) if matches!(command.spec.split, Split::Everywhere(_)) => {
                 owners.extend(0..shards);
@@ -168,7 +173,7 @@ fn cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
     let cost = |encoded| match decode(encoded, &mut words).map(|db| (db, find(&words))) {
         Some((_, Some(command))) if cost::is_script(command) => usize::MAX,
         Some((db, Some(command))) => cost::of(command, &words, state, db),
-        Some(_) if is(words[0], "flushslots") => usize::MAX,
+        Some(_) if scans_shard(words[0]) => usize::MAX,
         _ => 0,
     };
     let costs = commands(args).iter().copied().map(cost);
@@ -178,7 +183,7 @@ fn cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
 /// `[[sequence, position, foreign databases, is stale, held until, [[reason, count, key] ...], databases written since the end]]`
 ///
 /// Both sets are bitmasks of the first 16 databases. If either has more, both follow in full, in hexadecimal.
-fn progress(state: &ShardState, name: &[u8]) -> Reply<'static> {
+fn progress(state: &ShardState, name: &[u8], last: Option<Reply<'static>>) -> Reply<'static> {
     let import = state.imports.get(name, state);
     let bulk = |bytes: &[u8]| Reply::Bulk(bytes.to_vec().into());
     let refusals = import.refusals.iter().map(|(reason, (count, key))| {
@@ -197,7 +202,28 @@ fn progress(state: &ShardState, name: &[u8]) -> Reply<'static> {
     if (foreign | written).has_extra() {
         fields.extend([foreign, written].map(|dbs| bulk(dbs.to_string().as_bytes())));
     }
+    fields.extend(last);
     Reply::Array(vec![Reply::Array(fields)])
+}
+
+/// The last field of [`IMPORTED`]: `[count, newest, moves, the current version, keys, keys with a TTL]`; see [`keyspace::Evictions`].
+fn evictions(state: &ShardState) -> Option<Reply<'static>> {
+    let it = state.imports.evictions;
+    let [keys, expiring] = [Keyspace::len, Keyspace::expiring_len]
+        .map(|len| state.dbs().map(|db| len(state, db) as u64).sum());
+    let numbers = [
+        it.count,
+        it.newest,
+        it.moves,
+        state.changes(),
+        keys,
+        expiring,
+    ];
+    let reply = Reply::Array(numbers.map(|it| Reply::Integer(it as i64)).into());
+    state
+        .format()
+        .has(Feature::ImportEvictions)
+        .then_some(reply)
 }
 
 fn import(state: &mut ShardState, args: &[&[u8]], context: WriteContext, kind: Kind) -> Applied {
@@ -228,7 +254,7 @@ fn import(state: &mut ShardState, args: &[&[u8]], context: WriteContext, kind: K
         Err(SYNTAX)
     };
     Applied {
-        reply: outcome.map_or_else(|refusal| refusal, |()| progress(state, name)),
+        reply: outcome.map_or_else(|refusal| refusal, |()| progress(state, name, None)),
         discarded,
     }
 }
@@ -295,6 +321,10 @@ fn run_all(
         match words[..] {
             [name, reason, key] if is(name, "refuse") => import.refuse(reason, key),
             [name, slots] if is(name, "flushslots") => flush_slots(state, context.db, slots),
+            [name, time] if is(name, "settle") && state.format().has(Feature::ImportEvictions) => {
+                let time = parse_integer(time).unwrap_or(-1).cast_unsigned();
+                state.settle_import(args[2], import, Timestamp::from_millis(time));
+            }
             _ => match run(
                 state,
                 import,

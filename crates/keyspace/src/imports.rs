@@ -4,11 +4,12 @@
 //! of the source sees it. While an import runs, expired keys are invisible to clients but are not swept: the source may
 //! have extended them in writes that have not arrived yet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use base::varint::{self, VarintError};
-use base::{Db, DbSet, PerDb, Timestamp};
+use base::{Db, DbSet, Feature, PerDb, Timestamp};
 
+use crate::ShardState;
 use crate::keyspace::Keyspace;
 
 /// A shard remembers this many imports, and forgets the least recently active one.
@@ -17,8 +18,16 @@ const IMPORTS_MAX: usize = 16;
 const REASONS_MAX: usize = 32;
 /// Reasons and example keys are truncated to this.
 const TEXT_BYTES_MAX: usize = 200;
+/// An import remembers this many [`Gaps`]. The keys of earlier ones count as its own.
+const GAPS_MAX: usize = 1 << 16;
+/// Precedes the state of format 4, in place of the length of a name. No name is that long.
+const EXTENSION: u8 = 0x7f;
 
 const EVICTED: &[u8] = b"keys that the target evicted (see maxmemory)";
+const EARLY_KEYS: &str =
+    "keys that expired early because the target's clock is ahead of this machine's";
+const EARLY_FIELDS: &str =
+    "hash fields that expired early because the target's clock is ahead of this machine's";
 
 /// One import on one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,6 +85,12 @@ impl Import {
         keyspace.versions.dbs().filter(is_written).collect()
     }
 
+    /// Whether the version is from one of its completed batches since [`Import::restart`].
+    fn has_drawn(&self, version: u64, gaps: Option<&Gaps>) -> bool {
+        let next_gap = gaps.and_then(|it| it.get(it.partition_point(|gap| gap.1 < version)));
+        self.began < version && version <= self.seen && next_gap.is_none_or(|gap| version <= gap.0)
+    }
+
     /// Whether the key exists and was last changed before [`Import::restart`].
     pub fn predates(&self, keyspace: &Keyspace, db: Db, key: &[u8]) -> bool {
         let entry = keyspace.live(db, key, Timestamp::ZERO);
@@ -83,14 +98,34 @@ impl Import {
     }
 }
 
-/// The imports of a shard, by name.
+/// Counters that an importer compares before and after its work (format 4). All replicas agree on them.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct Evictions {
+    /// The number of evicted keys.
+    pub count: u64,
+    /// The highest version among them.
+    pub newest: u64,
+    /// How often slots have moved. They keep their versions, and leave their count behind.
+    pub moves: u64,
+}
+
+/// The versions that others drew between the batches of an import, as ascending ranges `(after, last)`.
+type Gaps = VecDeque<(u64, u64)>;
+
+/// The imports of a shard.
 #[derive(Default)]
-pub struct Imports(BTreeMap<Vec<u8>, Import>);
+pub struct Imports {
+    by_name: BTreeMap<Vec<u8>, Import>,
+    /// Not part of [`Import`], which each batch copies.
+    gaps: BTreeMap<Vec<u8>, Gaps>,
+    /// Of all keys, whether an import runs or not.
+    pub evictions: Evictions,
+}
 
 impl Imports {
     /// The import of that name, updated with what others did since it was stored; a new one if there is none.
     pub fn get(&self, name: &[u8], keyspace: &Keyspace) -> Import {
-        let mut import = self.0.get(name).cloned().unwrap_or_default();
+        let mut import = self.by_name.get(name).cloned().unwrap_or_default();
         for db in keyspace.versions.dbs() {
             let (written, flushed) = keyspace.versions.marks(db);
             if import.written.contains(db) && flushed != import.flushed[db] {
@@ -121,21 +156,40 @@ impl Imports {
             import.written.extend((written > before).then_some(db));
             import.flushed[db] = flushed;
         }
-        (import.seen, import.next_expiry) = (keyspace.changes(), keyspace.next_expiry());
-        if self.0.len() >= IMPORTS_MAX && !self.0.contains_key(name) {
-            let oldest = self.0.iter().min_by_key(|(_, import)| import.held_until);
-            let oldest = oldest.map(|(name, _)| name.clone()).unwrap_or_default();
-            self.0.remove(&oldest);
+        if keyspace.logged_format.has(Feature::ImportEvictions) {
+            let gaps = self.gaps.entry(name.to_vec()).or_default();
+            match gaps.back_mut() {
+                _ if import.began >= before => gaps.clear(),
+                Some((_, last)) if *last == import.seen => *last = before,
+                _ => gaps.extend((import.seen < before).then_some((import.seen, before))),
+            }
+            gaps.drain(..gaps.len().saturating_sub(GAPS_MAX));
         }
-        self.0.insert(name.to_vec(), import);
+        (import.seen, import.next_expiry) = (keyspace.changes(), keyspace.next_expiry());
+        if self.by_name.len() >= IMPORTS_MAX && !self.by_name.contains_key(name) {
+            let oldest = self
+                .by_name
+                .iter()
+                .min_by_key(|(_, import)| import.held_until);
+            let oldest = oldest.map(|(name, _)| name.clone()).unwrap_or_default();
+            self.by_name.remove(&oldest);
+            self.gaps.remove(&oldest);
+        }
+        self.by_name.insert(name.to_vec(), import);
     }
 
-    /// Counts a key that is about to be evicted, for each running import that may have written it.
+    /// Counts a live key that is about to be evicted; as a loss for a running import that was the last to write it.
     pub(crate) fn note_eviction(&mut self, keyspace: &Keyspace, db: Db, key: &[u8]) {
-        for import in self.0.values_mut() {
+        let Some(entry) = keyspace.entry(db, key) else {
+            return;
+        };
+        let version = keyspace.versions.whole(entry.version());
+        self.evictions.count += 1;
+        self.evictions.newest = self.evictions.newest.max(version);
+        for (name, import) in &mut self.by_name {
             if import.held_until > keyspace.stamp
                 && import.written.contains(db)
-                && !import.predates(keyspace, db, key)
+                && import.has_drawn(version, self.gaps.get(name))
             {
                 import.refuse(EVICTED, key);
             }
@@ -144,13 +198,13 @@ impl Imports {
 
     /// No sweep removes anything before this time.
     pub fn expiry_held_until(&self) -> Timestamp {
-        let holds = self.0.values().map(|import| import.held_until);
+        let holds = self.by_name.values().map(|import| import.held_until);
         holds.max().unwrap_or(Timestamp::ZERO)
     }
 
     /// The shard's time is about to be set back to `now`. Keys that have expired by the wrong time still exist at the source.
     pub(crate) fn end_holds(&mut self, keyspace: &Keyspace, now: Timestamp) {
-        for import in self.0.values_mut() {
+        for import in self.by_name.values_mut() {
             import.is_stale |= import.next_expiry.is_some_and(|at| at <= keyspace.stamp);
             import.held_until = import.held_until.min(now);
         }
@@ -158,26 +212,27 @@ impl Imports {
 
     /// The number of commands that the most recently active import has left out.
     pub fn refused(&self) -> u64 {
-        let last = self.0.values().max_by_key(|import| import.held_until);
+        let last = self.by_name.values().max_by_key(|import| import.held_until);
         last.map_or(0, |import| import.refusals.values().map(|it| it.0).sum())
     }
 
-    /// No importer can go on where it was. The position names the source, so one that `keeps_source` only becomes stale.
-    pub(crate) fn invalidate(&mut self, keeps_source: bool) {
-        for import in self.0.values_mut() {
+    /// No importer can go on where it was. The position names the source, so newer formats keep it and mark it stale.
+    pub(crate) fn invalidate(&mut self, format: base::Format) {
+        self.evictions.moves += u64::from(format.has(Feature::ImportEvictions));
+        for import in self.by_name.values_mut() {
             import.token.clear();
-            match keeps_source {
+            match format.has(Feature::KeptImportSource) {
                 true => import.is_stale = true,
                 false => import.position.clear(),
             }
         }
     }
 
-    /// Empty if there are none. Numbers and lengths are varints.
+    /// Empty if there is nothing to keep. Numbers and lengths are varints.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut encoded = Vec::new();
         let out = &mut encoded;
-        for (name, import) in &self.0 {
+        for (name, import) in &self.by_name {
             for bytes in [name, &import.token, &import.position] {
                 varint::put_bytes(out, bytes);
             }
@@ -205,13 +260,32 @@ impl Imports {
                 varint::put_bytes(out, key);
             }
         }
+        let gaps = Vec::from_iter(self.gaps.iter().filter(|(_, gaps)| !gaps.is_empty()));
+        if self.evictions != Evictions::default() || !gaps.is_empty() {
+            out.push(EXTENSION);
+            for number in [
+                self.evictions.count,
+                self.evictions.newest,
+                self.evictions.moves,
+            ] {
+                varint::put(out, number);
+            }
+        }
+        for (name, gaps) in gaps {
+            varint::put_bytes(out, name);
+            varint::put(out, gaps.len() as u64);
+            for &(after, last) in gaps {
+                varint::put(out, after);
+                varint::put(out, last);
+            }
+        }
         encoded
     }
 
     pub(crate) fn decode(mut bytes: &[u8]) -> Result<Imports, VarintError> {
         let (bytes, mut imports) = (&mut bytes, Imports::default());
         let text = |bytes: &mut &[u8]| varint::take_bytes(bytes).map(<[u8]>::to_vec);
-        while !bytes.is_empty() {
+        while bytes.first().is_some_and(|byte| *byte != EXTENSION) {
             let name = text(bytes)?;
             let mut import = Import {
                 token: text(bytes)?,
@@ -234,9 +308,63 @@ impl Imports {
                 let (reason, count) = (text(bytes)?, varint::take(bytes)?);
                 import.refusals.insert(reason, (count, text(bytes)?));
             }
-            imports.0.insert(name, import);
+            imports.by_name.insert(name, import);
+        }
+        if bytes.split_off_first().is_some() {
+            imports.evictions = Evictions {
+                count: varint::take(bytes)?,
+                newest: varint::take(bytes)?,
+                moves: varint::take(bytes)?,
+            };
+        }
+        while !bytes.is_empty() {
+            let gaps = imports.gaps.entry(text(bytes)?).or_default();
+            for _ in 0..varint::take(bytes)? {
+                gaps.push_back((varint::take(bytes)?, varint::take(bytes)?));
+            }
         }
         Ok(imports)
+    }
+}
+
+impl ShardState {
+    /// Within [`ShardState::change_import`]: removes the expired keys that only this import holds. Its own keys and fields that
+    /// expire after `importer_time` count as lost.
+    pub fn settle_import(&mut self, name: &[u8], import: &mut Import, importer_time: Timestamp) {
+        let mut lost = BTreeMap::<&str, (u64, Vec<u8>)>::new();
+        for db in self.dbs().filter(|_| importer_time < self.stamp) {
+            let mut cursor = 0;
+            loop {
+                cursor = self.scan(db, cursor, 1000, importer_time, &mut |entry| {
+                    let (key, version) = (entry.key(), self.versions.whole(entry.version()));
+                    let fields = |at| Some(self.hash(db, key, at).ok()??.len());
+                    let reason = if !entry.is_live(self.stamp) {
+                        EARLY_KEYS
+                    } else if entry.may_have_field_expiry()
+                        && fields(self.stamp) < fields(importer_time)
+                    {
+                        EARLY_FIELDS
+                    } else {
+                        return;
+                    };
+                    if import.has_drawn(version, self.imports.gaps.get(name)) {
+                        let (count, least) = lost.entry(reason).or_insert((0, key.to_vec()));
+                        (*count, *least) = (*count + 1, key.min(least).to_vec());
+                    }
+                });
+                if cursor == 0 {
+                    break;
+                }
+            }
+        }
+        for (reason, (count, key)) in lost {
+            (0..count).for_each(|_| import.refuse(reason.as_bytes(), &key));
+        }
+        // The end of the batch renews the hold.
+        if let Some(stored) = self.imports.by_name.get_mut(name) {
+            stored.held_until = Timestamp::ZERO;
+        }
+        import.is_stale |= self.sweep(usize::MAX) > 0;
     }
 }
 

@@ -286,8 +286,7 @@ impl ShardState {
 
     fn change_owners(&mut self, slots: SlotMap) {
         // An import's position says which writes this shard has applied to the slots that it owned then.
-        let keeps_source = self.logged_format.has(base::Feature::KeptImportSource);
-        self.imports.invalidate(keeps_source);
+        self.imports.invalidate(self.keyspace.logged_format);
         self.slots.set_map(slots);
     }
 

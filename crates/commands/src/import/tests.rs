@@ -49,6 +49,15 @@ fn claimed() -> ShardState {
     keyspace
 }
 
+fn reloaded(keyspace: &mut ShardState) -> ShardState {
+    let mut bytes = Vec::new();
+    keyspace.begin_snapshot();
+    while !keyspace.snapshot_step(usize::MAX, &mut bytes) {}
+    let mut loader = SnapshotLoader::new();
+    loader.feed(&bytes).unwrap();
+    loader.finish().unwrap()
+}
+
 fn bulk(text: &'static str) -> Reply<'static> {
     Reply::Bulk(text.as_bytes().into())
 }
@@ -154,12 +163,7 @@ fn refusals_are_counted_and_survive_a_snapshot() {
         refusals[&b"JSON.SET commands (not supported)"[..]],
         (2, b"d".to_vec())
     );
-    let mut bytes = Vec::new();
-    keyspace.begin_snapshot();
-    while !keyspace.snapshot_step(usize::MAX, &mut bytes) {}
-    let mut loader = SnapshotLoader::new();
-    loader.feed(&bytes).unwrap();
-    let mut loaded = loader.finish().unwrap();
+    let mut loaded = reloaded(keyspace);
     assert_eq!(
         loaded.imports.get(b"i", &loaded),
         keyspace.imports.get(b"i", keyspace)
@@ -169,6 +173,51 @@ fn refusals_are_counted_and_survive_a_snapshot() {
         StateDigest::begin(&loaded).value(),
         StateDigest::begin(keyspace).value()
     );
+}
+
+#[test]
+fn only_evictions_of_its_own_live_keys_are_losses() {
+    let keyspace = &mut claimed();
+    client(keyspace, "set before 1");
+    send(
+        keyspace,
+        "a 0 1 rm",
+        &["set expired 1 pxat 1000", "set a 1"],
+    );
+    client(keyspace, "set between 1");
+    send(keyspace, "a 1 2 m", &[]);
+    client(keyspace, "set idle 1");
+    send(keyspace, "a 2 3 m", &["set b 1"]);
+    client(keyspace, "set after 1");
+    for key in ["before", "expired", "between", "idle", "after", "a", "b"] {
+        *keyspace = reloaded(keyspace);
+        assert_eq!(
+            keyspace.evict(Db::default(), key.as_bytes()),
+            key != "expired"
+        );
+    }
+    let refusals = keyspace.imports.get(b"i", keyspace).refusals;
+    assert_eq!(Vec::from_iter(refusals.into_values()), [(2, b"a".to_vec())]);
+    assert_eq!(keyspace.imports.evictions.count, 6);
+}
+
+#[test]
+fn settling_needs_format_4_and_forbids_resuming_without_the_swept_keys() {
+    for (format, left) in [(base::Format::V3, 2), (base::Format::LATEST, 0)] {
+        let keyspace = &mut claimed();
+        keyspace.set_format(format);
+        send(
+            keyspace,
+            "a 0 1 r",
+            &["set old 1 pxat 1000", "set early 1 pxat 3000"],
+        );
+        send(keyspace, "a 1 2 -", &["settle 2000"]);
+        assert_eq!(
+            (keyspace.len(Db::default()), keyspace.imports.refused()),
+            (left, 1)
+        );
+        assert_eq!(keyspace.imports.get(b"i", keyspace).is_stale, left == 0);
+    }
 }
 
 #[test]
