@@ -29,6 +29,8 @@ def test_what_one_node_has_left_is_rescued(make_cluster, make_node, tmp_path):
     done = run(*command, "--rescue", "--json", cwd=tmp_path, timeout=120)
     assert done.returncode == 0 and "its latest writes may be missing" in done.stderr, done.stderr
     assert ["shard 0" in warning for warning in json.loads(done.stdout)["warnings"]] == [True]
+    strict = run(*command, "--rescue", "--strict", "--json", cwd=tmp_path, timeout=120)
+    assert strict.returncode == 3 and [it["examples"] for it in json.loads(strict.stdout)["not_taken"]] == [["shard 0"]]
     assert "piccolo recover" in run("status", "--address", address(survivor), cwd=tmp_path).stdout
     assert new.client().dbsize() == 1000
 

@@ -1,6 +1,7 @@
 """An import or restore accounts for each key, whatever the target's settings and clock."""
 
 import json
+import os
 import select
 import socket
 import socketserver
@@ -61,8 +62,8 @@ def export(node):
 
 
 @contextmanager
-def answering(node, words, reply):
-    """Yields a relay to the node that replaces the replies to short requests with all these words."""
+def answering(node, words, reply=None, before=lambda: None):
+    """Yields a relay to the node. For a short request with all these words, it calls `before`, and replaces the reply."""
 
     class Relay(socketserver.BaseRequestHandler):
         def handle(self):
@@ -70,9 +71,11 @@ def answering(node, words, reply):
             with socket.create_connection(node.redis_address) as upstream, suppress(ConnectionError):
                 while data := (ready := select.select([self.request, upstream], [], [], 60)[0][0]).recv(1 << 20):
                     if ready is upstream:
-                        self.request.sendall(reply if is_due else data)
+                        self.request.sendall(reply if is_due and reply else data)
                     else:
                         is_due = all(word in data for word in words)
+                        if is_due:
+                            before()
                         upstream.sendall(data)
 
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Relay) as relay:
@@ -100,14 +103,60 @@ def test_settings_arrive_before_the_keys(make_node, tmp_path):
         assert target.config_get("maxmemory") == client.config_get("maxmemory")
 
 
-@pytest.mark.parametrize(("policy", "code"), [("noeviction", 0), ("allkeys-lru", 3)])
-def test_a_restored_limit_that_the_keys_exceed(make_node, policy, code):
+@both_modes
+@pytest.mark.parametrize(("policy", "code"), [("noeviction", 0), ("volatile-lru", 0), ("allkeys-lru", 3)])
+def test_a_restored_limit_that_the_keys_exceed(make_node, tail, policy, code):
     source, target = make_node().start(), make_node().start()
     source.client().mset({f"key:{number}": "x" * 1000 for number in range(6000)})
     source.client().config_set("maxmemory", "2mb")
     target.client().config_set("maxmemory-policy", policy)
-    report = report_of(export(source), target, "--settings", code=code)
-    assert target.client().dbsize() == report["keys"] == 6000 - sum(it["count"] for it in report["not_taken"])
+    report = report_of(export(source) + tail, target, "--settings", code=code)
+    assert target.client().dbsize() == 6000 - sum(it["count"] for it in report["not_taken"])
+    assert report["keys"] == (6000 if tail else target.client().dbsize())
+
+
+def test_an_aof_is_not_evicted_for_keys_that_are_gone_at_its_end(make_node):
+    source, target = make_node().start(), make_node().start()
+    source.client().mset({f"key:{number}": number for number in range(100)})
+    source.client().config_set("maxmemory", "2mb", "maxmemory-policy", "allkeys-lru")
+    commands = aof(*(f"SET old:{number} {'x' * 10_000} PXAT 1" for number in range(600)))
+    assert "warnings" not in report_of(export(source) + commands, target, "--settings")
+    assert (target.client().dbsize(), target.client().config_get("maxmemory")) == (100, {"maxmemory": str(2 << 20)})
+
+
+@both_modes
+def test_evictions_of_other_keys_are_reported_but_are_no_losses(node, tail):
+    client = node.client()
+    client.config_set("maxmemory", "3mb", "maxmemory-policy", "volatile-lru")
+    pending = [f"own:{number}" for number in range(200)]
+
+    def write():
+        while pending:
+            client.set(pending.pop(), "x" * 10_000, ex=HOUR)
+
+    data = dump(*(string(f"key:{number}", "x" * 10_000) for number in range(200))) + tail
+    with answering(node, [b"key:100"], before=write) as relay:
+        (warning,) = report_of(data, relay)["warnings"]
+    assert warning.endswith(f": {200 - len(client.keys('own:*'))}") and len(client.keys("key:*")) == 200
+
+
+def test_evictions_on_a_slow_disk_are_awaited(make_node, tmp_path):
+    source, fault = make_node().start(), tmp_path / "fault"
+    source.client().mset({f"key:{number}": "x" * 1000 for number in range(3500)})
+    source.client().config_set("maxmemory", "2mb")
+    fault.write_bytes(bytes(16))
+    library = build_library("slow_disk", tmp_path)
+    target = make_node().start(LD_PRELOAD=str(library), SLOW_DISK_FILE=str(fault), SLOW_DISK_DIRECTORY=str(tmp_path))
+    target.client().config_set("maxmemory-policy", "allkeys-lru")
+
+    def delay_syncs(millis):
+        with fault.open("r+b") as file:
+            file.write(struct.pack("q", millis))
+
+    with answering(target, [b"SET", b"maxmemory"], before=lambda: delay_syncs(3500)) as relay:
+        report = report_of(export(source), relay, "--settings", code=3)
+    delay_syncs(0)
+    assert report["keys"] == target.client().dbsize() < 2000
 
 
 @both_modes
@@ -123,6 +172,30 @@ def test_evicted_keys_are_counted(make_node, tail, shards):
         assert "evicted" in lost["reason"] and lost["count"] == 600 - left
         assert not node.client().exists(*lost["examples"])
         assert tail or report["keys"] + report["present"]["count"] == left
+
+
+def test_evictions_for_other_nodes_are_awaited(make_cluster):
+    cluster = make_cluster(5, cluster__shards=4).start()
+    node = cluster.nodes[0]
+    node.client().config_set("maxmemory", "3mb", "maxmemory-policy", "allkeys-lru")
+    report = report_of(dump(*(string(f"key:{number}", "x" * 10_000) for number in range(800))), node, code=3)
+    # Leaders evict by the statuses of other nodes.
+    for _ in range(3):
+        old = [it["applied"] for it in cluster.status()["shards"]]
+        node.client(db=1).flushdb()
+        cluster.wait_for(lambda now, old=old: all(it["applied"] != old[it["shard"]] for it in now["shards"]), "new statuses")
+    assert report["keys"] == node.client().dbsize()
+
+
+@pytest.mark.skipif("PICCOLO_FORMAT3_BIN" not in os.environ, reason="needs PICCOLO_FORMAT3_BIN")
+@both_modes
+def test_evictions_in_format_3_are_noticed(make_node, tail):
+    node = make_node()
+    node.program = os.environ["PICCOLO_FORMAT3_BIN"]
+    node.start().client().config_set("maxmemory", "3mb", "maxmemory-policy", "allkeys-lru")
+    for count, code in (10, 0), (600, 3):
+        data = dump(*(string(f"key:{number}", "x" * 10_000) for number in range(count)))
+        report_of(data + tail, node, "--replace", code=code)
 
 
 @both_modes
@@ -141,9 +214,19 @@ def test_losses_to_the_clock_of_the_target_are_named(make_node, tmp_path, tail):
     data = dump(string("old", ttl=-HOUR), string("soon", ttl=HOUR), string("late", ttl=3 * HOUR), fields("half", HOUR, None))
     commands = tail and aof(f"SET a 1 PXAT {millis(HOUR)}", "SET b 1", f"PEXPIREAT b {millis(HOUR)}")
     report = report_of(data + commands, node, code=3)
-    assert (report["keys"], report["expired"], sorted(node.client().keys())) == (2, 1, ["half", "late"])
+    assert (report["keys"], report["expired"], sorted(node.client().keys())) == (3 if tail else 2, 1, ["half", "late"])
     lost = [("clock" in it["reason"], it["count"], it["examples"]) for it in report["not_taken"]]
-    assert lost == [(True, 1, ["half"]), (True, 3 if tail else 1, ["soon"])]
+    assert lost == [(True, 1, ["half"]), (True, 3, ["a"]) if tail else (True, 1, ["soon"])]
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+def test_an_early_expiry_that_the_source_lifts_is_no_loss(make_node, tmp_path, shards):
+    node = make_node(cluster__shards=shards).start(**wrong_clock(tmp_path, 2 * HOUR))
+    data = dump(*(string(key, ttl=HOUR) for key in "abcde"), fields("h", HOUR, None))
+    data += aof("PERSIST a", f"PEXPIREAT b {millis(3 * HOUR)}", "SET c 1", "DEL d", "HPERSIST h FIELDS 1 0", "RENAME e f")
+    assert [(it["count"], it["examples"]) for it in report_of(data, node, code=3)["not_taken"]] == [(1, ["f"])]
+    report_of(data + aof("PERSIST f"), node, "--flush")
+    assert (sorted(node.client().keys()), node.client().hlen("h")) == (list("abcfh"), 2)
 
 
 def test_only_the_command_that_moves_too_much_between_shards_is_skipped(make_node):
@@ -163,6 +246,18 @@ def test_a_batch_that_is_split_after_it_was_applied_is_not_repeated(node):
 def test_a_key_that_a_client_has_taken_was_stored(node):
     with answering(node, [b"EXISTS"], b":0\r\n") as relay:
         assert report_of(dump(string("job")), relay, "--replace")["keys"] == 1
+
+
+@pytest.mark.parametrize("older", [0, 200])
+def test_a_deletion_is_not_taken_for_an_eviction(node, older):
+    client = node.client()
+    client.config_set("maxmemory", "3mb", "maxmemory-policy", "volatile-lru" if older else "allkeys-lru")
+    for number in range(older):
+        client.set(f"own:{number}", "x" * 10_000, ex=HOUR)
+    data = dump(*(string(f"key:{number}", "x" * 10_000) for number in range(200)))
+    with answering(node, [b"EXISTS"], before=lambda: client.delete("key:7")) as relay:
+        report = report_of(data, relay, "--replace")
+    assert (report["keys"], len(client.keys("key:*")), "warnings" in report) == (200, 199, older > 0)
 
 
 def test_a_running_keydb_may_have_member_ttls(node, make_node):

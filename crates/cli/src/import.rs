@@ -67,6 +67,7 @@ use crate::tally::Tally;
 pub use directories::{Origin, Transcode, Transcoded};
 use files::Files;
 use ledger::Ledger;
+use memory::Evictions;
 pub use restore::{RestoreArgs, restore};
 use source::{SCALE_MAX, Source};
 use verify::Comparison;
@@ -123,6 +124,9 @@ pub struct ImportArgs {
     /// may be missing
     #[arg(long)]
     rescue: bool,
+    /// With --rescue: also exit 3 if most replicas of a shard were not read, so that its latest writes may be missing
+    #[arg(long, requires = "rescue")]
+    strict: bool,
     /// Also restore the users saved by `piccolo export`, replacing those of the same names
     #[arg(long)]
     users: bool,
@@ -215,12 +219,15 @@ impl Report {
     ) -> Result<()> {
         let (before, after) = config::divide(target, settings);
         let ledger = Mutex::new(Ledger::new());
+        let stop = AtomicBool::new(false);
+        let mut evictions = Side::Target.of(Evictions::watch(target, &stop))?;
         self.configure(target, Pairs::new(), &before)?;
         self.tally()
             .join(copy(source, target, &ledger, replaces, again)?);
         Side::Source.of(source.report_gaps(self.tally()))?;
         self.configure(target, Pairs::new(), &after)?;
-        Side::Target.of(lock(&ledger).check(target, self.tally()))?;
+        Side::Target.of(lock(&ledger).check(target, &mut evictions, self.tally()))?;
+        self.warn_of(&mut evictions)?;
         // Last, because a restored password locks the importer out.
         self.configure(target, users, &Pairs::new())
     }
@@ -229,6 +236,14 @@ impl Report {
         let restored = Side::Target.of(config::restore(target, users, settings, self.tally()))?;
         self.users += restored.0;
         self.settings += restored.1;
+        Ok(())
+    }
+
+    fn warn_of(&mut self, evictions: &mut Evictions<'_>) -> Result<()> {
+        if let Some(warning) = Side::Target.of(evictions.warning())? {
+            eprintln!("warning: {warning}");
+            self.warnings.push(warning);
+        }
         Ok(())
     }
 
@@ -296,12 +311,7 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
     }
     let (mut report, paths) = (Report::default(), directories::named(args)?);
     let source = match Side::Source.of(source::server(args))? {
-        Some((seed, db)) if args.follow => {
-            let (tally, comparison) = follow::follow(&seed, db, &target, args)?;
-            (report.source, report.tally, report.comparison) =
-                (seed.to_string(), Some(tally), comparison);
-            return Ok(report);
-        }
+        Some((seed, db)) if args.follow => return follow::follow(&seed, db, &target, args),
         Some((seed, db)) if args.verify => {
             let primaries = Side::Source.of(redis_cluster::primaries(&seed))?;
             report.comparison = Some(verify::servers(&primaries, db, &target, None)?);
@@ -310,7 +320,8 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
         }
         Some((seed, db))
             if args.rescue
-                && let Some(files) = Side::Source.of(rescue::read(&seed, transcode))? =>
+                && let Some(files) =
+                    Side::Source.of(rescue::read(&seed, args.strict, transcode))? =>
         {
             Source::File(Files {
                 only_db: db,
@@ -344,8 +355,7 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
     let settings = Side::Target.of(config::raise_databases(&target, settings))?;
     match &source {
         Source::File(files) if files.has_commands => {
-            report.configure(&target, Pairs::new(), &settings)?;
-            report.tally().join(aof::replay(files, &target, args)?);
+            aof::replay(files, &target, args, settings, &mut report)?;
             Side::Source.of(source.report_gaps(report.tally()))?;
             report.configure(&target, users, &Pairs::new())?;
         }
@@ -358,6 +368,10 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
         eprintln!(
             "from this version, --rescue copies only keys: recreate functions, users and settings on the new cluster"
         );
+        if args.strict {
+            let reason = "any writes that the only node read has not applied";
+            report.tally().refuse(reason, source.to_string().as_bytes());
+        }
     }
     Ok(report)
 }

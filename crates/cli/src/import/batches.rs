@@ -16,7 +16,7 @@ use resp::client::request;
 use super::clocks::Clocks;
 use super::position::Position;
 use super::window::Scale;
-use super::{Side, databases, memory};
+use super::{Side, databases};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
 use crate::progress;
@@ -101,7 +101,7 @@ impl ShardState {
 
 /// See the module.
 pub(super) struct Batches<'s> {
-    target: &'s Target,
+    pub(super) target: &'s Target,
     stop: &'s AtomicBool,
     link: Link<'s>,
     name: String,
@@ -326,11 +326,6 @@ impl<'s> Batches<'s> {
         }
         // `Position::resume` trusts a batch that restores the offsets to have no commands.
         self.send(&[], position, &options).map(drop)
-    }
-
-    /// Shards count evictions only until the last batch, so this must precede it.
-    pub(super) fn await_evictions(&self) {
-        memory::await_evictions(self.target);
     }
 
     /// By reason: how much was not imported since the import started, and one key.

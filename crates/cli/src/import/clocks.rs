@@ -51,8 +51,16 @@ impl Clocks {
             && expires_at <= now.saturating_add_signed(self.target_ahead_millis)
     }
 
-    fn is_target_ahead(self) -> bool {
+    pub(super) fn is_target_ahead(self) -> bool {
         self.target_ahead_millis > TOLERANCE_MILLIS.cast_signed()
+    }
+
+    /// An expiry time after this one is [early](Clocks::is_early) if it has passed on the target.
+    pub(super) fn early_after(self) -> u64 {
+        match self.is_target_ahead() {
+            true => now_millis() + TOLERANCE_MILLIS,
+            false => i64::MAX.cast_unsigned(),
+        }
     }
 
     /// Whether the value is a hash with a field that expires [early](Clocks::is_early).

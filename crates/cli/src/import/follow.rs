@@ -16,18 +16,19 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use base::DbSet;
 
 use super::batches::Batches;
+use super::memory::Evictions;
 use super::position::{Offset, Position, Redo};
 use super::redis_cluster::{self, Primary};
 use super::replay::{Replay, scope_of};
 use super::replica::{Event, Replica};
-use super::verify::{self, Comparison};
+use super::verify;
 use super::writes::Decoder;
-use super::{ImportArgs, Side, databases};
+use super::{ImportArgs, Report, Side, databases};
 use crate::admin::interrupt;
 use crate::bench::thousands;
 use crate::control::{Control, Target};
 use crate::progress::{self, Progress, Status};
-use crate::tally::{Tally, size};
+use crate::tally::size;
 
 /// An empty batch keeps expired keys held, and shows whether another importer took over.
 const HEARTBEAT: Duration = Duration::from_secs(2);
@@ -85,7 +86,7 @@ pub(super) fn follow(
     db: Option<u64>,
     target: &Target,
     args: &ImportArgs,
-) -> Result<(Tally, Option<Comparison>)> {
+) -> Result<Report> {
     let primaries = Side::Source.of(redis_cluster::primaries(seed))?;
     let stop = AtomicBool::new(false);
     let batches = Batches::open(target, import_name(db), &stop)?;
@@ -98,7 +99,8 @@ pub(super) fn follow(
             "warning: the target has several shards: until the cut-over, its readers may see a transaction in part"
         );
     }
-    let replay = Replay::new(batches, db, scope_of(db), args);
+    let mut evictions = Side::Target.of(Evictions::watch(target, &stop))?;
+    let replay = Replay::new(batches, db, scope_of(db), args, &evictions);
     let mut follower = Follower::start(replay, &primaries)?;
     let mut comparison = None;
     let mut is_whole = follower.catch_up()?;
@@ -119,6 +121,7 @@ pub(super) fn follow(
         mut replay, redo, ..
     } = follower;
     if redo.is_none() && !replay.position.streams.is_empty() {
+        replay.await_losses(&mut evictions)?;
         replay.commit(true)?;
     }
     if !is_whole {
@@ -126,7 +129,14 @@ pub(super) fn follow(
         replay.tally.refuse(reason, seed.to_string().as_bytes());
     }
     replay.batches.report(&mut replay.tally);
-    Ok((replay.tally, comparison))
+    let mut report = Report {
+        source: seed.to_string(),
+        tally: Some(replay.tally),
+        comparison,
+        ..Report::default()
+    };
+    report.warn_of(&mut evictions)?;
+    Ok(report)
 }
 
 impl<'s> Follower<'s> {

@@ -12,7 +12,7 @@ use resp::client::request;
 use tempfile::SpooledTempFile;
 
 use super::clocks::{Clocks, EARLY_KEYS};
-use super::memory;
+use super::memory::{Evictions, UNSETTLED};
 use super::verify::TOLERANCE_MILLIS;
 use crate::bench::thousands;
 use crate::control::Target;
@@ -74,9 +74,15 @@ impl Ledger {
     }
 
     /// Counts each key that the target no longer has as expired or as lost instead.
-    pub(super) fn check(&mut self, target: &Target, tally: &mut Tally) -> Result<()> {
-        memory::await_evictions(target);
-        let may_evict = memory::may_evict(target);
+    pub(super) fn check(
+        &mut self,
+        target: &Target,
+        evictions: &mut Evictions<'_>,
+        tally: &mut Tally,
+    ) -> Result<()> {
+        if !evictions.wait(|| Ok(()))? {
+            tally.refuse(UNSETTLED, target.to_string().as_bytes());
+        }
         let stop = AtomicBool::new(false);
         let mut link = Link::new(target, &stop)?;
         let clocks = Clocks::compare(&mut link)?;
@@ -89,16 +95,22 @@ impl Ledger {
                 return Ok(());
             }
             for (db, records) in page {
-                for (record, reply) in records.iter().zip(exist(&mut link, &stop, db, &records)?) {
+                let replies = exist(&mut link, &stop, db, &records)?;
+                checked += records.len() as u64;
+                if replies.iter().all(|it| *it == Value::Integer(1)) {
+                    continue;
+                }
+                let evicted = evictions.so_far()?;
+                for (record, reply) in records.iter().zip(replies) {
                     // Otherwise only a client can have removed it.
-                    if may_evict
+                    if evicted.has_new_keys
+                        || record.bytes == 0 && evicted.count != Some(0)
                         || clocks.is_early(record.ends_at)
                         || is_due(record, clocks) && reply == Value::Integer(0)
                     {
                         recount(record, &reply, clocks, tally);
                     }
                 }
-                checked += records.len() as u64;
             }
             status.show(&format!("checking: {} keys", thousands(checked)));
         }

@@ -1,6 +1,7 @@
 //! Turns snapshots and writes of a source into batches for the target; shared by `--follow` and AOFs.
 
 use std::io::Read;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use base::{Db, DbSet};
@@ -8,6 +9,7 @@ use rdb::{File, Part};
 
 use super::batches::Batches;
 use super::clocks::{self, EARLY_FIELDS, EARLY_KEYS};
+use super::memory::{Evictions, UNSETTLED};
 use super::position::Position;
 use super::source::{MEMBER_TTLS, library_name};
 use super::split::{is_large, split};
@@ -15,6 +17,9 @@ use super::writes::Write;
 use super::{ImportArgs, Side};
 use crate::progress::Progress;
 use crate::tally::Tally;
+
+/// Held keys cannot be evicted once they have expired, so they are removed this often during the wait for evictions.
+const SETTLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// See the module.
 pub(super) struct Replay<'s> {
@@ -29,6 +34,8 @@ pub(super) struct Replay<'s> {
     args: &'s ImportArgs,
     /// The next batch starts the import over.
     restarts: bool,
+    /// The target counts early expiries at the end. Otherwise each counts when it is sent, although a later write may lift it.
+    can_settle: bool,
 }
 
 /// The scope of an import of all databases, or of one.
@@ -44,7 +51,13 @@ impl<'s> Replay<'s> {
         db: Option<u64>,
         scope: DbSet,
         args: &'s ImportArgs,
+        evictions: &Evictions<'_>,
     ) -> Replay<'s> {
+        if batches.clocks.is_target_ahead() {
+            eprintln!(
+                "warning: the target's clock is ahead of this machine's, so keys may expire early"
+            );
+        }
         let scope = scope & Db::first(batches.db_count as usize).collect();
         Replay {
             batches,
@@ -54,6 +67,7 @@ impl<'s> Replay<'s> {
             scope,
             args,
             restarts: false,
+            can_settle: evictions.are_counted(),
         }
     }
 
@@ -123,11 +137,40 @@ impl<'s> Replay<'s> {
         }
     }
 
+    /// After the source's last write: has the target remove the expired keys, and count those that expired early.
+    pub(super) fn settle(&mut self) -> Result<()> {
+        if self.can_settle {
+            let time = self.batches.clocks.early_after().to_string();
+            self.batches.push(0, &["SETTLE", &time]);
+        }
+        self.commit(false)
+    }
+
+    /// Shards count losses only until the last batch, so this must precede it.
+    pub(super) fn await_losses(&mut self, evictions: &mut Evictions<'_>) -> Result<()> {
+        if self.batches.clocks.is_target_ahead() || Side::Target.of(evictions.are_possible())? {
+            self.settle()?;
+        }
+        let mut settled_at = Instant::now();
+        let waited = evictions.wait(|| {
+            if settled_at.elapsed() > SETTLE_INTERVAL {
+                self.settle()?;
+                settled_at = Instant::now();
+            }
+            Ok(())
+        });
+        let target = self.batches.target.to_string();
+        if !Side::Target.of(waited)? {
+            self.batches.refuse(UNSETTLED, target.as_bytes());
+        } else if !self.can_settle && Side::Target.of(evictions.are_seen_by_node())? {
+            let reason = "any keys that the target evicted (it counts them from format 4 on)";
+            self.batches.refuse(reason, target.as_bytes());
+        }
+        Ok(())
+    }
+
     /// Commits the batch. After the last one, the target removes expired keys again.
     pub(super) fn commit(&mut self, is_last: bool) -> Result<()> {
-        if is_last {
-            self.batches.await_evictions();
-        }
         let options = [
             ('r', std::mem::take(&mut self.restarts)),
             ('m', self.position.merges),
@@ -198,11 +241,11 @@ impl<'s> Replay<'s> {
         let (clocks, ends_at) = (self.batches.clocks, clocks::end_of(expires_at, value));
         if ends_at <= clocks.now() {
             self.tally.expired += 1;
-        } else if clocks.is_early(ends_at) {
+        } else if !self.can_settle && clocks.is_early(ends_at) {
             self.batches.refuse(EARLY_KEYS, key);
         } else {
             self.tally.add_key(value.len() + rdb::FOOTER_BYTES);
-            if clocks.has_early_fields(value) {
+            if !self.can_settle && clocks.has_early_fields(value) {
                 self.batches.refuse(EARLY_FIELDS, key);
             }
         }
@@ -280,7 +323,7 @@ impl<'s> Replay<'s> {
             (b"swapdb", ..) => self.batches.push(0, words),
             _ => self.batches.push(from as u8, words),
         }
-        if self.batches.clocks.sets_early_expiry(&name, words) {
+        if !self.can_settle && self.batches.clocks.sets_early_expiry(&name, words) {
             let reason = if name.starts_with(b"h") {
                 EARLY_FIELDS
             } else {
