@@ -1,6 +1,7 @@
-"""Which entries the archive of a continuous backup takes: after a fork, through an upgrade, and of idle shards."""
+"""Which entries the archive of a continuous backup takes: after a fork, through an upgrade, and of idle or slow shards."""
 
 import shutil
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from statistics import median_low
@@ -10,6 +11,7 @@ import pytest
 
 from support.archive import Archive, wait_for_point
 from test_continuous_backup import after
+from test_cuts import repeating
 from test_upgrade import NEW, start, switch, wait_for_current_format
 
 QUICK = {"backup.interval_seconds": 1}
@@ -102,3 +104,33 @@ def test_only_the_shards_that_change_upload_their_logs(make_cluster, tmp_path):
     # An election or an overdue point adds entries to idle shards too.
     uploads = {(path.name[:13], path.parent.name) for path in set(archive.folder.rglob("*-log-*")) - before}
     assert median_low(Counter(time for time, _ in uploads).values()) == 2
+
+
+SLOW_SCRIPT = "for _ = 1, tonumber(ARGV[1]) do end redis.call('incr', KEYS[1])"
+
+
+@pytest.mark.parametrize(("keys", "busy_after_ms"), [("aaaccc", 60_000), ("a", 200)], ids=["queues", "BUSY"])
+def test_slow_scripts_do_not_starve_the_points(make_node, tmp_path, keys, busy_after_ms):
+    archive = Archive(tmp_path / "archive")
+    node = make_node(cluster__shards=4, **archive.settings, **QUICK).start()
+    client = node.client(socket_timeout=120)
+    client.config_set("busy-reply-threshold", busy_after_ms)
+    wait_for_point(node)
+
+    def run_script(key, loops):
+        start = time.monotonic()
+        client.eval(SLOW_SCRIPT, 1, key, loops)
+        return time.monotonic() - start
+
+    # A request gets BUSY, or waits behind several scripts of 0.8 s: for longer than writes may pause.
+    loops = int(0.8 * 5_000_000 / min(run_script("trial", 5_000_000) for _ in range(3)))
+    scripts = [lambda _, key=key: run_script(key, loops) for key in keys]
+    with repeating(lambda _: client.incr("b"), *scripts) as completed:
+        acknowledged = Counter()
+        for key, count in zip("b" + keys, completed, strict=True):
+            acknowledged[key] += count
+        wait_for_point(node)
+        point = archive.list()["points"][-1]
+    target = make_node().start()
+    archive.restore(target, "--at", after(point))
+    assert Counter({key: int(target.client().get(key)) for key in acknowledged}) >= acknowledged

@@ -37,6 +37,7 @@ use shard::{Caller, Commands, HangUp, Refusal};
 pub use batcher::Batcher;
 pub use contenders::Contenders;
 pub use cut::Cut;
+pub(crate) use cut::CutSeries;
 pub(crate) use pipeline::Pipeline;
 pub use recovery::{Recovery, settle_stopped};
 

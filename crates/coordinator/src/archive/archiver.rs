@@ -28,9 +28,10 @@ use super::format::{
 };
 use super::upload::{Answer, Call, unavailable};
 use super::{Archive, ArchiveError, ArchiveHost, Objects, Result, Schedule, read, retention};
+use crate::capture;
+use crate::cross::CutSeries;
 use crate::host::{InFlight, META, join, join_all, within};
 use crate::message::Message;
-use crate::{Cut, capture};
 
 /// How often a loop looks for work.
 const POLL: Duration = Duration::from_millis(100);
@@ -40,7 +41,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 /// The bounds of the time for which a cut may pause writes.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_millis(1500);
+const PAUSE_MAX: Duration = CutSeries::PAUSE_MAX;
 /// While a node is slow, a point may be this late before its pause grows.
 const SLOW_GRACE: Duration = Duration::from_secs(10);
 /// The most cuts that wait for the store. Older ones get no point.
@@ -168,7 +169,7 @@ struct Archiver<'h, H: ArchiveHost> {
     chain: RefCell<Option<Chain>>,
     /// The last failure of each [`Loop`], until it succeeds.
     errors: [RefCell<Option<String>>; 5],
-    /// When the last cut began; `None` if the next is due at once.
+    /// When the interval to the next cut began; `None` if that is due at once.
     last_cut: Cell<Option<Duration>>,
     /// Since when a cut is due.
     late_since: Cell<Option<Duration>>,
@@ -198,7 +199,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
 
     async fn take_cuts(&self) -> Infallible {
         let (host, interval) = (self.host, self.archive.schedule.interval);
-        let (mut patience, mut versions) = (PAUSE_MIN, BTreeMap::new());
+        let (mut patience, mut series) = (PAUSE_MIN, CutSeries::default());
         loop {
             let began = host.monotonic();
             let is_due = self.last_cut.get().is_none_or(|at| began >= at + interval);
@@ -210,51 +211,66 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             // A slow shard must not hold up the writes of the others, unless that keeps all points from being taken.
             let due = self.late_since.get().unwrap_or(began);
             self.late_since.set(Some(due));
-            let late = began - due;
+            let late = || host.monotonic().saturating_sub(due);
             // While the cut queues behind a slow node's locks, all writes queue behind the cut.
-            let limit = PAUSE_MAX.min(match host.calls().has_slow_node() {
-                true => (patience / 2).max(late.saturating_sub(SLOW_GRACE)),
-                false => patience.max(late),
-            });
+            let limit = move || {
+                PAUSE_MAX.min(match host.calls().has_slow_node() {
+                    true => (patience / 2).max(late().saturating_sub(SLOW_GRACE)),
+                    false => patience.max(late()),
+                })
+            };
             let seed = self.rng.borrow_mut().draw();
-            let owners = host.routing().owners();
             // An overdue cut must not be spoilt by a shard that was idle.
-            if late >= PAUSE_MAX {
-                versions.clear();
+            if late() >= PAUSE_MAX {
+                series.forget_versions();
             }
-            let known = versions.len();
-            let taken = Cut::marks_within(host, seed, limit, &mut versions).await;
-            let taken = taken.and_then(|(marks, paused)| {
-                let located = |(shard, mark): (_, Mark)| {
-                    Some((shard, EntryId::new(mark.position?, mark.history), mark))
-                };
-                let marks: Option<_> = marks.into_iter().map(located).collect();
+            let (known, granted) = ((host.routing().owners(), series.strategy()), limit());
+            let queue = |marks, paused| {
                 patience = PAUSE_MIN.max(2 * paused);
-                marks.ok_or(Refusal::Unreachable)
-            });
+                self.queue_cut(due, began, marks)
+            };
+            let taken = series.take(host, seed, limit, queue).await;
             // Under load, single attempts fail.
-            if taken.is_ok() || late >= self.archive.schedule.pace() {
-                let refused = |why: &Refusal| unavailable(capture::refused(*why));
-                self.note(Loop::Cuts, taken.as_ref().map_err(refused));
+            if taken.is_ok() || began >= due + self.archive.schedule.pace() {
+                self.note(
+                    Loop::Cuts,
+                    taken.map_err(|why| unavailable(capture::refused(why))),
+                );
             }
-            let Ok(marks) = taken else {
+            if taken.is_err() {
                 // Writes get as much time as the attempt had. They have had it, if it has waited for a slow shard.
                 let took = host.monotonic().saturating_sub(began);
-                let rest = match host.routing().owners() == owners && versions.len() == known {
-                    true => (2 * limit).saturating_sub(took),
-                    // A resize or such a shard has spoilt the attempt, which may have been quick.
-                    false => took.min((2 * limit).saturating_sub(took)),
+                let rest = match (host.routing().owners(), series.strategy()) == known {
+                    true => (2 * granted).saturating_sub(took),
+                    // A resize, or an idle or slow shard, has spoilt the attempt, which may have been quick.
+                    false => took.min((2 * granted).saturating_sub(took)),
                 };
-                host.sleep(rest.min(limit).max(POLL)).await;
-                continue;
-            };
-            self.last_cut.set(Some(began));
-            let mut cuts = self.cuts.borrow_mut();
-            if cuts.len() == CUTS_MAX {
-                cuts.pop_front();
+                host.sleep(rest.min(granted).max(POLL)).await;
             }
-            cuts.push_back(Moment { due, began, marks });
         }
+    }
+
+    fn queue_cut(
+        &self,
+        due: Duration,
+        began: Duration,
+        marks: Vec<(ShardId, Mark)>,
+    ) -> Result<(), Refusal> {
+        let located = |(shard, mark): (_, Mark)| {
+            Some((shard, EntryId::new(mark.position?, mark.history), mark))
+        };
+        let marks: Option<_> = marks.into_iter().map(located).collect();
+        let marks = marks.ok_or(Refusal::Unreachable)?;
+        // Slow shards get a whole interval for their writes.
+        let now = self.host.monotonic();
+        self.last_cut
+            .set(Some(if now > began + PAUSE_MAX { now } else { began }));
+        let mut cuts = self.cuts.borrow_mut();
+        if cuts.len() == CUTS_MAX {
+            cuts.pop_front();
+        }
+        cuts.push_back(Moment { due, began, marks });
+        Ok(())
     }
 
     async fn store_points(&self) -> Infallible {

@@ -7,22 +7,26 @@
 //! The first attempt takes no lock, so it writes to no log. Later ones take a shared lock on each whole shard, as a transaction
 //! that never commits. Locks only make success likely: the marks decide, so a lock may be refused or lost at any time.
 
+mod series;
+
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::{Prefix, Rng, ShardId, Slot, Timestamp};
-use commands::Reply;
 use commands::cross::Outcome;
 use commands::cross::mark::{MARK, Mark};
 use commands::cross::protocol::{self, AWAIT, LOCK, RELEASE};
 use commands::cross::step::{Mode as StepMode, OWN_SLOTS, Progress, STEP, Step};
 use commands::split::Gather;
+use commands::{Command, Reply};
 use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
 
-use super::{Call, Context, ask, ask_all, request, send_all};
-use crate::host::{META, within};
+use super::{Call, Context, request, send, send_all};
+use crate::host::{META, join_all, within};
 use crate::{Event, Host, refusals};
+pub(crate) use series::CutSeries;
 
 /// The first attempt, and those with locks.
 const ATTEMPTS_MAX: u32 = 7;
@@ -34,10 +38,16 @@ const KEYS_TIMEOUT_MAX: Duration = Duration::from_secs(48);
 const WAITS_MAX: u32 = 3;
 /// So many shards are asked for their locks at once.
 const WINDOW: usize = 32;
+/// The wait for a lock below one that is held. Its holder may be waiting for that one.
+const UNORDERED_WAIT: Duration = Duration::from_millis(100);
+/// With such answers, a lock and two marks hardly fit into the longest pause.
+const SLOW_REQUEST: Duration = Duration::from_millis(400);
+/// Shorter than the slice in which a script runs before its trial, so that a request gets in between two scripts.
+const BUSY_RETRY: Duration = Duration::from_millis(5);
 
 /// The attempts to read all shards at one moment. Call [`Cut::begin`], read each of [`Cut::shards`] linearizably, and call
 /// [`Cut::end`]; repeat that until the attempt holds.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Cut {
     shards: Vec<ShardId>,
     rng: Rng,
@@ -53,6 +63,15 @@ pub struct Cut {
     before: Vec<Mark>,
     /// The error once no attempt is left.
     refusal: Refusal,
+    /// How often the attempt may still wait for a lock in vain.
+    waits_left: u32,
+    /// The highest shard that another part of the attempt has locked.
+    highest_held: Option<ShardId>,
+    /// Whether it repeats the requests that get `BUSY`.
+    outwaits_scripts: bool,
+    /// The shards that have answered slowly, and those at which a lock was queued.
+    slow: RefCell<BTreeSet<ShardId>>,
+    queued: BTreeSet<ShardId>,
 }
 
 impl Cut {
@@ -73,52 +92,12 @@ impl Cut {
             idle: BTreeSet::new(),
             before: Vec::new(),
             refusal: Refusal::Busy,
+            waits_left: WAITS_MAX,
+            highest_held: None,
+            outwaits_scripts: false,
+            slow: RefCell::default(),
+            queued: BTreeSet::new(),
         }
-    }
-
-    /// The marks of all shards at one moment, and how long they took under locks. It makes one attempt without locks, and one
-    /// that releases them after at most `patience`.
-    ///
-    /// A lock is a log entry, so shards that still have the `versions` of the last cut get none, unless that has spoilt an attempt.
-    ///
-    /// # Errors
-    /// A shard has no leader, or both attempts have failed.
-    pub(crate) async fn marks_within(
-        host: &impl Host,
-        seed: u64,
-        patience: Duration,
-        versions: &mut BTreeMap<ShardId, (u64, u64)>,
-    ) -> Result<(Vec<(ShardId, Mark)>, Duration), Refusal> {
-        let mut cut = Cut::new(host, seed, TIMEOUT);
-        let marks = cut.marks(host).await;
-        cut.before = cut.finish(host, marks).await?;
-        let mut paused = Duration::ZERO;
-        if !cut.holds(&cut.before, &cut.before) || !cut.end(host).await? {
-            cut.attempts = ATTEMPTS_MAX - 1;
-            for (shard, mark) in cut.shards.iter().zip(&cut.before) {
-                if versions.get(shard) == Some(&mark.version) && !mark.has_prepared {
-                    cut.idle.insert(*shard);
-                }
-            }
-            let (start, attempt) = (host.monotonic(), async {
-                cut.begin(host).await?;
-                let after = cut.marks(host).await?;
-                Ok(cut.holds(&cut.before, &after))
-            });
-            let holds = within(host, patience, attempt).await;
-            paused = host.monotonic().saturating_sub(start);
-            // The attempt holds however long this takes.
-            cut.release(host, &cut.holding).await;
-            if holds.is_some() {
-                versions.clear();
-            }
-            if !holds.transpose()?.unwrap_or(false) {
-                return Err(cut.refusal);
-            }
-        }
-        let marks = Vec::from_iter(cut.shards.into_iter().zip(cut.before));
-        *versions = marks.iter().map(|it| (it.0, it.1.version)).collect();
-        Ok((marks, paused))
     }
 
     /// The shards to read, in ascending order from shard 0. [`Cut::begin`] updates them, because slots move.
@@ -211,13 +190,10 @@ impl Cut {
 
     async fn marks(&self, host: &impl Host) -> Result<Vec<Mark>, Refusal> {
         let id = protocol::ids_argument([self.id]);
-        let requests = self
-            .shards
-            .iter()
-            .map(|shard| (*shard, request(&MARK, &id)));
-        let outcomes = send_all(host, requests.collect()).await.into_iter();
+        let outcomes = self.send_each(host, &self.shards, &MARK, &id).await;
         outcomes
-            .map(|(_, outcome)| {
+            .into_values()
+            .map(|outcome| {
                 Mark::of(&outcome.map_err(refusals::without_effect)?).ok_or(Refusal::Busy)
             })
             .collect()
@@ -225,6 +201,7 @@ impl Cut {
 
     async fn lock_and_mark(&mut self, host: &impl Host) -> Result<Vec<Mark>, Refusal> {
         host.note(Event::WritesPaused);
+        self.waits_left = WAITS_MAX;
         self.lock(host).await?;
         self.marks(host).await
     }
@@ -236,18 +213,22 @@ impl Cut {
         claim.add(None, Mode::Shared);
         let timeout_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
         let argument = protocol::lock_argument(self.id, timeout_ms, &claim);
-        let (mut next, mut waits) = (0, 0);
+        let mut next = 0;
         let mut shards = self.shards.clone();
         shards.retain(|it| !self.idle.contains(it));
-        while next < shards.len() {
+        while next < shards.len() && self.waits_left > 0 {
             let end = shards.len().min(next + WINDOW);
             self.holding = shards[..end].to_vec();
-            let window = shards[next..end].iter();
-            let requests = window.map(|shard| (*shard, request(&LOCK, &argument)));
+            let outcomes = self
+                .send_each(host, &shards[next..end], &LOCK, &argument)
+                .await;
             let mut queued = None;
-            for (at, (_, outcome)) in (next..).zip(ask_all(host, &LOCK, requests.collect()).await) {
-                match outcome {
-                    Ok(Outcome::Conflict) => queued = queued.or(Some(at)),
+            for (at, (shard, outcome)) in (next..).zip(outcomes) {
+                match outcome.map(|it| Outcome::of(&LOCK, it)) {
+                    Ok(Outcome::Conflict) => {
+                        self.queued.insert(shard);
+                        queued = queued.or(Some(at));
+                    }
                     // It takes no writes either, so its marks can agree without a lock.
                     Err(Refusal::DiskFull) => self.refusal = Refusal::DiskFull,
                     Err(Refusal::Unreachable) => return Err(Refusal::Unreachable),
@@ -260,23 +241,80 @@ impl Cut {
             if let Some(at) = queued {
                 let higher = self.holding.split_off(next);
                 self.release(host, &higher).await;
-                let granted = protocol::await_argument(self.id, true);
-                while ask(host, shards[at], &AWAIT, &granted).await == Ok(Outcome::Pending) {
-                    waits += 1;
-                    if waits == WAITS_MAX {
-                        return Ok(());
-                    }
+                let may_deadlock = self.highest_held > Some(shards[at]);
+                let granted = self.await_lock(host, shards[at]);
+                match may_deadlock {
+                    true => (within(host, UNORDERED_WAIT, granted).await).ok_or(Refusal::Busy)?,
+                    false => granted.await,
                 }
             }
         }
         Ok(())
     }
 
+    async fn await_lock(&mut self, host: &impl Host, shard: ShardId) {
+        let granted = protocol::await_argument(self.id, true);
+        while self.waits_left > 0
+            && let Ok(reply) = self.send(host, shard, &AWAIT, &granted).await
+            && Outcome::of(&AWAIT, reply) == Outcome::Pending
+        {
+            self.waits_left -= 1;
+        }
+    }
+
     /// Recovery releases a lock whose shard does not answer.
     async fn release(&self, host: &impl Host, shards: &[ShardId]) {
         let id = protocol::ids_argument([self.id]);
-        let requests = shards.iter().map(|shard| (*shard, request(&RELEASE, &id)));
-        send_all(host, requests.collect()).await;
+        self.send_each(host, shards, &RELEASE, &id).await;
+    }
+
+    async fn send_each(
+        &self,
+        host: &impl Host,
+        shards: &[ShardId],
+        step: &Command,
+        argument: &[u8],
+    ) -> BTreeMap<ShardId, Result<Reply<'static>, Refusal>> {
+        let each =
+            (shards.iter()).map(async |it| (*it, self.send(host, *it, step, argument).await));
+        join_all(each).await.into_iter().collect()
+    }
+
+    async fn send(
+        &self,
+        host: &impl Host,
+        shard: ShardId,
+        step: &Command,
+        argument: &[u8],
+    ) -> Result<Reply<'static>, Refusal> {
+        let _timer = RequestTimer {
+            cut: self,
+            host,
+            shard,
+            start: host.monotonic(),
+        };
+        loop {
+            match send(host, shard, request(step, argument)).await {
+                Err(Refusal::ScriptBusy) if self.outwaits_scripts => host.sleep(BUSY_RETRY).await,
+                outcome => return outcome,
+            }
+        }
+    }
+}
+
+/// Records a slow shard, also if its request is abandoned.
+struct RequestTimer<'c, H: Host> {
+    cut: &'c Cut,
+    host: &'c H,
+    shard: ShardId,
+    start: Duration,
+}
+
+impl<H: Host> Drop for RequestTimer<'_, H> {
+    fn drop(&mut self) {
+        if self.host.monotonic() >= self.start + SLOW_REQUEST {
+            self.cut.slow.borrow_mut().insert(self.shard);
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use keyspace::{Expiry, Holder, Settings, ShardState};
 use shard::{Commands, Response, Ticket};
 
 use super::*;
+use crate::cross::ask;
 use crate::{Batcher, Timers};
 
 const SHARDS: u32 = 40;
@@ -31,6 +32,9 @@ struct Cluster {
     /// While set, shard 0 answers no release. Timers expire meanwhile.
     release_is_slow: Cell<bool>,
     waker: Cell<Option<Waker>>,
+    /// This shard takes a second for each request.
+    slow: Cell<Option<ShardId>>,
+    time: Cell<Duration>,
 }
 
 impl Cluster {
@@ -48,6 +52,8 @@ impl Cluster {
             other_ends: Cell::new(true),
             release_is_slow: Cell::new(false),
             waker: Cell::new(None),
+            slow: Cell::new(None),
+            time: Cell::default(),
         }
     }
 
@@ -79,6 +85,13 @@ impl Cluster {
 
     fn run(&self, shard: ShardId, commands: &Commands) -> Result<Reply<'static>, Refusal> {
         let ((command, db, args), at) = (commands.call(), shard.0 as usize);
+        if self.slow.get() == Some(shard) {
+            assert!(
+                self.locked().iter().all(|it| *it == at),
+                "others wait for it"
+            );
+            self.time.update(|it| it + Duration::from_secs(1));
+        }
         if command.id == AWAIT.id {
             assert_eq!(self.locked().last(), Some(&at), "this could deadlock");
             if self.other_ends.get() {
@@ -109,6 +122,20 @@ impl Cluster {
         outcome
     }
 
+    async fn take(
+        &self,
+        series: &mut CutSeries,
+        limit: Duration,
+    ) -> Result<Vec<(ShardId, Mark)>, Refusal> {
+        let mut taken = Vec::new();
+        let keep = |marks, _| {
+            taken = marks;
+            Ok(())
+        };
+        series.take(self, 7, || limit, keep).await?;
+        Ok(taken)
+    }
+
     fn cut(&self) -> Cut {
         Cut::new(self, 7, 2 * TIMEOUT)
     }
@@ -123,7 +150,7 @@ impl Cluster {
 
 impl Timers for Cluster {
     fn monotonic(&self) -> Duration {
-        Duration::ZERO
+        self.time.get()
     }
 
     fn sleep(&self, _: Duration) -> impl Future<Output = ()> {
@@ -279,27 +306,37 @@ fn a_slow_release_does_not_fail_the_attempt() {
     let cluster = Cluster::new();
     cluster.prepare(3);
     cluster.release_is_slow.set(true);
-    let versions = &mut BTreeMap::new();
-    let mut taken = pin!(Cut::marks_within(&cluster, 7, TIMEOUT, versions));
+    let series = &mut CutSeries::default();
+    let mut taken = pin!(cluster.take(series, TIMEOUT));
     let context = &mut task::Context::from_waker(Waker::noop());
     assert!(taken.as_mut().poll(context).is_pending());
     cluster.release_is_slow.set(false);
     cluster.waker.take().unwrap().wake();
-    assert_eq!(now(taken).map(|it| it.0.len()), Ok(SHARDS as usize));
+    assert_eq!(now(taken).map(|it| it.len()), Ok(SHARDS as usize));
     assert!(cluster.locked().is_empty());
 }
 
 #[test]
 fn only_the_shards_that_have_changed_are_locked() {
     let cluster = Cluster::new();
-    let versions = &mut BTreeMap::new();
-    now(Cut::marks_within(&cluster, 7, TIMEOUT, versions)).unwrap();
+    let series = &mut CutSeries::default();
+    now(cluster.take(series, TIMEOUT / 2)).unwrap();
     cluster.set(2);
     cluster.prepare(3);
-    let (marks, _) = now(Cut::marks_within(&cluster, 8, TIMEOUT, versions)).unwrap();
+    let marks = now(cluster.take(series, TIMEOUT / 2)).unwrap();
     let locked = marks.iter().filter(|it| it.1.is_locked).map(|it| it.0.0);
     assert_eq!(
         (Vec::from_iter(locked), cluster.entries.get()),
         (vec![2, 3], 4)
     );
+}
+
+#[test]
+fn an_overdue_cut_holds_no_other_shard_while_it_waits_for_a_slow_one() {
+    let cluster = Cluster::new();
+    cluster.slow.set(Some(ShardId(5)));
+    cluster.prepare(5);
+    let marks = now(cluster.take(&mut CutSeries::default(), TIMEOUT)).unwrap();
+    let locked = marks.iter().filter(|it| it.1.is_locked).map(|it| it.0.0);
+    assert!(locked.eq(0..SHARDS) && cluster.locked().is_empty());
 }
