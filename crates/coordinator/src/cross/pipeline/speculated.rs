@@ -26,8 +26,11 @@ const CALLS_MAX: usize = 4096;
 const REQUESTS_MIN: usize = 2 * REQUESTS_MAX;
 /// The same for commands that carry data, whose speculation takes several requests.
 const CARRIERS_MIN: usize = REQUESTS_MAX;
-/// The most commands in a stretch whose scripts span shards.
+/// The most scripts, and commands in all, in a stretch whose scripts span shards.
 const SPANNING_MAX: usize = 256;
+const SPANNING_CALLS_MAX: usize = 2048;
+/// Such a stretch may begin with fewer other commands than this. They would take several requests by themselves.
+const LEADING_MAX: usize = 16;
 /// So many commands in a row that carry none are left to a batch.
 const GAP_MAX: usize = 64;
 /// So long after a stretch has lost, scripts queue together.
@@ -105,8 +108,16 @@ fn carrying(calls: &[Call<'_>], slots: &SlotMap) -> (usize, usize) {
 /// The length of the stretch with scripts at the start of these commands.
 fn with_scripts(calls: &[Call<'_>]) -> usize {
     let fits = |call: &Call<'_>| runs_script(&call.command.spec) || is_on_keys(call);
-    let calls = calls.iter().take(SPANNING_MAX);
-    calls.take_while(|call| joins(call, fits)).count()
+    let (calls, mut scripts) = (calls.iter().take(SPANNING_CALLS_MAX), 0);
+    let is_taken = |call: &&Call<'_>| {
+        scripts += usize::from(has_script(call));
+        scripts <= SPANNING_MAX && joins(call, fits)
+    };
+    calls.take_while(is_taken).count()
+}
+
+fn has_script(call: &Call<'_>) -> bool {
+    flattened(call).any(|call| runs_script(&call.command.spec))
 }
 
 /// The same, if enough of them span shards.
@@ -143,8 +154,16 @@ impl Run<'_> {
             &self.calls[next..][..limit.min(self.stretches.window)],
             &*context.slots,
         );
-        // The request of plain commands would take those behind them on their shard along, so these decide.
         let scopes = &self.scopes[next..][..calls.len()];
+        let may_span = (client.format).is_some_and(|it| it.has(Feature::ScriptStretches));
+        let mut leading = scopes.iter().zip(calls).take(LEADING_MAX);
+        if may_span
+            && leading.any(|(scope, call)| *scope == Scope::Transaction && has_script(call))
+            && let Some(count) = spanning(calls, slots)
+        {
+            return Some(count);
+        }
+        // The request of plain commands would take those behind them on their shard along, so these decide.
         let first = match scopes[0] {
             Scope::Shard(shard) if slots.shards() > 1 => {
                 let at = scopes
@@ -156,13 +175,10 @@ impl Run<'_> {
             Scope::Shard(_) | Scope::Split => return None,
             _ => &calls[0],
         };
-        let (count, pays) = if flattened(first).any(|call| runs_script(&call.command.spec)) {
+        let (count, pays) = if has_script(first) {
             let stays = |call: &&Call<'_>| joins(call, |call| only_shard(call, slots).is_some());
             let count = calls.iter().take_while(stays).count();
-            let may_span = count < GAP_MAX
-                && client
-                    .format
-                    .is_some_and(|it| it.has(Feature::ScriptStretches));
+            let may_span = may_span && count < GAP_MAX;
             match may_span.then(|| spanning(calls, slots)).flatten() {
                 Some(count) => (count, true),
                 None => (count, self.requests(count) > REQUESTS_MIN),
@@ -195,7 +211,7 @@ impl Run<'_> {
         let is_due = next >= self.stretches.queues_from
             && context.host.monotonic() >= lost_at + QUEUE_AFTER
             && format.has(Feature::ScriptStretches)
-            && flattened(&calls[0]).any(|call| runs_script(&call.command.spec));
+            && has_script(&calls[0]);
         is_due.then(|| with_scripts(calls)).filter(|it| *it > 1)
     }
 
