@@ -72,6 +72,20 @@ fn pipelines_across_shards_take_few_round_trips() {
 }
 
 #[test]
+fn other_commands_between_scripts_take_no_round_trips_of_their_own() {
+    let cluster = &mut Cluster::new(6, 4).unwrap();
+    let counts = [
+        "hset h# f v;publish c #;hgetall h#;",
+        "multi;zadd z# 1 m;sadd s #;publish c #;exec;get g#;",
+    ]
+    .map(|others| {
+        let unit = format!("{others}{others}eval {INCREMENT} 2 a# b#;");
+        [20, 120].map(|count| most(cluster, &[Machine(0)], &repeated(count, &unit)))
+    });
+    assert_eq!(counts, [[12; 2]; 2]);
+}
+
+#[test]
 fn unknown_scripts_take_no_round_trips_of_their_own() {
     let cluster = &mut Cluster::new(6, 4).unwrap();
     for (keys, write) in [
@@ -207,5 +221,23 @@ fn a_write_without_effect_takes_no_commit() {
         let counts =
             [true, false].map(|lead| most(cluster, &cluster.machines(lead), &repeated(1, calls)));
         assert_eq!(counts, [0, 1], "{calls}");
+    }
+}
+
+#[test]
+fn workers_that_pop_from_several_shards_let_pushes_through() {
+    for (workers, pause) in [(10, 10), (50, 30), (50, 4)] {
+        let call = |text: &str| repeated(1, text).remove(0);
+        let producers = (0..4).map(|at| {
+            let pause = pause + u32::from(at) * pause / 8;
+            (Machine(at), call(&format!("rpush q{at} x;")), pause)
+        });
+        let workers = (0..workers).map(|at| (Machine(at % 5), call("blpop q0 q1 q2 q3 0;"), 0));
+        let clients = Vec::from_iter(producers.chain(workers));
+        let counts = Cluster::new(5, 4).unwrap().repeat(&clients, 1000).unwrap();
+        let (pushes, workers) = (counts[..4].concat(), &counts[4..]);
+        let mean = pushes.iter().sum::<u32>() as usize / pushes.len();
+        let pops = workers.concat().len() - workers.len();
+        assert!(mean <= 20 && 2 * pops > pushes.len(), "{mean}, {pops}");
     }
 }

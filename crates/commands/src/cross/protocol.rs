@@ -120,7 +120,7 @@ pub static FORGET: Command = internal(
     }),
 )
 .costing(decoding);
-/// Returns the transactions that are here. Its argument is empty or a [`writers_argument`].
+/// Returns the transactions that are here. Its argument is empty, a [`writers_argument`] or a [`blockers_argument`].
 pub static HOLDING: Command = internal(
     428,
     "holding",
@@ -621,6 +621,14 @@ pub fn writers_argument(keys: &[&[u8]]) -> Vec<u8> {
     out
 }
 
+/// Asks [`HOLDING`] for the last transaction that holds or awaits the lock of each key, unless that is a batch. The release of
+/// format 3 returns the writers.
+pub fn blockers_argument(keys: &[&[u8]]) -> Vec<u8> {
+    let mut out = writers_argument(keys);
+    out[0] = 2;
+    out
+}
+
 fn holding(locks: &Locks, argument: &[u8]) -> Vec<TransactionId> {
     match argument {
         [] => locks.holders().map(|holder| holder.id).collect(),
@@ -628,10 +636,18 @@ fn holding(locks: &Locks, argument: &[u8]) -> Vec<TransactionId> {
             let writers = locks.holders().filter(|holder| holder.is_writing());
             writers.map(|holder| holder.id).collect()
         }
-        [_, keys @ ..] => {
+        [kind, keys @ ..] => {
             let mut keys = keys;
             let keys = std::iter::from_fn(|| varint::take_bytes(&mut keys).ok());
-            keys.filter_map(|key| locks.writer(key)).collect()
+            let holder = |key| match kind {
+                2 => (locks.blocker(Some(key), keyspace::Mode::Exclusive)).filter(|id| {
+                    locks
+                        .holder(*id)
+                        .is_some_and(|it| it.vote.iter().all(|vote| vote.marks.is_empty()))
+                }),
+                _ => locks.writer(key),
+            };
+            keys.filter_map(holder).collect()
         }
     }
 }

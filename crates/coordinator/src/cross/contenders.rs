@@ -288,9 +288,11 @@ impl Task {
         if format.is_none_or(|it| it.lacks(Feature::LinearSpeculation)) {
             *limit = MEMBERS_MAX_IN_FORMAT_2.min(*limit);
         }
-        let (name, mut transaction) = (&self.name, Transaction::shared());
+        let (name, mut transaction) = (&self.name, Transaction::for_pops());
         let (mut answer, mut route) = (Err(Refusal::Busy), None);
-        for _ in 0..ATTEMPTS_MAX {
+        let start = host.monotonic();
+        for attempt in 0..ATTEMPTS_MAX {
+            transaction.let_queues_drain(host, attempt, start).await;
             let hang_up = HangUp::default();
             shared.client = Some(self.client(&hang_up, format));
             let mut context = shared.context(host, &host.routing());
@@ -327,7 +329,7 @@ impl Task {
                         && !hang_up.is_set()
                         && !has_moved =>
                 {
-                    (*limit, transaction) = (1, Transaction::shared());
+                    (*limit, transaction) = (1, Transaction::for_pops());
                     Vec::new()
                 }
                 Err(Failure::Refused(why)) if !hang_up.is_set() && !has_moved => {

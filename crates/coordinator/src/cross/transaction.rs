@@ -3,6 +3,7 @@
 //! As a rule, the first attempt is optimistic: it waits for no lock. After a conflict, the transaction queues for the locks that its earlier
 //! attempts needed, and then runs again. It never waits at one shard while it is queued at a higher one, so there is no deadlock.
 
+mod draining;
 mod home;
 mod locked_reads;
 mod votes;
@@ -166,6 +167,8 @@ pub(super) struct Transaction<'t> {
     watched: &'t [u8],
     /// Its commands are those of several clients, such as [blocked ones](super::contenders), for whom nothing is done once they have hung up.
     is_shared: bool,
+    /// The next attempt ends instead of queueing; see [`draining`].
+    gives_way: bool,
     /// The locks that earlier attempts needed.
     claims: BTreeMap<ShardId, Claim>,
     /// The epoch of the slot map by which they are grouped.
@@ -188,6 +191,7 @@ impl<'t> Transaction<'t> {
         Transaction {
             watched,
             is_shared: false,
+            gives_way: false,
             claims: BTreeMap::new(),
             routed_at: 0,
             timeout_ms: TIMEOUT_MS,
@@ -435,6 +439,9 @@ impl<'t> Transaction<'t> {
                     Outcome::Conflict => queued = queued.or(Some(at)),
                     vote => latest = latest.max(Some(self.accept(context, vote)?.0)),
                 }
+            }
+            if self.gives_way && queued == Some(0) {
+                return Err(Failure::Conflict);
             }
             next = queued.map_or(end, |at| at + 1);
             if let Some(at) = queued {

@@ -47,6 +47,39 @@ impl Cluster {
         sites.map(|site| site.machine).collect()
     }
 
+    /// Has each client repeat its command for so many round trips, with a pause of so many after each reply. Returns the round trips
+    /// of each client's calls; the last may be unanswered.
+    ///
+    /// # Errors
+    /// A call failed, or broke an invariant.
+    pub fn repeat(
+        &mut self,
+        clients: &[(Machine, Words, u32)],
+        round_trips: u32,
+    ) -> Result<Vec<Vec<u32>>, Violation> {
+        let world = &mut self.0;
+        world.scene.pipelines = clients.iter().map(|_| Record::default()).collect();
+        let (mut counts, mut due) = (vec![Vec::new(); clients.len()], vec![0; clients.len()]);
+        for now in 0..round_trips {
+            for (number, (machine, command, pause)) in clients.iter().enumerate() {
+                if let Some((_, reply)) = world.scene.pipelines[number].replies.pop() {
+                    if reply.is_error() {
+                        violated(Invariant::Liveness, format!("a call got {reply:?}"))?;
+                    }
+                    due[number] = now + pause;
+                }
+                if now == due[number] {
+                    submit(world, *machine, number, std::slice::from_ref(command));
+                    counts[number].push(0);
+                } else if let Some(count) = counts[number].last_mut() {
+                    *count += u32::from(now > due[number]);
+                }
+            }
+            world.run_for(ROUND_TRIP)?;
+        }
+        Ok(counts)
+    }
+
     /// Sends the commands at once. Returns the whole round trips until the last reply, and the replies.
     ///
     /// # Errors
@@ -57,13 +90,9 @@ impl Cluster {
         commands: &[Words],
     ) -> Result<(u32, Vec<Reply<'static>>), Violation> {
         let world = &mut self.0;
-        let (caller, start) = (Caller::Pipeline(0), world.scene.now());
+        let start = world.scene.now();
         world.scene.pipelines = vec![Record::default()];
-        if let Some(process) = &mut world.sites[machine.index()].process {
-            process.front.connect(caller);
-            process.front.receive(caller, commands);
-        }
-        world.at(machine, Event::Readable(machine));
+        submit(world, machine, 0, commands);
         while world.scene.pipelines[0].replies.is_empty() {
             if world.scene.now() > start + ROUND_TRIPS_MAX * ROUND_TRIP {
                 violated(Invariant::Liveness, "a pipeline was not answered".into())?;
@@ -76,4 +105,12 @@ impl Cluster {
             replies,
         ))
     }
+}
+
+fn submit(world: &mut World, machine: Machine, client: usize, commands: &[Words]) {
+    if let Some(process) = &mut world.sites[machine.index()].process {
+        process.front.connect(Caller::Pipeline(client));
+        process.front.receive(Caller::Pipeline(client), commands);
+    }
+    world.at(machine, Event::Readable(machine));
 }
