@@ -3,8 +3,10 @@
 import itertools
 import json
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
+from redis.crc import key_slot
 
 from support.archive import Archive, wait_for_point
 from support.cluster import shard_of, voters
@@ -13,6 +15,7 @@ from support.resp import ReplyError
 from support.waiting import wait_until
 from test_event_history import wait_for as wait_for_event
 from test_recovery import address, restore, transfer
+from test_verify import ask
 
 KEYS = {f"key:{number}": str(number) for number in range(600)}
 
@@ -190,14 +193,111 @@ def test_a_shard_without_a_survivor_is_named_and_the_others_are_rescued(make_clu
     assert 0 < copy.client().dbsize() < len(KEYS)
 
 
-def test_a_survivor_that_missed_a_resize_is_refused(make_cluster):
-    cluster = filled(make_cluster, 4, 1)
-    survivor, *lost = voters_of(cluster, 0)
-    [other] = cluster.others(survivor, *lost)
+@contextmanager
+def missed_by(cluster, shard):
+    """Of two shards on five nodes, that one loses all that happens in the block, and the other nothing. Yields a node of the other."""
+    stale, healthy = voters_of(cluster, shard), voters_of(cluster, 1 - shard)
+    survivor = next(it for it in stale if it not in healthy)
+    other = next(it for it in healthy if it not in stale)
     survivor.kill()
     cluster.wait_until_led()
-    assert run("shard", "resize", 2, "--address", address(other), cwd=other.folder, timeout=120).returncode == 0
-    lose(cluster, lost)
+    yield other
+    lose(cluster, [it for it in stale if it is not survivor])
     survivor.spawn()
-    cluster.wait_for(lambda now: sum(it["alive"] for it in now["nodes"]) == 2, "it is back", node=other)
-    assert "may lack a part of the last resize" in recover(other, "--yes", code=1)
+    cluster.wait_for(lambda now: sum(it["alive"] for it in now["nodes"]) == 3, "it is back", node=other)
+
+
+def wait_for_shards(cluster, count):
+    cluster.wait_for(lambda now: not now["resize"] and len(now["shards"]) == count, "the resize ends", 90)
+
+
+def assert_keys(cluster, expected):
+    for node in cluster.running():
+        assert node.client().mget(KEYS) == [expected.get(key) for key in KEYS]
+        assert node.client().dbsize() == len(expected)
+
+
+def keys_of(shard):
+    return {key: value for key, value in KEYS.items() if key_slot(key.encode()) // 8192 == shard}
+
+
+def test_a_recovery_keeps_the_libraries_scripts_and_settings_of_a_healthy_shard(make_cluster):
+    cluster = filled(make_cluster, 5, 2)
+    library = "#!lua name={0}\nredis.register_function('{0}', function() return 42 end)".format
+    cluster.nodes[0].client().function_load(library("deleted"))
+    with missed_by(cluster, 0) as node:
+        client = node.client()
+        client.function_load(library("kept"))
+        client.function_delete("deleted")
+        digest = client.script_load("return 7")
+        # Large settings delay the maps that carry the later ones.
+        client.acl_setuser("large", keys=[f"{number}{'x' * 1000}" for number in range(500)])
+        for entries in range(70, 78):
+            client.config_set("hash-max-listpack-entries", entries)
+    recover(node, "--yes")
+    client.function_load(library("later"))
+    for key in "ab":
+        assert [client.fcall(name, 1, key) for name in ("kept", "later")] == [42, 42]
+        assert client.evalsha(digest, 1, key) == 7
+    assert len(client.function_list()) == 2
+    assert client.config_get("hash-max-listpack-entries") == {"hash-max-listpack-entries": "77"}
+
+
+def test_a_source_that_missed_a_move_yields_to_its_target(make_cluster):
+    cluster, expected = filled(make_cluster, 5, 2), dict.fromkeys(list(KEYS)[:300], "new")
+    with missed_by(cluster, 1) as node:
+        assert ask(node, "family", "add", "key:").returncode == 0
+        node.client().delete(*KEYS)
+        node.client().mset(expected)
+    recover(node, "--yes")
+    assert_keys(cluster, expected)
+
+
+def test_the_slots_that_a_target_has_missed_are_named(make_cluster):
+    cluster = filled(make_cluster, 5, 2)
+    with missed_by(cluster, 0) as node:
+        assert ask(node, "family", "add", "key:").returncode == 0
+    assert "Keys that a resize moved" in recover(node, "--dry-run")
+    assert "are lost:\n  key:* in slots 8192-16383\n" in recover(node, "--yes", code=3)
+    assert_keys(cluster, keys_of(0))
+    assert node.client().mset(KEYS)
+    assert_keys(cluster, KEYS)
+
+
+def hold_moves(client):
+    """No slot moves while an import runs. Returns the function that ends it."""
+    client.execute_command("PICCOLO IMPORT test CLAIM token")
+    client.execute_command("PICCOLO IMPORT test APPLY token 0 1 r position")
+
+    def release():
+        client.execute_command("PICCOLO IMPORT test CLAIM other")
+        client.execute_command("PICCOLO IMPORT test APPLY other 0 2 re position")
+
+    return release
+
+
+@pytest.mark.parametrize("has_survivor", [True, False])
+def test_a_resize_goes_on_after_its_source_is_recovered(make_cluster, has_survivor):
+    cluster = filled(make_cluster, 5, 2)
+    source = voters_of(cluster, 1)
+    node = cluster.others(*source)[0]
+    release = hold_moves(node.client())
+    wait_until(lambda: "true" in node.client().execute_command("PICCOLO SHARD RESIZE 1"), "the resize begins")
+    cluster.wait_for(lambda now: "an import is running" in str(now["resize"]), "a move has begun")
+    lose(cluster, source[has_survivor:])
+    output = recover(node, "--yes", code=0 if has_survivor else 3)
+    if not has_survivor:
+        assert "shard 1: no replica is left" in output and "are lost:\n  * in slots 8192-16383\n" in output
+    release()
+    wait_for_shards(cluster, 1)
+    assert_keys(cluster, KEYS if has_survivor else keys_of(0))
+
+
+def test_a_survivor_of_shard_0_that_missed_a_whole_resize_is_recovered(make_cluster):
+    cluster = filled(make_cluster, 5, 2)
+    with missed_by(cluster, 0) as node:
+        assert ask(node, "shard", "resize", 1).returncode == 0
+    assert '"missing_slots":["* in slots 8192-16383"]' in recover(node, "--yes", "--json", code=3)
+    assert_keys(cluster, keys_of(0))
+    assert node.client().mset(KEYS) and ask(node, "shard", "resize", 3).returncode == 0
+    assert_keys(cluster, KEYS)

@@ -1,6 +1,7 @@
 """Consistency checks on real clusters whose replicas are made to differ."""
 
 import json
+import shutil
 
 import pytest
 
@@ -99,6 +100,34 @@ def test_a_quarantine_survives_a_restart(make_cluster):
         node.spawn()
     cluster.wait_until_ok()
     wait_until(lambda: verify(leader) == (0, ["consistent"]), "it is rebuilt", 60)
+
+
+def test_a_quarantined_replica_with_the_longest_log_does_not_block_the_election(make_cluster):
+    cluster = start(make_cluster)
+    leader, behind, diverged = cluster.nodes
+    corrupt(cluster, diverged)
+    # The balancer may remove the replica at once, so all nodes return to a moment before the check, but for the quarantine.
+    for node in cluster.nodes:
+        node.pause()
+    for node in cluster.nodes:
+        shutil.copytree(node.data, node.folder / "copy")
+    for node in cluster.nodes:
+        node.resume()
+    cluster.wait_until_ok()
+    leader.client().execute_command("PICCOLO", "VERIFY")
+    diverged.wait_for_text("has diverged and will be replaced")
+    shutil.copy(diverged.data / "holds", diverged.folder / "copy")
+    for node in cluster.nodes:
+        node.kill()
+        shutil.rmtree(node.data)
+        (node.folder / "copy").rename(node.data)
+    diverged.spawn()
+    assert leader.start().client().set("acknowledged", 1)
+    cluster.wait_for(lambda now: any(it["quarantined"] for it in now["shards"][0]["voters"]), "it is quarantined")
+    leader.kill()
+    behind.start()
+    for node in (behind, diverged):
+        assert node.client().mget("acknowledged", "account") == ["1", VALUE.decode()]
 
 
 @pytest.mark.quick

@@ -148,6 +148,10 @@ impl<H: Host> Mover<'_, H> {
             let source = ask_survey(self.host, from, &argument).await;
             let source = source.map_err(Failure::Reply)?;
             let outcome = match (source.leaving.first(), source.batch) {
+                // The shard is suspended until a task that runs after this one.
+                _ if source.leaving.iter().any(|id| id.home == from) => {
+                    return Err(Failure::Locked(None));
+                }
                 // Another mover's, or one that recovery has yet to end.
                 (Some(id), _) => self.wait(from, *id, false).await.map(|()| None),
                 (None, None) => return Ok(moved),

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use base::field::{DecodeError, Fields, put_list, put_record};
-use base::layout::{
-    Appended, Decoded, Layout, List, Omitted, OrZero, Plain, Record, Versioned, require,
-};
+use base::layout::{Appended, Decoded, Layout, List, OrZero, Plain, Record, Versioned, require};
 use base::{Feature, ReplicaId, ShardId, SlotMap, layout, tagged};
 
 use crate::{ClusterMap, NodeEntry, NodeState, Placement, Resizing, SHARDS_MAX, Settings};
@@ -53,7 +51,7 @@ impl Layout<'_, ClusterMap> for Plain {
             Plain::put(&map.first_format, out);
         }
         if map.format().has(Feature::Reconciliation) {
-            <Omitted<Record>>::put(&map.resizing.recovery, out);
+            <Appended<Record>>::put(&map.resizing.recovery, out);
         }
     }
 
@@ -72,7 +70,7 @@ impl Layout<'_, ClusterMap> for Plain {
             map.first_format = <Appended>::read(fields, "format at the bootstrap")?;
         }
         if map.format().has(Feature::Reconciliation) {
-            map.resizing.recovery = <Omitted<Record>>::read(fields, "recoveries")?;
+            map.resizing.recovery = <Appended<Record>>::read(fields, "recoveries")?;
         }
         Ok(map)
     }

@@ -14,6 +14,10 @@ pub static MARK: Command = internal(
     "mark",
     2,
     Handler::Read(|state, args, context| {
+        // Slots with two owners could make up for those with none.
+        if crate::reconcile::suspension(state).is_some() {
+            return Reply::refusal("TRYAGAIN the shard is being recovered");
+        }
         let id = protocol::ids(args[1]).next();
         id.map_or(MALFORMED, |id| Mark::take(state, id, context.now).reply())
     }),

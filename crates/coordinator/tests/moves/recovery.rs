@@ -200,7 +200,7 @@ fn the_slots_and_locks_of_a_removed_shard_are_taken_over() {
 
 #[test]
 fn a_suspended_shard_takes_no_writes_and_no_slots() {
-    let cluster = Cluster::of_any_kind(1);
+    let mut cluster = Cluster::of_any_kind(1);
     run(
         &mut cluster.shards.borrow_mut()[0],
         &SUSPEND,
@@ -210,6 +210,20 @@ fn a_suspended_shard_takes_no_writes_and_no_slots() {
         let command = commands::by_name(args[0]).unwrap();
         assert!(cross::blocked(&cluster.shards.borrow()[0], command, &args).is_some());
     }
+    let mut cut = coordinator::Cut::new(&node(&cluster), 1, Duration::ZERO);
+    assert_eq!(finish(cut.begin(&node(&cluster))), Err(Refusal::Busy));
+    cluster.latency = Duration::from_secs(1);
+    assert!(!move_all(
+        &node(&cluster),
+        1,
+        [0, 1].map(ShardId),
+        &KeyFilter::ALL
+    ));
+    assert_eq!(
+        cluster.elapsed.get(),
+        cluster.latency,
+        "a mover gives up at once"
+    );
     let cluster = Cluster::of_any_kind(1);
     run(
         &mut cluster.shards.borrow_mut()[1],
