@@ -11,7 +11,7 @@
 
 mod timing;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Mutex;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use base::{ReplicaId, ShardId, lock};
 use shard::Priority;
-use wal::{Disk, Records, RoomOnDisk, SyncJob, Wal, WalError};
+use wal::{Body, Disk, Records, RoomOnDisk, SyncJob, Wal, WalError};
 
 use crate::LogNumber;
 use crate::startup::UnsyncedMarker;
@@ -174,6 +174,8 @@ pub struct NodeLog<D: Disk> {
     room: AtomicU64,
     /// The next segment could not be made.
     full: AtomicBool,
+    /// The first queued append has found no room, even if there is a spare segment.
+    blocked: AtomicBool,
     needs_upkeep: AtomicBool,
     next_carry: Mutex<Duration>,
     trim_at: Mutex<Option<Duration>>,
@@ -190,6 +192,7 @@ impl<D: Disk> NodeLog<D> {
             marker,
             // Otherwise writes before the first upkeep would use the space that is kept for deletions.
             full: AtomicBool::new(!wal.has_spare() && !wal.room_on_disk().fits(0)),
+            blocked: AtomicBool::new(false),
             room: AtomicU64::new(wal.room()),
             room_on_disk: wal.room_on_disk(),
             wal: Mutex::new(wal),
@@ -273,7 +276,7 @@ impl<D: Disk> NodeLog<D> {
 
     /// Whether the disk is known to be full.
     pub fn is_full(&self) -> bool {
-        self.full.load(Ordering::Relaxed)
+        self.full.load(Ordering::Relaxed) || self.blocked.load(Ordering::Relaxed)
     }
 
     /// Whether so much is queued that requests should wait at their shard.
@@ -393,7 +396,14 @@ impl<D: Disk> NodeLog<D> {
         if end > limit {
             lock(&self.timing).allowance += ALLOWANCE_PER_MIB * ((end - limit) >> 20) as u32;
         }
-        self.write(&group.records, start..end)?;
+        let outcome = self.write(&group.records, start..end);
+        let is_blocked = matches!(outcome, Err(WalError::NoRoom { .. }));
+        self.blocked.store(is_blocked, Ordering::Relaxed);
+        if is_blocked && self.forget_ahead(cursor)? {
+            return self.write_part(cursor);
+        }
+        outcome?;
+        let group = &mut cursor.group;
         group.ends.drain(..count);
         cursor.written_bytes = end;
         if group.ends.is_empty() {
@@ -408,6 +418,41 @@ impl<D: Disk> NodeLog<D> {
             false => Woken::Waiting,
         };
         Ok((self.durable().0 + count as u64, woken))
+    }
+
+    /// Writes the queue's [`Body::Forget`] records ahead of an append that has no room, since their replicas may pin the segments
+    /// that it needs. The other queued records of those replicas are dropped. Returns whether there were any.
+    #[cold]
+    fn forget_ahead(&self, cursor: &mut LogCursor) -> Result<bool, WalError> {
+        let (group, mut later) = (&mut cursor.group, std::mem::take(&mut *lock(&self.queue)));
+        let offset = group.records.len();
+        group.ends.extend(later.ends.iter().map(|end| offset + end));
+        group.records.append(&mut later.records);
+        let unwritten = cursor.written_bytes..group.records.len();
+        let (mut forgets, mut gone) = (Records::default(), BTreeSet::new());
+        for record in group.records.decode(unwritten.clone()) {
+            if record.body == Body::Forget {
+                forgets.push(&record);
+                gone.insert((record.shard, record.replica));
+            }
+        }
+        if gone.is_empty() {
+            return Ok(false);
+        }
+        self.write(&forgets, 0..forgets.len())?;
+        self.sync()?;
+        let (mut kept, mut start) = (Records::default(), unwritten.start);
+        for end in &mut group.ends {
+            (group.records.decode(start..*end))
+                .filter(|record| !gone.contains(&(record.shard, record.replica)))
+                .for_each(|record| kept.push(&record));
+            start = std::mem::replace(end, kept.len());
+        }
+        self.queued_bytes
+            .fetch_sub((unwritten.len() - kept.len()) as u64, Ordering::Relaxed);
+        (group.records, cursor.written_bytes) = (kept, 0);
+        self.needs_upkeep.store(true, Ordering::Relaxed);
+        Ok(true)
     }
 
     /// Runs the sync of the last step. Appends go on meanwhile.
@@ -530,14 +575,18 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
+    use wal::Record;
     use wal::testing::MemDisk;
-    use wal::{Body, Record};
 
     use super::*;
     use crate::startup::Dirs;
 
     fn open(fsync: Fsync) -> (NodeLog<MemDisk>, LogCursor) {
-        let (disk, dirs) = (Arc::new(MemDisk::new()), Dirs::of(Path::new("node")));
+        open_on(Arc::new(MemDisk::new()), fsync)
+    }
+
+    fn open_on(disk: Arc<MemDisk>, fsync: Fsync) -> (NodeLog<MemDisk>, LogCursor) {
+        let dirs = Dirs::of(Path::new("node"));
         let marker = UnsyncedMarker::place(&disk, &dirs, &mut [], fsync, None).unwrap();
         let options = wal::Options {
             segment_size_bytes: 16 << 10,
@@ -630,6 +679,51 @@ mod tests {
         disk.set_free_bytes(Some(0));
         assert!(!log.has_room(1, Priority::Data));
         assert!(log.has_room(1, Priority::Freeing));
+    }
+
+    #[test]
+    fn a_removed_replica_releases_its_segments_to_an_append_that_waits() {
+        for fsync in [Fsync::Always, Fsync::Never] {
+            let disk = Arc::new(MemDisk::new());
+            let (log, mut cursor) = open_on(Arc::clone(&disk), fsync);
+            let push = |body| {
+                let (shard, replica, mut records) = (ShardId(1), ReplicaId(2), Records::default());
+                records.push(&Record {
+                    shard,
+                    replica,
+                    body,
+                });
+                log.append(&mut records).unwrap();
+            };
+            let (term, payload) = (1, &[0; 8 << 10][..]);
+            for index in 1..=24 {
+                push(Body::Entry {
+                    term,
+                    index,
+                    payload,
+                });
+                assert!(sync(&log, &mut cursor, SECOND).is_some());
+            }
+            log.keep_up(Duration::default, drop).unwrap();
+            disk.set_free_bytes(Some(0));
+            append(&log, 30 << 10);
+            assert_eq!(sync(&log, &mut cursor, SECOND), None);
+            assert!(log.with_wal(|wal| wal.has_spare()) && log.is_full());
+
+            push(Body::Entry {
+                term,
+                index: 25,
+                payload,
+            });
+            push(Body::Forget);
+            append(&log, 10);
+            for second in 2..6 {
+                sync(&log, &mut cursor, SECOND * second);
+                log.keep_up(Duration::default, drop).unwrap();
+            }
+            assert!(!log.has_work() && !log.has_queued() && !log.is_full());
+            assert_eq!(log.with_wal(|wal| wal.pinned()), None);
+        }
     }
 
     #[test]

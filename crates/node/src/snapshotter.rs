@@ -191,7 +191,7 @@ impl<D: Disk> Snapshotter<D> {
     }
 
     fn due_by_policy(&mut self, driver: &mut impl Storage) -> Option<ShardId> {
-        // `with_wal` clears this if there is a spare segment, even one that is too small for the append that waits.
+        // `with_wal` clears this if there is a spare segment, even one that is too small for the direct write that has failed.
         let was_full = driver.is_disk_full();
         let (pin, room) = driver.with_wal(|wal| {
             self.policy.note_log(wal.log_bytes(), self.ended);

@@ -85,6 +85,16 @@ impl Records {
         pieces.concat()
     }
 
+    /// The records in `range`, which begins and ends between records.
+    pub fn decode(&self, range: Range<usize>) -> impl Iterator<Item = Record<'_>> {
+        self.runs(range).flat_map(|mut run| {
+            std::iter::from_fn(move || {
+                (!run.front.is_empty())
+                    .then(|| Record::decode_run(&mut run).expect("they were encoded here"))
+            })
+        })
+    }
+
     /// The bytes in `range`, which begins and ends between records.
     pub(crate) fn runs(&self, range: Range<usize>) -> impl Iterator<Item = Run<'_>> {
         let shared = self.shared.iter().map(|(at, payload)| (*at, &payload[..]));

@@ -314,6 +314,10 @@ impl Turn {
         for unpersisted in &mut self.unpersisted {
             unpersisted.mark = None;
         }
+        // Its records that wait for space must not hold up the one that frees space.
+        if self.log_state == super::LogState::Full && self.forgotten.is_empty() {
+            self.effects.records.clear(0);
+        }
         let record = Record {
             shard: self.config.shard,
             replica,
