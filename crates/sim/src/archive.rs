@@ -2,17 +2,17 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use base::layout::{Layout, Plain};
 use base::{Rng, ShardId};
-use coordinator::archive::format::Point;
+use coordinator::archive::format::{Point, PointName};
 use coordinator::archive::{ArchiveError, Objects, Result, Schedule, read};
+use keyspace::ShardState;
 
-use crate::invariants::{Invariant, Violation, Witness, violated};
+use crate::invariants::{Invariant, Violation, Witness, state_digest, violated};
 
 /// Small enough that a run replaces bases and deletes old objects.
 pub(crate) const SCHEDULE: Schedule = Schedule {
@@ -41,7 +41,6 @@ pub(crate) enum Fate {
 }
 
 /// See the module.
-#[derive(Debug)]
 pub struct ObjectStore {
     pub(crate) content: Content,
     /// The content before points were last deleted.
@@ -52,10 +51,10 @@ pub struct ObjectStore {
     late: Vec<(Duration, Change)>,
     /// When the last point was stored.
     pub(crate) last_point: Option<Duration>,
-    /// When slow reads kept a leader from releasing the write locks of transactions, in the order of their starts.
-    pub(crate) held_up: Vec<Range<Duration>>,
-    /// When an archiver asked for the locks of a cut.
-    pub(crate) attempts: Vec<Duration>,
+    /// In a disaster: the digests of the states that each point restored at first, by its name.
+    pinned: Option<BTreeMap<String, Vec<u64>>>,
+    /// The states of the last point that was pinned.
+    pub(crate) newest: Vec<ShardState>,
     /// The numbers of restored states and of compared bases, over all checks.
     pub(crate) checked: (u64, u64),
 }
@@ -73,8 +72,8 @@ impl ObjectStore {
             down_until: Duration::ZERO,
             late: Vec::new(),
             last_point: None,
-            held_up: Vec::new(),
-            attempts: Vec::new(),
+            pinned: None,
+            newest: Vec::new(),
             checked: (0, 0),
         }
     }
@@ -117,7 +116,8 @@ impl ObjectStore {
                         witness.calls.archived(indexes);
                         self.last_point = Some(now);
                     }
-                    self.content.0.insert(name, content);
+                    self.content.0.insert(name.clone(), content);
+                    self.check_pin(&name, witness)?;
                 }
                 Change::DeleteAll(directory) => {
                     // The points that go are checked for the last time, and those that stay for the first without the data.
@@ -135,6 +135,49 @@ impl ObjectStore {
             }
         }
         Ok(())
+    }
+
+    /// From now on, each point must keep restoring the same states.
+    pub(crate) fn pin_points(&mut self, witness: &Witness) -> Result<(), Violation> {
+        self.pinned = Some(BTreeMap::new());
+        self.check(witness)
+    }
+
+    /// A new point must restore the states of the running cluster, and a known one those that it did before.
+    fn check_pin(&mut self, name: &str, witness: &Witness) -> Result<(), Violation> {
+        let file = name
+            .strip_prefix("points/")
+            .and_then(|it| it.rsplit('/').next());
+        let (Some(pinned), Some(PointName { time, .. })) =
+            (&mut self.pinned, file.and_then(PointName::parse))
+        else {
+            return Ok(());
+        };
+        let point: Point = Plain::decode(&self.content.0[name], "point").expect("it is one");
+        let view = View::of(&self.content);
+        let states =
+            (point.shards.iter()).map(|it| at_once(read::restore(&view, it, time, &|_| {})));
+        let states: Vec<_> = (states.collect::<Result<_>>())
+            .or_else(|it| violated(Invariant::Archive, format!("{name}: {it}")))?;
+        let digests = Vec::from_iter(states.iter().map(state_digest));
+        let expected = pinned.entry(name.into()).or_insert_with(|| {
+            self.newest = states;
+            let shards = point.shards.iter().zip(&digests);
+            shards
+                .map(|(it, own)| {
+                    witness
+                        .digest_in_timeline(it.shard, it.position)
+                        .unwrap_or(*own)
+                })
+                .collect()
+        });
+        match *expected == digests {
+            true => Ok(()),
+            false => violated(
+                Invariant::Archive,
+                format!("{name} restores a state that the cluster did not have then"),
+            ),
+        }
     }
 
     /// A verification that began before the deletions finds no fault.
@@ -155,11 +198,10 @@ impl ObjectStore {
     /// Each point of the periods that are kept restores the states that the replicas had.
     pub(crate) fn check(&mut self, witness: &Witness) -> Result<(), Violation> {
         let kept = self.content.kept();
-        let kept = View {
-            earlier: &kept,
-            requests: Cell::new(0),
-            content: &kept,
-        };
+        kept.0
+            .keys()
+            .try_for_each(|it| self.check_pin(it, witness))?;
+        let kept = View::of(&kept);
         let mut differing: Option<(ShardId, u64)> = None;
         let mut visit = |shard, replay: &shard::Replay| {
             let index = replay.position.index;
@@ -226,6 +268,14 @@ struct View<'c> {
 }
 
 impl View<'_> {
+    fn of(content: &Content) -> View<'_> {
+        View {
+            earlier: content,
+            requests: Cell::new(0),
+            content,
+        }
+    }
+
     fn next(&self) -> &Content {
         match self.requests.replace(self.requests.get().saturating_sub(1)) {
             0 => self.content,

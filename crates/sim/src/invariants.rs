@@ -26,6 +26,7 @@ mod replay;
 mod replica_identity;
 pub mod stable_leader;
 mod state_machine;
+mod timeline;
 
 pub use self::state_machine::digest as state_digest;
 
@@ -118,6 +119,8 @@ pub enum Invariant {
     Startup,
     /// Data stays within its limit, `OOM` means no effect, and only eviction removes keys.
     Memory,
+    /// A disaster takes no key or library that the surviving replicas have.
+    Survival,
     /// Nothing panics.
     Panic,
 }
@@ -189,6 +192,8 @@ pub struct Witness {
     ownership: ownership::Ownership,
     placement: placement::Placement,
     power: power_loss::PowerLoss,
+    /// Replaces the checks of logs and replicas, once a disaster has lost committed entries.
+    timeline: Option<timeline::Timeline>,
 }
 
 /// Where a replica lives: which disk of which machine, and which process.
@@ -208,7 +213,7 @@ impl Witness {
     /// # Errors
     /// [`Violation`]; so do all others here.
     pub fn records(&mut self, mut bytes: &[u8]) -> Result<(), Violation> {
-        while !bytes.is_empty() {
+        while !bytes.is_empty() && self.timeline.is_none() {
             let Ok(record) = Record::decode(&mut bytes) else {
                 return violated(Invariant::Panic, "a record cannot be read".into());
             };
@@ -267,8 +272,30 @@ impl Witness {
 
     /// Whether the replicas had this state after that entry; `None` if that is not known.
     pub(crate) fn had_state(&self, shard: ShardId, index: u64, state: &ShardState) -> Option<bool> {
-        let known = self.machine.digest_after(shard, index)?;
+        let known = self
+            .machine
+            .digest_after(shard, index)
+            .filter(|_| self.timeline.is_none())?;
         (!self.may_have_lost_writes()).then(|| known == state_machine::digest(state))
+    }
+
+    /// A disaster loses committed entries.
+    pub(crate) fn begin_timeline(&mut self) {
+        self.timeline = Some(timeline::Timeline::default());
+    }
+
+    /// The digest of the state after that entry, if a replica has had it since the last such loss.
+    pub(crate) fn digest_in_timeline(
+        &self,
+        shard: ShardId,
+        entry: keyspace::LogPosition,
+    ) -> Option<u64> {
+        (self
+            .timeline
+            .as_ref()?
+            .digests
+            .get(&(shard, entry.term, entry.index)))
+        .copied()
     }
 
     /// A replica comes up: the records that were not durable may be gone.
@@ -276,6 +303,9 @@ impl Witness {
     /// # Errors
     /// As above.
     pub fn started(&mut self, shard: &Shard, home: Home) -> Result<(), Violation> {
+        if self.timeline.is_some() {
+            return Ok(());
+        }
         let key = key_of(shard);
         self.identities.seen(key, home)?;
         let log = self.logs.entry(key).or_default();
@@ -305,6 +335,9 @@ impl Witness {
         keyspace: &ShardState,
         home: Home,
     ) -> Result<(), Violation> {
+        if let Some(timeline) = &mut self.timeline {
+            return timeline.turned(shard, keyspace);
+        }
         let key = key_of(shard);
         self.calls.turned(shard, home);
         self.ownership.turned(shard, keyspace)?;
@@ -351,6 +384,9 @@ impl Witness {
         until: Duration,
         now: Duration,
     ) -> Result<(), Violation> {
+        if self.timeline.is_some() {
+            return Ok(());
+        }
         if let Some(map) = shard.map() {
             self.leases.note_map(map);
         }
@@ -363,6 +399,9 @@ impl Witness {
     /// # Errors
     /// As above.
     pub fn read(&self, shard: &Shard) -> Result<(), Violation> {
+        if self.timeline.is_some() {
+            return Ok(());
+        }
         self.leases.read(key_of(shard), shard.term())
     }
 

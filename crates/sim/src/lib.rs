@@ -20,7 +20,7 @@
 //! - Sectors are not torn, and what a sync covered is not lost unless it rots ([`wal::testing`]).
 //! - Monotonic clocks do not go back. No clock runs more than half as fast again as another: leases are laid
 //!   out for that much.
-//! - No majority of the disks of a shard is lost at once: nothing is promised then.
+//! - No majority of the disks of a shard is lost at once, except in a final [`plan::Disaster`].
 //!
 //! What it leaves out: threads and locks (`runtime`), the Redis protocol (`server`), real disks and sockets.
 //! They are tested by killing real processes.

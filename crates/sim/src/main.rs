@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 
 use sim::fault::ProtocolStep;
 use sim::invariants::Violation;
-use sim::plan::{Plan, file};
+use sim::plan::{Disaster, Plan, file};
 use sim::planted::Planted;
 use sim::run::run;
 use sim::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--slow] [--memory] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--slow] [--memory] [--disasters] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -38,6 +38,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --failovers   lets one node at a time fail under load, which no client of another node may notice
   --slow        keeps machines slow or hung, and demands progress from the others meanwhile
   --memory      writes several times as much as maxmemory or the memory guard allows
+  --disasters   runs only the disasters: lost majorities, quarantines, and reverted disks beside an archive
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
   --save FILE   writes the shortest failing plan to FILE
@@ -63,6 +64,7 @@ struct Options {
     failovers: bool,
     slow: bool,
     memory: bool,
+    disasters: bool,
     planted: Option<Planted>,
     trace: bool,
     keep_going: bool,
@@ -78,6 +80,7 @@ impl Options {
             _ if self.failovers => Plan::with_failovers(seed),
             _ if self.slow => Plan::with_slow_machines(seed),
             _ if self.memory => Plan::with_memory_limit(seed),
+            _ if self.disasters => Plan::with_disaster(seed),
             _ if self.pubsub => Plan::with_pubsub(seed),
             _ if self.archive => Plan::with_archive(seed),
             _ if self.calls => Plan::with_calls(seed),
@@ -103,6 +106,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         failovers: false,
         slow: false,
         memory: false,
+        disasters: false,
         planted: None,
         trace: false,
         keep_going: false,
@@ -138,6 +142,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--calls" => options.calls = true,
             "--slow" => options.slow = true,
             "--memory" => options.memory = true,
+            "--disasters" => options.disasters = true,
             "--failovers" => options.failovers = true,
             "--pubsub" => options.pubsub = true,
             "--archive" => options.archive = true,
@@ -193,6 +198,8 @@ struct Found {
     runs: u64,
     /// The number of runs with a crash at each step of the commit protocol.
     crashed_at: BTreeMap<ProtocolStep, u64>,
+    /// The number of runs with each disaster, and of those with an archive among them.
+    disasters: BTreeMap<Disaster, (u64, u64)>,
 }
 
 fn main() -> ExitCode {
@@ -240,6 +247,7 @@ fn main() -> ExitCode {
         "crashes at steps of the commit protocol: {:?}",
         found.crashed_at
     );
+    println!("disasters (all, beside an archive): {:?}", found.disasters);
     let Some((seed, violation)) = found.failures.first() else {
         return ExitCode::SUCCESS;
     };
@@ -293,7 +301,8 @@ fn search(options: &Options, began: Instant) -> Found {
                     if seed >= last || is_late || is_over.load(Ordering::Relaxed) {
                         return;
                     }
-                    let result = run(&options.plan_of(seed), options.planted, false).result;
+                    let plan = options.plan_of(seed);
+                    let result = run(&plan, options.planted, false).result;
                     let mut found = found.lock().expect("no thread panics with it");
                     found.runs += 1;
                     match result {
@@ -310,6 +319,10 @@ fn search(options: &Options, began: Instant) -> Found {
                             found.compared += report.finished.compared;
                             for (step, _) in report.crashed_at {
                                 *found.crashed_at.entry(step).or_default() += 1;
+                            }
+                            if let Some(disaster) = report.disaster {
+                                let counts = found.disasters.entry(disaster).or_default();
+                                *counts = (counts.0 + 1, counts.1 + u64::from(plan.archive));
                             }
                             found.lossy += u64::from(report.lost_writes);
                         }

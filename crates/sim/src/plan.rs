@@ -15,6 +15,7 @@ use crate::table;
 use crate::workload::{self, PlannedWork, Work};
 
 mod calls;
+mod disasters;
 mod failovers;
 mod faults;
 pub mod file;
@@ -26,6 +27,7 @@ mod slow;
 mod storage;
 mod versions;
 
+pub use disasters::Disaster;
 pub use memory::MemoryLimit;
 pub use storage::{Storage, SyncMode};
 
@@ -62,6 +64,9 @@ pub struct Plan {
     /// Whether nodes have a continuous backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub archive: bool,
+    /// How the run ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disaster: Option<Disaster>,
     /// Whether a majority is well at all times, so that the [faults must not show](crate::invariants::minority).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spares_majority: bool,
@@ -146,6 +151,7 @@ impl Plan {
             _ => Plan::generate(seed, Rng::of(seed, 62).per_mille(200), false),
         };
         plan.pubsub = !plan.has_table() && Rng::of(seed, 150).per_mille(200);
+        plan.disaster = disasters::of(&plan);
         plan
     }
 
@@ -192,6 +198,7 @@ impl Plan {
         let mut plan = Plan::generate(seed, true, Rng::of(seed, 141).per_mille(500));
         calls::add_to(&mut plan);
         plan.archive = true;
+        plan.disaster = disasters::of(&plan);
         plan
     }
 
@@ -253,6 +260,7 @@ impl Plan {
             apply_allowance: apply_allowance(seed).filter(|_| !long_reads),
             slice_steps: slice_steps(seed).filter(|_| apply_allowance(seed).is_none()),
             archive: false,
+            disaster: None,
             spares_majority: false,
             progress: None,
             memory: None,

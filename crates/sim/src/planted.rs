@@ -8,7 +8,7 @@
 use base::Format;
 
 use crate::fault::{Death, Fault, ProtocolStep};
-use crate::plan::{Plan, SyncMode};
+use crate::plan::{Disaster, Plan, SyncMode};
 
 /// A bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -139,7 +139,7 @@ pub enum Planted {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 57] = [
+    pub const ALL: [Planted; 60] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -197,6 +197,9 @@ impl Planted {
         Planted::NoMemoryGuard,
         Planted::HungDiskUnnoticed,
         Planted::NoElectionBackoff,
+        Planted::NewerLibrariesOverwritten,
+        Planted::QuarantineBlocksElections,
+        Planted::ArchiveIgnoresHistory,
     ];
 
     /// The format that has this bug, if it is one of a release or of its protocol.
@@ -206,7 +209,10 @@ impl Planted {
             Planted::GroupChangesUnseen | Planted::TimeNotTakenOver | Planted::DecisionDroppedEarly
         )
         .then_some(Format::V2)
-        .or((self == Planted::NoReceipts).then_some(Format::V3))
+        .or(
+            matches!(self, Planted::NoReceipts | Planted::ArchiveIgnoresHistory)
+                .then_some(Format::V3),
+        )
     }
 
     /// Whether a run of that plan could show the bug at all; others need not be tried.
@@ -272,9 +278,18 @@ impl Planted {
             Planted::ApplyBlocksConsensus => several && plan.apply_allowance.is_some(),
             Planted::GapIgnored | Planted::SubscribedWhileBehind => several && plan.pubsub,
             Planted::SkippedCutValidation => plan.has_calls(),
-            Planted::ArchiverHangs | Planted::ArchiveIgnoresHistory => plan.archive,
-            Planted::NewerLibrariesOverwritten => several && plan.shards > 1,
-            Planted::QuarantineBlocksElections => several,
+            Planted::ArchiverHangs => plan.archive,
+            // The elections of several voters skip terms after a start.
+            Planted::ArchiveIgnoresHistory => {
+                matches!(
+                    plan.disaster,
+                    Some(Disaster::RevertedDisks | Disaster::OriginalsReturn)
+                ) && (!several || plan.replicas == 1)
+            }
+            Planted::NewerLibrariesOverwritten => {
+                plan.shards > 1 && plan.disaster == Some(Disaster::LostMajority)
+            }
+            Planted::QuarantineBlocksElections => plan.disaster == Some(Disaster::Quarantine),
             Planted::StaleReadIndex | Planted::AnswerToPreviousProcess => {
                 several && plan.has_calls()
             }
@@ -318,6 +333,8 @@ impl Planted {
 
 /// The start of an encoded vote.
 pub(crate) const VOTE: [u8; 2] = [1, 3];
+/// The same for a pre-vote.
+pub(crate) const PRE_VOTE: [u8; 2] = [1, 12];
 
 /// [`Planted::ClampedCommit`]: lowers the commit index of an encoded heartbeat to the end of the receiver's log.
 pub(crate) fn clamp_commit(message: &mut Vec<u8>, last_index: u64) {

@@ -177,6 +177,8 @@ pub struct Process {
     stopping: Option<Duration>,
     /// How it dies, once it is to die.
     pub doom: Option<Doom>,
+    /// Its last answer to an operator.
+    pub admin_answer: Option<Result<String, String>>,
     /// Its client connections.
     pub front: FrontEnd,
     /// How long it was stopped in the middle of what it did last.
@@ -376,6 +378,15 @@ impl Process {
         let ticket = Ticket(self.chance.draw() >> 1);
         self.control_inputs
             .push_back(ControlInput::Admin { ticket, command });
+        self.work(clock, scene);
+    }
+
+    /// As if a consistency check had outvoted its replica.
+    pub fn quarantine(&mut self, shard: ShardId, clock: &MachineClock, scene: &mut Scene) {
+        let replica = self.host(shard).turn.shard().map(shard::Shard::replica);
+        self.inputs(shard)
+            .orders
+            .extend(replica.map(Order::Quarantine));
         self.work(clock, scene);
     }
 

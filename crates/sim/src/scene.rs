@@ -160,7 +160,6 @@ pub struct NoiseLevel {
 }
 
 /// See the module.
-#[derive(Debug)]
 pub struct Scene {
     /// What is to happen.
     pub queue: EventQueue<Event>,
@@ -188,6 +187,10 @@ pub struct Scene {
     pub crashed_at: BTreeSet<(ProtocolStep, Victim)>,
     /// How Raft messages fare.
     pub noise: NoiseLevel,
+    /// The replicas that receive no Raft message.
+    pub deaf: BTreeSet<(Machine, ShardId)>,
+    /// Whether the plan's [disaster](crate::plan::Disaster) has begun.
+    pub is_in_disaster: bool,
     /// How long syncs take where disks are slow.
     pub slow_disks: BTreeMap<Machine, Duration>,
     /// Until when disks hang.

@@ -4,8 +4,10 @@
 //! 2. [`World::run`] takes one event after the other and hands it to whom it concerns. Time passes between
 //!    events alone; an event and all that follows from it at once is one step of one process.
 //! 3. When the last fault has ended, the cluster must recover: `health`. Then histories are judged.
+//! 4. Some runs end with a [`Disaster`], which has checks of its own.
 
 mod clients;
+mod disasters;
 mod faults;
 mod health;
 mod lives;
@@ -30,7 +32,7 @@ use crate::history::{History, Outcome};
 use crate::invariants::{Finished, Violation, Witness};
 use crate::network::{Delay, EndId, Machine, Network};
 use crate::pipeline::Record;
-use crate::plan::Plan;
+use crate::plan::{Disaster, Plan};
 use crate::planted::Planted;
 use crate::process::log::new_disk;
 use crate::process::peers::address;
@@ -134,6 +136,8 @@ pub struct Report {
     pub pressure: Pressure,
     /// See [`Witness::may_have_lost_writes`].
     pub lost_writes: bool,
+    /// The disaster that ended it. The other fields describe the time before.
+    pub disaster: Option<Disaster>,
     /// A number that two equal runs share.
     pub fingerprint: u64,
 }
@@ -170,6 +174,8 @@ impl World {
             slow_step: None,
             crashed_at: BTreeSet::new(),
             noise: NoiseLevel::default(),
+            deaf: BTreeSet::new(),
+            is_in_disaster: false,
             slow_disks: BTreeMap::new(),
             hung_disks: BTreeMap::new(),
             no_room: None,
@@ -344,6 +350,10 @@ impl World {
             restored: self.scene.store.checked,
             lost_writes: self.scene.witness.may_have_lost_writes(),
             fingerprint: self.scene.chance.draw() ^ self.events,
+            disaster: match self.plan.disaster {
+                Some(disaster) => self.run_disaster(disaster)?,
+                None => None,
+            },
         })
     }
 

@@ -2,6 +2,7 @@
 
 mod archive;
 mod calls;
+mod disasters;
 mod failovers;
 mod memory;
 mod moves;

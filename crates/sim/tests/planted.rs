@@ -71,9 +71,9 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::HungDiskUnnoticed => &[11],
         Planted::NoElectionBackoff => &[6, 12],
         Planted::ArchiverHangs => &[19, 39],
-        Planted::NewerLibrariesOverwritten
-        | Planted::QuarantineBlocksElections
-        | Planted::ArchiveIgnoresHistory => &[],
+        Planted::NewerLibrariesOverwritten => &[2, 5],
+        Planted::QuarantineBlocksElections => &[1, 7],
+        Planted::ArchiveIgnoresHistory => &[3, 6],
         Planted::LostInquiries | Planted::NoReceipts | Planted::OwnClockTrusted => &[2, 4, 5],
     }
 }
@@ -92,11 +92,15 @@ fn plan_for(bug: Planted, seed: u64) -> Plan {
         Planted::HungDiskUnnoticed | Planted::NoElectionBackoff => {
             return Plan::with_slow_machines(seed);
         }
+        Planted::NewerLibrariesOverwritten
+        | Planted::QuarantineBlocksElections
+        | Planted::ArchiveIgnoresHistory => return Plan::with_disaster(seed),
         Planted::NoMemoryGuard => return Plan::with_memory_limit(seed),
         _ => {
             return Plan {
                 pubsub: false,
                 events: false,
+                disaster: None,
                 ..Plan::of(seed)
             };
         }
@@ -155,6 +159,9 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 Planted::LostInquiries | Planted::NoReceipts => Invariant::Delivery,
                 Planted::OwnClockTrusted => Invariant::Expiry,
                 Planted::HungDiskUnnoticed | Planted::NoElectionBackoff => Invariant::Progress,
+                Planted::NewerLibrariesOverwritten => Invariant::Survival,
+                Planted::QuarantineBlocksElections => Invariant::Liveness,
+                Planted::ArchiveIgnoresHistory => Invariant::Archive,
                 Planted::NoMemoryGuard => Invariant::Memory,
                 Planted::ScanPastPrepared => Invariant::Scan,
                 Planted::SkippedCutValidation => Invariant::Cut,

@@ -27,6 +27,7 @@ fn plan(seed: u64) -> Plan {
     let usual = Plan {
         shards: 1 + (seed % 2) as u32,
         newer: sim::fault::Machines(0),
+        disaster: None,
         ..Plan::of(seed)
     };
     let machines = usual.machines.max(4);

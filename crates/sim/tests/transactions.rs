@@ -28,6 +28,7 @@ fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duratio
         apply_allowance: None,
         slice_steps: None,
         archive: false,
+        disaster: None,
         spares_majority: false,
         progress: None,
         memory: None,

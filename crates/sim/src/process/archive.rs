@@ -28,8 +28,7 @@ impl Port {
 
 impl Process {
     pub(super) fn start_archiver(&mut self) {
-        let (mut port, seed) = (self.front.port.clone(), self.chance.draw());
-        port.is_archiver = true;
+        let (port, seed) = (self.front.port.clone(), self.chance.draw());
         self.spawn(async move { match archive::run(&port, seed).await {} });
     }
 
@@ -38,12 +37,8 @@ impl Process {
         self.front.port.node.borrow().archive_error.clone()
     }
 
-    /// Records the archiver's attempts at a cut, and keeps the logs that it needs.
+    /// Keeps the logs that the archiver needs.
     pub(super) fn follow_archiver(&mut self, scene: &mut Scene) {
-        if std::mem::take(&mut self.front.port.node.borrow_mut().archiver_asked_for_locks) {
-            let now = scene.now();
-            scene.store.attempts.push(now);
-        }
         let kept = std::mem::take(&mut self.front.port.node.borrow_mut().kept_logs);
         for (shard, after) in kept {
             self.driver(scene).order(shard, Order::KeepLog(Some(after)));

@@ -51,7 +51,6 @@ pub(super) struct Port {
     pub(super) known: Arc<KnownSettings>,
     contenders: Rc<coordinator::Contenders>,
     pub(super) archive: Option<Rc<coordinator::archive::Archive<super::archive::Client>>>,
-    pub(super) is_archiver: bool,
     /// The ticket of its blocking command, if the process ends that by an event.
     pub(super) blocking: Option<u64>,
     /// The number of its connection's multi-key work.
@@ -104,7 +103,6 @@ impl Port {
             contenders: Rc::default(),
             known: Arc::clone(known),
             archive: None,
-            is_archiver: false,
             blocking: None,
             work: None,
         }
@@ -199,12 +197,6 @@ impl Host for Port {
 
     fn broadcast(&self, message: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
         self.calls.broadcast(message)
-    }
-
-    fn note(&self, event: coordinator::Event) {
-        if self.is_archiver && matches!(event, coordinator::Event::WritesPaused) {
-            self.node.borrow_mut().archiver_asked_for_locks = true;
-        }
     }
 
     fn batcher(&self) -> &Batcher {

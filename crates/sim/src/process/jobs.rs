@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use base::ShardId;
-use keyspace::Mode;
 use shard::Job;
 
 use super::Process;
@@ -11,14 +10,13 @@ use crate::clock::MachineClock;
 use crate::planted::Planted;
 use crate::scene::{Event, Scene};
 
-/// A cut must outwait any shorter read.
-const SLOW_READ: Duration = Duration::from_millis(500);
-
 impl Process {
     pub(super) fn begin_job(&mut self, shard: ShardId, job: Job, scene: &mut Scene) {
         let takes = match job {
             // A job that takes seconds would be a fault of the healthy machines.
-            _ if self.settings.demands_progress => scene.chance.millis(1, 2),
+            _ if self.settings.demands_progress || scene.is_in_disaster => {
+                scene.chance.millis(1, 2)
+            }
             Job::Read(_) => {
                 // A read that outlasts its leader is repeated, perhaps behind another. All three must fit into a client's
                 // timeout.
@@ -38,18 +36,7 @@ impl Process {
         if matches!(job, Job::Apply(_)) && scene.has(Planted::ApplyBlocksConsensus) {
             self.paused = self.paused.max(takes);
         }
-        let (host, period) = (self.host(shard), scene.now()..scene.now() + takes);
-        let locks = &host.keyspace.locks;
-        if matches!(job, Job::Read(_))
-            && takes > SLOW_READ
-            && period.end > scene.faults_end
-            && host.turn.leads()
-            && (locks.holders().filter(|it| locks.is_granted(it.id)))
-                .any(|it| it.claim.locks().any(|(_, mode)| mode == Mode::Exclusive))
-        {
-            scene.store.held_up.push(period);
-        }
-        host.job = Some(job);
+        self.host(shard).job = Some(job);
         let (machine, process) = (self.home.machine, self.home.process);
         scene.after(
             takes,

@@ -96,6 +96,9 @@ impl Process {
         bytes: &[u8],
         scene: &mut Scene,
     ) -> bool {
+        if scene.deaf.contains(&(self.home.machine, shard)) {
+            return false;
+        }
         let noise = scene.noise;
         if noise.dropped == 0 && noise.doubled == 0 && noise.late == 0 {
             return true;

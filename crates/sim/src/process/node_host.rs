@@ -39,7 +39,6 @@ pub(super) struct NodeState {
     pub(super) cluster: Option<(base::ClusterId, base::Format)>,
     pub(super) kept_logs: BTreeMap<ShardId, u64>,
     pub(super) archive_error: Option<String>,
-    pub(super) archiver_asked_for_locks: bool,
     errands: Vec<Errand>,
     pub(super) has_new_errands: bool,
     /// For [`Planted::StaleReadIndex`].

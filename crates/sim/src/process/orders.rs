@@ -78,8 +78,7 @@ impl Process {
                 Io::Dial(node, address) => self.peers.dial(node, &address),
                 Io::Know(node, incarnation, mark) => self.peers.know(node, incarnation, mark),
                 Io::Forget(node) => self.peers.forget(node),
-                // It is in the trace.
-                Io::Reply(..) => {}
+                Io::Reply(_, answer) => self.admin_answer = Some(answer),
                 Io::Stop(why) => {
                     self.doom = Some(Doom {
                         death: Death::Stop,

@@ -239,6 +239,7 @@ impl Process {
             alarms: 0,
             stopping: None,
             doom: None,
+            admin_answer: None,
             paused: Duration::ZERO,
             halted: None,
             chance,

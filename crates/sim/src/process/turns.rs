@@ -99,7 +99,7 @@ impl Process {
                 scene.judge(minority::check_time(shard, &host.keyspace, scene.now()));
             }
             let stall = &self.settings.apply_stall;
-            if led.0 && !stall.is_empty() && scene.now() >= stall.start {
+            if led.0 && !stall.is_empty() && scene.now() >= stall.start && !scene.is_in_disaster {
                 scene.judge(stable_leader::check(replica, term));
             }
             // One that is alone has a lease for good, and none once it is not alone.

@@ -17,17 +17,13 @@ use crate::scene::Event;
 /// So long after the last fault each shard has a leader.
 const LEADER_WITHIN: Duration = Duration::from_secs(3);
 /// So long after it all replicas are equal, not counting the time that a resize waits for full disks.
-const EQUAL_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const EQUAL_WITHIN: Duration = Duration::from_secs(30);
 /// A node asks to join once a second, and the answer takes some round trips.
 const JOIN_RETRY: Duration = Duration::from_millis(1_250);
 /// How often recovery is checked.
 const EVERY: Duration = Duration::from_millis(250);
 /// The newest point of the archive is at most this old at the end.
-const POINT_WITHIN: Duration = Duration::from_secs(4);
-/// The documented limit of the time for which a cut may pause writes.
-const PAUSE_MAX: Duration = Duration::from_millis(1_500);
-/// A cut must be able to use a longer gap between two slow reads.
-const GAP_MAX: Duration = Duration::from_millis(100);
+pub(super) const POINT_WITHIN: Duration = Duration::from_secs(4);
 
 /// How recovery goes.
 #[derive(Debug, Default)]
@@ -115,20 +111,9 @@ impl World {
     pub(super) fn check_archive(&mut self) -> Result<(), crate::invariants::Violation> {
         let scene = &mut self.scene;
         scene.store.check(&scene.witness)?;
-        // A cut cannot get its locks in these periods, so they do not count. They may overlap.
-        let since = |mut stalls: Vec<Range<Duration>>| {
-            stalls.push(self.settings.apply_stall.clone());
-            stalls.sort_by_key(|it| it.end);
-            let (mut since, mut counted) = (scene.now().saturating_sub(POINT_WITHIN), scene.now());
-            while let Some(stall) = stalls.pop_if(|it| since < it.end) {
-                since = since.saturating_sub(stall.end.min(counted).saturating_sub(stall.start));
-                counted = counted.min(stall.start);
-            }
-            since
-        };
-        let lacked_room = (scene.no_room).is_some_and(|(_, last)| last >= since(Vec::new()));
-        let blocking = blocking_reads(&scene.store.held_up, &scene.store.attempts);
-        let is_recent = scene.store.last_point >= Some(since(blocking));
+        let since = scene.now().saturating_sub(POINT_WITHIN);
+        let lacked_room = scene.no_room.is_some_and(|(_, last)| last >= since);
+        let is_recent = scene.store.last_point >= Some(since);
         let may_archive = |map: &ClusterMap| map.format().has(base::Feature::Archive);
         if !self.plan.archive
             || is_recent
@@ -139,10 +124,7 @@ impl World {
         }
         let mut processes = self.sites.iter().filter_map(|it| it.process.as_ref());
         let error = processes.find_map(|it| it.archive_error());
-        let held_up = &self.scene.store.held_up;
-        let text = format!(
-            "the archive has got no point for {POINT_WITHIN:?}: {error:?}; slow reads under write locks: {held_up:?}"
-        );
+        let text = format!("the archive has got no point for {POINT_WITHIN:?}: {error:?}");
         violated(Invariant::Liveness, text)
     }
 
@@ -163,7 +145,7 @@ impl World {
     }
 
     /// Why the replicas are not what they should be, if they are not.
-    fn differs(&self) -> Option<String> {
+    pub(super) fn differs(&self) -> Option<String> {
         let processes = || self.sites.iter().filter_map(|site| site.process.as_ref());
         let (mut settings, mut libraries) = (None, None);
         let map = self.newest_map();
@@ -352,44 +334,5 @@ impl World {
                 ),
             ));
         }
-    }
-}
-
-/// The slow reads that no cut could outwait: those in a chain that outlasted the longest pause, and during which the archiver
-/// made an attempt. `reads` are in the order of their starts.
-fn blocking_reads(reads: &[Range<Duration>], attempts: &[Duration]) -> Vec<Range<Duration>> {
-    let mut chains: Vec<Range<Duration>> = Vec::new();
-    for read in reads {
-        match chains.last_mut() {
-            Some(chain) if read.start <= chain.end + GAP_MAX => chain.end = chain.end.max(read.end),
-            _ => chains.push(read.clone()),
-        }
-    }
-    chains.retain(|chain| chain.end > chain.start + PAUSE_MAX);
-    chains.retain(|chain| attempts.iter().any(|at| chain.contains(at)));
-    let mut blocking = reads.to_vec();
-    blocking.retain(|read| chains.iter().any(|chain| chain.contains(&read.start)));
-    blocking
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_long_chain_of_slow_reads_with_an_attempt_excuses_a_late_point() {
-        let ms = Duration::from_millis;
-        let blocked = |reads: &[(u64, u64)], attempt: u64| {
-            let reads = Vec::from_iter(reads.iter().map(|it| ms(it.0)..ms(it.1)));
-            blocking_reads(&reads, &[ms(attempt)]).len()
-        };
-        assert_eq!(blocked(&[(0, 1_500)], 10), 0);
-        assert_eq!(blocked(&[(0, 1_000), (1_101, 2_000)], 10), 0);
-        assert_eq!(blocked(&[(0, 1_000), (1_100, 2_000)], 2_000), 0);
-        assert_eq!(
-            blocked(&[(0, 1_000), (1_100, 2_000), (3_000, 4_000)], 10),
-            2
-        );
-        assert_eq!(blocked(&[(0, 1_400), (100, 700), (1_450, 2_000)], 10), 3);
     }
 }

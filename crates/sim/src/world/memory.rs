@@ -47,7 +47,7 @@ impl Fills {
 }
 
 impl World {
-    fn processes(&self) -> impl Iterator<Item = &Process> {
+    pub(super) fn processes(&self) -> impl Iterator<Item = &Process> {
         self.sites.iter().filter_map(|site| site.process.as_ref())
     }
 

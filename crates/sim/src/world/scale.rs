@@ -146,6 +146,7 @@ pub(super) fn plan(founders: u8, machines: u8, shards: u32, seed: u64) -> Plan {
         lone_follower_reads: false,
         long_reads: false,
         apply_allowance: None,
+        disaster: None,
         newer: Machines(0),
         patient: Machines(0),
         disk_bytes: None,
