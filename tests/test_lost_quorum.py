@@ -258,7 +258,8 @@ def test_the_slots_that_a_target_has_missed_are_named(make_cluster):
     with missed_by(cluster, 0) as node:
         assert ask(node, "family", "add", "key:").returncode == 0
     assert "Keys that a resize moved" in recover(node, "--dry-run")
-    assert "are lost:\n  key:* in slots 8192-16383\n" in recover(node, "--yes", code=3)
+    for _ in range(2):
+        assert "are lost:\n  key:* in slots 8192-16383\n" in recover(node, "--yes", code=3)
     assert_keys(cluster, keys_of(0))
     assert node.client().mset(KEYS)
     assert_keys(cluster, KEYS)
@@ -285,8 +286,11 @@ def test_a_resize_goes_on_after_its_source_is_recovered(make_cluster, has_surviv
     wait_until(lambda: "true" in node.client().execute_command("PICCOLO SHARD RESIZE 1"), "the resize begins")
     cluster.wait_for(lambda now: "an import is running" in str(now["resize"]), "a move has begun")
     lose(cluster, source[has_survivor:])
-    output = recover(node, "--yes", code=0 if has_survivor else 3)
-    if not has_survivor:
+    if has_survivor:
+        recover(node, "--yes")
+    else:
+        assert "--abandon 1" in recover(node, "--yes", "--abandon", 2, code=1)
+        output = recover(node, "--yes", "--abandon", 1, code=3)
         assert "shard 1: no replica is left" in output and "are lost:\n  * in slots 8192-16383\n" in output
     release()
     wait_for_shards(cluster, 1)
@@ -301,3 +305,14 @@ def test_a_survivor_of_shard_0_that_missed_a_whole_resize_is_recovered(make_clus
     assert_keys(cluster, keys_of(0))
     assert node.client().mset(KEYS) and ask(node, "shard", "resize", 3).returncode == 0
     assert_keys(cluster, KEYS)
+
+
+def test_in_format_3_a_survivor_that_missed_a_resize_is_refused(make_cluster, released):
+    cluster = make_cluster(5, cluster__shards=2)
+    old = cluster.nodes[0]
+    old.program = released(3)
+    cluster.start().wait_until_balanced()
+    with missed_by(cluster, 0) as node:
+        assert ask(node, "shard", "resize", 1).returncode == 0
+    node = next(it for it in cluster.running() if it is not old)
+    assert "may lack a part of the last resize" in recover(node, "--yes", code=1)

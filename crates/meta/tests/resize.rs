@@ -309,3 +309,15 @@ fn a_recovery_at_any_step_ends_with_the_planned_owners() {
         }
     }
 }
+
+#[test]
+fn slots_are_outdated_if_their_owner_has_missed_that_they_left_and_returned() {
+    let (stale, range) = (base::SlotMap::even(2), SlotRange::new(3, 9).unwrap());
+    let back = stale
+        .with_owner(range, ShardId(1))
+        .with_owner(range, ShardId(0));
+    assert_eq!(
+        back.reconciled(&[stale, back.clone()], 1).outdated,
+        ["* in slots 3-9"]
+    );
+}

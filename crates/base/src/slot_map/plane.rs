@@ -47,6 +47,11 @@ impl Plane {
         }))
     }
 
+    /// How often the slot has moved.
+    pub(super) fn epoch_at(&self, slot: Slot) -> u32 {
+        self.runs[self.position(slot)].epoch
+    }
+
     /// The indexes of one shard's slots, with their epochs.
     pub(super) fn epochs_of(&self, shard: ShardId) -> impl Iterator<Item = (Range<usize>, u32)> {
         let mut start = 0;

@@ -12,7 +12,7 @@ pub struct Reconciled {
     pub slots: SlotMap,
     /// The slots that no shard has. They begin empty.
     pub missing: Vec<String>,
-    /// The slots that only a former owner has.
+    /// The slots whose newest copy is from before their last move.
     pub outdated: Vec<String>,
 }
 
@@ -46,7 +46,14 @@ impl SlotMap {
             let known = newest.plane(&family);
             missing.extend(describe(family, |slot| holder(slot).is_none()));
             outdated.extend(describe(family, |slot| {
-                holder(slot).is_some_and(|it| it != known.owner(slot))
+                claims[slot.index()].is_some_and(|(generation, epoch, shard)| {
+                    let moves_seen = if generation == newest.generation() {
+                        epoch
+                    } else {
+                        0
+                    };
+                    shard != known.owner(slot) || moves_seen < known.epoch_at(slot)
+                })
             }));
             let owner = |slot| holder(slot).unwrap_or(ShardId(known.owner(slot).0 % count));
             planes.push((family, Plane::of_owners(owner)));

@@ -28,6 +28,9 @@ pub struct RecoverArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    /// Give up the keys of a shard that has lost all replicas during a resize; may be repeated
+    #[arg(long, value_name = "SHARD")]
+    abandon: Vec<u32>,
     #[command(flatten)]
     node: NodeToAsk,
 }
@@ -38,7 +41,14 @@ pub struct RecoverArgs {
 /// The node cannot be reached, the cluster cannot be recovered in place, or the operator does not confirm.
 pub fn recover(args: &RecoverArgs, out: &mut dyn Write) -> Result<Ended> {
     let (asker, mut progress) = (Asker::new(&args.node)?, Status::every(Duration::ZERO));
-    let mut plan = ask(&asker, &["RECOVER"], &mut progress)?;
+    let shards = Vec::from_iter(args.abandon.iter().map(u32::to_string));
+    let mut abandon = Vec::from_iter(shards.first().map(|_| "ABANDON"));
+    abandon.extend(shards.iter().map(String::as_str));
+    let mut plan = ask(
+        &asker,
+        &[&["RECOVER"], &abandon[..]].concat(),
+        &mut progress,
+    )?;
     progress.clear();
     let (text, is_needed) = (describe(&plan), !plan.done);
     match args.node.json {
@@ -52,6 +62,7 @@ pub fn recover(args: &RecoverArgs, out: &mut dyn Write) -> Result<Ended> {
         interrupt::say("the recovery may be incomplete; run the same command again".into())?;
         let mut words = vec!["RECOVER", "CONFIRM"];
         words.extend(plan.lost.iter().map(|node| node.id.as_str()));
+        words.extend(abandon);
         let outcome = repeat(&asker, &words, &mut progress);
         progress.clear();
         let last = outcome?;
@@ -70,7 +81,7 @@ pub fn recover(args: &RecoverArgs, out: &mut dyn Write) -> Result<Ended> {
     } else if plan.done {
         write!(out, "{losses}")?;
     }
-    Ok(match is_needed && plan.done && !losses.is_empty() {
+    Ok(match !args.dry_run && !losses.is_empty() {
         true => Ended::NotOk,
         false => Ended::Well,
     })
@@ -126,7 +137,7 @@ fn ask(asker: &Asker, words: &[&str], progress: &mut Status) -> Result<Recovery>
         failures += 1;
         match asker.ask(words) {
             Ok(json) => return serde_json::from_str(&json).context("the node's reply is not JSON"),
-            Err(error) if failures < FAILURES && may_pass(&error, words.len() > 1) => {
+            Err(error) if failures < FAILURES && may_pass(&error, words.contains(&"CONFIRM")) => {
                 let error = format!("{error:#}");
                 let reason = error.split_once("TRYAGAIN ").map_or(&*error, |it| it.1);
                 progress.show(&format!("waiting: {reason}"));

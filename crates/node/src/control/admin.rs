@@ -100,6 +100,8 @@ pub enum AdminCommand {
     Replicas(u32),
     /// Restores lost quorums without these nodes; with `None`, only answers with the plan. Answered by the node that is asked.
     Recover(Option<BTreeSet<NodeId>>),
+    /// The same, and these shards may lose all their keys.
+    RecoverWithout(Option<BTreeSet<NodeId>>, Vec<u32>),
 }
 
 impl Control {
@@ -124,7 +126,9 @@ impl Control {
         } else if let AdminCommand::Verify(after) = command {
             self.verify(after, actions)
         } else if let AdminCommand::Recover(lost) = command {
-            self.recover(lost, actions)
+            self.recover(lost, &[], actions)
+        } else if let AdminCommand::RecoverWithout(lost, shards) = command {
+            self.recover(lost, &shards, actions)
         } else if self.leads_meta() {
             self.execute(command, now, actions)
         } else {
@@ -197,7 +201,10 @@ impl Control {
             AdminCommand::Status => return Ok(self.report().to_json()),
             AdminCommand::Events(count) => json!(self.recorder.history.report(count)),
             AdminCommand::Verify(after) => return self.verify(after, actions),
-            AdminCommand::Recover(lost) => return self.recover(lost, actions),
+            AdminCommand::Recover(lost) => return self.recover(lost, &[], actions),
+            AdminCommand::RecoverWithout(lost, shards) => {
+                return self.recover(lost, &shards, actions);
+            }
             AdminCommand::Resize {
                 shards,
                 dry_run,

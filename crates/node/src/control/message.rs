@@ -151,7 +151,7 @@ tagged!(AdminCommand, "command", {
     6 => Replicas(replicas),
     14 => Resize { shards, dry_run, slot_bytes: Record<Readable>, workload: base::layout::Omitted },
     90 => Families { dry_run, slot_bytes: Record<Readable>, workload, change: Optional },
-}, local: Status | Events | Verify | Recover);
+}, local: Status | Events | Verify | Recover | RecoverWithout);
 
 layout!(Introduction { local: Record<Introduced>, is_founder, hosts: List<Name>, agreed: OrZero, shape: Optional },
     where "number of hosts": |it| it.hosts.len() <= HOSTS_MAX

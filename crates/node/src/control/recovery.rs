@@ -48,6 +48,7 @@ impl Control {
     pub(super) fn recover(
         &mut self,
         lost: Option<BTreeSet<NodeId>>,
+        abandoned: &[u32],
         actions: &mut Vec<Action>,
     ) -> Result<String, String> {
         let map = self.map.clone();
@@ -58,6 +59,13 @@ impl Control {
             ));
         }
         let mut plan = self.plan_recovery(&map)?;
+        let owners = &map.slots.owners() | &map.future_slots().owners();
+        let needs_consent = |it: &&u32| owners.contains(&ShardId(**it)) && !abandoned.contains(it);
+        if let Some(number) = plan.empty_shards.iter().find(needs_consent) {
+            return Err(format!(
+                "ERR no running node has a usable replica of shard {number}; start one that has, or give up its keys with `--abandon {number}`; otherwise {ELSEWHERE}"
+            ));
+        }
         if let Some(lost) = lost {
             self.check_lost(&map, &lost, &plan)?;
             let message = Message::Recover(lost.clone());

@@ -17,7 +17,7 @@ use super::Shard;
 pub(super) struct Caretaker {
     /// When it first refused a candidate.
     needed_since: Option<Duration>,
-    /// The voters that need entries which its log no longer has.
+    /// The replicas that need entries which its log no longer has.
     out_of_reach: BTreeSet<u64>,
 }
 
@@ -56,12 +56,16 @@ impl Shard {
             return;
         }
         let (base, last) = (self.raft.store().base(), self.last_index());
+        // A learner can succeed it only in a recovery.
+        let needs_learners = self.lost_voters.is_some() || self.membership().voter_count() == 1;
         let all = self.raft.raft.prs().iter();
         let (out_of_reach, catching_up): (Vec<_>, Vec<_>) = all
             .filter(|(id, it)| it.matched < last && self.has_answered(**id, self.config.election))
-            .filter(|(id, _)| self.votes(**id))
+            .filter(|(id, _)| needs_learners || self.votes(**id))
             .partition(|(_, it)| it.next_idx <= base);
-        let is_done = self.committed() == last && self.lost_voters.is_none();
+        let is_done = self.committed() == last
+            && self.lost_voters.is_none()
+            && (!needs_learners || catching_up.is_empty());
         if is_done || catching_up.is_empty() && !out_of_reach.is_empty() {
             (self.caretaker.out_of_reach).extend(out_of_reach.into_iter().map(|(id, _)| *id));
             (self.caretaker.needed_since, self.lost_voters) = (None, None);

@@ -227,3 +227,36 @@ fn a_quarantined_replica_never_passes_on_its_state() {
     recover(&mut world, &[behind], None);
     assert_eq!(get(&mut world, behind), Reply::Null);
 }
+
+#[test]
+fn a_recovery_does_without_a_quarantined_voter_whose_snapshot_a_learner_would_need() {
+    let (mut world, leader) = World::led(3);
+    let [quarantined, other] = followers(leader);
+    world.add_empty(4);
+    let add = MemberChange::AddLearner {
+        replica: ReplicaId(4),
+        node: NodeId(4),
+    };
+    assert_eq!(world.replica(leader).shard.change_members(add), Ok(()));
+    world.settle();
+    world.make_snapshot(leader);
+    world.run(SECOND);
+    assert!(world.fetch(4));
+    world.run(SECOND);
+    world.isolate(4);
+    world.write(leader, 1, &["set", "k", "v"]);
+    world.run(SECOND);
+    world.make_snapshot(quarantined);
+    world.run(5 * SECOND);
+    let [gone, ..] = [quarantined, leader, other].map(|id| world.kill(id));
+    world.restart(quarantined, gone);
+    world
+        .replica(quarantined)
+        .shard
+        .quarantine(&mut Effects::default());
+    world.cut.clear();
+    recover(&mut world, &[quarantined, 4], None);
+    assert!(!world.replica(quarantined).shard.can_supply_log());
+    recover(&mut world, &[4], None);
+    assert_eq!(world.leaders(), [4]);
+}

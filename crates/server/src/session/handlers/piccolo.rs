@@ -138,7 +138,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "piccolo|recover",
             arity: -2,
             summary: "Returns the plan to restore lost quorums as JSON, or carries it out without the nodes with these ids.",
-            syntax: "[CONFIRM [id [id ...]]]",
+            syntax: "[CONFIRM [id [id ...]]] [ABANDON shard [shard ...]]",
             is_audited: Some(|args| args.len() > 2),
             ..SUBCOMMAND
         },
@@ -243,7 +243,11 @@ fn status(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
 }
 
 fn recover(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
-    let lost = match &args[2..] {
+    let end = args
+        .iter()
+        .position(|it| is(it, "abandon"))
+        .unwrap_or(args.len());
+    let lost = match &args[2..end] {
         [] => None,
         [word, ids @ ..] if is(word, "confirm") => match ids.iter().map(|it| parse(it)).collect() {
             None => return refusal("ERR invalid node: expected an id of 16 hexadecimal digits"),
@@ -251,7 +255,13 @@ fn recover(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         },
         _ => return SYNTAX,
     };
-    session.ask(Asked::Admin(AdminCommand::Recover(lost)))
+    let shards: Option<Vec<u32>> = args.iter().skip(end + 1).map(|it| parse(it)).collect();
+    let command = match shards {
+        _ if end == args.len() => AdminCommand::Recover(lost),
+        Some(shards) if !shards.is_empty() => AdminCommand::RecoverWithout(lost, shards),
+        _ => return SYNTAX,
+    };
+    session.ask(Asked::Admin(command))
 }
 
 fn file(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
