@@ -165,8 +165,10 @@ pub(crate) fn is_structural(entry: &Entry, has_map: bool) -> bool {
 }
 
 /// Whether the first of these encoded commands must begin an entry, so that replicas see without a scan that it must be synced.
+#[inline]
 pub(crate) fn begins_entry(writes: &[u8]) -> bool {
-    configures(writes) || must_be_synced(writes)
+    // None of them has an id of one byte, as the usual commands do.
+    matches!(writes, [0x80..=0xff, ..]) && (configures(writes) || must_be_synced(writes))
 }
 
 /// Whether the first of these encoded commands changes the settings.
@@ -221,6 +223,18 @@ pub(crate) fn stamp(entry: &Entry) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_command_that_must_be_synced_begins_an_entry() {
+        for id in 0..1024 {
+            let mut writes = Vec::new();
+            for number in [id, 0, 1, 10, u64::MAX] {
+                base::varint::put(&mut writes, number);
+            }
+            let expected = configures(&writes) || must_be_synced(&writes);
+            assert_eq!(begins_entry(&writes), expected, "{id}");
+        }
+    }
 
     #[test]
     fn changes_of_members_travel_as_raft_entries_of_their_kind() {

@@ -118,8 +118,9 @@ impl Guests {
     }
 
     /// Where a guest came from.
+    #[inline]
     pub(super) fn origin(&self, ticket: Ticket) -> Option<Origin> {
-        self.get(ticket).map(|guest| guest.origin)
+        Some(is_guest(ticket).then(|| self.get(ticket))??.origin)
     }
 
     /// Whether a leader of that term must not take what a guest writes.
