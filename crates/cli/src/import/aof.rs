@@ -43,7 +43,7 @@ pub(super) fn replay(
         // The shards no longer count the losses of this import.
         if !after.is_empty()
             && (!Side::Target.of(evictions.wait(|| Ok(())))?
-                || Side::Target.of(evictions.so_far())?.count > Some(0))
+                || Side::Target.of(evictions.are_any())?)
         {
             let reason = "any keys that the target evicted under the restored settings";
             replay.tally.refuse(reason, target.to_string().as_bytes());

@@ -171,6 +171,14 @@ impl<'s> Evictions<'s> {
             && self.info("stats")?.remove("evicted_keys") != self.node_start)
     }
 
+    /// Whether any are known, by the counters or else by the connected node.
+    pub(super) fn are_any(&mut self) -> Result<bool> {
+        match self.so_far()?.count {
+            Some(count) => Ok(count > 0),
+            None => self.are_seen_by_node(),
+        }
+    }
+
     /// For the report, unless nothing was evicted.
     pub(super) fn warning(&mut self) -> Result<Option<String>> {
         Ok(match self.so_far()?.count {
@@ -187,7 +195,7 @@ impl<'s> Evictions<'s> {
     }
 
     /// Waits for the evictions that the writes so far cause, which can come after their replies: until each node has been within
-    /// its limit, or without a key to evict. Nodes that cannot be asked are left out. False if the target is [`UNSETTLED`].
+    /// its limit, or without a key to evict. If a node cannot be asked, until evictions pause. False if the target is [`UNSETTLED`].
     pub(super) fn wait(&mut self, mut meanwhile: impl FnMut() -> Result<()>) -> Result<bool> {
         if !self.are_possible()? {
             return Ok(true);
@@ -195,10 +203,11 @@ impl<'s> Evictions<'s> {
         let status = self.status()?;
         let connect =
             |it: &status::Node| Control::connect(&self.target.at(it.redis.as_deref()?).ok()?).ok();
-        let others = (status.nodes.iter())
-            .filter(|it| it.id != status.node && it.alive == Some(true))
-            .filter_map(|it| Some((&it.id, Some(connect(it)?))));
-        let mut nodes = Vec::from_iter(others.chain([(&status.node, None)]));
+        let others =
+            (status.nodes.iter()).filter(|it| it.id != status.node && it.alive == Some(true));
+        let reached = (others.clone()).filter_map(|it| Some((&it.id, Some(connect(it)?))));
+        let mut nodes = Vec::from_iter(reached.chain([(&status.node, None)]));
+        let has_unasked = nodes.len() <= others.count();
         let (mut least, mut since, mut fullest) = (u64::MAX, Instant::now(), 0);
         while since.elapsed() < STALL {
             thread::sleep(POLL);
@@ -216,7 +225,8 @@ impl<'s> Evictions<'s> {
             });
             if nodes.is_empty() || !self.are_possible()? {
                 // A leader's estimate of another node can be about twice too high.
-                let may_go_on = status.shards.len() > 1 && fullest > own.maxmemory / 5 * 2;
+                let may_go_on =
+                    has_unasked || status.shards.len() > 1 && fullest > own.maxmemory / 5 * 2;
                 return Ok(!may_go_on
                     || with_victims.is_empty()
                     || self.await_quiet(status.nodes.len())?);
