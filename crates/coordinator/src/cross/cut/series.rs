@@ -93,6 +93,7 @@ impl CutSeries {
         (slow.waits_left, rest.highest_held) = (HOLDS_MAX, slow.shards.last().copied());
         host.note(Event::WritesPaused);
         let (first, mut paused) = (slow.shards.clone(), Duration::ZERO);
+        let renewed_until = host.monotonic() + HOLDS_MAX * WAIT;
         let mut renewals = pin!(renew(host, cut, &first));
         let attempt = async {
             slow.lock(host).await?;
@@ -133,7 +134,7 @@ impl CutSeries {
         if outcome.is_ok() || is_full {
             // A transaction that needs a full shard can keep its locks for any time.
             self.slow.clear();
-        } else if slow.waits_left == 0 {
+        } else if slow.waits_left == 0 || first.len() > 1 && host.monotonic() >= renewed_until {
             // Writes have queued behind the cut for this long.
             self.slow.clear();
             host.sleep(HOLDS_MAX * WAIT).await;
