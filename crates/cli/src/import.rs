@@ -420,7 +420,11 @@ fn copy(
         count(&heard, source, stop)
     });
     if failure.is_some() && tally.arrived() > 0 {
-        eprintln!("imported {}, then {AFTERWARDS}; {again}", tally.told());
+        let told = tally.told();
+        eprintln!(
+            "imported at least {}, then {AFTERWARDS}; {again}",
+            told.trim_end_matches(',')
+        );
     }
     failure.map_or(Ok(tally), Err)
 }

@@ -108,7 +108,7 @@ impl<'s> Replay<'s> {
         {
             bail!(
                 "clients have written to database {} of the target since this import ended, or it was resized, and following the source \
-                 again would overwrite or delete their data; nothing was imported. If the applications have moved, \
+                 again would overwrite or delete their data; nothing was imported. If its last run ended with a cut-over, \
                  the import is complete. Otherwise import into an empty cluster, or add --force",
                 db.number()
             );
