@@ -13,7 +13,7 @@
 //! A command is one argument: the database as a byte, then each word with its length as a varint. It runs as on a Redis
 //! replica, where keys expire only when the source deletes them. If it fails, it is counted in the state and the batch goes on.
 //! Two commands exist only here: `FLUSHSLOTS bitmap`, and `REFUSE reason key`, which counts what the importer left out.
-//! Format 4 adds `SETTLE time`, for a batch of its own; see [`ShardState::settle_import`].
+//! Format 4 adds `SETTLE time`, for a batch of its own; see [`keyspace::Import::settle`].
 
 pub mod atomic;
 
@@ -323,7 +323,7 @@ fn run_all(
             [name, slots] if is(name, "flushslots") => flush_slots(state, context.db, slots),
             [name, time] if is(name, "settle") && state.format().has(Feature::ImportEvictions) => {
                 let time = parse_integer(time).unwrap_or(-1).cast_unsigned();
-                state.settle_import(args[2], import, Timestamp::from_millis(time));
+                import.settle(state, args[2], Timestamp::from_millis(time));
             }
             _ => match run(
                 state,

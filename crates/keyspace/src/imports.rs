@@ -327,27 +327,27 @@ impl Imports {
     }
 }
 
-impl ShardState {
+impl Import {
     /// Within [`ShardState::change_import`]: removes the expired keys that only this import holds. Its own keys and fields that
     /// expire after `importer_time` count as lost.
-    pub fn settle_import(&mut self, name: &[u8], import: &mut Import, importer_time: Timestamp) {
+    pub fn settle(&mut self, state: &mut ShardState, name: &[u8], importer_time: Timestamp) {
         let mut lost = BTreeMap::<&str, (u64, Vec<u8>)>::new();
-        for db in self.dbs().filter(|_| importer_time < self.stamp) {
+        for db in state.dbs().filter(|_| importer_time < state.stamp) {
             let mut cursor = 0;
             loop {
-                cursor = self.scan(db, cursor, 1000, importer_time, &mut |entry| {
-                    let (key, version) = (entry.key(), self.versions.whole(entry.version()));
-                    let fields = |at| Some(self.hash(db, key, at).ok()??.len());
-                    let reason = if !entry.is_live(self.stamp) {
+                cursor = state.scan(db, cursor, 1000, importer_time, &mut |entry| {
+                    let (key, version) = (entry.key(), state.versions.whole(entry.version()));
+                    let fields = |at| Some(state.hash(db, key, at).ok()??.len());
+                    let reason = if !entry.is_live(state.stamp) {
                         EARLY_KEYS
                     } else if entry.may_have_field_expiry()
-                        && fields(self.stamp) < fields(importer_time)
+                        && fields(state.stamp) < fields(importer_time)
                     {
                         EARLY_FIELDS
                     } else {
                         return;
                     };
-                    if import.has_drawn(version, self.imports.gaps.get(name)) {
+                    if self.has_drawn(version, state.imports.gaps.get(name)) {
                         let (count, least) = lost.entry(reason).or_insert((0, key.to_vec()));
                         (*count, *least) = (*count + 1, key.min(least).to_vec());
                     }
@@ -358,13 +358,13 @@ impl ShardState {
             }
         }
         for (reason, (count, key)) in lost {
-            (0..count).for_each(|_| import.refuse(reason.as_bytes(), &key));
+            (0..count).for_each(|_| self.refuse(reason.as_bytes(), &key));
         }
         // The end of the batch renews the hold.
-        if let Some(stored) = self.imports.by_name.get_mut(name) {
+        if let Some(stored) = state.imports.by_name.get_mut(name) {
             stored.held_until = Timestamp::ZERO;
         }
-        import.is_stale |= self.sweep(usize::MAX) > 0;
+        self.is_stale |= state.sweep(usize::MAX) > 0;
     }
 }
 
