@@ -335,11 +335,13 @@ impl World {
         let processes = self.sites.iter().filter_map(|site| site.process.as_ref());
         let replicas = processes.flat_map(|process| process.replicas());
         for (replica, _) in replicas {
+            // A promotion that is in the log takes effect, however late it is applied.
+            let may_promote = replica.is_leader() && replica.change_pending();
             let voters: Vec<_> = replica
                 .membership()
                 .members()
                 .iter()
-                .filter(|member| member.role == Role::Voter)
+                .filter(|member| member.role == Role::Voter || may_promote && member.node == node)
                 .collect();
             let kept = voters
                 .iter()
