@@ -21,7 +21,6 @@
 //!
 //! Left out: what commands mean (`commands`), where snapshots go and when (`shard`).
 
-mod change_times;
 mod events;
 mod imports;
 mod keyspace;
@@ -37,7 +36,6 @@ mod snapshot;
 mod speculations;
 mod state;
 mod tables;
-mod trial;
 mod types;
 mod undo;
 mod versions;
@@ -75,7 +73,6 @@ pub use tables::deadlines::FIELD_EXPIRY_MAX;
 pub use tables::entry::Entry;
 pub use tables::hasher::{Located, Reuse};
 pub use tables::prefetch::Sought;
-pub use trial::Checkpoint;
 pub use types::collection::Absent;
 pub use types::distinct::Distinct;
 pub use types::hash::{Hash, HashMut, Pair};
@@ -91,4 +88,5 @@ pub use types::stream_log::{
 pub use types::streams::{Stream, StreamMut};
 pub use types::value::{Encoding, Expiry, Kind, WrongKind};
 pub use types::view::View;
+pub use undo::trial::Checkpoint;
 pub use versions::{Removals, Version};

@@ -8,6 +8,7 @@
 //! command, because budgets count it. A running snapshot pauses while it is open, and gets the removed values at the end.
 
 pub(crate) mod edits;
+pub(crate) mod trial;
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;

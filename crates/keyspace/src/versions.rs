@@ -17,9 +17,11 @@
 //!
 //! Left out: that a key which was there expires meanwhile is for the reader's time to tell ([`Keyspace::is_at`]).
 
+mod change_times;
+
 use base::{Db, Feature, PerDb, Slot, SlotRange, Timestamp, varint};
 
-use crate::change_times::ChangeTimes;
+use self::change_times::ChangeTimes;
 use crate::keyspace::Keyspace;
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Place;

@@ -19,9 +19,7 @@ mod file_writer;
 mod flavor;
 mod foreign;
 mod form;
-mod intset;
 mod libraries;
-mod listpack;
 mod lzf;
 mod pack;
 mod payload;
@@ -30,8 +28,6 @@ mod stream;
 mod stream_state;
 mod value;
 mod writer;
-mod ziplist;
-mod zipmap;
 
 pub use file::{Entry, File, FileError, Part};
 pub use file_writer::FileWriter;

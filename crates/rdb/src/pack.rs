@@ -1,11 +1,16 @@
 //! Runs of elements that Redis keeps in one piece of memory and writes as they stand.
 
+mod intset;
+pub(crate) mod listpack;
+mod ziplist;
+mod zipmap;
+
 use crate::Corrupt;
 use crate::form::Form;
-use crate::intset::Intset;
-use crate::listpack::Listpack;
-use crate::ziplist::Ziplist;
-use crate::zipmap::Zipmap;
+use crate::pack::intset::Intset;
+use crate::pack::listpack::Listpack;
+use crate::pack::ziplist::Ziplist;
+use crate::pack::zipmap::Zipmap;
 
 /// An element of a run.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -24,8 +24,8 @@ use std::borrow::Cow;
 
 use crate::Corrupt;
 use crate::form::Form;
-use crate::listpack::Listpack;
 use crate::pack::Element;
+use crate::pack::listpack::Listpack;
 use crate::reader::Reader;
 
 pub(crate) const DELETED: i64 = 1;

@@ -1,7 +1,7 @@
 //! Values as Redis 7.0 reads them, or a later version if 7.0 cannot hold them.
 
 use crate::form::Form;
-use crate::listpack::{Builder, with_lengths};
+use crate::pack::listpack::{Builder, with_lengths};
 use crate::pack::{Element, number_of};
 use crate::payload::seal_oldest;
 use crate::reader::{NUMBER_8, NUMBER_16, NUMBER_32, WIDE_32, WIDE_64};

@@ -34,7 +34,7 @@ const FILES: &[(&str, &[&str])] = &[
             "scripts.rs",
             "snapshot.rs",
             "state.rs",
-            "trial.rs",
+            "undo/trial.rs",
         ],
     ),
 ];
