@@ -71,36 +71,41 @@ impl Keyspace {
         value: &[u8],
         expiry: Expiry,
     ) -> bool {
-        let item = self.databases[db].item_mut(place, spot);
-        let entry = item.occupied();
-        let expires_at = entry.expires_at();
-        if entry.object().is_some()
-            || entry.string().is_none_or(|old| old.len() != value.len())
-            || expiry != Expiry::Keep && expiry != expires_at.map_or(Expiry::Clear, Expiry::At)
-            || !entry.is_live(self.stamp)
-            || self
-                .snapshot
-                .as_ref()
-                .is_some_and(|snapshot| snapshot.lacks(entry))
-            || self.undo.is_open()
-            || self.events.wants_overwrites()
-        {
-            return false;
-        }
-        let accessed = entry
-            .access()
-            .kept(self.eviction.policy.counts_uses(), self.stamp);
-        let head = Head {
-            key,
-            kind: Kind::String,
-            encoding: Encoding::of(value),
-            expires_at,
-            epoch: self.epoch,
-            accessed: accessed.used(self.stamp),
-            version: self.versions.draw(db),
-        };
-        item.overwrite_string(value, &head);
-        true
+        self.databases[db].overwrite(
+            self.hasher,
+            (place, spot),
+            value,
+            #[inline(always)]
+            |entry| {
+                let expires_at = entry.expires_at();
+                if entry.object().is_some()
+                    || entry.string().is_none_or(|old| old.len() != value.len())
+                    || expiry != Expiry::Keep
+                        && expiry != expires_at.map_or(Expiry::Clear, Expiry::At)
+                    || !entry.is_live(self.stamp)
+                    || self
+                        .snapshot
+                        .as_ref()
+                        .is_some_and(|snapshot| snapshot.lacks(entry))
+                    || self.undo.is_open()
+                    || self.events.wants_overwrites()
+                {
+                    return None;
+                }
+                let accessed = entry
+                    .access()
+                    .kept(self.eviction.policy.counts_uses(), self.stamp);
+                Some(Head {
+                    key,
+                    kind: Kind::String,
+                    encoding: Encoding::of(value),
+                    expires_at,
+                    epoch: self.epoch,
+                    accessed: accessed.used(self.stamp),
+                    version: self.versions.draw(db),
+                })
+            },
+        )
     }
 
     /// Sets a key, which was found there, to a string.

@@ -2,12 +2,15 @@
 //!
 //! Each database has tables of its own, so that flushing one is a move of 128 pointers whatever the
 //! others hold, walks meet no strangers, and the number need not stand in each entry.
+//!
+//! Every change of a key passes [`Database::record_change`], including rollbacks, slot moves and snapshot loads: no other module can
+//! reach an entry mutably. State derived from keys belongs here, where it also follows a flush or a swap of databases.
 
 use base::{Slot, Timestamp};
 
 use crate::memory::size_class;
 use crate::tables::deadlines::Deadlines;
-use crate::tables::entry::{Entry, Item};
+use crate::tables::entry::{Entry, Head, Item};
 use crate::tables::expiry::{BLOCK_SLOTS, BLOCKS, Due, Mark, Marks};
 use crate::tables::hasher::{Hasher, Place};
 use crate::tables::table::{SPLIT_AT, Spot, Table};
@@ -52,6 +55,27 @@ impl SlotTable {
     /// When keys of the slot expire.
     pub(crate) fn expiries(&self) -> impl Iterator<Item = Timestamp> {
         self.marks.iter().map(Mark::expires_at)
+    }
+}
+
+/// What a key contributes to the sums and indexes of its database. The default is that of an absent key.
+#[derive(Clone, Copy, Default)]
+struct Footprint {
+    memory_bytes: usize,
+    data_bytes: usize,
+    expires_at: Option<Timestamp>,
+    first_field_expiry: Option<Timestamp>,
+}
+
+impl Footprint {
+    #[inline(always)]
+    fn of(entry: Entry<'_>) -> Footprint {
+        Footprint {
+            memory_bytes: entry.allocated_bytes(),
+            data_bytes: entry.data_bytes(),
+            expires_at: entry.expires_at(),
+            first_field_expiry: entry.first_field_expiry(),
+        }
     }
 }
 
@@ -193,10 +217,8 @@ impl Database {
         }
     }
 
-    /// The item at a spot that [`Database::find`] gave. A change of its size or of an expiry must go through
-    /// [`Database::update`] instead.
     #[inline]
-    pub(crate) fn item_mut(&mut self, place: Place, spot: Spot) -> &mut Item {
+    fn item_mut(&mut self, place: Place, spot: Spot) -> &mut Item {
         let block = self.blocks[place.slot.index() / BLOCK_SLOTS].as_mut();
         let slots = &mut block.expect("the slot of an entry is there").slots;
         slots[place.slot.index() % BLOCK_SLOTS].table.item_mut(spot)
@@ -212,20 +234,15 @@ impl Database {
 
     /// Puts an absent key at the spot that [`Database::find`] gave for it; where it is now.
     pub(crate) fn insert(&mut self, hasher: Hasher, place: Place, spot: Spot, item: Item) -> Spot {
-        let entry = item.occupied();
-        self.data_bytes += entry.data_bytes();
-        self.hashes
-            .update(position(place), None, entry.first_field_expiry());
-        let (bytes, expires_at) = (entry.allocated_bytes(), entry.expires_at());
+        let new = Footprint::of(item.occupied());
         let block = self.block_mut(place.slot);
         block.keys += 1;
         let slot = &mut block.slots[place.slot.index() % BLOCK_SLOTS];
         let table_bytes = slot.table.bytes();
         let spot = slot.table.insert(hasher, place.hash, spot, item);
-        let added = bytes + slot.table.bytes();
-        self.memory = self.memory + added - table_bytes;
+        self.memory = slot.table.bytes() + self.memory - table_bytes;
         self.keys += 1;
-        self.expiry_changed(hasher, place, None, expires_at);
+        self.record_change(hasher, place, Footprint::default(), new);
         spot
     }
 
@@ -236,14 +253,10 @@ impl Database {
         let slot = &mut block.slots[place.slot.index() % BLOCK_SLOTS];
         let table_bytes = slot.table.bytes();
         let item = slot.table.remove(spot, place.hash);
-        let entry = item.occupied();
-        let kept = slot.table.bytes();
-        self.memory = self.memory + kept - table_bytes - entry.allocated_bytes();
-        self.data_bytes -= entry.data_bytes();
-        self.hashes
-            .update(position(place), entry.first_field_expiry(), None);
+        self.memory = slot.table.bytes() + self.memory - table_bytes;
         self.keys -= 1;
-        self.expiry_changed(hasher, place, entry.expires_at(), None);
+        let old = Footprint::of(item.occupied());
+        self.record_change(hasher, place, old, Footprint::default());
         item
     }
 
@@ -256,20 +269,41 @@ impl Database {
         change: impl FnOnce(&mut Item) -> R,
     ) -> R {
         let item = self.item_mut(place, spot);
-        let entry = item.occupied();
-        let (old_bytes, old_expiry) = (entry.allocated_bytes(), entry.expires_at());
-        let (old_data_bytes, old_field) = (entry.data_bytes(), entry.first_field_expiry());
+        let old = Footprint::of(item.occupied());
         let result = change(item);
-        let entry = item.occupied();
-        let (bytes, expiry) = (entry.allocated_bytes(), entry.expires_at());
-        let field = entry.first_field_expiry();
-        self.data_bytes = entry.data_bytes() + self.data_bytes - old_data_bytes;
-        self.hashes.update(position(place), old_field, field);
-        self.memory = self.memory + bytes - old_bytes;
-        if old_expiry != expiry {
-            self.expiry_changed(hasher, place, old_expiry, expiry);
-        }
+        let new = Footprint::of(item.occupied());
+        self.record_change(hasher, place, old, new);
         result
+    }
+
+    /// Overwrites an inline string if `head` returns a head for its entry. Length and expiry must stay the same.
+    #[inline(always)]
+    pub(crate) fn overwrite<'k>(
+        &mut self,
+        hasher: Hasher,
+        (place, spot): (Place, Spot),
+        value: &[u8],
+        head: impl FnOnce(Entry<'_>) -> Option<Head<'k>>,
+    ) -> bool {
+        let item = self.item_mut(place, spot);
+        let Some(head) = head(item.occupied()) else {
+            return false;
+        };
+        item.overwrite_string(value, &head);
+        self.record_change(hasher, place, Footprint::default(), Footprint::default());
+        true
+    }
+
+    /// Updates all derived state after the key at `place` was added, changed or removed. Only the difference of the footprints counts.
+    #[inline(always)]
+    fn record_change(&mut self, hasher: Hasher, place: Place, old: Footprint, new: Footprint) {
+        self.memory = self.memory + new.memory_bytes - old.memory_bytes;
+        self.data_bytes = self.data_bytes + new.data_bytes - old.data_bytes;
+        let (from, to) = (old.first_field_expiry, new.first_field_expiry);
+        self.hashes.update(position(place), from, to);
+        if old.expires_at != new.expires_at {
+            self.expiry_changed(hasher, place, old.expires_at, new.expires_at);
+        }
     }
 
     /// Brings count, marks and minima in line after the expiry of an entry has changed.
@@ -280,9 +314,6 @@ impl Database {
         old: Option<Timestamp>,
         new: Option<Timestamp>,
     ) {
-        if old == new {
-            return;
-        }
         self.expiring = self.expiring + usize::from(new.is_some()) - usize::from(old.is_some());
         let slot = self.slot_mut(place.slot);
         let bytes = slot.marks.bytes();
@@ -309,7 +340,7 @@ impl Database {
         Some(self.remove(hasher, place, spot))
     }
 
-    /// Frees a whole slot, but for large values, which go to `large`.
+    /// Frees a whole slot of a flushed database, but for large values, which go to `large`.
     pub(crate) fn free_slot(&mut self, slot: Slot, large: &mut Vec<Item>) {
         let items = self.take_slot(slot).table.into_items();
         large.extend(items.filter(|item| item.occupied().is_large()));
@@ -323,12 +354,11 @@ impl Database {
     ) -> impl Iterator<Item = Item> + use<> {
         let table = self.take_slot(slot).table;
         for entry in table.iter().map(Item::occupied) {
-            self.data_bytes -= entry.data_bytes();
-            if let field @ Some(_) = entry.first_field_expiry() {
-                let hash = hasher.hash(entry.key());
-                self.hashes
-                    .update(position(Place::new(slot, hash)), field, None);
-            }
+            let mut old = Footprint::of(entry);
+            // These went with the slot.
+            (old.memory_bytes, old.expires_at) = (0, None);
+            let place = Place::new(slot, hasher.hash(entry.key()));
+            self.record_change(hasher, place, old, Footprint::default());
         }
         table.into_items()
     }
