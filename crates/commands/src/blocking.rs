@@ -179,7 +179,7 @@ impl Wait {
             }
             // Reading takes nothing away.
             Kind::Stream => usize::MAX,
-            Kind::String | Kind::Set | Kind::Hash => 0,
+            Kind::String | Kind::Set | Kind::Hash | Kind::Extension => 0,
         }
     }
 
@@ -271,6 +271,7 @@ impl Wait {
             Kind::SortedSet => Class::SortedSet,
             Kind::Hash => Class::Hash,
             Kind::Stream => Class::Stream,
+            Kind::Extension => Class::Generic,
         };
         // Values come to keys by RENAME, COPY, MOVE and RESTORE as well.
         Classes::default().with(class).with(Class::Generic)

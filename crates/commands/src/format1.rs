@@ -358,6 +358,7 @@ pub(crate) fn size(entry: &Entry<'_>, keyspace: &Keyspace, context: WriteContext
             .ok()
             .flatten()
             .map(|stream| stream.len()),
+        Kind::Extension => entry.extension().map(|value| value.count()),
     };
     size.unwrap_or(0)
 }

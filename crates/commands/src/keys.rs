@@ -1,7 +1,7 @@
 //! Keys whatever they hold: DEL, EXISTS, TYPE, RENAME, COPY, MOVE...
 
 use base::Db;
-use keyspace::{Class, Keyspace, Kind};
+use keyspace::{Class, Keyspace};
 
 use crate::argument::{NO_SUCH_KEY, Outcome, SAME_OBJECT, SYNTAX, is, small_integer};
 use crate::spec::{
@@ -209,22 +209,10 @@ fn touch<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     Ok(args[1..].iter().filter(found).count().into())
 }
 
-/// The name of a kind, as TYPE tells it and `SCAN ... TYPE` takes it.
-pub(crate) const fn kind_name(kind: Kind) -> &'static str {
-    match kind {
-        Kind::String => "string",
-        Kind::List => "list",
-        Kind::Set => "set",
-        Kind::SortedSet => "zset",
-        Kind::Hash => "hash",
-        Kind::Stream => "stream",
-    }
-}
-
 fn kind<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let entry = keyspace.get(context.db, args[1], context.now);
     Ok(Reply::Simple(
-        entry.map_or("none", |entry| kind_name(entry.kind())),
+        entry.map_or("none", |entry| entry.type_name()),
     ))
 }
 

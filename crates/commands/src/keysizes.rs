@@ -47,7 +47,7 @@ fn count<'k>(keyspace: &'k Keyspace, _: &[&[u8]], context: ReadContext) -> Reply
                 View::Set(set) => (2, set.len()),
                 View::SortedSet(set) => (3, set.len()),
                 View::Hash(hash) => (4, hash.len()),
-                View::Stream(_) => return,
+                View::Stream(_) | View::Extension(_) => return,
             };
             let bin = length.checked_ilog2().map_or(0, |power| power as usize + 1);
             histograms.entry((db.number(), kind)).or_insert([0; BINS])[bin.min(BINS - 1)] += 1;

@@ -92,8 +92,9 @@ fn object<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
     };
     let is_format1 = keyspace.format().lacks(Feature::CorrectedResults);
     if is(subcommand, "ENCODING") {
-        let name = match entry.kind() {
-            Kind::List if is_format1 => Encoding::Quicklist.name(),
+        let name = match entry.extension() {
+            Some(value) => value.value_type().encoding,
+            None if entry.kind() == Kind::List && is_format1 => Encoding::Quicklist.name(),
             _ => entry.encoding().name(),
         };
         Ok(Reply::bulk(name.as_bytes()))

@@ -67,6 +67,7 @@ pub(crate) fn of_elements(keyspace: &Keyspace, entry: Entry<'_>, count: usize) -
         View::SortedSet(set) => (set.len(), 2),
         View::Hash(hash) => (hash.len(), 2),
         View::Stream(stream) => (stream.len(), 5),
+        View::Extension(value) => (value.count(), 1),
     };
     let len = len.max(1);
     count.min(len) * (entry.data_bytes().div_ceil(len) + parts * ELEMENT_BYTES)

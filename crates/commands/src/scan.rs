@@ -4,7 +4,6 @@ use base::{Feature, Format};
 use keyspace::{Keyspace, Kind, ShardState};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
-use crate::keys::kind_name;
 use crate::spec::{Categories, Flags, Reach, Role, Spec};
 use crate::split::{Gather, Split};
 use crate::table::reads;
@@ -187,9 +186,7 @@ pub(crate) fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadConte
         context.now,
         &mut |entry| {
             let kind = options.kind;
-            if options.wants(entry.key())
-                && kind.is_none_or(|kind| is(kind, kind_name(entry.kind())))
-            {
+            if options.wants(entry.key()) && kind.is_none_or(|kind| is(kind, entry.type_name())) {
                 found.push(owned(entry.key()));
             }
         },

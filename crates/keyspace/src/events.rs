@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 
 use base::Db;
 
-use crate::Kind;
 use crate::keyspace::Keyspace;
 
 /// What kind of thing happened, each with its letter in `notify-keyspace-events`.
@@ -226,7 +225,7 @@ pub struct Events {
     /// Databases were swapped while keys were heeded.
     has_swapped: bool,
     /// The key that has just lost its value, and the type of that, until the key's next event.
-    replaced: Option<(Db, Vec<u8>, Kind)>,
+    replaced: Option<(Db, Vec<u8>, &'static str)>,
 }
 
 /// The state of [`Events`] at some moment.
@@ -316,10 +315,13 @@ impl Keyspace {
         }
     }
 
-    fn notify_overwrite(&mut self, db: Db, key: &[u8], old: Option<Kind>) {
+    fn notify_overwrite(&mut self, db: Db, key: &[u8], old: Option<&str>) {
         let Some(old) = old else { return };
         self.events.note(Class::Overwritten, "overwritten", db, key);
-        if self.entry(db, key).is_some_and(|new| new.kind() != old) {
+        if self
+            .entry(db, key)
+            .is_some_and(|new| new.type_name() != old)
+        {
             self.events
                 .note(Class::TypeChanged, "type_changed", db, key);
         }
@@ -427,7 +429,7 @@ impl Events {
 
     /// A key loses a live value of this type.
     #[cold]
-    pub(crate) fn replacing(&mut self, db: Db, key: &[u8], kind: Kind) {
+    pub(crate) fn replacing(&mut self, db: Db, key: &[u8], kind: &'static str) {
         self.replaced = Some((db, key.to_vec(), kind));
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod collection;
 pub(crate) mod distinct;
 pub(crate) mod elements;
+pub(crate) mod extension;
 pub(crate) mod hash;
 pub(crate) mod intset;
 pub(crate) mod limits;

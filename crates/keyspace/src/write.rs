@@ -146,7 +146,7 @@ impl Keyspace {
                     self.events.entry_expired(db, old, stamp);
                     self.events.new_key(db, key);
                 } else if self.events.wants_overwrites() {
-                    let kind = database.item(place, spot).occupied().kind();
+                    let kind = database.item(place, spot).occupied().type_name();
                     self.events.replacing(db, key, kind);
                 }
                 let is_for_undo = self.undo.lacks(db, place.hash, key);
@@ -583,7 +583,7 @@ impl Keyspace {
         let database = &mut self.databases[db];
         let item = database.remove(self.hasher, place, spot);
         if self.events.wants_overwrites() && item.occupied().is_live(self.stamp) {
-            let kind = item.occupied().kind();
+            let kind = item.occupied().type_name();
             self.events.replacing(db, item.key(), kind);
         }
         let version = item.occupied().version();

@@ -12,6 +12,8 @@ use crate::reader::Reader;
 // Forms of such values.
 pub(crate) const MODULE_VALUE: u8 = 7;
 pub(crate) const ARRAY: u8 = 28;
+pub(crate) const LETTERS: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// Why a value cannot be taken over.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +49,6 @@ pub(crate) fn module_name(id: u64) -> String {
 
 /// The name in the lowest bits of `bits`, six for each letter.
 pub(crate) fn letters(bits: u64, count: u32) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let letter = |place: u32| char::from(LETTERS[(bits >> (6 * place) & 0x3f) as usize]);
     (0..count).rev().map(letter).collect()
 }

@@ -9,7 +9,7 @@
 //! allocated for what a length merely claims. Compressed strings alone take more than was received, at most 88 times
 //! as much and [`STRING_BYTES_MAX`] each.
 //!
-//! Left out: what a value means to a key, and modules, whose values only they can read.
+//! Left out: what a value means to a key, and the bodies of [`Tagged`] values.
 
 pub mod auxiliary;
 mod crc64;
@@ -26,6 +26,7 @@ mod payload;
 mod reader;
 mod stream;
 mod stream_state;
+mod tagged;
 mod value;
 mod writer;
 
@@ -38,9 +39,10 @@ pub use libraries::{read_libraries, write_libraries};
 pub use payload::{
     FOOTER_BYTES, NotAPayload, VERSION_READ, VERSION_WRITTEN, open, open_strict, seal, seal_oldest,
 };
-pub use reader::{STRING_BYTES_MAX, TOO_LARGE};
+pub use reader::{Reader, STRING_BYTES_MAX, TOO_LARGE};
 pub use stream::{EntriesRead, Id, Idempotence, Producer, Stream, StreamPart};
 pub use stream_state::{Consumer, Group, Pending, StreamState, StreamType};
+pub use tagged::{Field, Tagged, TypeTag};
 pub use value::{Hash, List, Set, SortedSet, Value};
 pub use writer::{NodeWriter, Writer};
 

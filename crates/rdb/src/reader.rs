@@ -34,14 +34,15 @@ const CUT_SHORT: Corrupt = Corrupt("a value is truncated");
 
 /// What is left of a value.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reader<'b> {
+pub struct Reader<'b> {
     rest: &'b [u8],
     /// How many more bytes its compressed strings may yield.
     inflatable_bytes: usize,
 }
 
 impl<'b> Reader<'b> {
-    pub(crate) fn new(bytes: &'b [u8]) -> Reader<'b> {
+    /// Reads these bytes.
+    pub fn new(bytes: &'b [u8]) -> Reader<'b> {
         Reader::within(bytes, usize::MAX)
     }
 
@@ -67,14 +68,14 @@ impl<'b> Reader<'b> {
     }
 
     /// A whole number of `N` bytes, little-endian.
-    pub(crate) fn number<const N: usize>(&mut self) -> Result<i64, Corrupt> {
+    pub fn number<const N: usize>(&mut self) -> Result<i64, Corrupt> {
         let mut wide = [0; 8];
         wide[8 - N..].copy_from_slice(&self.array::<N>()?);
         Ok(i64::from_le_bytes(wide) >> (64 - 8 * N))
     }
 
     /// A length, or another number that is written like one.
-    pub(crate) fn length(&mut self) -> Result<u64, Corrupt> {
+    pub fn length(&mut self) -> Result<u64, Corrupt> {
         let first = self.byte()?;
         self.length_after(first)
     }
@@ -97,7 +98,7 @@ impl<'b> Reader<'b> {
     }
 
     /// A string; it borrows unless it was written in another way.
-    pub(crate) fn string(&mut self) -> Result<Cow<'b, [u8]>, Corrupt> {
+    pub fn string(&mut self) -> Result<Cow<'b, [u8]>, Corrupt> {
         let number = match self.byte()? {
             NUMBER_8 => self.number::<1>()?,
             NUMBER_16 => self.number::<2>()?,
@@ -130,7 +131,8 @@ impl<'b> Reader<'b> {
         }
     }
 
-    pub(crate) fn double(&mut self) -> Result<f64, Corrupt> {
+    /// A double, little-endian.
+    pub fn double(&mut self) -> Result<f64, Corrupt> {
         self.array().map(f64::from_le_bytes)
     }
 
@@ -140,7 +142,7 @@ impl<'b> Reader<'b> {
     }
 
     /// Refuses what follows the end.
-    pub(crate) fn finish(self) -> Result<(), Corrupt> {
+    pub fn finish(self) -> Result<(), Corrupt> {
         match self.rest {
             [] => Ok(()),
             _ => Err(Corrupt("trailing bytes after a value")),

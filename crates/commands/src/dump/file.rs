@@ -105,6 +105,9 @@ impl<W: Write> RdbFile<W> {
         let expires_at = fragment.expires_at.map(Timestamp::millis);
         if let View::String(string) = fragment.value {
             return self.file.string(db, key, expires_at, string);
+        } else if let View::Extension(value) = fragment.value {
+            let bytes = value.write_rdb().take();
+            return self.file.entry(db, key, expires_at, &bytes);
         }
         let is_first = self.open.is_none();
         let mut encoder = match self.open.take() {

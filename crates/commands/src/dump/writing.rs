@@ -10,6 +10,7 @@ use rdb::{Flavor, NodeWriter, StreamState, StreamType, Writer};
 pub(super) fn payload(value: View<'_>, format: Format, now: Timestamp) -> Vec<u8> {
     let mut encoder = match value {
         View::String(string) => return Writer::of_string(string),
+        View::Extension(value) => return value.write_rdb().seal(),
         View::Stream(stream) => {
             let state = stream_state(stream, now);
             let kind = match format.lacks(Feature::NewerPayloads) {
@@ -44,7 +45,9 @@ impl Encoder {
     ) -> Encoder {
         let earliest = earliest_field_expiry.map(Timestamp::millis);
         let writer = match (value, earliest) {
-            (View::String(_) | View::Stream(_), _) => unreachable!("it is a collection"),
+            (View::String(_) | View::Stream(_) | View::Extension(_), _) => {
+                unreachable!("it is a collection")
+            }
             (View::List(_), _) => Writer::list(total),
             (View::Set(_), _) => Writer::set(total),
             (View::SortedSet(_), _) => Writer::sorted_set(total),
@@ -74,7 +77,7 @@ impl Encoder {
         };
         let writer = &mut self.writer;
         match value {
-            View::String(_) => unreachable!("strings have no fragments"),
+            View::String(_) | View::Extension(_) => unreachable!("it has no fragments"),
             View::List(list) => list.range(0..list.len(), &mut |element| string(writer, element)),
             View::Set(set) => set.for_each(&mut |member| string(writer, member)),
             View::SortedSet(set) => set.for_each(0..set.len(), false, &mut |member, score| {

@@ -57,6 +57,7 @@ impl Entry<'_> {
             Some(Object::SortedSet(ranking)) => (0, ranking.data_bytes()),
             Some(Object::List(elements)) => (0, elements.data_bytes()),
             Some(Object::Stream(log)) => (0, log.data_bytes()),
+            Some(Object::Extension(it)) => (0, it.0.as_ref().map_or(0, |it| 64 + it.data_bytes())),
             Some(Object::String(_) | Object::Packed(_)) | None => {
                 (self.run().map_or(0, <[u8]>::len), 0)
             }

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | a hash or set | a changed element's key; then no bytes if it is gone, or else its expiry and value |
 //! | a sorted set | a changed member; then no bytes if it is gone, or else its score, little-endian |
-//! | a string, list or stream | each unit of the new value in order: its bytes, or no bytes and the offset of an equal unit of the old one |
+//! | any other | each unit of the new value in order: its bytes, or no bytes and the offset of an equal unit of the old one |
 //!
 //! A unit is a block of a string, or the smallest piece of a value with parts, such as a node.
 

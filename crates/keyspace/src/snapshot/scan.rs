@@ -1,6 +1,6 @@
 //! Reading a snapshot's content without building a keyspace.
 //!
-//! One slice is in memory at a time, and the consumer groups of one stream. A value that spans several slices is read
+//! One slice is in memory at a time, and the consumer groups of one stream or one extension value. A value that spans several slices is read
 //! twice, first to count its elements. Checksums are verified; unlike the loader, the scan cannot detect duplicate keys.
 
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
@@ -185,7 +185,7 @@ impl<R: Read + Seek> Scan<R> {
         let db = Db::new(header.db);
         let head = self.valid(decode_head(&mut body))?;
         let has_expired = self.has_expired(&head);
-        if header.count == 1 && !has_expired {
+        if (header.count == 1 || head.kind == Kind::Extension) && !has_expired {
             return self.pieces(&head, header, body, &mut |value, _| {
                 Summary::default()
                     .with(value)
@@ -229,11 +229,16 @@ impl<R: Read + Seek> Scan<R> {
             let object = item.object_mut().expect("the item is boxed");
             match object {
                 Object::Stream(log) => log.drop_nodes(),
+                Object::Extension(_) => {}
                 _ => object.clone_from(&empty),
             }
             self.valid(object.read_piece(self.hasher, piece))?;
             let is_last = header.count == 1;
-            visit(View::of(item.occupied(), self.hasher, self.stamp), is_last)?;
+            if head.kind == Kind::Extension && is_last && object.is_empty() {
+                return self.valid(Err("a value is incomplete"));
+            } else if head.kind != Kind::Extension || is_last {
+                visit(View::of(item.occupied(), self.hasher, self.stamp), is_last)?;
+            }
             if is_last {
                 return Ok(());
             }

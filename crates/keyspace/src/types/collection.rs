@@ -4,13 +4,16 @@
 //! What is common: a key is absent or holds a collection of at least one element, another kind is
 //! refused, a running snapshot gets the old form before the first change, sums are kept.
 
+use std::any::Any;
 use std::ops::Range;
 
 use base::{Db, Timestamp};
+use values::Value;
 
 use crate::keyspace::Keyspace;
 use crate::tables::entry::{Entry, Head, Item};
 use crate::tables::hasher::Hasher;
+use crate::types::extension::Extension;
 use crate::types::limits::Limits;
 use crate::types::list::{List, ListMut};
 use crate::types::object::Object;
@@ -239,6 +242,57 @@ impl Keyspace {
     writers! { Set, change_members, put_members, SetMut, |it| SetMut(it) }
     writers! { SortedSet, change_sorted_set, put_sorted_set, SortedSetMut, |it| SortedSetMut(it) }
     writers! { Stream, change_stream, put_stream, StreamMut, |mut it| StreamMut::of(&mut it) }
+
+    /// The value of an extension type at a key; none if the key is absent at `now`.
+    pub fn value<T: Value>(
+        &self,
+        db: Db,
+        key: &[u8],
+        now: Timestamp,
+    ) -> Result<Option<&T>, WrongKind> {
+        let Some(entry) = self.get(db, key, now) else {
+            return Ok(None);
+        };
+        let value: &dyn Any = entry.extension().ok_or(WrongKind)?;
+        entry.touch(now);
+        value.downcast_ref().map(Some).ok_or(WrongKind)
+    }
+
+    /// Changes such a value, and removes it if it is vacant afterwards; none if the key is absent. `WATCH` sees every call as a
+    /// change, so a caller that may fail or change nothing reads first.
+    pub fn change_value<T: Value, R>(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        change: impl FnOnce(&mut T) -> R,
+    ) -> Result<Option<R>, WrongKind> {
+        let stored = self.entry(db, key).and_then(|entry| entry.extension());
+        if stored.is_some_and(|it| !(it as &dyn Any).is::<T>()) {
+            return Err(WrongKind);
+        }
+        self.change_collection(db, key, Kind::Extension, Absent::Leave, |mut value| {
+            value.save_whole();
+            let Some(Object::Extension(Extension(Some(value)))) = value.object_mut() else {
+                unreachable!("the kind was checked")
+            };
+            let value: &mut dyn Any = &mut **value;
+            change(value.downcast_mut().expect("the type was checked"))
+        })
+    }
+
+    /// Replaces whatever the key holds with such a value, which must not be vacant.
+    pub fn put_value(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        expires_at: Option<Timestamp>,
+        value: Box<dyn Value>,
+    ) {
+        let Ok(()) = self.put_collection(db, key, Kind::Extension, expires_at, |mut new| {
+            new.set_object(Encoding::Raw, Object::Extension(Extension(Some(value))));
+            Ok::<(), std::convert::Infallible>(())
+        });
+    }
 
     /// The value of an entry of this keyspace, without the hash fields that have expired by the stamp. Does not count as a use of the key.
     pub fn view<'k>(&self, entry: Entry<'k>) -> View<'k> {

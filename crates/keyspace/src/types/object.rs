@@ -12,6 +12,7 @@ use crate::tables::deadlines::FIELD_EXPIRY_MAX;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
 use crate::types::elements::Elements;
+use crate::types::extension::Extension;
 use crate::types::members::Members;
 use crate::types::ranking::Ranking;
 use crate::types::stream_log::StreamLog;
@@ -28,6 +29,7 @@ pub(crate) enum Object {
     SortedSet(Box<Ranking>),
     List(Elements),
     Stream(Box<StreamLog>),
+    Extension(Extension),
 }
 
 // The index of field expiries costs other values nothing.
@@ -56,16 +58,14 @@ impl Object {
             (Kind::SortedSet, Encoding::Skiplist) => Some(Object::SortedSet(Box::default())),
             (Kind::List, Encoding::Quicklist) => Some(Object::List(Elements::default())),
             (Kind::Stream, Encoding::Stream) => Some(Object::Stream(Box::default())),
+            (Kind::Extension, Encoding::Raw) => Some(Object::Extension(Extension::default())),
             _ => None,
         }
     }
 
     /// Whether it is made of parts.
     pub(crate) fn has_parts(&self) -> bool {
-        match self {
-            Object::String(_) | Object::Packed(_) => false,
-            Object::Members(_) | Object::SortedSet(_) | Object::List(_) | Object::Stream(_) => true,
-        }
+        !matches!(self, Object::String(_) | Object::Packed(_))
     }
 
     /// Whether freeing it takes so long that others would notice.
@@ -89,6 +89,7 @@ impl Object {
                 }
                 Object::List(elements) => elements.memory_bytes(),
                 Object::Stream(log) => log.memory_bytes(),
+                Object::Extension(it) => it.0.as_ref().map_or(0, |it| it.memory_bytes()),
             }
     }
 
@@ -138,6 +139,7 @@ impl Object {
             }
             Object::List(elements) => elements.write_piece(from, until, out),
             Object::Stream(log) => log.write_piece(from, until, out),
+            Object::Extension(it) => it.write_piece(from, until, out),
         }
     }
 
@@ -186,6 +188,7 @@ impl Object {
             }
             Object::List(elements) => elements.read_piece(piece),
             Object::Stream(log) => log.read_piece(piece),
+            Object::Extension(it) => it.read_piece(piece),
         }
     }
 
@@ -225,6 +228,7 @@ impl Object {
             Object::Members(members) => members.len() == 0,
             Object::SortedSet(ranking) => ranking.len() == 0,
             Object::List(elements) => elements.len() == 0,
+            Object::Extension(it) => it.0.as_ref().is_none_or(|it| it.is_vacant()),
         }
     }
 
@@ -232,7 +236,7 @@ impl Object {
     #[cfg(test)]
     pub(crate) fn check(&self, hasher: Hasher) {
         match self {
-            Object::String(_) | Object::Packed(_) => {}
+            Object::String(_) | Object::Packed(_) | Object::Extension(_) => {}
             Object::Members(members) => members.check(hasher),
             Object::SortedSet(ranking) => ranking.check(hasher),
             Object::List(elements) => elements.check(),

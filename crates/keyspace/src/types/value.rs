@@ -23,17 +23,20 @@ pub enum Kind {
     Hash = 4,
     /// Entries with ascending ids.
     Stream = 5,
+    /// One of [`values::TYPES`], always with [`Encoding::Raw`].
+    Extension = 6,
 }
 
 impl Kind {
     /// All kinds, by their numbers.
-    pub const ALL: [Kind; 6] = [
+    pub const ALL: [Kind; 7] = [
         Kind::String,
         Kind::List,
         Kind::Set,
         Kind::SortedSet,
         Kind::Hash,
         Kind::Stream,
+        Kind::Extension,
     ];
 
     pub(crate) fn of_number(number: u8) -> Option<Kind> {

@@ -1,6 +1,7 @@
 //! A read-only view of a value of any type.
 
 use base::Timestamp;
+use values::Value;
 
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
@@ -22,6 +23,27 @@ pub enum View<'k> {
     Hash(Hash<'k>),
     /// A stream.
     Stream(Stream<'k>),
+    /// A value of one of [`values::TYPES`].
+    Extension(&'k dyn Value),
+}
+
+impl<'k> Entry<'k> {
+    /// Its value, if that is of one of [`values::TYPES`].
+    #[inline]
+    pub fn extension(&self) -> Option<&'k dyn Value> {
+        match self.object()? {
+            Object::Extension(it) => it.0.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// The reply of `TYPE`.
+    pub fn type_name(&self) -> &'static str {
+        match self.extension() {
+            Some(value) => value.value_type().name,
+            None => ["string", "list", "set", "zset", "hash", "stream"][self.kind() as usize],
+        }
+    }
 }
 
 impl<'k> View<'k> {
@@ -37,6 +59,7 @@ impl<'k> View<'k> {
                 Some(Object::Stream(log)) => View::Stream(log),
                 _ => unreachable!("a stream is an object of its own"),
             },
+            Kind::Extension => View::Extension(entry.extension().expect("the value is loaded")),
         }
     }
 
@@ -49,6 +72,7 @@ impl<'k> View<'k> {
             View::SortedSet(set) => set.len(),
             View::Hash(hash) => hash.len(),
             View::Stream(stream) => stream.nodes_len(),
+            View::Extension(value) => value.count(),
         }
     }
 }

@@ -76,7 +76,7 @@ fn value(keyspace: &ShardState, db: Db, key: &[u8], now: Timestamp) -> Value {
         Kind::List => read(&[b"lrange", key, b"0", b"-1"]),
         Kind::Set => read(&[b"sort_ro", key, b"alpha"]),
         Kind::SortedSet => read(&[b"zrange", key, b"0", b"-1", b"withscores"]),
-        Kind::Stream => read(&[b"dump", key]),
+        Kind::Stream | Kind::Extension => read(&[b"dump", key]),
         Kind::Hash => {
             let fields = fields(keyspace, db, key, now).into_iter().flatten();
             Value::List(fields.map(field).collect())
