@@ -200,6 +200,8 @@ features! {
         HistoryHashes,
         /// A recovery suspends the recovered shards until each slot has one owner again, so it works during a resize.
         Reconciliation,
+        /// JSON documents, arrays and Bloom filters, with their event classes and ACL categories.
+        ExtensionTypes,
     }
 }
 

@@ -178,6 +178,11 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         rdb::Value::read_within(opened.as_ref().map_err(|_| BAD_DATA)?, limit)
     };
     let value = value.map_err(refusal)?;
+    if let rdb::Value::Tagged(tagged) = &value
+        && values::by_tag(tagged.tag).is_none_or(|it| keyspace.format().lacks(it.feature))
+    {
+        return Err(BAD_DATA);
+    }
     let is_past = expires_at.is_some_and(|at| at <= context.stamp);
     if is_past {
         // What is malformed is refused all the same.

@@ -15,10 +15,10 @@ use crate::{Command, Flags, Growth, cross};
 /// Whether the size of the destination follows from the arguments and the sizes of keys.
 #[inline]
 fn has_rule(command: &Command) -> bool {
-    use Growth::{Copy, Difference, Extend, Intersection, Largest, Union};
+    use Growth::{Adds, Copy, Difference, Extend, Intersection, Largest, Union};
     matches!(
         command.spec.growth,
-        Extend(_) | Largest | Copy | Union | Intersection | Difference
+        Adds(_) | Extend(_) | Largest | Copy | Union | Intersection | Difference
     )
 }
 
@@ -175,6 +175,7 @@ fn of_call<'a>(
     };
     let replace = |key: &'a [u8], bytes: usize| Some((key, bytes.saturating_sub(size(key))));
     match command.spec.growth {
+        Growth::Adds(bytes) => Some((args[1], bytes(args, keyspace, db))),
         Growth::Extend(end) => extend(end),
         Growth::Largest => replace(args[2], args[3..].iter().map(|key| size(key)).max()?),
         Growth::Copy if args[3..].iter().any(|arg| is(arg, "DB")) => Some((args[2], size(args[1]))),

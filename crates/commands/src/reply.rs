@@ -57,6 +57,8 @@ pub enum Reply<'k> {
     ByKey(Vec<(Reply<'k>, Reply<'k>)>),
     /// A message that no request asked for; an array in RESP2.
     Push(Vec<Reply<'k>>),
+    /// The first for RESP2 and the second for RESP3, where they differ in more than their types. From format 4 on.
+    ByProtocol(Box<[Reply<'k>; 2]>),
 }
 
 const _: () = assert!(
@@ -137,6 +139,7 @@ impl<'k> Reply<'k> {
                     .map(|(key, value)| key.memory_bytes() + value.memory_bytes())
                     .sum()
             }
+            Reply::ByProtocol(both) => both.iter().map(Reply::memory_bytes).sum(),
             other => other.logged_bytes() - Reply::HEAD,
         }
     }
@@ -157,6 +160,7 @@ impl<'k> Reply<'k> {
         let all = |replies: &[Reply<'_>]| replies.iter().map(Reply::size_bytes).sum::<usize>();
         match self {
             Reply::Bulk(bytes) => bytes.len(),
+            Reply::ByProtocol(both) => all(&**both),
             Reply::Error(text) => text.len(),
             Reply::Simple(text) => text.len(),
             Reply::Status(text) | Reply::LongDouble(text) => text.len(),
@@ -254,6 +258,7 @@ impl<'k> Reply<'k> {
             Reply::Push(replies) => Reply::Push(all(replies)),
             Reply::Map(pairs) => Reply::Map(both(pairs)),
             Reply::Pairs(pairs) => Reply::Pairs(both(pairs)),
+            Reply::ByProtocol(both) => Reply::ByProtocol(Box::new(both.map(Reply::owned))),
             Reply::ByKey(pairs) => Reply::ByKey(both(pairs)),
         }
     }

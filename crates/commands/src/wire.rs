@@ -15,6 +15,7 @@
 //! | 13 | text with a format | 3 bytes of format, text |
 //! | 14, 15, 16 | array, set, push | varint, so many replies |
 //! | 17, 18, 19 | map, pairs, by key | varint, so many times two replies |
+//! | 22 | by protocol | two replies |
 //!
 //! A varint is LEB128 in its shortest form; a text is a varint and so many bytes of UTF-8. A kind never
 //! changes its meaning, so a node that does not know one refuses the reply rather than misread it.
@@ -53,8 +54,9 @@ impl From<VarintError> for WireError {
     }
 }
 
-/// So many replies may lie in each other; a plain one is one level.
-pub const MAX_DEPTH: usize = 32;
+/// So many replies may lie in each other; a plain one is one level. Only replies with a JSON document exceed 32, the limit
+/// of earlier releases.
+pub const MAX_DEPTH: usize = 160;
 
 /// Memory is set aside for so many replies before any of them has been read.
 const AHEAD: usize = (64 << 10) / size_of::<Reply<'_>>();
@@ -81,6 +83,7 @@ mod kind {
     pub(super) const BY_KEY: u8 = 19;
     pub(super) const DECIMAL: u8 = 20;
     pub(super) const LONG_DOUBLE: u8 = 21;
+    pub(super) const BY_PROTOCOL: u8 = 22;
 }
 
 /// The statuses that commands on data answer, beside `OK` and `QUEUED`.
@@ -191,6 +194,7 @@ fn encode_at(reply: &Reply<'_>, levels: usize, out: &mut Vec<u8>) {
         | Reply::Map(_)
         | Reply::Pairs(_)
         | Reply::ByKey(_)
+        | Reply::ByProtocol(_)
             if levels == 1 =>
         {
             let refusal = format!("ERR the reply nests deeper than {MAX_DEPTH} levels");
@@ -201,6 +205,10 @@ fn encode_at(reply: &Reply<'_>, levels: usize, out: &mut Vec<u8>) {
             for reply in replies {
                 encode_at(reply, levels - 1, out);
             }
+        }
+        Reply::ByProtocol(both) => {
+            out.push(kind::BY_PROTOCOL);
+            both.iter().for_each(|it| encode_at(it, levels - 1, out));
         }
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
             put_head(reply, out);
@@ -327,6 +335,8 @@ impl<'a> Decoder<'a> {
             kind::MAP => Reply::Map(self.all(levels, Decoder::pair)?),
             kind::PAIRS => Reply::Pairs(self.all(levels, Decoder::pair)?),
             kind::BY_KEY => Reply::ByKey(self.all(levels, Decoder::pair)?),
+            kind::BY_PROTOCOL if levels == 0 => return Err(WireError::Depth),
+            kind::BY_PROTOCOL => Reply::ByProtocol(Box::new(self.pair(levels)?.into())),
             other => return Err(WireError::Kind(other)),
         })
     }

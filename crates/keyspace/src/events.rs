@@ -48,6 +48,10 @@ pub enum Class {
     Overwritten = 1 << 14,
     /// `c`: it was replaced by a value of another type.
     TypeChanged = 1 << 15,
+    /// `a`
+    Array = 1 << 18,
+    /// `d`: to a value of a type that is a module in Redis.
+    Module = 1 << 19,
 }
 
 /// The event of a notice that any key may have changed, as the data is another.
@@ -92,29 +96,29 @@ const OVERWRITES: Classes = Classes(0).with(Class::Overwritten).with(Class::Type
 
 /// A set of [`Class`]es.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Classes(u16);
+pub struct Classes(u32);
 
 impl Classes {
     /// All that `A` stands for.
-    pub const ALL: Classes = Classes(0x2ff);
+    pub const ALL: Classes = Classes(0x2ff).with(Class::Array).with(Class::Module);
 
     /// All that changes keys.
-    pub const EVERY: Classes = Classes(0x3ff);
+    pub const EVERY: Classes = Classes::ALL.with(Class::Flushed);
 
     /// The set in numbers: the sum of its classes'.
-    pub const fn bits(self) -> u16 {
+    pub const fn bits(self) -> u32 {
         self.0
     }
 
     /// What [`Classes::bits`] gave.
-    pub const fn of_bits(bits: u16) -> Classes {
+    pub const fn of_bits(bits: u32) -> Classes {
         Classes(bits)
     }
 
     /// This set and one more.
     #[must_use]
     pub const fn with(self, class: Class) -> Classes {
-        Classes(self.0 | class as u16)
+        Classes(self.0 | class as u32)
     }
 
     /// This set and another one.
@@ -125,7 +129,7 @@ impl Classes {
 
     /// Whether it is in the set.
     pub const fn contains(self, class: Class) -> bool {
-        self.0 & class as u16 != 0
+        self.0 & class as u32 != 0
     }
 
     /// Whether all of the other set is in this one.
@@ -546,7 +550,7 @@ mod tests {
     #[test]
     fn events_of_one_entry_are_bounded() {
         let mut keyspace = ShardState::new(1);
-        keyspace.events.want(Classes(Class::String as u16));
+        keyspace.events.want(Classes(Class::String as u32));
         let key = vec![0; EVENT_BYTES_MAX];
         for key in [b"kept", &key[..], b"dropped"] {
             keyspace.notify(Class::String, "set", Db::default(), key);
@@ -565,7 +569,7 @@ mod tests {
     #[test]
     fn keys_that_are_touched_in_turn_do_not_pile_up() {
         let mut keyspace = ShardState::new(1);
-        keyspace.events.heed(Classes(Class::List as u16));
+        keyspace.events.heed(Classes(Class::List as u32));
         keyspace.notify(Class::List, "lpush", Db::default(), b"first");
         for key in [b"a", b"b"].repeat(MANY_TOUCHED) {
             keyspace.notify(Class::List, "lpush", Db::default(), key);

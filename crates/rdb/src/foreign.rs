@@ -7,7 +7,6 @@ use crate::dialect::{CANDIDATE_HASH_HEADER, Dialect};
 use crate::file::{KEY_METADATA, skip_key_metadata};
 use crate::form::Form;
 use crate::payload::{NotAPayload, VERSION_READ, known_parts, parts, seal};
-use crate::reader::Reader;
 
 // Forms of such values.
 pub(crate) const MODULE_VALUE: u8 = 7;
@@ -75,11 +74,7 @@ fn normalize(mut value: &[u8], dialect: Dialect) -> Result<Cow<'_, [u8]>, Foreig
         _ if !dialect.shares(kind) => Err(Foreign::Unknown(kind)),
         _ if dialect.is_candidate_hash(kind) => Ok([&CANDIDATE_HASH_HEADER, rest].concat().into()),
         _ if Form::of_number(kind).is_ok() => Ok(Cow::Borrowed(value)),
-        MODULE_VALUE => Err(match Reader::new(rest).length() {
-            Ok(id) => Foreign::Module(module_name(id)),
-            Err(_) => Foreign::Unknown(kind),
-        }),
-        ARRAY => Err(Foreign::Array),
+        MODULE_VALUE | ARRAY => Ok(Cow::Borrowed(value)),
         _ => Err(Foreign::Unknown(kind)),
     }
 }

@@ -80,7 +80,11 @@ fn checksum(payload: &[u8]) -> u64 {
 
 /// Appends a footer with the oldest version that has the value's type.
 pub fn seal_oldest(value: &mut Vec<u8>) {
-    let form = value.first().and_then(|kind| Form::of_number(*kind).ok());
+    let form = match value.first() {
+        // Both came with Redis 8.8.
+        Some(&crate::foreign::ARRAY) => Some(Form::Stream5),
+        kind => kind.and_then(|kind| Form::of_number(*kind).ok()),
+    };
     seal(value, form.map_or(VERSION_WRITTEN, Form::version));
 }
 

@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
-use crate::Corrupt;
 use crate::form::Form;
 use crate::pack::{Element, Pack};
 use crate::reader::{Reader, parse_float};
 use crate::stream::Stream;
+use crate::{Corrupt, Tagged};
 
 /// A value without the footer of its payload. The parts of a collection are yet to be read, and may turn out to be
 /// malformed.
@@ -23,6 +23,8 @@ pub enum Value<'b> {
     Hash(Hash<'b>),
     /// A stream.
     Stream(Stream<'b>),
+    /// A module value or an array.
+    Tagged(Tagged<'b>),
 }
 
 /// What is visited refuses what it is given, such as a member that it has already, or goes on.
@@ -62,6 +64,9 @@ impl<'b> Value<'b> {
     }
 
     fn read_as(mut rest: Reader<'b>, is_strict: bool) -> Result<Value<'b>, Corrupt> {
+        if let Some(tagged) = Tagged::read(rest).filter(|_| !is_strict) {
+            return Ok(Value::Tagged(tagged));
+        }
         let form = Form::of_number(rest.byte()?)?;
         if is_strict && form > Form::Stream3 {
             return Err(Corrupt("unknown value type"));

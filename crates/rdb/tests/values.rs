@@ -23,6 +23,7 @@ fn content(value: &[u8]) -> Result<Vec<String>, Corrupt> {
         Value::SortedSet(set) => {
             set.for_each(&mut |member, score| add(format!("{member:?} {score}")))?;
         }
+        Value::Tagged(value) => add(format!("{:?}", value.tag))?,
         Value::Stream(stream) => stream.for_each(&mut |part| add(format!("{part:?}")))?,
     }
     Ok(parts)

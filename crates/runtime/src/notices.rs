@@ -4,7 +4,7 @@
 //! those of an entry that they have seen. In format 1, keyspace events take that way too.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, OnceLock};
 
 use base::{Feature, NodeId, ShardId, lock};
@@ -21,7 +21,7 @@ use crate::store::Store;
 /// Who wants notices, and what was told already.
 #[derive(Default)]
 pub(crate) struct Notices {
-    wanted: AtomicU16,
+    wanted: AtomicU32,
     pub(crate) interest: SharedInterest,
     /// Notified when the subscription of a shard is confirmed.
     pub(crate) confirmed: Notify,

@@ -4,7 +4,7 @@
 //! reads, which keeps writers out, or the only one for a long apply, which keeps readers out too. So no core waits for a job.
 
 use std::ops::Deref;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, LockResult, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use base::{Db, PerDb, Timestamp, lock};
@@ -15,7 +15,7 @@ pub(crate) struct SharedKeyspace {
     /// A thread has waited for the lock.
     was_contended: AtomicBool,
     /// The classes of notifications that writes collect.
-    notices: AtomicU16,
+    notices: AtomicU32,
     /// The last results of [`SharedKeyspace::average_ttl_millis`].
     average_ttls: Mutex<PerDb<u64>>,
 }
@@ -123,7 +123,7 @@ impl SharedKeyspace {
         SharedKeyspace {
             slot: RwLock::new(Slot::Present(Arc::new(keyspace))),
             was_contended: AtomicBool::default(),
-            notices: AtomicU16::default(),
+            notices: AtomicU32::default(),
             average_ttls: Mutex::default(),
         }
     }

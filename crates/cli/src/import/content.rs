@@ -62,6 +62,7 @@ impl Content {
                     return Ok(None);
                 }
             }
+            Value::Tagged(_) => return Err(rdb::Corrupt("unknown value type")),
             Value::Stream(stream) => {
                 let (mut group, mut consumer, groups) =
                     (Vec::new(), Vec::new(), &mut content.groups);

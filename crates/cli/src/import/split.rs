@@ -129,6 +129,7 @@ impl<'c, V: FnMut(&[&[u8]]) -> Visited> Commands<'c, V> {
                     None => Ok(()),
                 })
             }
+            Value::Tagged(_) => Err(rdb::Corrupt("unknown value type")),
             Value::Stream(stream) => {
                 self.empty_stream(StreamState::read(stream.clone())?)?;
                 stream.for_each(&mut |part| match part {

@@ -55,6 +55,10 @@ pub(super) fn put(
                 ))
             })
         }),
+        Value::Tagged(tagged) => {
+            keyspace.put_value(db, key, expires_at, values::from_rdb(tagged, left_bytes)?);
+            Ok(())
+        }
         Value::Stream(parts) => keyspace.put_stream(db, key, expires_at, |stream| {
             let mut builder = StreamBuilder {
                 stream,

@@ -41,6 +41,7 @@ pub(super) fn to_value(
         heap.array(values?)
     };
     match reply {
+        Reply::ByProtocol(both) => to_value(&both[usize::from(resp3)], resp3, format, heap),
         Reply::Ok => text(heap, "ok", b"OK"),
         Reply::Queued => text(heap, "ok", b"QUEUED"),
         Reply::Simple(status) if format.lacks(Feature::ScriptsAsRedis8) => {

@@ -94,6 +94,8 @@ pub enum Growth {
     Selection(usize),
     /// A string of the given length reaches at least the returned one; `None` if the call writes nothing.
     Extend(fn(&[&[u8]], usize) -> Option<usize>),
+    /// The first key grows by at most that many bytes.
+    Adds(fn(&[&[u8]], &Keyspace, Db) -> usize),
     /// The key at position 2 gets the size of the largest key after it.
     Largest,
     /// The key at position 2 gets the size of the first, in the database of a `DB` option.

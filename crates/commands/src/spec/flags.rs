@@ -108,6 +108,8 @@ bits! {
         HASH = 6 "hash",
         /// Strings.
         STRING = 7 "string",
+        /// Arrays.
+        ARRAY = 21 "array",
         /// Bitmaps.
         BITMAP = 8 "bitmap",
         /// HyperLogLogs.
@@ -134,6 +136,8 @@ bits! {
         TRANSACTION = 19 "transaction",
         /// Scripts and functions.
         SCRIPTING = 20 "scripting",
+        /// JSON documents.
+        JSON = 22 "json",
     }
 }
 

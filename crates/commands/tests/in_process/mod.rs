@@ -179,6 +179,7 @@ fn value(reply: Reply<'_>, protocol: u8) -> Value {
         Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
             Value::Array(all(replies))
         }
+        Reply::ByProtocol(both) => value(both[usize::from(!old)].clone(), protocol),
         Reply::Pairs(pairs) if !old => nested(pairs),
         Reply::ByKey(pairs) if old => nested(pairs),
         Reply::Map(pairs) | Reply::Pairs(pairs) if old => Value::Array(

@@ -181,12 +181,14 @@ impl<'n> Heard<'n> {
         out
     }
 
-    /// The class as u16, the database, the length of the event as u8, those of key and text as u32, and all three.
+    /// The class as u16, the database, the length of the event as u8, those of key and text as u32, and all three. A class
+    /// beyond 16 bits has its upper half there, after two zero bytes; only the types of format 4 have such.
     ///
     /// # Panics
     /// If one of them is too long for that.
     pub fn encode(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.class.bits().to_le_bytes());
+        let class = self.class.bits().to_le_bytes();
+        out.extend_from_slice(&class[..if class[..2] == [0, 0] { 4 } else { 2 }]);
         out.push(self.db.number());
         out.push(u8::try_from(self.event.len()).expect("events have short names"));
         for part in [self.key, self.text] {
@@ -201,7 +203,9 @@ impl<'n> Heard<'n> {
     /// What [`Heard::encode`] wrote, as far as it can be read.
     pub fn decode_all(mut bytes: &'n [u8]) -> Vec<Heard<'n>> {
         std::iter::from_fn(|| {
-            let (&[low, high, db, event], rest) = bytes.split_first_chunk()?;
+            let wide = bytes.strip_prefix(&[0, 0]);
+            let shift = wide.map_or(0, |_| 16);
+            let (&[low, high, db, event], rest) = wide.unwrap_or(bytes).split_first_chunk()?;
             let (key, rest) = rest.split_first_chunk()?;
             let (text, rest) = rest.split_first_chunk()?;
             let (event, rest) = rest.split_at_checked(usize::from(event))?;
@@ -209,7 +213,7 @@ impl<'n> Heard<'n> {
             let (text, rest) = rest.split_at_checked(u32::from_le_bytes(*text) as usize)?;
             bytes = rest;
             Some(Heard {
-                class: Classes::of_bits(u16::from_le_bytes([low, high])),
+                class: Classes::of_bits(u32::from_le_bytes([low, high, 0, 0]) << shift),
                 event: std::str::from_utf8(event).ok()?,
                 db: Db::new(db),
                 key,

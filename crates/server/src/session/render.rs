@@ -59,6 +59,11 @@ fn render_other(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
         Reply::Ok | Reply::Queued | Reply::Bulk(_) | Reply::Null | Reply::Integer(_) => {
             unreachable!("`render` has these")
         }
+        Reply::ByProtocol(both) => render(
+            &both[usize::from(protocol == Protocol::Resp3)],
+            protocol,
+            out,
+        ),
         Reply::NullArray => encode::null_array(out, protocol),
         Reply::Simple(text) => encode::simple(out, text),
         Reply::Status(text) => encode::simple(out, text),

@@ -28,8 +28,7 @@ const CHANNELS: [(u8, u32); 6] = [
 ];
 
 /// The letters of `notify-keyspace-events`, in the order in which Redis prints them, but for `A`, the channels and `m`.
-/// `d` is of modules, and never published.
-const LETTERS: [(u8, u32); 13] = [
+const LETTERS: [(u8, u32); 14] = [
     (b'g', Class::Generic as u32),
     (b'$', Class::String as u32),
     (b'l', Class::List as u32),
@@ -39,14 +38,15 @@ const LETTERS: [(u8, u32); 13] = [
     (b'x', Class::Expired as u32),
     (b'e', Class::Evicted as u32),
     (b't', Class::Stream as u32),
-    (b'd', 1 << 19),
+    (b'd', Class::Module as u32),
+    (b'a', Class::Array as u32),
     (b'n', Class::New as u32),
     (b'o', Class::Overwritten as u32),
     (b'c', Class::TypeChanged as u32),
 ];
 
 /// What `A` stands for: all but `m`, `n`, `o` and `c`.
-const ALL: u32 = Classes::ALL.bits() as u32 | 1 << 19;
+const ALL: u32 = Classes::ALL.bits();
 
 /// The setting `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl Wanted {
     pub(crate) fn classes(self) -> Classes {
         let of_keys = match self.0 & (BY_KEY | BY_EVENT) {
             0 => Classes::default(),
-            _ => Classes::of_bits(self.0 as u16),
+            _ => Classes::of_bits(self.0 & (0xffff | ALL)),
         };
         let of_fields = self.0 & (FIELDS_BY_KEY | FIELDS_BY_EVENT | BY_FIELD | FIELDS_BY_BOTH);
         match of_fields != 0 && self.has(Class::Hash as u32) {

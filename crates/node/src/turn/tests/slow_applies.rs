@@ -135,7 +135,7 @@ fn results_do_not_depend_on_where_an_entry_is_suspended() {
         world.settle();
         world.run_jobs(at);
         world.nodes[at].turn.config.apply_allowance = allowance;
-        world.want_notices(at, Classes::of_bits(u16::MAX));
+        world.want_notices(at, Classes::of_bits(u32::MAX));
         let tickets = [
             world.ask(at, &[&["incr", "n"], &["get", "n"], &["fcall", "f", "0"]]),
             world.ask(at, &[&["eval", body, "0"], &["get", "t"], &["incr", "n"]]),

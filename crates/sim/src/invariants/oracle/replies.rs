@@ -38,6 +38,7 @@ impl Value {
 
     pub(super) fn plain(reply: &Reply<'_>) -> Value {
         match reply {
+            Reply::ByProtocol(both) => Value::List(both.iter().map(Value::plain).collect()),
             Reply::Null | Reply::NullArray => Value::Nil,
             Reply::Integer(number) => Value::Integer(*number),
             Reply::Bulk(bytes) => Value::Text(bytes.to_vec()),
