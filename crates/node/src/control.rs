@@ -74,6 +74,7 @@ mod comparison;
 mod conflict;
 mod consistency;
 mod events;
+mod forwarding;
 mod founding;
 mod health;
 pub(crate) mod history;
@@ -186,8 +187,7 @@ pub struct Control {
     archive: Option<(crate::ArchiveStatus, Duration)>,
     balancer: Balancer,
     resizer: resize::Resizer,
-    /// The admin commands that were passed on to the leader of shard 0.
-    asked: crate::Calls<shard::Ticket>,
+    pending: forwarding::Pending,
     checks: BTreeMap<ShardId, Checks>,
     stalls: stalls::Stalls,
     readiness: Readiness,
@@ -267,7 +267,7 @@ impl Control {
             archive: None,
             balancer: Balancer::default(),
             resizer: resize::Resizer::default(),
-            asked: crate::Calls::new(now.wall),
+            pending: forwarding::Pending::new(now.wall),
             checks: BTreeMap::new(),
             stalls: BTreeMap::new(),
             readiness: Readiness::default(),
@@ -306,6 +306,7 @@ impl Control {
             ControlInput::Greeted(info) => self.greeted(info, now, actions),
             ControlInput::Lost(node) => {
                 self.peers.lost(node, now);
+                self.pending.lost(node, actions);
                 self.refresh_leaders(actions);
             }
             ControlInput::PeerCluster { node, cluster } => {
@@ -321,8 +322,12 @@ impl Control {
             ControlInput::Message { from, bytes } => self.heard(from, &bytes, now, actions),
             ControlInput::Clusters { own, foreign } => self.update_conflicts(own, foreign, actions),
             ControlInput::Outdated(nodes) => self.note_outdated(&nodes),
-            ControlInput::Tick if self.refresh_is_due => self.evaluation.request(),
-            ControlInput::Tick => {}
+            ControlInput::Tick => {
+                if self.refresh_is_due {
+                    self.evaluation.request();
+                }
+                self.retry_pending(actions);
+            }
             ControlInput::ShareEvents => self.share_events(actions),
             ControlInput::Audited(text) => self.record_admin(&text),
             ControlInput::Map(map) => {
@@ -346,9 +351,7 @@ impl Control {
             ControlInput::Spanning(usage) => self.note_spanning(&usage),
             ControlInput::Measured(sizes) => self.place_libraries(sizes, actions),
             ControlInput::TaskDone { number, outcome } => self.task_done(number, outcome),
-            ControlInput::Admin { ticket, command } => {
-                self.admin(ticket, command, now, actions);
-            }
+            ControlInput::Admin { ticket, command } => self.admin(ticket, command, actions),
         }
         self.evaluate_statuses(actions);
         self.keep_settings(actions);
@@ -484,8 +487,7 @@ impl Control {
             }
             Message::Recover(lost) => self.pursue_recovery(&lost, actions),
             Message::Answer { id, answer } => {
-                let ticket = self.asked.end(from, id);
-                actions.extend(ticket.map(|ticket| Action::AdminReply { ticket, answer }));
+                actions.extend(self.pending.answered(from, id, answer));
             }
         }
     }
@@ -498,7 +500,6 @@ impl Control {
         self.balance(now, actions);
         self.start_due_checks(actions);
         self.watch_stalls();
-        self.give_up_on_answers(now, actions);
     }
 
     /// Who this node is.

@@ -33,11 +33,6 @@ use super::balance::Purpose;
 use super::message::Message;
 use super::resize::{Goal, list_families};
 
-/// So long an answer of the leader is waited for.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
-/// How many commands may wait for their answers.
-const ASKED_MAX: usize = 1024;
-
 /// A command of an operator. Any node takes it; [`AdminCommand::Status`] is answered there, the others
 /// where shard 0 is led.
 ///
@@ -109,7 +104,6 @@ impl Control {
         &mut self,
         ticket: Ticket,
         command: AdminCommand,
-        now: Duration,
         actions: &mut Vec<Action>,
     ) {
         let answer = if command == AdminCommand::Status {
@@ -129,56 +123,10 @@ impl Control {
             self.recover(lost, &[], actions)
         } else if let AdminCommand::RecoverWithout(lost, shards) = command {
             self.recover(lost, &shards, actions)
-        } else if self.leads_meta() {
-            self.execute(command, now, actions)
         } else {
-            match self.meta_leader() {
-                Some(leader) if self.peers.is_alive(leader) => {
-                    match self.pass_on(ticket, leader, command, now, actions) {
-                        Ok(()) => return,
-                        Err(busy) => Err(busy),
-                    }
-                }
-                Some(leader) if leader == self.node() => {
-                    Err("CLUSTERDOWN shard 0 has no quorum; nothing was changed".into())
-                }
-                Some(leader) => Err(format!(
-                    "CLUSTERDOWN this node has no connection to node {leader}, which leads shard 0; nothing \
-                     was changed"
-                )),
-                None => Err("CLUSTERDOWN shard 0 has no known leader; nothing was changed".into()),
-            }
+            return self.run_at_leader(ticket, command, actions);
         };
         actions.push(Action::AdminReply { ticket, answer });
-    }
-
-    fn pass_on(
-        &mut self,
-        ticket: Ticket,
-        leader: NodeId,
-        command: AdminCommand,
-        now: Duration,
-        actions: &mut Vec<Action>,
-    ) -> Result<(), String> {
-        if self.asked.count() >= ASKED_MAX {
-            return Err(format!(
-                "TRYAGAIN {ASKED_MAX} admin requests are already pending on this node; nothing was changed"
-            ));
-        }
-        let id = self.asked.begin(leader, now + ANSWER_PATIENCE, ticket);
-        self.send(leader, &Message::Command { id, command }, actions);
-        Ok(())
-    }
-
-    pub(super) fn give_up_on_answers(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        for ticket in self.asked.expire(now) {
-            let answer = Err(
-                "TRYAGAIN the leader of shard 0 did not reply; the command may have been accepted and is safe \
-                 to retry"
-                    .into(),
-            );
-            actions.push(Action::AdminReply { ticket, answer });
-        }
     }
 
     /// Takes a command as far as it can go now, and tells how far that is. For the leader of shard 0.

@@ -6,6 +6,7 @@ use super::network::Network;
 use crate::control::AdminCommand::{
     NodeDrain, NodeRemove, NodeUndrain, ShardLead, ShardMove, Status,
 };
+use crate::control::{AdminCommand, ControlInput};
 
 /// A machine that does not lead shard 0.
 fn follower(network: &Network) -> usize {
@@ -13,6 +14,12 @@ fn follower(network: &Network) -> usize {
     (0..network.machines.len())
         .find(|&at| at != leader && network.is_on(at))
         .unwrap()
+}
+
+/// Submits a command without waiting for its answer.
+fn submit(network: &mut Network, at: usize, ticket: u64, command: AdminCommand) {
+    let ticket = shard::Ticket(ticket);
+    network.handle(at, ControlInput::Admin { ticket, command });
 }
 
 #[test]
@@ -176,17 +183,70 @@ fn an_answer_that_never_comes_is_given_up_on() {
     let at = follower(&network);
     // Its messages are lost.
     let node = network.node(at);
-    network.handle(
-        at,
-        crate::control::ControlInput::Admin {
-            ticket: shard::Ticket(77),
-            command: NodeDrain("node-0".into()),
-        },
-    );
+    submit(&mut network, at, 77, NodeDrain("node-0".into()));
     network.under_way.retain(|(from, _, _)| *from != node);
     network.run(7);
     let answer = network.reply(at, 77).expect("an answer");
     assert!(answer.unwrap_err().starts_with("TRYAGAIN"));
+}
+
+#[test]
+fn a_command_waits_for_the_next_leader() {
+    // Through the next leader, a follower, and a node without a replica.
+    for (offset, is_forwarded) in (1..4).flat_map(|it| [(it, false), (it, true)]) {
+        let mut network = Network::started(4, 4, 1);
+        let leader = network.leader(0).unwrap();
+        let at = (leader + offset) % 4;
+        if !is_forwarded {
+            network.crash(leader);
+        }
+        submit(&mut network, at, 77, NodeDrain(format!("node-{leader}")));
+        network.crash(leader);
+        network.run(3);
+        network.reply(at, 77).expect("an answer").unwrap();
+        let state = network.map(at).nodes[&network.node(leader)].state;
+        assert_eq!(state, meta::NodeState::Draining);
+    }
+}
+
+#[test]
+fn a_command_that_reaches_a_former_leader_goes_to_the_next() {
+    let mut network = Network::started(3, 3, 1);
+    let leader = network.leader(0).unwrap();
+    let [next, at] = [1, 2].map(|offset| (leader + offset) % 3);
+    let (shard, node) = (ShardId(0), format!("node-{next}"));
+    submit(&mut network, leader, 77, ShardLead { shard, node });
+    assert_eq!(network.leader(0), Some(next));
+    network.tell_status(leader);
+    let answer = network.ask(at, NodeUndrain("node-0".into())).unwrap();
+    assert_eq!(answer["done"], true);
+}
+
+#[test]
+fn without_a_leader_commands_fail_in_time_and_never_run_later() {
+    let mut network = Network::started(3, 3, 1);
+    let at = follower(&network);
+    let drain = || NodeDrain(format!("node-{at}"));
+    submit(&mut network, at, 0, NodeRemove("node-0".into()));
+    submit(&mut network, at, 1, drain());
+    network.under_way.clear();
+    (1..3).for_each(|offset| network.cut(at, (at + offset) % 3));
+    (2..=1025).for_each(|ticket| submit(&mut network, at, ticket, drain()));
+    let fails = |network: &mut Network, ticket, text| {
+        let error = network.reply(at, ticket).expect("an answer").unwrap_err();
+        assert!(error.contains(text), "{error}");
+    };
+    fails(&mut network, 0, "may have been accepted");
+    fails(&mut network, 1025, "already pending");
+    network.run(3);
+    assert!(network.machines[at].replies.is_empty());
+    network.run(1);
+    fails(&mut network, 1, "may have been accepted");
+    (2..1025).for_each(|ticket| fails(&mut network, ticket, "CLUSTERDOWN"));
+    network.mend();
+    network.run(5);
+    let mut nodes = network.map(at).nodes.values();
+    assert!(nodes.all(|it| it.state == meta::NodeState::Member));
 }
 
 #[test]
