@@ -23,6 +23,9 @@ use crate::workspace::Workspace;
 /// The environment by which tests find their programs.
 pub(crate) type Variables = Vec<(&'static str, OsString)>;
 
+/// The optional variable that names a program which starts Redis 8.8 with RedisJSON and RedisBloom.
+pub(crate) const MODULES_ORACLE: &str = "PICCOLO_ORACLE_MODULES";
+
 /// Finds each tool, or fetches it when it is first needed.
 pub(crate) struct Tools;
 

@@ -26,7 +26,7 @@
 //! | `# within 2` | the next reply is a whole number that may differ by that much |
 //! | `# unordered` | the strings of the next reply's array may come in any order; the script has them sorted |
 //! | `# piccolo` | the next command is answered in a way of our own: a real Redis is not asked |
-//! | `# needs 8`, `# needs valkey` | in the first line: only that reference server has the script's commands |
+//! | `# needs 8`, `# needs valkey`, `# needs modules` | in the first line: only that reference server has the script's commands |
 //! | `# unlike 8: reason` | that major version of Redis runs the next command, but is known to answer differently |
 //!
 //! A script starts with empty databases, database 0 selected and RESP2. It imports nothing but

@@ -135,7 +135,7 @@ pub fn parse(script: &str) -> Result<Vec<Step>, ParseError> {
                     unlike = Some(major.ok_or_else(unknown)?);
                     None
                 }
-                ["needs", "8" | "valkey"] if line == 1 => None,
+                ["needs", "8" | "valkey" | "modules"] if line == 1 => None,
                 ["piccolo"] => {
                     piccolo_only = true;
                     None
@@ -178,6 +178,8 @@ pub enum Reference {
     Redis8,
     /// Valkey 9.1, for its own additions.
     Valkey,
+    /// Redis 8.8 with RedisJSON and RedisBloom, for their commands.
+    Modules,
 }
 
 impl Reference {
@@ -186,7 +188,8 @@ impl Reference {
         match script.lines().next() {
             Some("# needs 8") => self == Reference::Redis8,
             Some("# needs valkey") => self == Reference::Valkey,
-            _ => self != Reference::Valkey,
+            Some("# needs modules") => self == Reference::Modules,
+            _ => matches!(self, Reference::Redis7 | Reference::Redis8),
         }
     }
 }

@@ -12,7 +12,8 @@ use crate::{Action, ParseError, Value, parse};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// More than any reply of a script.
 const LENGTH_MAX: usize = 1 << 30;
-const DEPTH_MAX: usize = 32;
+/// More than the reply for the deepest JSON document.
+const DEPTH_MAX: usize = 300;
 
 /// What answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -86,7 +86,22 @@ fn calls_say_what_redis_says() {
     let Some(redis) = Redis::start_8() else {
         return;
     };
-    let mut watched = Watched::new(&redis);
+    let events = compare_events(&redis);
+    assert!(events > 500, "only {events} events were compared");
+}
+
+#[test]
+fn events_are_those_of_redis_with_modules() {
+    let Some(redis) = Redis::start_with_modules() else {
+        return;
+    };
+    let events = compare_events(&redis);
+    assert!(events > 20, "only {events} events were compared");
+}
+
+/// Runs the scripts that the reference has the commands for, and returns the number of events.
+fn compare_events(redis: &Redis) -> usize {
+    let mut watched = Watched::new(redis);
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../commands/tests/scripts");
     let (mut failures, mut events) = (String::new(), 0);
     for entry in std::fs::read_dir(folder).unwrap() {
@@ -127,6 +142,6 @@ fn calls_say_what_redis_says() {
             }
         }
     }
-    assert!(events > 500, "only {events} events were compared");
     assert!(failures.is_empty(), "{failures}");
+    events
 }

@@ -46,6 +46,14 @@ fn scripts_expect_what_valkey_answers() {
     play_all(&valkey, wants_update());
 }
 
+#[test]
+fn scripts_expect_what_redis_with_modules_answers() {
+    let Some(redis) = Redis::start_with_modules() else {
+        return;
+    };
+    play_all(&redis, wants_update());
+}
+
 fn wants_update() -> bool {
     std::env::var_os("GOLDEN_UPDATE").is_some_and(|value| value == "1")
 }

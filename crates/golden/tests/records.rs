@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use commands::{Argument, ArgumentKind, Begin, COMMANDS, Find, KeySpec, Spec};
+use commands::{Argument, ArgumentKind, Begin, COMMANDS, Find, Flags, KeySpec, Spec};
 use golden::Value;
 use golden::socket::Client;
 
@@ -134,7 +134,7 @@ fn command_info_is_that_of_redis() {
         return;
     };
     let mut failures = String::new();
-    for command in COMMANDS {
+    for command in COMMANDS.iter().filter(|it| !is_of_module(&it.spec)) {
         let name = command.spec.name;
         let replies = references
             .iter_mut()
@@ -254,6 +254,7 @@ fn command_docs_are_those_of_redis() {
     let mut failures = String::new();
     let specs = COMMANDS
         .iter()
+        .filter(|it| !is_of_module(&it.spec))
         .flat_map(|command| [&command.spec].into_iter().chain(command.spec.subcommands));
     for spec in specs {
         let name = spec.name;
@@ -289,6 +290,75 @@ fn command_docs_are_those_of_redis() {
         let has_all_tokens = tokens(&ours) == tokens(&theirs.concat());
         if !(has_all_tokens && (theirs.contains(&ours) || OTHER_OUTLINE.contains(&name))) {
             failures += &format!("{name}\n  ours   {ours}\n  theirs {theirs:?}\n");
+        }
+    }
+    assert!(failures.is_empty(), "{failures}");
+}
+
+fn is_of_module(spec: &Spec) -> bool {
+    spec.flags.contains(Flags::MODULE)
+}
+
+/// The modules declare no exact arity or keys for these, and Piccolo needs both to route a call.
+const UNDECLARED: &[&str] = &["json.debug", "bf.debug"];
+
+/// Removes the flags from which ACLs derive a key's permissions. The modules omit them, so that `%R~*` would allow writes.
+fn without_permissions(value: &mut Value) {
+    match value {
+        Value::Array(values) | Value::Set(values) => {
+            let permissions = ["access", "update", "insert", "delete"].map(status);
+            values.retain(|it| !permissions.contains(it));
+            values.iter_mut().for_each(without_permissions);
+        }
+        Value::Map(pairs) => pairs
+            .iter_mut()
+            .for_each(|it| without_permissions(&mut it.1)),
+        _ => {}
+    }
+}
+
+#[test]
+fn records_are_those_of_redis_with_modules() {
+    let Some(redis) = Redis::start_with_modules() else {
+        return;
+    };
+    let mut client = Client::connect(redis.address).unwrap();
+    client.hello(3).unwrap();
+    let specs = COMMANDS.iter().map(|command| &command.spec);
+    let specs: Vec<&Spec> = specs.filter(|spec| is_of_module(spec)).collect();
+    assert!(!specs.is_empty(), "no command has the flag `module`");
+    let mut failures = String::new();
+    for spec in specs {
+        let name = spec.name;
+        let Value::Array(mut theirs) = client.call(&["COMMAND", "INFO", name]).unwrap() else {
+            panic!("COMMAND INFO returns an array");
+        };
+        let [ours, theirs] = [info(spec), theirs.remove(0)].map(|mut info| {
+            without_permissions(&mut info);
+            match without_notes(info) {
+                // The flags and the categories.
+                Value::Array(fields) if UNDECLARED.contains(&name) => {
+                    format!("{}\n{}", fields[2], fields[6])
+                }
+                info => info.to_string(),
+            }
+        });
+        if ours != theirs {
+            failures += &format!("{name}\n--- ours\n{ours}\n--- Redis\n{theirs}\n");
+        }
+        let docs = client.call(&["COMMAND", "DOCS", name]).unwrap();
+        let docs = get(&docs, name).unwrap();
+        for (field, ours) in [("since", spec.since), ("group", spec.group)] {
+            if let Some(theirs) = text(docs, field).filter(|theirs| theirs != ours) {
+                failures += &format!("{name}: {field} is {ours}, Redis has {theirs}\n");
+            }
+        }
+        // The modules wrap each option in a block, so only the tokens compare.
+        let ours = our_outline(&spec.arguments());
+        if let Some(theirs) = get(docs, "arguments").map(outline)
+            && tokens(&ours) != tokens(&theirs)
+        {
+            failures += &format!("{name}\n  ours   {ours}\n  theirs {theirs}\n");
         }
     }
     assert!(failures.is_empty(), "{failures}");

@@ -13,11 +13,15 @@ use serde_json::Value;
 use super::results::CargoResults;
 use crate::report::Counts;
 use crate::run::{self, Cargo};
-use crate::tools::Variables;
+use crate::tools::{MODULES_ORACLE, Variables};
 use crate::workspace::Workspace;
 
 /// This crate has no tests, and would otherwise be built a second time, for the target.
 const BUILD_ONLY: &str = "--exclude=protobuf-build";
+
+/// Tests with this in their name need the server that [`MODULES_ORACLE`] names. No task can install one, so without it they are
+/// not selected, and count neither as passed nor as skipped.
+const WITH_MODULES: &str = "with_modules";
 
 /// Each test is in exactly one.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -100,11 +104,20 @@ impl Executables {
 
     /// Runs two executables at a time, because most end with one long test.
     pub(super) fn run(&self, part: Part, variables: &Variables) -> Result<Counts> {
+        let lacks_modules = part == Part::WithTools && env::var_os(MODULES_ORACLE).is_none();
+        if lacks_modules {
+            println!(
+                "not selected: the tests named *{WITH_MODULES}*, because {MODULES_ORACLE} is not set"
+            );
+        }
         let next = AtomicUsize::new(0);
         let work = || {
             let mut counts = Counts::default();
             while let Some(it) = self.0.get(next.fetch_add(1, Ordering::Relaxed)) {
-                if let Some(filter) = part.filter(&it.name) {
+                if let Some(mut filter) = part.filter(&it.name) {
+                    if lacks_modules {
+                        filter.extend(["--skip", WITH_MODULES]);
+                    }
                     counts = counts.and(it.run(&filter, variables)?);
                 }
             }

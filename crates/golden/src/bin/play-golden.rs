@@ -2,7 +2,7 @@
 //! databases first.
 //!
 //! With `--like` each script is run in the other version of the protocol than it has, and what is expected is what Redis 8.8
-//! at that address answers there. Scripts for Valkey are left out then.
+//! at that address answers there. Scripts for Valkey or modules are left out then.
 //!
 //! Exit codes: 0 every reply is as expected, 1 one is not, 2 something cannot be read or reached.
 

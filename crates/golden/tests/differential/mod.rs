@@ -1,5 +1,6 @@
 //! Random calls, one by one, on a keyspace in this process and on a real Redis: the same replies. The latest format is
 //! compared with Redis 8.8, and format 1 with Redis 7.0. The same calls also go to a real [`cluster`] with 16 shards.
+//! Extension [`types`] have rounds of their own.
 //!
 //! `PICCOLO_CALLS` sets how many steps there are for each version of the protocol, `PICCOLO_SEED`
 //! where they begin. They come in rounds that begin with nothing. Where replies differ, the shortest steps that show it are told,
@@ -8,6 +9,7 @@
 mod allowed;
 mod cluster;
 mod steps;
+mod types;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,6 +21,7 @@ use cluster::Cluster;
 use golden::Value;
 use golden::socket::Client;
 use steps::{Call, Step, Thresholds, round};
+use types::Generator;
 
 use crate::in_process::InProcess;
 use crate::redis::Redis;
@@ -142,7 +145,9 @@ fn emptied(server: SocketAddr, protocol: u8, thresholds: &Thresholds) -> Client 
     client.hello(protocol).unwrap();
     let mut call = vec!["CONFIG", "SET"];
     call.extend(thresholds.iter().flat_map(|&(name, value)| [name, value]));
-    assert_eq!(client.call(&call).unwrap(), ok);
+    if !thresholds.is_empty() {
+        assert_eq!(client.call(&call).unwrap(), ok);
+    }
     client
 }
 
@@ -163,6 +168,25 @@ fn in_process(format: Format, protocol: u8, thresholds: &Thresholds) -> InProces
     ours
 }
 
+/// Where the calls come from.
+#[derive(Clone, Copy)]
+enum Workload {
+    Classic,
+    Of(&'static Generator),
+}
+
+impl Workload {
+    /// Whether Redis leaves nothing open that a call asks.
+    fn is_definite(self, call: &[Vec<u8>]) -> bool {
+        let called = called(call).to_vec();
+        !called.is_empty()
+            && match self {
+                Workload::Classic => definite(called.clone()) == Some(called),
+                Workload::Of(generator) => (generator.is_comparable)(&called),
+            }
+    }
+}
+
 /// A real Redis and Piccolo.
 struct Both {
     redis: Client,
@@ -171,6 +195,7 @@ struct Both {
     /// How many steps are sent at once.
     batch: usize,
     thresholds: Thresholds,
+    workload: Workload,
     /// How many calls were answered alike.
     compared: usize,
     /// What comes now cannot be compared.
@@ -187,7 +212,13 @@ fn format_of(redis: &Redis) -> Format {
 
 impl Both {
     /// Both empty.
-    fn new(redis: &Redis, subject: Subject, protocol: u8, thresholds: &Thresholds) -> Both {
+    fn new(
+        redis: &Redis,
+        workload: Workload,
+        subject: Subject,
+        protocol: u8,
+        thresholds: &Thresholds,
+    ) -> Both {
         let format = format_of(redis);
         let (ours, batch) = match subject {
             Subject::InProcess => (
@@ -202,6 +233,7 @@ impl Both {
             ours,
             batch,
             thresholds: thresholds.clone(),
+            workload,
             compared: 0,
             is_over: false,
         }
@@ -244,10 +276,15 @@ impl Both {
                     return None;
                 }
                 self.compared += 1;
-                let is_allowed = allowed::alike_in(self.format, &call, &ours, &redis)
-                    || allowed::is_unpacked_set(&self.thresholds, &call, &ours, &redis)
-                    || (matches!(self.ours, Ours::Node(_))
-                        && allowed::is_idle_time_in_script(&call, &ours, &redis));
+                let is_allowed = match self.workload {
+                    Workload::Of(generator) => generator.alike(&call, &ours, &redis),
+                    Workload::Classic => {
+                        allowed::alike_in(self.format, &call, &ours, &redis)
+                            || allowed::is_unpacked_set(&self.thresholds, &call, &ours, &redis)
+                            || (matches!(self.ours, Ours::Node(_))
+                                && allowed::is_idle_time_in_script(&call, &ours, &redis))
+                    }
+                };
                 if !is_allowed {
                     return Some(Difference {
                         at,
@@ -281,14 +318,18 @@ impl Both {
 }
 
 /// The steps without those, and without those arguments, that a difference does not need.
-fn shortened(mut steps: Vec<Step>, differ: &dyn Fn(&[Step]) -> bool) -> Vec<Step> {
+fn shortened(
+    workload: Workload,
+    mut steps: Vec<Step>,
+    differ: &dyn Fn(&[Step]) -> bool,
+) -> Vec<Step> {
     steps = fewer(steps, differ);
     for at in 0..steps.len() {
         let (before, after) = (steps[..at].to_vec(), steps[at + 1..].to_vec());
         let differ_with = |step| differ(&[&before[..], &[step], &after].concat());
         steps[at] = match steps[at].clone() {
             Step::Call(call) => Step::Call(fewer(call, &|call| {
-                is_definite(call) && differ_with(Step::Call(call.to_vec()))
+                workload.is_definite(call) && differ_with(Step::Call(call.to_vec()))
             })),
             Step::Transaction(calls) => Step::Transaction(fewer(calls, &|calls| {
                 differ_with(Step::Transaction(calls.to_vec()))
@@ -316,12 +357,6 @@ fn fewer<T: Clone>(mut all: Vec<T>, are_enough: &dyn Fn(&[T]) -> bool) -> Vec<T>
         size /= 2;
     }
     all
-}
-
-/// Whether Redis leaves nothing open that a call asks.
-fn is_definite(call: &[Vec<u8>]) -> bool {
-    let called = called(call).to_vec();
-    !called.is_empty() && definite(called.clone()) == Some(called)
 }
 
 /// Steps as a golden script, up to the replies.
@@ -357,14 +392,19 @@ type Differences = BTreeMap<Vec<u8>, String>;
 /// Does a round, and tells how many calls were answered alike.
 fn compare(
     redis: &Redis,
+    workload: Workload,
     subject: Subject,
     protocol: u8,
     seed: u64,
     calls: usize,
     found: &mut Differences,
 ) -> usize {
-    let (thresholds, mut steps) = round(format_of(redis), seed, calls);
-    let run = |steps: &[Step]| Both::new(redis, subject, protocol, &thresholds).run(steps);
+    let (thresholds, mut steps) = match workload {
+        Workload::Classic => round(format_of(redis), seed, calls),
+        Workload::Of(generator) => (Vec::new(), generator.round(seed, calls)),
+    };
+    let run =
+        |steps: &[Step]| Both::new(redis, workload, subject, protocol, &thresholds).run(steps);
     loop {
         // What is known to differ hides nothing else.
         steps.retain(|step| match step {
@@ -374,13 +414,13 @@ fn compare(
                 .iter()
                 .any(|name| found.contains_key(*name)),
         });
-        let mut both = Both::new(redis, subject, protocol, &thresholds);
+        let mut both = Both::new(redis, workload, subject, protocol, &thresholds);
         let Some(difference) = both.run(&steps) else {
             return both.compared;
         };
         let of = name(&difference.call);
         let differs = |steps: &[Step]| run(steps).is_some_and(|other| name(&other.call) == of);
-        let shortest = shortened(steps[..=difference.at].to_vec(), &differs);
+        let shortest = shortened(workload, steps[..=difference.at].to_vec(), &differs);
         let Difference {
             call, ours, redis, ..
         } = run(&shortest).unwrap_or(difference);
@@ -398,23 +438,21 @@ fn compare(
 
 #[test]
 fn random_calls_in_format_1_are_answered_as_redis_7_answers_them() {
-    let Some(redis) = Redis::start() else { return };
-    compare_all(&redis);
+    compare_in_process(Redis::start(), Workload::Classic);
 }
 
 #[test]
 fn random_calls_are_answered_as_redis_8_answers_them() {
-    let Some(redis) = Redis::start_8() else {
-        return;
-    };
-    compare_all(&redis);
+    compare_in_process(Redis::start_8(), Workload::Classic);
 }
 
 #[test]
 fn random_calls_on_five_nodes_with_16_shards_are_answered_as_redis_8_answers_them() {
-    let Some(redis) = Redis::start_8() else {
-        return;
-    };
+    compare_on_cluster(Redis::start_8(), Workload::Classic);
+}
+
+fn compare_on_cluster(redis: Option<Redis>, workload: Workload) {
+    let Some(redis) = redis else { return };
     let Some(cluster) = Cluster::start() else {
         return;
     };
@@ -428,28 +466,38 @@ fn random_calls_on_five_nodes_with_16_shards_are_answered_as_redis_8_answers_the
     };
     compare_rounds(
         &redis,
+        workload,
         subject,
         setting("PICCOLO_CALLS", 2000),
         CLUSTER_ROUND,
     );
 }
 
-fn compare_all(redis: &Redis) {
+fn compare_in_process(redis: Option<Redis>, workload: Workload) {
+    let Some(redis) = redis else { return };
     compare_rounds(
-        redis,
+        &redis,
+        workload,
         |_, _| Subject::InProcess,
         setting("PICCOLO_CALLS", 10_000),
         ROUND,
     );
 }
 
-fn compare_rounds(redis: &Redis, subject: impl Fn(u64, u8) -> Subject, calls: u64, round: usize) {
+fn compare_rounds(
+    redis: &Redis,
+    workload: Workload,
+    subject: impl Fn(u64, u8) -> Subject,
+    calls: u64,
+    round: usize,
+) {
     let (mut found, mut compared) = (Differences::new(), 0);
     for (first, seed) in (0..calls).step_by(round).zip(setting("PICCOLO_SEED", 1)..) {
         for protocol in [2, 3] {
             let calls = round.min((calls - first) as usize);
             compared += compare(
                 redis,
+                workload,
                 subject(seed, protocol),
                 protocol,
                 seed,

@@ -62,7 +62,7 @@ const SCRIPTS: &[&str] = &[
     "redis.setresp(3) return redis.pcall(unpack(ARGV))",
 ];
 
-fn words(text: &str) -> Call {
+pub(super) fn words(text: &str) -> Call {
     text.split(' ')
         .map(|word| word.as_bytes().to_vec())
         .collect()
@@ -119,11 +119,16 @@ fn step(format: Format, source: &mut RandomCalls) -> Vec<Step> {
         steps.push(Step::Call(words("ZADD errno 1 m")));
     }
     if source.random.one_in(12) && name != b"SELECT" {
-        let script = source.random.pick(SCRIPTS).as_bytes().to_vec();
-        call = [vec![b"EVAL".to_vec(), script, b"0".to_vec()], call].concat();
+        call = in_script(&mut source.random, call);
     }
     steps.push(Step::Call(call));
     steps
+}
+
+/// The call of a script that makes this call.
+pub(super) fn in_script(random: &mut Random, call: Call) -> Call {
+    let script = random.pick(SCRIPTS).as_bytes().to_vec();
+    [vec![b"EVAL".to_vec(), script, b"0".to_vec()], call].concat()
 }
 
 fn call(format: Format, source: &mut RandomCalls) -> Option<Call> {
@@ -136,7 +141,7 @@ fn call(format: Format, source: &mut RandomCalls) -> Option<Call> {
 }
 
 /// Whether a transaction takes a call, rather than being refused as a whole, and nothing has to be done right before it.
-fn may_queue(call: &Call) -> bool {
+pub(super) fn may_queue(call: &Call) -> bool {
     let args: Vec<&[u8]> = call.iter().map(Vec::as_slice).collect();
     let command = commands::by_name(args[0]);
     command.is_some_and(|command| {

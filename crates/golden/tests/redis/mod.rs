@@ -34,6 +34,11 @@ impl Redis {
         Redis::named_by(Reference::Valkey, "PICCOLO_VALKEY")
     }
 
+    /// The same for Redis 8.8 with its modules. The test's name must contain `with_modules`, by which `cargo xtask test` selects it.
+    pub(crate) fn start_with_modules() -> Option<Redis> {
+        Redis::named_by(Reference::Modules, "PICCOLO_ORACLE_MODULES")
+    }
+
     fn named_by(reference: Reference, variable: &str) -> Option<Redis> {
         let Some(binary) = std::env::var_os(variable) else {
             println!("SKIPPED {reference:?}: {variable} is not set");
