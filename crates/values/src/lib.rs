@@ -23,6 +23,8 @@ pub struct ValueType {
     pub feature: Feature,
     /// The name and version under which `MODULE LIST` shows it, if it is a module in Redis.
     pub module: Option<(&'static str, u32)>,
+    /// The ACL category of its commands.
+    pub category: &'static str,
     /// How RDB identifies it.
     pub rdb_tag: TypeTag,
     /// Creates a value to [read pieces](Value::read_piece) into.
@@ -34,6 +36,9 @@ pub struct ValueType {
 /// Reads what follows the tag, given a module's encoding version and a memory limit in bytes. The input is untrusted. A value
 /// beyond the limit is [`rdb::TOO_LARGE`].
 pub type ReadRdb = fn(&mut Reader<'_>, u16, usize) -> Result<Box<dyn Value>, Corrupt>;
+
+/// Takes a command's name, and the arguments after its key.
+pub type Emit<'e> = dyn FnMut(&str, &[&[u8]]) -> Result<(), Corrupt> + 'e;
 
 /// Where a piece starts. The first is at (0, 0); otherwise the type defines the meaning.
 pub type Position = (usize, usize);
@@ -70,6 +75,12 @@ pub trait Value: Any + Send + Sync {
 
     /// Its RDB encoding, with the tag. Copies between shards use it, so it holds all that commands can observe.
     fn write_rdb(&self) -> Writer;
+
+    /// Emits commands of about the given size that build it in a new key. Imports and restores load a large value that way.
+    /// The default is one `RESTORE`, which suits only a type whose encoding cannot exceed [`rdb::STRING_BYTES_MAX`].
+    fn write_commands(&self, _bytes: usize, emit: &mut Emit<'_>) -> Result<(), Corrupt> {
+        emit("RESTORE", &[b"0", &self.write_rdb().seal()])
+    }
 }
 
 impl Clone for Box<dyn Value> {
