@@ -24,9 +24,9 @@ use crate::cross::{Client, Context, Pipeline, Shared, blocking};
 use crate::format1::Scatter;
 use crate::host::{META, join_all};
 use crate::idle_time::IdleTime;
-use crate::local_reads::{LocalReads, Reads};
 use crate::pubsub::Messages;
 use crate::read_index::{ReadHost, ReadIndexes};
+use crate::reads::local::{LocalReads, Reads};
 use crate::{Freshness, Host, Replicas, libraries, refusals, scripts};
 
 /// Memory for batches that the connections of one thread share, so that an idle connection holds none.

@@ -17,10 +17,11 @@ use node::{Calls, SlowNodes, Slowness};
 
 use crate::archive::{self, ArchiveHost};
 use crate::capture;
-use crate::cross::batcher::{Batcher, followers};
+use crate::cross::batcher::Batcher;
 use crate::host::until;
 use crate::message::{Capture, Message, Pace, REFUSED};
 use crate::pubsub::Listeners;
+use crate::reads::remote;
 use crate::{replication, save};
 
 const BROADCAST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -333,7 +334,7 @@ impl Request {
             Some(Message::BatchWithReceipt(seed, client, epoch, digest, commands)) => {
                 Batcher::arbitrate(host, (seed, client), Some((epoch, digest)), commands).await
             }
-            Some(Message::Read(shard, argument)) => followers::serve(host, shard, argument).await,
+            Some(Message::Read(shard, argument)) => remote::serve(host, shard, argument).await,
             Some(Message::Archive(of, call)) => archive::serve(host, (from, id), of, call).await,
             Some(Message::CatchUp) => {
                 crate::pubsub::catch_up_subscribers(host).await;

@@ -13,44 +13,36 @@
 //! [`NodeHost`] and [`calls::Link`], which the runtime and the simulator implement, and its futures wait for nothing else.
 
 pub mod acl;
+mod admin;
 pub mod archive;
 mod batch;
 pub mod calls;
-pub mod capture;
 pub mod cluster;
 mod cross;
-mod fence;
+mod durability;
 mod format1;
 mod host;
-pub mod idle_time;
-pub mod key_counts;
-pub mod libraries;
-mod local_reads;
 pub mod message;
-pub mod moves;
-pub mod pause;
 #[cfg(test)]
 #[path = "../../base/tests/pins/mod.rs"]
 mod pins;
 pub mod pubsub;
-pub mod read_index;
-pub mod reconcile;
+mod reads;
 pub mod refusals;
-pub mod replication;
 pub mod resize;
 mod round;
-pub mod save;
-pub mod scripts;
 pub mod sentinel;
 mod session;
-pub mod settings;
-mod transaction;
 
+pub use admin::{libraries, pause, scripts, settings};
 pub use batch::{Batch, Pool};
 pub use cross::{Batcher, Contenders, Cut, Recovery, settle_stopped};
-pub use fence::{Fence, Hold};
+pub use durability::{capture, replication, save};
 pub use host::{Event, Freshness, Host, NodeHost, Replicas, Timers, View};
+pub use reads::{idle_time, key_counts, read_index};
+pub use resize::{moves, reconcile};
 pub use round::{COMMAND_BYTES, Round, Taken};
+pub use session::fence::{Fence, Hold};
+pub use session::transaction::LocalCall;
 pub use session::{Replies, Session};
 pub use shard::Refusal;
-pub use transaction::LocalCall;

@@ -2,6 +2,9 @@
 //!
 //! Each task may be repeated, also by a deposed leader after later tasks: shards ignore it then, by its number.
 
+pub mod moves;
+pub mod reconcile;
+
 use std::ops::Range;
 use std::time::Duration;
 
@@ -14,11 +17,11 @@ use commands::{Command, Reply};
 use keyspace::Settings;
 use node::{ResizeTask, ResizeWork};
 
+use crate::Host;
 use crate::archive::ArchiveHost;
 use crate::host::{META, call, join_all};
 use crate::moves::{Move, Pace, move_slots};
 use crate::pubsub::catch_up_all;
-use crate::{Host, reconcile};
 
 /// The pause after a task has failed.
 pub const RETRY: Duration = Duration::from_millis(200);

@@ -29,7 +29,7 @@ use crate::host::META;
 use crate::idle_time::IdleTime;
 use crate::pubsub::Messages;
 use crate::refusals::{self, text};
-use crate::transaction::Transaction;
+use crate::session::transaction::Transaction;
 use crate::{Batch, Freshness, LocalCall, Pool, Replicas, Session, View};
 
 /// The limit of one command or transaction, which must fit into one log entry: the largest value and its key.

@@ -1,5 +1,8 @@
 //! The state of one connection that outlives a round.
 
+pub(crate) mod fence;
+pub(crate) mod transaction;
+
 use std::collections::BTreeSet;
 
 use base::{Db, ShardId};
@@ -7,7 +10,7 @@ use commands::{Reply, Spec};
 use shard::{Caller, HangUp};
 
 use crate::acl::{Access, Users};
-use crate::transaction::{Transaction, Watch};
+use crate::session::transaction::{Transaction, Watch};
 use crate::{Batch, Fence, Pool};
 
 const BLOCKING_WINDOW_MAX: usize = 4096;

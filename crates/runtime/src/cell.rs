@@ -1,5 +1,8 @@
 //! One shard as the threads of a node share it.
 
+pub(crate) mod shared_keyspace;
+pub(crate) mod worker;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
@@ -17,12 +20,12 @@ use shard::{Job, JobDone, Priority, Request, Shard};
 use tokio::sync::{Notify, oneshot};
 use wal::WalError;
 
+use crate::cell::shared_keyspace::SharedKeyspace;
+use crate::cell::worker::Worker;
 use crate::clock::SystemClock;
 use crate::log::LogWriter;
 use crate::metrics::ShardObserver;
 use crate::notices::Notices;
-use crate::shared_keyspace::SharedKeyspace;
-use crate::worker::Worker;
 
 /// A shard: its keyspace, which any core reads, what has come in for it, and its [`Turn`], which one
 /// thread at a time takes.

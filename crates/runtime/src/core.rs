@@ -4,6 +4,10 @@
 //! wait; the core's own task runs after all sessions that were ready have had their say, and so puts
 //! all that queued up into one turn.
 
+pub(crate) mod alarms;
+pub(crate) mod mailbox;
+pub(crate) mod watchdog;
+
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -18,9 +22,9 @@ use node::{Leave, Outputs};
 use shard::{Commands, Request, Response, Ticket};
 
 use crate::Fsync;
-use crate::alarms::Alarms;
 use crate::cell::Taken;
-use crate::mailbox::Message;
+use crate::core::alarms::Alarms;
+use crate::core::mailbox::Message;
 use crate::store::Store;
 
 /// The part of the store that belongs to one thread.

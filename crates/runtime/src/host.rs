@@ -1,5 +1,10 @@
 //! A core as the coordinator's interface to its node.
 
+pub(crate) mod archive;
+pub(crate) mod calls;
+pub(crate) mod capture;
+pub(crate) mod resize;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,8 +18,8 @@ use keyspace::{Settings, ShardState};
 use node::{Fsync, Order, Position, SnapshotFailure};
 use shard::{Commands, Response};
 
+use crate::cell::shared_keyspace::KeyspaceGuard;
 use crate::metrics::{self, LockWait};
-use crate::shared_keyspace::KeyspaceGuard;
 use crate::{Core, ReadGuard, SystemClock};
 
 impl Replicas for Core {

@@ -15,29 +15,15 @@
 //!   what would keep a core waiting: it prepares segments, drops flushed tables. A third makes
 //!   snapshots.
 
-mod alarms;
-mod archive;
-mod calls;
-mod capture;
 mod cell;
-mod cells;
 mod clock;
 mod core;
-mod crashes;
-mod directory;
 mod driver;
 mod host;
-mod job_gate;
 mod log;
-mod mailbox;
-mod memory_limit;
+mod memory;
 mod metrics;
 mod notices;
-mod purge;
-mod resize;
-mod saves;
-mod settings;
-mod shared_keyspace;
 mod snapshots;
 mod startup;
 mod steering;
@@ -46,19 +32,17 @@ mod store;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod traffic;
-mod transfers;
-mod vitals;
-mod watchdog;
-mod worker;
 
-pub use archive::run_archiver;
-pub use capture::{CAPTURES_MAX, CapturedShard};
 pub use cell::ShardStatus;
+pub use cell::shared_keyspace::{KeyspaceGuard, KeyspaceMetrics};
 pub use clock::{SystemClock, ticks};
 pub use coordinator::archive::read as archive_reader;
 pub use core::Core;
+pub use host::archive::run_archiver;
+pub use host::capture::{CAPTURES_MAX, CapturedShard};
+pub use host::resize::run_resizes;
 pub use host::{recover_transactions, repair_libraries};
-pub use memory_limit::{MemoryLimit, small_address_space};
+pub use memory::limit::{MemoryLimit, small_address_space};
 pub use meta::{ClusterMap, Founder};
 pub use metrics::{CrossShardStats, Histogram, METRICS, Metrics, SerialTimes};
 pub use node::startup::{Dirs, OpenError as DataError};
@@ -66,10 +50,8 @@ pub use node::transfer::Settings as TransferSettings;
 pub use node::wire::{Heard, Topics};
 pub use node::{AdminCommand, ClusterState, ControlConfig, Fsync, Order};
 pub use node::{ClusterView, Copies, Resource, SnapshotFailure};
-pub use resize::run_resizes;
-pub use saves::SaveStatus;
 pub use shard::{Commands, Refusal, Response};
-pub use shared_keyspace::{KeyspaceGuard, KeyspaceMetrics};
+pub use snapshots::saves::SaveStatus;
 pub use startup::{OpenError, Opened};
 pub use steering::{Helm, Steering, SteeringError};
 pub use stopped::{Choice, Owners, StoppedCluster, StoppedError, read_set_aside};

@@ -45,7 +45,7 @@ enum Chore {
     /// Wakes a task that waits for the earlier chores.
     Wake(oneshot::Sender<()>),
     DropState(Box<ShardState>),
-    PurgeMemory(crate::purge::Purge),
+    PurgeMemory(crate::memory::purge::Purge),
     Upkeep,
     Purge(ShardId, ReplicaId, u64),
     Stop,
@@ -177,7 +177,7 @@ impl LogWriter {
     }
 
     /// Runs a memory purge once everything handed over so far is dropped.
-    pub(crate) fn purge_after_drops(&self, purge: crate::purge::Purge) {
+    pub(crate) fn purge_after_drops(&self, purge: crate::memory::purge::Purge) {
         self.ask(Chore::PurgeMemory(purge));
     }
 

@@ -153,7 +153,7 @@ impl Store {
 impl Notices {
     fn hear(&self, heard: &[Heard<'_>]) {
         if let Some(listener) = self.listener.get() {
-            crate::watchdog::as_work(|| listener(heard));
+            crate::core::watchdog::as_work(|| listener(heard));
         }
     }
 

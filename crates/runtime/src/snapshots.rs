@@ -2,6 +2,9 @@
 //!
 //! One drives the [`Snapshotter`], the other [`Transfers`]. So neither waits for the other, and no core for either.
 
+pub(crate) mod saves;
+pub(crate) mod transfers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -16,8 +19,8 @@ use wal::{RealDisk, SnapshotId, SnapshotReader, Snapshots};
 
 use crate::clock::SystemClock;
 use crate::driver::StoreDriver;
+use crate::snapshots::transfers::{Job, TransferQueue};
 use crate::store::Store;
-use crate::transfers::{Job, TransferQueue};
 
 /// The longest pause between two steps.
 const PAUSE_MOST: Duration = Duration::from_millis(2);

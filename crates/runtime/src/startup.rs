@@ -1,5 +1,7 @@
 //! How a store comes to hold data: [`node::startup`] on the real disk, and the threads that follow.
 
+pub(crate) mod crashes;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,12 +14,12 @@ use thiserror::Error;
 use tracing::{info, warn};
 use wal::RealDisk;
 
-use crate::cells::Cells;
 use crate::clock::SystemClock;
-use crate::crashes::Crashes;
 use crate::log::LogWriter;
-use crate::saves::Saves;
 use crate::snapshots::SnapshotThreads;
+use crate::snapshots::saves::Saves;
+use crate::startup::crashes::Crashes;
+use crate::store::cells::Cells;
 use crate::store::{Running, Store};
 
 /// What takes longer than this tells how far it is.
@@ -214,7 +216,7 @@ impl Store {
             hash_seed: map.hash_seed,
             log,
             saves: Saves::default(),
-            jobs: crate::job_gate::JobGate::default(),
+            jobs: crate::memory::job_gate::JobGate::default(),
         });
         let threads =
             SnapshotThreads::start(Arc::clone(self), Arc::new(recovered.snapshots), policy)

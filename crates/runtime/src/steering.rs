@@ -3,6 +3,7 @@
 //! It runs on the thread of the peers; once the node serves, its disk writes run on other threads.
 
 mod files;
+pub(crate) mod vitals;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -26,11 +27,11 @@ use tracing::{debug, warn};
 use wal::{DataDir, Identity, RealDisk};
 
 use crate::clock::{SystemClock, ticks};
-use crate::memory_limit::MemoryLimit;
-use crate::purge::Purger;
+use crate::memory::limit::MemoryLimit;
+use crate::memory::purge::Purger;
 use crate::startup::OpenError;
+use crate::steering::vitals::Sampler;
 use crate::store::Store;
-use crate::vitals::Sampler;
 use files::Files;
 
 /// The task counts as stalled after this time and two heartbeats without a tick.

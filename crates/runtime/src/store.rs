@@ -1,5 +1,9 @@
 //! What all threads of a node share: its shards, once it has some, and the way to them.
 
+pub(crate) mod cells;
+pub(crate) mod directory;
+pub(crate) mod settings;
+
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
@@ -12,20 +16,20 @@ use node::transfer::Settings;
 use node::{Order, Outputs, ReadView, TurnConfig};
 
 use crate::Fsync;
-use crate::calls::{Answerer, StoreLink};
-use crate::capture::OpenFiles;
+use crate::cell::shared_keyspace::{KeyspaceGuard, KeyspaceMetrics};
+use crate::cell::worker;
 use crate::cell::{Cell, ShardStatus, Taken};
-use crate::cells::Cells;
 use crate::clock::SystemClock;
-use crate::crashes::Crashes;
+use crate::core::mailbox::{Mailbox, Message};
+use crate::host::calls::{Answerer, StoreLink};
+use crate::host::capture::OpenFiles;
 use crate::log::{LogWriter, Woken};
-use crate::mailbox::{Mailbox, Message};
 use crate::notices::Notices;
-use crate::saves::Saves;
-use crate::shared_keyspace::{KeyspaceGuard, KeyspaceMetrics};
 use crate::snapshots::SnapshotThreads;
+use crate::snapshots::saves::Saves;
+use crate::startup::crashes::Crashes;
+use crate::store::cells::Cells;
 use crate::traffic::Traffic;
-use crate::worker;
 
 /// What a store is told when it is made.
 #[derive(Clone, Debug)]
@@ -75,7 +79,7 @@ pub struct Store {
     pub(crate) files: OpenFiles,
     /// The data directory, once it has been opened.
     pub(crate) directory: OnceLock<std::path::PathBuf>,
-    pub(crate) archive: OnceLock<crate::archive::Archive>,
+    pub(crate) archive: OnceLock<crate::host::archive::Archive>,
     pub(crate) notices: Notices,
     pub(crate) contenders: coordinator::Contenders,
     pub(crate) known: Arc<node::KnownSettings>,
@@ -92,7 +96,7 @@ pub(crate) struct Running {
     pub(crate) log: Arc<LogWriter>,
     pub(crate) memory: Arc<node::NodeMemory>,
     pub(crate) saves: Saves,
-    pub(crate) jobs: crate::job_gate::JobGate,
+    pub(crate) jobs: crate::memory::job_gate::JobGate,
 }
 
 /// A shard's keyspace as it is right now, for reads. Writes wait while it is held, so it must be

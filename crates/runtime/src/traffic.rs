@@ -42,7 +42,7 @@ impl Store {
             peer::Event::Greeted(peer) => {
                 self.traffic
                     .watchdog
-                    .get_or_init(|| crate::watchdog::start(self));
+                    .get_or_init(|| crate::core::watchdog::start(self));
                 self.calls.connected(peer.node_id);
                 let peer = PeerInfo {
                     node: peer.node_id,

@@ -10,7 +10,7 @@ use super::*;
 use crate::acl::{Catalog, Users};
 use crate::message::Message;
 use crate::sentinel::{Announcement, Discovery, Endpoints, Health, Observation};
-use crate::transaction::Transaction;
+use crate::session::transaction::Transaction;
 use crate::{Session, refusals};
 
 /// Shard, term, and whether it leads.

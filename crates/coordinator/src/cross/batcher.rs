@@ -6,7 +6,6 @@
 
 pub(crate) mod arbiter;
 mod draft;
-pub(crate) mod followers;
 mod lane;
 pub(super) mod member;
 pub(super) mod queued;
@@ -29,12 +28,12 @@ use shard::{Commands, HangUp};
 
 use self::arbiter::Contention;
 use self::draft::Draft;
-use self::followers::Followers;
 use self::lane::Lane;
 use super::commit::with_ids;
 use super::{contenders, send_all};
 use crate::Host;
 use crate::host::InFlight;
+use crate::reads::remote::Followers;
 
 /// A shard learns of finished transactions with the next one, or after this time.
 const DONE_DELAY: Duration = Duration::from_millis(100);

@@ -11,7 +11,7 @@ use tracing::warn;
 use wal::RealDisk;
 
 use crate::clock::SystemClock;
-use crate::purge::Purge;
+use crate::memory::purge::Purge;
 use crate::store::Store;
 
 /// Peers' messages beyond this are dropped; they will be requested again.

@@ -11,10 +11,10 @@ use std::time::Duration;
 use mimalloc as _;
 use tokio::sync::mpsc;
 
-use crate::job_gate::Usage;
-use crate::mailbox::Message;
+use crate::core::mailbox::Message;
+use crate::memory::job_gate::Usage;
+use crate::snapshots::transfers::Job;
 use crate::store::{Running, Store};
-use crate::transfers::Job;
 
 // SAFETY: these are the signatures in `mimalloc.h` and `malloc.h`. The functions have no preconditions and may be called on any thread.
 #[allow(unsafe_code)]

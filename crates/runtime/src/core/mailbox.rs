@@ -17,7 +17,7 @@ pub(crate) enum Message {
     /// A shard that this core looks after has something to do.
     Turn(usize),
     /// The core is to return its free memory.
-    Purge(crate::purge::Purge),
+    Purge(crate::memory::purge::Purge),
     /// The core is to start a task.
     Spawn(Task),
 }
@@ -56,7 +56,7 @@ impl Store {
 pub(crate) struct Mailbox {
     messages: Mutex<Vec<Message>>,
     arrived: Notify,
-    pub(crate) probe: crate::watchdog::Probe,
+    pub(crate) probe: crate::core::watchdog::Probe,
 }
 
 impl Mailbox {

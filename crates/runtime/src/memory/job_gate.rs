@@ -118,7 +118,7 @@ impl JobGate {
             drop(state);
             if wait.timed_out() {
                 // The requests to purge wait behind this job.
-                crate::purge::collect_all();
+                crate::memory::purge::collect_all();
             }
         };
 

@@ -13,8 +13,8 @@ use commands::{Handler, ReadContext, Reply, wire};
 use keyspace::{Lookups, ShardState};
 
 use crate::host::within;
-use crate::local_reads::{SUSPENDED_BY_LAG, SUSPENDED_BY_LEADER, needs_uses};
 use crate::message::{Message, REFUSED};
+use crate::reads::local::{SUSPENDED_BY_LAG, SUSPENDED_BY_LEADER, needs_uses};
 use crate::{Host, NodeHost};
 
 /// A smaller part goes to the leader, which answers in one round trip instead of two.
@@ -23,10 +23,10 @@ const COMMANDS_MIN: usize = 64;
 const LAGS: &[u8] = &[2];
 
 /// How one thread chooses among the voters.
-pub(super) struct Followers {
-    pub(super) commands_min: usize,
+pub(crate) struct Followers {
+    pub(crate) commands_min: usize,
     /// Counts the batches of reads.
-    pub(super) turn: Cell<usize>,
+    pub(crate) turn: Cell<usize>,
     /// The nodes that have failed, and whose turns the leaders take for now.
     suspended_until: RefCell<BTreeMap<NodeId, Duration>>,
 }
@@ -43,7 +43,7 @@ impl Default for Followers {
 
 impl Followers {
     /// The reply to [`READ`] with that argument, which has so many commands. `None` if the leader is to be asked.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &self,
         host: &impl Host,
         shard: ShardId,

@@ -1,7 +1,7 @@
 //! The thread that runs a shard's slow [`Job`]s while the cores go on with clients, peers and heartbeats.
 //!
 //! A shard has at most one job at a time. Its thread starts with the first job and then stays: if it ended, any thread could inherit the
-//! pages of the data that it has allocated, and a [purge](crate::purge) would miss them.
+//! pages of the data that it has allocated, and a [purge](crate::memory::purge) would miss them.
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -13,7 +13,7 @@ use keyspace::ShardState;
 use shard::Job;
 use tracing::warn;
 
-use crate::purge::Purge;
+use crate::memory::purge::Purge;
 use crate::store::Running;
 
 /// A thread keeps its compiled scripts for this long after its last job.
@@ -57,7 +57,7 @@ fn serve(tasks: &Receiver<Task>) {
             task();
         }
         commands::drop_compiled_scripts();
-        crate::purge::collect_some();
+        crate::memory::purge::collect_some();
     }
 }
 
