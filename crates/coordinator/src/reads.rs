@@ -1,4 +1,6 @@
 //! Reads that involve replicas other than the leader.
+//!
+//! [`read_index`] has the protocol of follower reads. [`local`] uses it for this node's clients, and [`remote`] for another node's batch.
 
 pub mod idle_time;
 pub mod key_counts;

@@ -11,22 +11,17 @@
 //! each other's writers.
 
 use std::ops::{Deref, Range};
-use std::time::Duration;
 
-use base::{Db, NodeId, ShardId, SlotMap, Timestamp};
+use base::{Db, ShardId, SlotMap, Timestamp};
 use commands::cross::{halts_local_read, runs_script};
 use commands::split::{self, Gather, Part, Route, Split};
 use commands::{Command, Handler, ReadContext, Reply, SHORT_BYTES, effort, hangs_on_clock};
-use keyspace::{Keyspace, Located, LogPosition, Lookups, Policy, ShardState, Sought, Version};
+use keyspace::{Keyspace, Located, ShardState, Sought, Version};
 
-use crate::host::{join_all, within};
-use crate::read_index::{APPLY_WAIT, ReadHost, ReadIndex, ReadIndexes};
+use super::read_index::{ReadHost, ReadIndex, ReadIndexes, Source, execute, needs_leader};
 use crate::round::no_touch;
 use crate::{Freshness, Replicas, View};
 
-/// How long a shard's reads go to its leader after the replica here was too slow, and after the leader gave no index.
-pub(crate) const SUSPENDED_BY_LAG: Duration = Duration::from_millis(100);
-pub(crate) const SUSPENDED_BY_LEADER: Duration = Duration::from_secs(1);
 /// After so many attempts that met changed keys, the rest of a batch goes to the leaders.
 const CONFLICTS_MAX: u32 = 3;
 /// The most keys of one attempt in a cluster with several shards. All their writers wait while its views are open.
@@ -53,15 +48,6 @@ pub(crate) struct LocalReads {
     routes: Vec<Option<ShardId>>,
     /// The versions of its keys in the order of the commands and their parts, unless there is one shard.
     versions: Vec<Version>,
-}
-
-struct Source {
-    shard: ShardId,
-    /// The node that leads, unless it is this one.
-    leader: Option<NodeId>,
-    /// Where the replica here stood when the attempt began.
-    began: LogPosition,
-    index: Option<ReadIndex>,
 }
 
 /// A key with its shard and database.
@@ -174,7 +160,7 @@ impl LocalReads {
             if !self.sources.is_empty() {
                 let planned = reads.replies.len() + self.routes.len();
                 if self.serve(&calls, &mut reads, replicas).is_none() {
-                    self.suspend_failed(replicas, indexes);
+                    self.back_off(replicas, indexes);
                     return false;
                 }
                 self.conflicts += u32::from(reads.replies.len() < planned);
@@ -271,13 +257,14 @@ impl LocalReads {
             false => (Some(replicas.leader(shard)?), Freshness::Stale),
         };
         let view = replicas.read(shard, freshness)?;
-        if leader.is_some() && (needs_uses(&view) || indexes.is_suspended(shard, view.now())) {
+        let backs_off = || (indexes.backoff).is_active(shard, view.now().since(Timestamp::ZERO));
+        if leader.is_some() && (needs_leader(&view) || backs_off()) {
             return None;
         }
         self.sources.push(Source {
             shard,
             leader,
-            began: view.position?,
+            began: Some(view.position?),
             index: None,
         });
         Some(view)
@@ -301,24 +288,7 @@ impl LocalReads {
 
     /// Step 2 for the other shards.
     pub(crate) async fn confirm(&mut self, host: &impl ReadHost, indexes: &ReadIndexes) {
-        let mut begun = Vec::new();
-        let join = |source: &Source| Some(indexes.join(source.leader?, source.shard, &mut begun));
-        let questions: Vec<_> = self.sources.iter().map(join).collect();
-        if !begun.is_empty() {
-            host.yield_now().await;
-            join_all(begun.into_iter().map(|question| question.send(host))).await;
-        }
-        for (source, question) in self.sources.iter_mut().zip(questions) {
-            if let Some(question) = question {
-                source.index = question.index_of(source.shard).await;
-            }
-        }
-        let behind = self.sources.iter().filter_map(|source| {
-            let index = source.index?.position.index;
-            let lags = source.leader.is_some() && source.began.index < index;
-            lags.then(|| host.applied(source.shard, index))
-        });
-        within(host, APPLY_WAIT, join_all(behind)).await;
+        indexes.reach(host, &mut self.sources).await;
     }
 
     /// Step 3. `None` if another attempt would get no further.
@@ -392,31 +362,16 @@ impl LocalReads {
         Some(())
     }
 
-    fn suspend_failed(&self, replicas: &impl Replicas, indexes: &ReadIndexes) {
+    fn back_off(&self, replicas: &impl Replicas, indexes: &ReadIndexes) {
         for source in &self.sources {
             if let Some(view) = replicas.read(source.shard, Freshness::Stale)
                 && !source.is_reached(&view)
             {
-                let time = source
-                    .index
-                    .map_or(SUSPENDED_BY_LEADER, |_| SUSPENDED_BY_LAG);
-                indexes.suspend(source.shard, view.now(), time);
+                let (now, lags) = (view.now().since(Timestamp::ZERO), source.index.is_some());
+                indexes.backoff.start(source.shard, now, lags);
             }
         }
     }
-}
-
-impl Source {
-    /// Whether the keyspace has all that clients had seen, and was in that term when its versions were noted.
-    fn is_reached(&self, keyspace: &ShardState) -> bool {
-        (self.index)
-            .is_some_and(|it| it.position.term == self.began.term && it.is_reached_by(keyspace))
-    }
-}
-
-/// Whether the leader chooses what to evict by the reads that it has seen, so that followers may serve none.
-pub(crate) fn needs_uses(state: &ShardState) -> bool {
-    matches!(state.eviction().policy, Policy::Lru(_) | Policy::Lfu(_))
 }
 
 fn position_of(sources: &[Source], shard: ShardId) -> usize {
@@ -442,7 +397,7 @@ impl Reader<'_> {
     ) -> Option<bool> {
         let versions = self.versions.split_off(..call.keys().count())?;
         let is_at = |(key, version): (_, &Version)| keyspace.is_at(call.db, key, *version);
-        Some(keyspace.position == Some(source.began) || call.keys().zip(versions).all(is_at))
+        Some(keyspace.position == source.began || call.keys().zip(versions).all(is_at))
     }
 
     /// `None` if the read needs the leader: it is long, its key is locked or has moved, or only an entry can judge its expiry.
@@ -454,9 +409,6 @@ impl Reader<'_> {
         random: u64,
     ) -> Option<Reply<'static>> {
         let Call { command, db, args } = call;
-        let Handler::Read(read) = command.handler else {
-            return None;
-        };
         let _no_touch = no_touch(self.no_touch, command);
         let now = now.max(keyspace.stamp());
         let spent = self
@@ -468,11 +420,7 @@ impl Reader<'_> {
         {
             return None;
         }
-        let before = Lookups::of_thread();
-        let reply = read(keyspace, args, ReadContext { db, now, random });
-        keyspace
-            .metrics
-            .note_lookups(Lookups::of_thread().since(before));
+        let reply = execute(keyspace, command, args, ReadContext { db, now, random })?;
         self.reply_room = self.reply_room.checked_sub(reply.size_bytes())?;
         self.effort = spent;
         Some(reply.into_owned())

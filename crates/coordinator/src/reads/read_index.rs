@@ -1,28 +1,32 @@
-//! Asks leaders how far a follower must have applied its log before it may serve a linearizable read. See ADR 37.
+//! Linearizable reads on a follower: get the leader's read index, apply the log up to it, and read at the leader's time. See ADR 37.
 //!
-//! The connections of a thread share one question per node, for all shards that it leads. A connection joins a question only
-//! before that is sent, so the answer is younger than its commands.
+//! The connections of a thread share one request per node, for all shards that it leads. A connection joins a request only
+//! before it is sent, so the index is newer than the connection's commands.
 //!
 //! The answer to [`Message::ReadIndex`] has the id, term, index and time of each shard whose lease holds, as varints.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use base::{Clock, NodeId, ShardId, Timestamp, varint};
-use keyspace::{LogPosition, ShardState};
+use commands::{Command, Handler, ReadContext, Reply};
+use keyspace::{LogPosition, Lookups, Policy, ShardState};
 use node::ReadView;
 
-use crate::host::{Timers, within};
+use crate::host::{Timers, join_all, within};
 use crate::message::Message;
 
 /// How long reads wait for the replica here. Beyond that, the leader is faster.
-pub(crate) const APPLY_WAIT: Duration = Duration::from_millis(5);
-/// With so many batches of reads in flight on a thread, single reads share a question too.
+const APPLY_WAIT: Duration = Duration::from_millis(5);
+/// How long reads go to the leader after a follower lagged, and after any other failure.
+const LAG_BACKOFF: Duration = Duration::from_millis(100);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
+/// With so many batches of reads in flight on a thread, single reads share a request too.
 const READERS_MIN: usize = 4;
 
 /// What a follower read needs of its node.
@@ -31,13 +35,13 @@ pub trait ReadHost: Timers {
     fn yield_now(&self) -> impl Future<Output = ()>;
     /// The interval between a leader's heartbeats.
     fn heartbeat(&self) -> Duration;
-    /// Has a node [`answer`] a question. `None` if it certainly will not.
-    fn ask(&self, node: NodeId, question: Vec<u8>) -> impl Future<Output = Option<Vec<u8>>>;
+    /// Has a node [`answer`] a request. `None` if it certainly will not.
+    fn ask(&self, node: NodeId, request: Vec<u8>) -> impl Future<Output = Option<Vec<u8>>>;
     /// Resolves once the local replica has applied that entry. If it has not yet, it gets [`node::Order::ReadsWait`].
     fn applied(&self, shard: ShardId, index: u64) -> impl Future<Output = ()>;
 }
 
-/// How a shard stood at its leader.
+/// The leader's applied position and time, taken under its lease.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadIndex {
     /// No client had seen a later entry.
@@ -56,15 +60,70 @@ impl ReadIndex {
         let (position, now) = (view.position?, view.now());
         view.still_valid().then_some(ReadIndex { position, now })
     }
+}
 
-    /// Whether a replica has all that clients had seen. Equal terms rule out a log that has forked or was replaced.
-    pub(crate) fn is_reached_by(self, state: &ShardState) -> bool {
-        let LogPosition { term, index } = self.position;
-        (state.position).is_some_and(|own| own.term == term && own.index >= index)
+/// A replica on this node that is to serve reads.
+pub(super) struct Source {
+    pub(super) shard: ShardId,
+    /// `None` if this node leads, and has set the index itself.
+    pub(super) leader: Option<NodeId>,
+    /// The position of the replica before the index was requested, if the reader depends on its state then.
+    pub(super) began: Option<LogPosition>,
+    pub(super) index: Option<ReadIndex>,
+}
+
+impl Source {
+    /// Whether the replica has applied the read index. Equal terms rule out a log that has forked or was replaced.
+    pub(super) fn is_reached(&self, state: &ShardState) -> bool {
+        (self.index.zip(state.position)).is_some_and(|(wanted, own)| {
+            let LogPosition { term, index } = wanted.position;
+            own.term == term && own.index >= index && self.began.is_none_or(|it| it.term == term)
+        })
     }
 }
 
-/// The answer to a question. `read` gives a shard's view for linearizable reads.
+/// Whether followers may serve no reads, because the leader evicts by the reads that it has seen.
+pub(super) fn needs_leader(state: &ShardState) -> bool {
+    matches!(state.eviction().policy, Policy::Lru(_) | Policy::Lfu(_))
+}
+
+/// Runs a command if it is a read, and counts its hits and misses.
+#[inline]
+pub(super) fn execute<'s>(
+    state: &'s ShardState,
+    command: &Command,
+    args: &[&'s [u8]],
+    context: ReadContext,
+) -> Option<Reply<'s>> {
+    let Handler::Read(read) = command.handler else {
+        return None;
+    };
+    let before = Lookups::of_thread();
+    let reply = read(state, args, context);
+    (state.metrics).note_lookups(Lookups::of_thread().since(before));
+    Some(reply)
+}
+
+/// The followers, by shard or by node, whose reads go to the leader after a failure.
+pub(super) struct Backoff<K>(RefCell<BTreeMap<K, Range<Duration>>>);
+
+impl<K: Copy + Ord> Backoff<K> {
+    pub(super) fn new() -> Backoff<K> {
+        Backoff(RefCell::default())
+    }
+
+    pub(super) fn start(&self, follower: K, now: Duration, lags: bool) {
+        let time = if lags { LAG_BACKOFF } else { FAILURE_BACKOFF };
+        self.0.borrow_mut().insert(follower, now..now + time);
+    }
+
+    /// A clock that is set back ends it.
+    pub(super) fn is_active(&self, follower: K, now: Duration) -> bool {
+        (self.0.borrow().get(&follower)).is_some_and(|it| it.contains(&now))
+    }
+}
+
+/// The answer to a request. `read` gives a shard's view for linearizable reads.
 pub fn answer<'l, K, C>(
     shards: &[ShardId],
     read: impl Fn(ShardId) -> Option<ReadView<'l, K, C>>,
@@ -105,9 +164,9 @@ pub struct ReadIndexes {
     reads_min: usize,
     /// Has one more reference than there are batches of reads in flight.
     readers: Rc<()>,
-    unsent: RefCell<BTreeMap<NodeId, Rc<Question>>>,
-    /// Shards whose reads go to the leader for now: since when, and for how long.
-    suspended: RefCell<BTreeMap<ShardId, (Timestamp, Duration)>>,
+    /// The newest request for each leader.
+    requests: RefCell<BTreeMap<NodeId, Rc<Request>>>,
+    pub(super) backoff: Backoff<ShardId>,
 }
 
 impl Default for ReadIndexes {
@@ -123,8 +182,8 @@ impl ReadIndexes {
         ReadIndexes {
             reads_min,
             readers: Rc::default(),
-            unsent: RefCell::default(),
-            suspended: RefCell::default(),
+            requests: RefCell::default(),
+            backoff: Backoff::new(),
         }
     }
 
@@ -133,76 +192,61 @@ impl ReadIndexes {
         Rc::clone(&self.readers)
     }
 
-    /// Whether so many reads of one shard are worth a question. Otherwise they go to the leader.
+    /// Whether so many reads of one shard are worth a request. Otherwise they go to the leader.
     pub(crate) fn pays_for(&self, reads: usize) -> bool {
         reads >= self.reads_min || Rc::strong_count(&self.readers) > READERS_MIN
     }
 
-    pub(crate) fn suspend(&self, shard: ShardId, now: Timestamp, time: Duration) {
-        self.suspended.borrow_mut().insert(shard, (now, time));
-    }
-
-    /// A clock that is set back ends a suspension.
-    pub(crate) fn is_suspended(&self, shard: ShardId, now: Timestamp) -> bool {
-        let suspended = self.suspended.borrow();
-        (suspended.get(&shard))
-            .is_some_and(|&(since, time)| since <= now && now.since(since) < time)
-    }
-
-    /// Gets a shard's index from its leader, and gives the replica here a moment to reach it.
-    pub(crate) async fn reach(
-        &self,
-        host: &impl ReadHost,
-        leader: NodeId,
-        shard: ShardId,
-    ) -> Option<ReadIndex> {
-        let mut begun = Vec::new();
-        let question = self.join(leader, shard, &mut begun);
-        if let Some(unsent) = begun.pop() {
+    /// Gets the read indexes of the sources that follow, and waits briefly until they have applied them.
+    pub(super) async fn reach(&self, host: &impl ReadHost, sources: &mut [Source]) {
+        let mut senders = Vec::new();
+        let join = |source: &Source| Some(self.join(source.leader?, source.shard, &mut senders));
+        let requests: Vec<_> = sources.iter().map(join).collect();
+        if !senders.is_empty() {
             host.yield_now().await;
-            unsent.send(host).await;
+            join_all(senders.into_iter().map(|sender| sender.send(host))).await;
         }
-        let index = question.index_of(shard).await?;
-        within(host, APPLY_WAIT, host.applied(shard, index.position.index)).await;
-        Some(index)
+        for (source, request) in sources.iter_mut().zip(requests) {
+            if let Some(request) = request {
+                source.index = request.index_of(source.shard).await;
+            }
+        }
+        let behind = sources.iter().filter_map(|source| {
+            let index = source.index?.position.index;
+            let lags = source.leader.is_some() && source.began.is_none_or(|it| it.index < index);
+            lags.then(|| host.applied(source.shard, index))
+        });
+        within(host, APPLY_WAIT, join_all(behind)).await;
     }
 
-    /// Adds a shard to the next question for its leader. The caller that begins a question must send it.
-    pub(crate) fn join<'r>(
-        &'r self,
-        leader: NodeId,
-        shard: ShardId,
-        begun: &mut Vec<Unsent<'r>>,
-    ) -> Rc<Question> {
-        let mut unsent = self.unsent.borrow_mut();
-        let question = unsent.entry(leader).or_insert_with(|| {
-            let question = Rc::default();
-            begun.push(Unsent {
-                indexes: self,
-                leader,
-                question: Rc::clone(&question),
-            });
-            question
-        });
-        let mut shards = question.shards.borrow_mut();
+    /// Adds a shard to the next request for its leader. The first to join gets the request's sender.
+    fn join(&self, leader: NodeId, shard: ShardId, senders: &mut Vec<Sender>) -> Rc<Request> {
+        let mut requests = self.requests.borrow_mut();
+        let request = requests.entry(leader).or_default();
+        if request.shards.borrow().is_empty() {
+            *request = Rc::default();
+            senders.push(Sender(leader, Rc::clone(request)));
+        }
+        let mut shards = request.shards.borrow_mut();
         if !shards.contains(&shard) {
             shards.push(shard);
         }
-        Rc::clone(question)
+        Rc::clone(request)
     }
 }
 
 /// One message to a leader, and its answer.
 #[derive(Default)]
-pub(crate) struct Question {
+struct Request {
+    /// Empty once it is sent or abandoned. No reader may join it then.
     shards: RefCell<Vec<ShardId>>,
     answer: OnceCell<Vec<(ShardId, ReadIndex)>>,
     waiting: RefCell<Vec<Waker>>,
 }
 
-impl Question {
+impl Request {
     /// `None` if the node has no lease of the shard, or has not answered in time.
-    pub(crate) async fn index_of(&self, shard: ShardId) -> Option<ReadIndex> {
+    async fn index_of(&self, shard: ShardId) -> Option<ReadIndex> {
         let answer = poll_fn(|context| {
             let mut waiting = self.waiting.borrow_mut();
             if self.answer.get().is_none() {
@@ -215,36 +259,24 @@ impl Question {
     }
 }
 
-/// The duty to send a question. Dropping it wakes those who wait, with or without an answer.
-pub(crate) struct Unsent<'r> {
-    indexes: &'r ReadIndexes,
-    leader: NodeId,
-    question: Rc<Question>,
-}
+/// Sends a request to a leader. Dropping it wakes the readers, with or without an answer.
+struct Sender(NodeId, Rc<Request>);
 
-impl Unsent<'_> {
-    pub(crate) async fn send(self, host: &impl ReadHost) {
-        self.close();
-        let bytes = Message::ReadIndex(self.question.shards.take()).encode();
-        let answer = within(host, host.heartbeat(), host.ask(self.leader, bytes)).await;
-        if let Some(answer) = answer.flatten() {
-            (self.question.answer).get_or_init(|| indexes_in(&answer).collect());
-        }
-    }
-
-    /// Later readers begin another question.
-    fn close(&self) {
-        let mut unsent = self.indexes.unsent.borrow_mut();
-        if (unsent.get(&self.leader)).is_some_and(|next| Rc::ptr_eq(next, &self.question)) {
-            unsent.remove(&self.leader);
+impl Sender {
+    async fn send(self, host: &impl ReadHost) {
+        let Sender(leader, request) = &self;
+        let bytes = Message::ReadIndex(request.shards.take()).encode();
+        if let Some(Some(answer)) = within(host, host.heartbeat(), host.ask(*leader, bytes)).await {
+            request.answer.get_or_init(|| indexes_in(&answer).collect());
         }
     }
 }
 
-impl Drop for Unsent<'_> {
+impl Drop for Sender {
     fn drop(&mut self) {
-        self.close();
-        self.question.answer.get_or_init(Vec::new);
-        (self.question.waiting.take().into_iter()).for_each(Waker::wake);
+        let Sender(_, request) = self;
+        request.shards.take();
+        request.answer.get_or_init(Vec::new);
+        request.waiting.take().into_iter().for_each(Waker::wake);
     }
 }

@@ -3,18 +3,17 @@
 //! A follower gets a read index, applies its log up to that, and then answers as its leader would. The tokens of all replicas are
 //! alike, because versions are part of the replicated state.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::Cell;
 use std::time::Duration;
 
 use base::{Db, NodeId, ShardId};
 use commands::cross::batch::READ;
-use commands::{Handler, ReadContext, Reply, wire};
-use keyspace::{Lookups, ShardState};
+use commands::{ReadContext, Reply, wire};
+use keyspace::ShardState;
 
+use super::read_index::{Backoff, Source, execute, needs_leader};
 use crate::host::within;
 use crate::message::{Message, REFUSED};
-use crate::reads::local::{SUSPENDED_BY_LAG, SUSPENDED_BY_LEADER, needs_uses};
 use crate::{Host, NodeHost};
 
 /// A smaller part goes to the leader, which answers in one round trip instead of two.
@@ -27,8 +26,7 @@ pub(crate) struct Followers {
     pub(crate) commands_min: usize,
     /// Counts the batches of reads.
     pub(crate) turn: Cell<usize>,
-    /// The nodes that have failed, and whose turns the leaders take for now.
-    suspended_until: RefCell<BTreeMap<NodeId, Duration>>,
+    backoff: Backoff<NodeId>,
 }
 
 impl Default for Followers {
@@ -36,7 +34,7 @@ impl Default for Followers {
         Followers {
             commands_min: COMMANDS_MIN,
             turn: Cell::new(0),
-            suspended_until: RefCell::default(),
+            backoff: Backoff::new(),
         }
     }
 }
@@ -55,13 +53,9 @@ impl Followers {
         }
         let (calls, leader) = host.leader_link(shard)?;
         let voter = choose(&host.voters(shard), calls.node, self.turn.get())?;
-        let until = self.suspended_until.borrow().get(&voter).copied();
+        let backs_off = self.backoff.is_active(voter, host.monotonic());
         let is_slow = voter != calls.node && calls.slowness(voter).is_some();
-        if voter == leader
-            || is_slow
-            || until.is_some_and(|it| host.monotonic() < it)
-            || !calls.reaches(voter)
-        {
+        if voter == leader || is_slow || backs_off || !calls.reaches(voter) {
             return None;
         }
         let call = calls.call_any(voter, &Message::Read(shard, argument).encode())?;
@@ -73,14 +67,7 @@ impl Followers {
             .strip_prefix(&[1])
             .and_then(|mut it| wire::decode(&mut it).ok());
         if reply.is_none() {
-            let time = if answer == LAGS {
-                SUSPENDED_BY_LAG
-            } else {
-                SUSPENDED_BY_LEADER
-            };
-            self.suspended_until
-                .borrow_mut()
-                .insert(voter, host.monotonic() + time);
+            self.backoff.start(voter, host.monotonic(), answer == LAGS);
         }
         reply
     }
@@ -97,23 +84,24 @@ fn choose(voters: &[NodeId], own: NodeId, turn: usize) -> Option<NodeId> {
 /// The answer to [`Message::Read`]: 1 and the reply, [`LAGS`] or [`REFUSED`].
 pub(crate) async fn serve(host: &impl NodeHost, shard: ShardId, argument: &[u8]) -> Vec<u8> {
     let answer = async {
-        let leader = host.leader_of(shard)?;
-        // A wait for the index would make the leader hold nothing back, and all in vain.
-        (host.with_replica(shard, |state, _| (!needs_uses(state)).then_some(()))).await?;
-        let index = host.read_indexes().reach(host, leader, shard).await?;
-        let argument = argument.to_vec();
+        let mut sources = [Source {
+            shard,
+            leader: Some(host.leader_of(shard)?),
+            began: None,
+            index: None,
+        }];
+        // Checked first, because waiting for the index turns thrifty replication off.
+        (host.with_replica(shard, |state, _| (!needs_leader(state)).then_some(()))).await?;
+        host.read_indexes().reach(host, &mut sources).await;
+        let (index, argument) = (sources[0].index?, argument.to_vec());
         let read = move |state: &ShardState, random| {
-            let (Handler::Read(read), true) = (READ.handler, index.is_reached_by(state)) else {
+            if !sources[0].is_reached(state) {
                 return Some(LAGS.to_vec());
-            };
+            }
             let (db, now) = (Db::default(), index.now.max(state.stamp()));
-            let (args, before) = ([READ.spec.name.as_bytes(), &argument], Lookups::of_thread());
-            let mut out = vec![1];
-            wire::encode(
-                &read(state, &args, ReadContext { db, now, random }),
-                &mut out,
-            );
-            (state.metrics).note_lookups(Lookups::of_thread().since(before));
+            let (args, mut out) = ([READ.spec.name.as_bytes(), &argument], vec![1]);
+            let reply = execute(state, &READ, &args, ReadContext { db, now, random })?;
+            wire::encode(&reply, &mut out);
             Some(out)
         };
         host.with_replica(shard, read).await
@@ -123,6 +111,8 @@ pub(crate) async fn serve(host: &impl NodeHost, shard: ShardId, argument: &[u8])
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     #[test]
