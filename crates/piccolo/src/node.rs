@@ -347,13 +347,9 @@ async fn tick(store: Arc<Store>, period: Duration) {
     }
 }
 
-/// Lowers a buffer limit to one part in `parts` of the process's memory: a request is copied several times on its way.
-fn at_most_of_memory(bytes: u64, parts: u64, cores: usize) -> usize {
-    runtime::MemoryLimit::detect(cores).map_or(bytes, |limit| bytes.min(limit.bytes / parts))
-        as usize
-}
-
 fn store_config(config: &Config, node: NodeId, threads: NonZeroUsize) -> runtime::Config {
+    // A request is copied several times on its way.
+    let cap = runtime::MemoryLimit::detect(threads.get()).map_or(u64::MAX, |it| it.bytes / 4);
     runtime::Config {
         cores: threads.get(),
         fsync: match config.storage.fsync {
@@ -368,11 +364,7 @@ fn store_config(config: &Config, node: NodeId, threads: NonZeroUsize) -> runtime
         election: config.cluster.election,
         patience: config.cluster.patience,
         lease: config.cluster.reads == Reads::Lease,
-        forward_limit_bytes: at_most_of_memory(
-            config.cluster.request_limit.bytes(),
-            4,
-            threads.get(),
-        ),
+        forward_limit_bytes: config.cluster.request_limit.bytes().min(cap) as usize,
         catch_up_bytes: config.transfer.catch_up_log.bytes() as usize,
         transfer: runtime::TransferSettings {
             window: (config.transfer.window.bytes()
@@ -477,16 +469,8 @@ fn new_server(
         password: password.map(str::to_owned),
         protected: is_exposed && config.redis.protected_mode,
         io_uring: config.redis.io_uring,
-        query_limit_bytes: at_most_of_memory(
-            config.redis.query_buffer_limit.bytes(),
-            8,
-            store.cores(),
-        ),
-        output_limit_bytes: at_most_of_memory(
-            config.redis.output_buffer_limit.bytes(),
-            5,
-            store.cores(),
-        ),
+        query_limit_bytes: config.redis.query_buffer_limit.bytes() as usize,
+        output_limit_bytes: config.redis.output_buffer_limit.bytes() as usize,
         pubsub_limit_bytes: config.redis.pubsub_buffer_limit.bytes() as usize,
         process_bytes: runtime::MemoryLimit::detect(store.cores())
             .map_or(0, |limit| limit.bytes as usize),

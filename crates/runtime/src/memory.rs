@@ -1,5 +1,100 @@
-//! The memory of this process.
+//! Compares the resident memory of this process with its limit, for all limits that are local to a node.
+//!
+//! Each measurement is a [`Usage`]. It decides which large requests run ([`base::spare`]), when slow jobs start ([`job_gate`]),
+//! when freed memory is returned ([`purge`]), and how far the budget of clients shrinks. [`node::NodeMemory`] has the limits on data.
 
 pub(crate) mod job_gate;
 pub(crate) mod limit;
 pub(crate) mod purge;
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use base::lock;
+
+use crate::store::{Running, Store};
+
+/// What a job may take even on a full node: a script's heap, the reply to a call, its own reply, and their copies.
+const JOB_BYTES: u64 = 256 << 20;
+/// With less free memory than this, memory is short.
+const SHORT_BYTES: u64 = JOB_BYTES + JOB_BYTES / 2;
+/// With less than this, it is measured often: a few large requests can fill half of a small process within a second.
+const NEAR_BYTES: u64 = 640 << 20;
+/// A surge is this much more overhead than in one of the last [`SAMPLES`], while memory is short.
+const SURGE_BYTES: u64 = 48 << 20;
+const SAMPLES: usize = 5;
+
+/// The memory of the process at one moment.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Usage {
+    limit_bytes: Option<u64>,
+    resident_bytes: u64,
+    /// The resident memory that is not data.
+    overhead_bytes: u64,
+    has_surge: bool,
+}
+
+impl Usage {
+    fn has_free(self, bytes: u64) -> bool {
+        (self.limit_bytes).is_none_or(|limit| self.resident_bytes + bytes <= limit)
+    }
+}
+
+/// The recent samples, newest first.
+#[derive(Default)]
+pub(crate) struct Monitor(Mutex<VecDeque<Usage>>);
+
+impl Monitor {
+    /// Records a measurement and the current limit. Call it once a second.
+    pub(crate) fn sample(&self, limit_bytes: Option<u64>, mut usage: Usage) {
+        usage.limit_bytes = limit_bytes;
+        let mut samples = lock(&self.0);
+        samples.push_front(usage);
+        samples.truncate(SAMPLES);
+    }
+
+    fn latest(&self) -> Usage {
+        lock(&self.0).front().copied().unwrap_or_default()
+    }
+
+    fn usage(&self, resident_bytes: u64, data_bytes: u64) -> Usage {
+        let mut usage = self.latest();
+        usage.resident_bytes = resident_bytes;
+        usage.overhead_bytes = resident_bytes.saturating_sub(data_bytes);
+        let is_lower = |it: &Usage| it.overhead_bytes + SURGE_BYTES < usage.overhead_bytes;
+        usage.has_surge = !usage.has_free(SHORT_BYTES) && lock(&self.0).iter().any(is_lower);
+        usage
+    }
+}
+
+/// 0 if the system does not report it.
+pub(crate) fn resident_bytes() -> u64 {
+    platform::Process::current().resident_bytes().unwrap_or(0)
+}
+
+impl Running {
+    /// Measures the process, and updates [`base::spare`].
+    pub(crate) fn usage(&self) -> Usage {
+        let usage = (self.monitor).usage(resident_bytes(), self.memory.used_bytes() as u64);
+        if let Some(limit_bytes) = usage.limit_bytes {
+            base::spare::measured(usage.resident_bytes as usize, limit_bytes as usize);
+        }
+        usage
+    }
+}
+
+impl Store {
+    /// Keeps measuring the process, purges in a surge, and reports the resident memory. A `limit_bytes` of 0 means none.
+    pub async fn watch_memory(&self, limit_bytes: usize, report: impl Fn(usize)) {
+        loop {
+            let usage = self.running().map(Running::usage).unwrap_or_default();
+            if usage.has_surge {
+                self.begin_memory_purge();
+            }
+            report(usage.resident_bytes as usize);
+            let is_near = (1..usage.resident_bytes + NEAR_BYTES).contains(&(limit_bytes as u64));
+            tokio::time::sleep(Duration::from_millis(if is_near { 50 } else { 1000 })).await;
+        }
+    }
+}

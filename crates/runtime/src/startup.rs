@@ -216,6 +216,7 @@ impl Store {
             hash_seed: map.hash_seed,
             log,
             saves: Saves::default(),
+            monitor: crate::memory::Monitor::default(),
             jobs: crate::memory::job_gate::JobGate::default(),
         });
         let threads =

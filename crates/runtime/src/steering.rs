@@ -283,7 +283,7 @@ impl Steering {
                 .memory
                 .note_statuses(self.supervisor.control().statuses());
         }
-        self.purger.tick(&self.store, now, memory);
+        self.purger.tick(&self.store, now);
         self.hear(ControlInput::Tick);
         self.hear(ControlInput::ShareEvents);
     }
@@ -331,16 +331,15 @@ impl Steering {
     fn status(&self) -> NodeStatus {
         let usage = self.files.usage();
         let limit_bytes = MemoryLimit::detect(self.store.cores()).map(|limit| limit.bytes);
-        let memory_bytes = memory();
         if let Some(running) = self.store.running() {
-            running.jobs.sample(limit_bytes, running.usage());
+            running.monitor.sample(limit_bytes, running.usage());
         }
         NodeStatus {
             epoch: 0,
             incarnation: self.supervisor.identity().incarnation,
             disk_free_bytes: usage.free_bytes,
             disk_total_bytes: usage.total_bytes,
-            memory_bytes,
+            memory_bytes: crate::memory::resident_bytes(),
             memory_limit_bytes: limit_bytes.unwrap_or(0),
             refuses_writes: self.store.is_disk_full(),
             replicas: self.store.replica_statuses(),
@@ -461,9 +460,4 @@ fn moment() -> Moment {
 /// Stands in for the age of a cluster that has not recorded its bootstrap.
 fn directory_age(path: &Path) -> Option<Duration> {
     path.metadata().ok()?.created().ok()?.elapsed().ok()
-}
-
-/// The bytes of memory that this process holds; zero where the system does not tell.
-fn memory() -> u64 {
-    platform::Process::current().resident_bytes().unwrap_or(0)
 }

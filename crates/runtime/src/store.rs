@@ -96,6 +96,7 @@ pub(crate) struct Running {
     pub(crate) log: Arc<LogWriter>,
     pub(crate) memory: Arc<node::NodeMemory>,
     pub(crate) saves: Saves,
+    pub(crate) monitor: crate::memory::Monitor,
     pub(crate) jobs: crate::memory::job_gate::JobGate,
 }
 

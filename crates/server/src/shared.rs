@@ -66,10 +66,20 @@ pub struct Config {
     pub output_limit_bytes: usize,
     /// The most bytes of published messages that wait for a connection; it is hung up on beyond.
     pub pubsub_limit_bytes: usize,
-    /// The memory limit of the process, from which the budget of all clients follows; 0 if unknown.
+    /// The memory limit of the process, which caps the query and output limits and sets the budget of all clients; 0 if unknown.
     pub process_bytes: usize,
     /// Values for the cluster settings that have none yet.
     pub initial_settings: InitialSettings,
+}
+
+impl Config {
+    /// The caps on one request and on one client's output. They are far below the process limit, because both are copied several times.
+    pub(crate) fn caps_bytes(&self) -> (usize, usize) {
+        match self.process_bytes {
+            0 => (usize::MAX, usize::MAX),
+            bytes => (bytes / 8, bytes / 5),
+        }
+    }
 }
 
 /// What all sessions of a node share.
@@ -122,12 +132,15 @@ pub(crate) struct CoreServer {
 impl Shared {
     /// `catalog` has the commands that ACL rules can name.
     pub(crate) fn new(
-        config: Config,
+        mut config: Config,
         facts: NodeFacts,
         store: Arc<Store>,
         links: Links,
         catalog: &'static Catalog,
     ) -> Arc<Shared> {
+        let (request_cap, output_cap) = config.caps_bytes();
+        config.query_limit_bytes = config.query_limit_bytes.min(request_cap);
+        config.output_limit_bytes = config.output_limit_bytes.min(output_cap);
         let (links, loading) = (Arc::new(links), Arc::default());
         let settings = Settings::new(config.password.as_deref());
         let clients = Arc::new(Clients::of(facts.node_id));
@@ -289,10 +302,8 @@ impl Shared {
             .output_limits()
             .0
             .map(|it| it.map(Limit::most_bytes));
-        let normal = normal.map(|bytes| match self.config.process_bytes {
-            0 => bytes.max(NORMAL_BYTES_MIN),
-            all => bytes.min(all / 5).max(NORMAL_BYTES_MIN),
-        });
+        let (_, output_cap) = self.config.caps_bytes();
+        let normal = normal.map(|bytes| bytes.min(output_cap).max(NORMAL_BYTES_MIN));
         clients.memory.set_class_limit(Class::Normal, normal);
         clients.memory.set_class_limit(Class::PubSub, pubsub);
         let wanted = Wanted::parse(settings.text_of("notify-keyspace-events").as_bytes());

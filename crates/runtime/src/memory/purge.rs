@@ -11,10 +11,10 @@ use std::time::Duration;
 use mimalloc as _;
 use tokio::sync::mpsc;
 
+use super::{SHORT_BYTES, resident_bytes};
 use crate::core::mailbox::Message;
-use crate::memory::job_gate::Usage;
 use crate::snapshots::transfers::Job;
-use crate::store::{Running, Store};
+use crate::store::Store;
 
 // SAFETY: these are the signatures in `mimalloc.h` and `malloc.h`. The functions have no preconditions and may be called on any thread.
 #[allow(unsafe_code)]
@@ -57,6 +57,10 @@ pub(crate) struct Purge {
 }
 
 impl Purge {
+    fn new(is_full: bool, _done: Option<mpsc::Sender<()>>) -> Purge {
+        Purge { is_full, _done }
+    }
+
     /// Purges the heap of the calling thread.
     pub(crate) fn run(self) {
         match self.is_full {
@@ -67,10 +71,7 @@ impl Purge {
 
     async fn wait_for(send: impl FnOnce(Purge)) {
         let (done, mut all_done) = mpsc::channel(1);
-        send(Purge {
-            is_full: true,
-            _done: Some(done),
-        });
+        send(Purge::new(true, Some(done)));
         all_done.recv().await;
     }
 }
@@ -84,12 +85,7 @@ pub(crate) struct Purger {
 }
 
 impl Purger {
-    pub(crate) fn tick(
-        &mut self,
-        store: &Store,
-        now: Duration,
-        resident_bytes: impl FnOnce() -> u64,
-    ) {
+    pub(crate) fn tick(&mut self, store: &Store, now: Duration) {
         let used = store
             .running()
             .map_or(0, |running| running.memory.used_bytes());
@@ -97,7 +93,7 @@ impl Purger {
             self.follow_until = now + FOLLOW_FOR;
         }
         let interval = match store.running() {
-            Some(running) if running.jobs.is_memory_short() => FULL_EVERY_IF_SHORT,
+            Some(running) if !running.monitor.latest().has_free(SHORT_BYTES) => FULL_EVERY_IF_SHORT,
             _ => FULL_EVERY,
         };
         let is_full = now >= self.last_full + interval;
@@ -107,24 +103,7 @@ impl Purger {
         if now < self.follow_until
             || (is_full && resident_bytes() as usize > used + used / 8 + SLACK_BYTES)
         {
-            store.send_purge(Purge {
-                is_full,
-                _done: None,
-            });
-        }
-    }
-}
-
-impl Running {
-    /// Measures the process, also for [`base::spare`].
-    pub(crate) fn usage(&self) -> Usage {
-        let resident_bytes = platform::Process::current().resident_bytes().unwrap_or(0);
-        if let Some(limit_bytes) = self.jobs.limit_bytes() {
-            base::spare::measured(resident_bytes as usize, limit_bytes as usize);
-        }
-        Usage {
-            resident_bytes,
-            data_bytes: self.memory.used_bytes() as u64,
+            store.send_purge(Purge::new(is_full, None));
         }
     }
 }
@@ -160,21 +139,9 @@ impl Store {
         Purge::wait_for(|purge| self.send_purge(purge)).await;
     }
 
-    /// Returns the resident memory, and starts a purge if requests have raised it near the process limit.
-    pub fn watch_memory(&self) -> u64 {
-        let usage = self.running().map(Running::usage).unwrap_or_default();
-        if self.running().is_some_and(|it| it.jobs.has_surge(usage)) {
-            self.begin_memory_purge();
-        }
-        usage.resident_bytes
-    }
-
     /// Starts a purge without waiting for it.
     pub fn begin_memory_purge(&self) {
-        self.send_purge(Purge {
-            is_full: true,
-            _done: None,
-        });
+        self.send_purge(Purge::new(true, None));
     }
 
     fn send_purge(&self, purge: Purge) {

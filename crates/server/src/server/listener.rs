@@ -32,9 +32,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// So often the node looks at its clients and samples metrics that nobody has asked for.
 const LOOK_AFTER_EVERY: Duration = Duration::from_secs(1);
-/// Within so much of the process limit, the resident memory is read this often.
-const NEAR_LIMIT_BYTES: usize = 640 << 20;
-const NEAR_LIMIT_EVERY: Duration = Duration::from_millis(50);
 
 /// The connections that come to one core.
 #[derive(Debug)]
@@ -201,20 +198,9 @@ async fn look_after(shared: &Shared) {
     }
 }
 
-/// Fits the budget of clients to the resident memory. A few large requests can fill half of a small process within a second.
+/// Fits the budget of clients to the resident memory.
 async fn follow_memory(shared: &Shared) {
-    loop {
-        let (resident, limit) = (
-            shared.store().watch_memory() as usize,
-            shared.config.process_bytes,
-        );
-        shared.clients.memory.note_resident(resident, limit);
-        let is_near = limit > 0 && resident + NEAR_LIMIT_BYTES > limit;
-        tokio::time::sleep(if is_near {
-            NEAR_LIMIT_EVERY
-        } else {
-            LOOK_AFTER_EVERY
-        })
-        .await;
-    }
+    let limit = shared.config.process_bytes;
+    let report = |resident| shared.clients.memory.note_resident(resident, limit);
+    shared.store().watch_memory(limit, report).await;
 }

@@ -61,10 +61,9 @@ impl Session {
         if spec.flags.contains(Flags::DENYOOM) && self.shared.is_over_maxmemory() {
             return Some(commands::eviction::OOM);
         }
-        // It is copied several times on its way into the log, as a single command is.
-        let limit = self.shared.config.process_bytes / 8;
+        let (limit, _) = self.shared.config.caps_bytes();
         let bytes = self.state.queued_bytes() + args.iter().map(|arg| arg.len()).sum::<usize>();
-        (limit > 0 && bytes > limit).then(|| {
+        (bytes > limit).then(|| {
             Reply::error(format_args!(
                 "OOM the transaction is larger than {} MiB, an eighth of this node's memory; split it up",
                 limit >> 20
