@@ -11,16 +11,19 @@ use std::ops::Range;
 use std::time::Duration;
 
 use base::{Db, Timestamp};
+use command::estimate::cost;
+use command::{
+    Categories, Command, CommandId, Cost, Flags, Handler, KeyFlags, KeySpec, Reply, Spec,
+    WriteContext, reads,
+};
+use datatypes::streams;
+use datatypes::streams::blocking::ends;
 use keyspace::{Class, Classes, Keyspace, Kind, ShardState};
 
+use crate::locks::Halt;
+use crate::table::by_name;
+
 pub use self::probe::{Probe, READY, READY_IN_GROUP};
-use crate::cross::Halt;
-use crate::streams::blocking::ends;
-use crate::table::reads;
-use crate::{
-    Categories, Command, CommandId, Cost, Flags, Handler, KeyFlags, KeySpec, Reply, Spec,
-    WriteContext, by_name, cost, score, streams,
-};
 
 /// Runs a call that has waited, of one key alone: its arguments are those of the call. If the key no longer holds what
 /// the call waits for, be it something else, there is nothing. Clients never call it.
@@ -125,35 +128,20 @@ pub struct Wait {
 }
 
 impl Wait {
-    /// How a call that [`Spec::check`](crate::Spec::check) has accepted waits; none if it does not, or if it is
+    /// How a call that [`Spec::check`](command::Spec::check) has accepted waits; none if it does not, or if it is
     /// refused whatever its keys hold.
     pub fn of(command: &Command, args: &[&[u8]]) -> Option<Wait> {
-        (command.spec.waits)(args)
+        (command.spec.waits)(args).map(|(kind, keys, timeout)| Wait {
+            kind,
+            keys,
+            timeout,
+        })
     }
 
     /// The same for any call, whose first argument is its name.
     pub fn of_call(call: &[&[u8]]) -> Option<Wait> {
         let command = by_name(call[0]).filter(|command| command.spec.check(call).is_ok())?;
         Wait::of(command, call)
-    }
-
-    /// A wait for the keys that stand between the name and the timeout.
-    pub(crate) fn before_timeout(args: &[&[u8]], kind: Kind) -> Option<Wait> {
-        let last = args.len() - 1;
-        Some(Wait {
-            kind,
-            keys: 1..last,
-            timeout: timeout(args[last]).ok()?,
-        })
-    }
-
-    /// A wait for `count` keys that follow the timeout and their number.
-    pub(crate) fn after_timeout(args: &[&[u8]], kind: Kind, count: usize) -> Option<Wait> {
-        Some(Wait {
-            kind,
-            keys: 3..3 + count,
-            timeout: timeout(args[1]).ok()?,
-        })
     }
 
     /// The key at which the call would do something at once, be it to refuse what that holds.
@@ -289,20 +277,4 @@ pub fn may_serve(spec: &Spec) -> bool {
 /// Whether that is the answer of one that found nothing.
 pub fn found_nothing(reply: &Reply<'_>) -> bool {
     matches!(reply, Reply::Null | Reply::NullArray)
-}
-
-/// Reads a timeout in seconds; 0 stands for none.
-pub(crate) fn timeout(arg: &[u8]) -> Result<Option<Duration>, Reply<'static>> {
-    const NOT_A_FLOAT: Reply<'static> =
-        Reply::refusal("ERR timeout is not a float or out of range");
-    const NEGATIVE: Reply<'static> = Reply::refusal("ERR timeout is negative");
-    let millis = (score::parse(arg).ok_or(NOT_A_FLOAT)? * 1000.0).ceil();
-    if millis < 0.0 {
-        return Err(NEGATIVE);
-    }
-    if millis >= i64::MAX as f64 {
-        return Err(Reply::refusal("ERR timeout is out of range"));
-    }
-    let timeout = Duration::from_millis(millis as u64);
-    Ok(Some(timeout).filter(|timeout| !timeout.is_zero()))
 }

@@ -11,14 +11,15 @@
 //! Ordinary commands never wait inside a shard. One that meets a lock has no effect and returns a [`Halt`]. So does one
 //! for a slot that has moved (`owner`); [`handover`] moves slots.
 
+pub mod atomic_import;
 pub mod batch;
-mod claim_order;
 pub mod commit;
 mod deferred;
 mod extra_dbs;
 mod flows;
 mod halt;
 pub mod handover;
+pub(crate) mod logged;
 pub mod mark;
 mod ops;
 mod outcome;
@@ -26,6 +27,7 @@ mod overlay;
 mod owner;
 pub mod protocol;
 pub mod receipts;
+pub mod reconcile;
 mod replies;
 mod scan;
 mod staged;
@@ -33,20 +35,25 @@ pub mod step;
 mod work;
 
 use base::{ShardId, SlotMap};
+use command::routing::{Part, by_key};
+use command::split::{Gather, Split};
+use command::{Command, CommandId, Flags, Reply, Role, Spec, Traits};
+use datatypes::geo;
+use datatypes::sort::has_patterns;
 
+use crate::split::{self, Route};
+
+pub use crate::locks::Halt;
+pub use command::spec::{runs_script, spans_keyspace};
 pub use extra_dbs::{NO_DB, without_missing_dbs};
-pub use halt::{GUARD, Guard, blocked, halts_local_read, needs_all_slots, spans_keyspace};
-pub(crate) use halt::{blocker, keys_of};
-pub(crate) use ops::{CACHE, PUBLISH, PUT};
+pub(crate) use halt::keys_of;
+pub use halt::{GUARD, Guard, blocked, halts_local_read, needs_all_slots};
 pub use ops::{SOURCE, decode, decode_appending};
-pub use outcome::{Halt, Outcome};
+pub use outcome::Outcome;
 pub use owner::{EXPECT, belief, is_batched};
 pub use replies::STRETCH;
 pub use scan::{SCAN_PART, Scan};
 pub use work::Work;
-
-use crate::split::{self, Gather, Part, Route, Split};
-use crate::{Categories, Command, CommandId, Flags, Reply, Role, Spec, Traits, geo, sort};
 
 /// Whether the call loads a script or looks for one.
 pub fn suffices_at_any_shard(spec: &Spec, args: &[&[u8]]) -> bool {
@@ -69,30 +76,20 @@ fn internal() -> impl Iterator<Item = &'static Command> {
         .chain(protocol::COMMANDS)
 }
 
-/// Whether the command runs a script or a function.
-pub fn runs_script(spec: &Spec) -> bool {
-    spec.categories.contains(Categories::SCRIPTING) && spec.subcommands.is_empty()
-}
-
 /// For a call that runs a script: the command that the client called, and its script, digest or function name.
 pub fn script_of<'a>(
     command: &'static Command,
     args: &[&'a [u8]],
 ) -> Option<(&'static Command, &'a [u8])> {
     match command.spec.role {
-        Role::Guarded => Some((crate::by_name(args[2])?, args[3])),
+        Role::Guarded => Some((crate::table::by_name(args[2])?, args[3])),
         _ => runs_script(&command.spec).then(|| (command, args[1])),
     }
 }
 
 /// Whether the digits are the SHA-1 digest of the script.
 pub fn has_digest(script: &[u8], digits: &[u8]) -> bool {
-    crate::argument::is(digits, &script::hex(&script::sha1(script)))
-}
-
-/// Whether the call is a SORT that reads the keys which match its patterns.
-pub(crate) fn has_patterns(spec: &Spec, args: &[&[u8]]) -> bool {
-    spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
+    command::argument::is(digits, &script::hex(&script::sha1(script)))
 }
 
 /// Whether a transaction can split a call whose keys are in several shards into a part for each.
@@ -118,8 +115,7 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> 
                 true => Gather::AllOk,
                 false => Gather::InOrder,
             };
-            splits_by_key(spec, args)
-                .then(|| Route::Several(split::by_key(args, step, slots), gather))
+            splits_by_key(spec, args).then(|| Route::Several(by_key(args, step, slots), gather))
         }
         // EVAL caches a script at one shard, and EVALSHA finds it at any.
         Route::Several(parts, _)
@@ -170,6 +166,7 @@ pub fn merge(
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]
@@ -177,13 +174,14 @@ mod tests {
         for command in internal().chain([&crate::blocking::READY, &crate::blocking::READY_IN_GROUP])
         {
             let mut bytes = Vec::new();
-            crate::log::encode(
+            command::codec::encode(
                 &mut bytes,
                 command.id,
                 base::Db::default(),
                 &vec![&b""[..]; usize::from(command.spec.arity.unsigned_abs()) - 1],
             );
-            let (decoded, _) = crate::log::decode(&mut &bytes[..], &mut Vec::new()).unwrap();
+            let (decoded, _) =
+                crate::cross::logged::decode(&mut &bytes[..], &mut Vec::new()).unwrap();
             assert_eq!(decoded.spec.name, command.spec.name);
         }
     }

@@ -11,13 +11,14 @@
 use std::borrow::Cow;
 
 use base::{Format, ShardId, SlotMap, SlotRange};
+use command::argument::is;
+use command::estimate::reach::{SHORT_COUNT, is_bounded};
+use command::{Flags, Reply, Spec, WriteContext};
+use datatypes::numbers::score;
 use keyspace::{Entry, Keyspace, Kind, ShardState};
 use script::Limits;
 
-use crate::argument::is;
-use crate::long::{SHORT_COUNT, is_bounded};
-use crate::spec::{Flags, Spec};
-use crate::{Reply, WriteContext, score};
+pub use command::spec::lacks_subcommand;
 
 /// The budgets of every script.
 pub(crate) const SCRIPT_LIMITS: Limits = Limits {
@@ -42,11 +43,6 @@ pub(crate) fn is_refused_in_scripts(spec: &Spec) -> bool {
         spec.name,
         "blpop" | "brpop" | "blmove" | "brpoplpush" | "bzpopmin" | "bzpopmax"
     )
-}
-
-/// Whether format 2 added this subcommand to a data command of format 1. A format 1 node cannot decode a call of it.
-pub fn lacks_subcommand(spec: &Spec) -> bool {
-    spec.name == "script|show"
 }
 
 /// A coordinate as a script sees it.

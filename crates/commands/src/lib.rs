@@ -1,8 +1,5 @@
-//! The data commands of Redis 7: what is known about each, how it stands in the log, and what it
-//! does to a keyspace.
-//!
-//! A command is one record ([`Command`]) in the file of its subject: an id that stands in the log, a handler, and a [`Spec`]
-//! with every other fact about it. Other code reads those facts instead of comparing a command's name.
+//! Joins the commands of [`datatypes`] with scripts, transactions and internal commands. Other crates import [`command`] and
+//! [`datatypes`] only through this one. Commands of the connection (PING, SELECT, CLIENT) are in `server`.
 //!
 //! # The life of a call
 //! 1. [`by_name`] finds the record, [`Spec::check`] refuses a wrong number of arguments, and
@@ -12,81 +9,70 @@
 //! 3. A write is encoded ([`log::encode`]) into the shard's next entry. Once that is committed,
 //!    each replica decodes it and calls [`apply`] with the entry's stamp and seed.
 //!
-//! # Invariants
-//! - Handlers are functions of keyspace, arguments and context: they read no clock and draw no
-//!   randomness, so replicas cannot disagree. Refusals are replies, the same everywhere.
-//! - Replies and error texts are those of Redis; golden scripts hold them against Redis 7.0 and 8.8.
-//! - Relative expiry is made absolute by the stamp.
+//! # Layers
+//! The modules are layers: each imports only those below it, which `cargo xtask tidy` checks.
 //!
-//! Commands of the connection (PING, SELECT, CLIENT...) live with the sessions and only share
-//! [`Spec`]. This crate knows neither the wire protocol nor the log's storage.
+//! | module | holds |
+//! | --- | --- |
+//! | `log` | log entries |
+//! | `no_op` | writes that need no entry |
+//! | `local_reads` | reads outside the log |
+//! | `cross` | transactions across shards, slot moves, and the table of all ids |
+//! | `split` | routing a call to its shards |
+//! | `internal` | eviction, imports, settings and other internal commands |
+//! | `transaction` | `WATCH` and `EXEC` |
+//! | `blocking` | blocked clients |
+//! | `wire` | the encoding of replies between nodes |
+//! | `table` | the commands that clients may call |
+//! | `scripts` | scripts and functions |
+//! | `locks` | the check for locked keys |
+//! | `messages` | Pub/Sub messages in the log |
+//! | `permission` | ACL checks |
+//! | `format1` | the frozen behaviour of format 1 |
 
-mod argument;
-mod bitmaps;
 pub mod blocking;
-mod chance;
-mod clock;
-mod compared;
-pub mod cost;
-mod counters;
 pub mod cross;
-mod database;
-mod dump;
-pub mod eviction;
-mod expiry;
-mod extended;
 pub mod format1;
-mod geo;
-pub mod getkeys;
-pub mod glob;
-pub mod growth;
-mod hashes;
-pub mod help;
-mod hyperloglog;
-pub mod import;
-mod keys;
-pub mod keysizes;
-mod lcs;
-pub mod libraries;
-mod lifetime;
-mod lists;
+mod internal;
+mod local_reads;
+mod locks;
 pub mod log;
-mod long;
-mod many;
-pub mod memory;
 pub mod messages;
 pub mod no_op;
-mod object;
 pub mod permission;
-mod ranges;
-pub mod reconcile;
-mod reply;
-pub mod resize;
-pub mod returned;
-mod scan;
-mod score;
 mod scripts;
-mod selection;
-mod sets;
-pub mod settings;
-mod sort;
-mod sorted_sets;
-mod spec;
 pub mod split;
-mod streams;
-mod strings;
 mod table;
 pub mod transaction;
-pub mod transient;
 pub mod wire;
-mod work;
 
-pub use clock::hangs_on_clock;
-pub use dump::file::{ExportedConfig, RdbFile};
-pub use geo::with_one_destination;
-pub use keys::DB_OUT_OF_RANGE;
-pub use long::{SHORT_BYTES, effort};
-pub use reply::Reply;
+/// `PICCOLO IMPORT`, on one shard and across shards.
+pub mod import {
+    pub use crate::cross::atomic_import as atomic;
+    pub use crate::internal::import::*;
+}
+
+/// The memory limits of replies.
+pub mod transient {
+    pub use crate::local_reads::own_read;
+    pub use command::estimate::transient::*;
+}
+
+pub use command::apply::apply;
+pub use command::estimate::reach::{SHORT_BYTES, effort};
+pub use command::estimate::{cost, growth, returned};
+pub use command::spec::unknown_command;
+pub use command::{
+    Applied, Argument, ArgumentKind, Begin, ByCall, Categories, Command, CommandId, Cost, Estimate,
+    Find, Flags, Growth, Handler, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Role,
+    Shortcut, Spec, Steps, Traits, WriteContext, getkeys, glob, help,
+};
+pub use cross::reconcile;
+pub use datatypes::dump::file::{ExportedConfig, RdbFile};
+pub use datatypes::geo::with_one_destination;
+pub use datatypes::keys::{DB_OUT_OF_RANGE, keysizes, memory};
+pub use internal::{eviction, libraries, resize, settings};
+pub use local_reads::hangs_on_clock;
 pub use script::redis_version;
 pub use scripts::attempt::{SuspendedScript, attempt_script};
 pub use scripts::guarded::{guard_of, logged as logged_script, unlogged as unlogged_script};
@@ -94,12 +80,4 @@ pub use scripts::no_writes::declares_no_writes;
 pub use scripts::observer::{Observing, ScriptEvent, ScriptObserver};
 pub use scripts::trace::Traced;
 pub use scripts::{drop_compiled_scripts, watch};
-pub use spec::{
-    Argument, ArgumentKind, Begin, ByCall, Categories, Cost, Estimate, Find, Flags, Growth,
-    KeyFlags, KeySpec, Reach, Returns, Role, Shortcut, Spec, Steps, Traits, unknown_command,
-};
-pub use streams::replay::replayed;
-pub use table::{
-    Applied, COMMANDS, Command, CommandId, Handler, ReadContext, WriteContext, apply, by_id,
-    by_name,
-};
+pub use table::{COMMANDS, by_id, by_name};

@@ -1,66 +1,10 @@
-//! How commands stand in a log entry.
-//!
-//! An entry is a [`BatchHeader`] and then commands, each:
-//!
-//! | bytes | what |
-//! | --- | --- |
-//! | varint | the command's id |
-//! | 1 | the database |
-//! | varint | how many arguments follow (the name is not among them) |
-//! | for each: varint, bytes | its length and itself |
-//!
-//! A varint is LEB128 in its shortest form. The name of a command does not stand in the log, so
-//! ids never change meaning. Decoding refuses whatever encoding does not write; that what it
-//! accepts is what was written is the log's checksum to say.
+//! Log entries: a [`BatchHeader`], then commands as [`command::codec`] encodes them.
 
-use base::varint::{self, VarintError};
-use base::{Db, Feature, Format, Rng, Timestamp};
+use base::{Feature, Format, Rng, Timestamp, varint};
 use keyspace::{Budget, ShardState};
 
-use crate::scripts::guarded;
-use crate::{
-    Command, CommandId, blocking, by_id, cross, eviction, import, libraries, memory, resize,
-    settings, transaction, watch,
-};
-
-/// Why bytes are not a batch of commands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LogError {
-    /// They end inside a header or a command.
-    #[error("the entry ends inside a command")]
-    Truncated,
-    /// A number is longer than it need be or does not fit.
-    #[error("the entry has a malformed number")]
-    Malformed,
-    /// Another version wrote the batch.
-    #[error(
-        "the entry has format version {0}, and this program reads up to version {latest}: was it written by a newer one?",
-        latest = Format::LATEST
-    )]
-    Version(u8),
-    /// No command of this program has that id.
-    #[error(
-        "the entry holds a command of id {0}, which this program does not know: was it written by a newer one?"
-    )]
-    UnknownCommand(u64),
-    /// The command takes another number of arguments.
-    #[error("the entry holds {command} with {arguments} arguments")]
-    Arity {
-        /// The command's name.
-        command: &'static str,
-        /// How many there were, with the name.
-        arguments: usize,
-    },
-}
-
-impl From<VarintError> for LogError {
-    fn from(error: VarintError) -> LogError {
-        match error {
-            VarintError::Truncated => LogError::Truncated,
-            VarintError::Malformed => LogError::Malformed,
-        }
-    }
-}
+pub use crate::cross::logged::{decode, decode_logged};
+pub use command::codec::{LogError, encode};
 
 /// What the commands of an entry have in common: the format as one byte, then stamp and seed as
 /// little-endian 64-bit numbers. From format 2 on, the four fields of the budget follow as varints, each plus one, so that
@@ -73,11 +17,11 @@ pub struct BatchHeader {
     pub stamp: Timestamp,
     /// Whether the stamp [replaces](ShardState::correct_time) a much later time.
     pub corrects_time: bool,
-    /// What picks where a command picks at random; see [`WriteContext`](crate::WriteContext).
+    /// What picks where a command picks at random; see [`WriteContext`](command::WriteContext).
     pub seed: u64,
     /// The memory limits for the commands; unlimited in format 1.
     pub budget: Budget,
-    /// For [`with_slice`](crate::watch::with_slice); 0 before format 3.
+    /// For [`with_slice`](crate::scripts::watch::with_slice); 0 before format 3.
     pub slice_steps: u64,
 }
 
@@ -202,161 +146,16 @@ impl BatchHeader {
     }
 }
 
-/// Appends a command; `args` are those after the name.
-pub fn encode(out: &mut Vec<u8>, id: CommandId, db: Db, args: &[&[u8]]) {
-    out.reserve(16 + args.iter().map(|arg| arg.len() + 5).sum::<usize>());
-    if let (Ok(id @ ..0x80), Ok(count @ ..0x80)) = (u8::try_from(id.0), u8::try_from(args.len())) {
-        out.extend_from_slice(&[id, db.number(), count]);
-    } else {
-        varint::put(out, u64::from(id.0));
-        out.push(db.number());
-        varint::put(out, args.len() as u64);
-    }
-    for arg in args {
-        varint::put(out, arg.len() as u64);
-        out.extend_from_slice(arg);
-    }
-}
-
-/// Takes a command from the front of `bytes`. `args` is emptied and then holds the name, as the
-/// command's record writes it, and the arguments. What is decoded passes
-/// [`Spec::check`](crate::Spec::check), so that [`apply`](crate::apply) may have it.
-///
-/// # Errors
-/// When the bytes are not what [`encode`] writes; `bytes` and `args` are then of no use.
-pub fn decode<'a>(
-    bytes: &mut &'a [u8],
-    args: &mut Vec<&'a [u8]>,
-) -> Result<(&'static Command, Db), LogError> {
-    args.clear();
-    let (command, db) = decode_logged(bytes, args)?;
-    if command.id == transaction::EXEC.id {
-        transaction::check(args)?;
-    }
-    Ok((command, db))
-}
-
-/// As [`decode`], of what stands in a log: whatever a transaction holds was looked at before it came there, and
-/// is not again before it runs. Name and arguments are added to what `args` holds.
-///
-/// # Errors
-/// Those of [`decode`].
-#[inline(always)]
-pub fn decode_logged<'a>(
-    bytes: &mut &'a [u8],
-    args: &mut Vec<&'a [u8]>,
-) -> Result<(&'static Command, Db), LogError> {
-    decode_with(bytes, args, |id| by_id(id).or_else(|| rare_by_id(id)))
-}
-
-/// The commands that clients never call, except those of [`cross`].
-static INTERNAL: &[&Command] = &[
-    &transaction::WATCH,
-    &transaction::EXEC,
-    &settings::CONFIGURE,
-    &settings::ADOPT,
-    &libraries::ADVANCE,
-    &libraries::ADOPT,
-    &libraries::STATE,
-    &libraries::GENERATION,
-    &resize::LIMIT,
-    &resize::SIZES,
-    &crate::reconcile::SUSPEND,
-    &crate::reconcile::CLAIM,
-    &crate::reconcile::ASSIGN,
-    &import::IMPORT,
-    &import::IMPORTED,
-    &import::atomic::OLDER,
-    &import::atomic::APPLY,
-    &blocking::TAKE,
-    &blocking::FINDS,
-    &blocking::ENDS,
-    &blocking::READY,
-    &blocking::READY_IN_GROUP,
-    &eviction::EVICT,
-    &eviction::FULL,
-    &watch::ASK,
-    &crate::messages::PUBLISH,
-    &crate::messages::RELAY,
-    &crate::messages::BARRIER,
-];
-
-/// The command of that id that no table has.
-#[cold]
-fn rare_by_id(id: CommandId) -> Option<&'static Command> {
-    // With several shards, these are in many requests.
-    let frequent = [
-        &cross::GUARD,
-        &cross::batch::STAGE,
-        &cross::commit::RUN,
-        &cross::batch::READ,
-    ];
-    (frequent.into_iter().find(|command| command.id == id))
-        .or_else(|| called_by_id(id))
-        .or_else(|| INTERNAL.iter().copied().find(|command| command.id == id))
-        .or_else(|| cross::by_id(id))
-}
-
-/// As [`decode`], but of commands alone that clients may call: those that a transaction holds.
-pub(crate) fn decode_listed<'a>(
-    bytes: &mut &'a [u8],
-    args: &mut Vec<&'a [u8]>,
-) -> Result<(&'static Command, Db), LogError> {
-    args.clear();
-    decode_with(bytes, args, called_by_id)
-}
-
-/// The command of that id, if clients may call it, be it as a subcommand of one that the session has or with what they may
-/// do added.
-pub(crate) fn called_by_id(id: CommandId) -> Option<&'static Command> {
-    by_id(id)
-        .or_else(|| guarded::by_id(id))
-        .or_else(|| Some(&crate::database::SWAPDB_FORMAT1).filter(|swapdb| swapdb.id == id))
-        .or_else(|| Some(&memory::USAGE).filter(|usage| usage.id == id))
-        .or_else(|| Some(&crate::keysizes::KEYSIZES).filter(|sizes| sizes.id == id))
-        .or_else(|| Some(&crate::messages::QUEUED).filter(|queued| queued.id == id))
-}
-
-#[inline(always)]
-pub(crate) fn decode_with<'a>(
-    bytes: &mut &'a [u8],
-    args: &mut Vec<&'a [u8]>,
-    by_id: impl FnOnce(CommandId) -> Option<&'static Command>,
-) -> Result<(&'static Command, Db), LogError> {
-    // A copy of the slice stays in registers.
-    let (start, mut rest) = (args.len(), *bytes);
-    let id = varint::take(&mut rest)?;
-    let Some(command) = u16::try_from(id).ok().and_then(|id| by_id(CommandId(id))) else {
-        return Err(LogError::UnknownCommand(id));
-    };
-    let &db = rest.split_off_first().ok_or(LogError::Truncated)?;
-    let db = Db::new(db);
-    let count = varint::take(&mut rest)?;
-    // Each argument takes a byte at the least: no garbage makes this reserve more than the entry's size.
-    if count > rest.len() as u64 {
-        return Err(LogError::Truncated);
-    }
-    args.reserve(count as usize + 1);
-    args.push(command.spec.name.as_bytes());
-    for _ in 0..count {
-        args.push(varint::take_bytes(&mut rest)?);
-    }
-    *bytes = rest;
-    if command.spec.check(&args[start..]).is_err() {
-        return Err(LogError::Arity {
-            command: command.spec.name,
-            arguments: args.len() - start,
-        });
-    }
-    Ok((command, db))
-}
-
 #[cfg(test)]
 mod tests {
+
     use proptest::prelude::*;
 
     use super::*;
-    use crate::COMMANDS;
+    use crate::cross::{self, logged::INTERNAL};
+    use crate::table::COMMANDS;
+    use crate::table::by_id;
+    use base::Db;
 
     #[test]
     fn no_data_command_hides_an_internal_one() {
@@ -367,7 +166,7 @@ mod tests {
 
     fn encoded(name: &str, args: &[&[u8]]) -> Vec<u8> {
         let mut out = Vec::new();
-        let command = crate::by_name(name.as_bytes()).unwrap();
+        let command = crate::table::by_name(name.as_bytes()).unwrap();
         encode(&mut out, command.id, Db::default(), args);
         out
     }

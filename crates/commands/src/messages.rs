@@ -4,10 +4,8 @@
 
 use base::layout::{Flag, Layout, List, Pair, Plain, Readable, Repeated};
 use base::{Db, Feature, ShardId, layout};
+use command::{Command, Handler, Reply, internal};
 use keyspace::{Class, EntryId, Keyspace, LOST, Notice, ShardState};
-
-use crate::table::internal;
-use crate::{Command, Handler, Reply};
 
 /// The event of a batch in its final order. Its key is the tag, and its text the batch.
 pub const ORDERED: &str = "ordered";
@@ -163,6 +161,7 @@ pub fn end_entry(state: &mut ShardState, index: u64, notices: &mut Vec<Notice>) 
 
 #[cfg(test)]
 mod tests {
+
     use base::Timestamp;
 
     use super::*;

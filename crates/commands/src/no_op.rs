@@ -2,50 +2,10 @@
 //! log entry, so clients that poll a queue or a lock cause no syncs.
 
 use base::{Db, Timestamp};
+use command::{Command, NoOp, Reply, apply};
 use keyspace::ShardState;
 
-use crate::argument::{integer, is, length};
-use crate::{Command, Reply, cross, eviction};
-
-/// A longer TTL may overflow, which only the handler knows how to report.
-const TTL_MAX: i64 = 1 << 40;
-
-/// A function, so that a [`NoOp`] needs no drop: every write asks for one.
-type Answer = fn() -> Reply<'static>;
-
-/// When a call changes nothing, and its reply then. Its key is the first argument.
-pub enum NoOp {
-    /// The key is absent.
-    IfAbsent(Answer),
-    /// The key is present, with any type.
-    IfPresent(Answer),
-}
-
-impl NoOp {
-    /// For `key [count]`: the replies without and with a count.
-    pub(crate) fn of_pop(args: &[&[u8]], one: Answer, several: Answer) -> Option<NoOp> {
-        match args[2..] {
-            [] => Some(NoOp::IfAbsent(one)),
-            [count] => length(count).ok().map(|_| NoOp::IfAbsent(several)),
-            _ => None,
-        }
-    }
-
-    /// For `SET` with `NX`, and at most a TTL.
-    #[inline]
-    pub(crate) fn of_set(args: &[&[u8]]) -> Option<NoOp> {
-        let is_ttl = |unit: &[u8], ttl: &[u8]| {
-            (is(unit, "EX") || is(unit, "PX"))
-                && integer(ttl).is_ok_and(|it| (1..TTL_MAX).contains(&it))
-        };
-        let is_plain = match args[3..] {
-            [nx] => is(nx, "NX"),
-            [a, b, c] => is(a, "NX") && is_ttl(b, c) || is(c, "NX") && is_ttl(a, b),
-            _ => false,
-        };
-        is_plain.then_some(NoOp::IfPresent(|| Reply::Null))
-    }
-}
+use crate::cross;
 
 /// The reply to a write, if it would change nothing at any time from the shard's until `now`.
 pub fn reply(
@@ -54,7 +14,7 @@ pub fn reply(
     now: Timestamp,
 ) -> Option<Reply<'static>> {
     let no_op = (command.spec.no_op)(args)?;
-    if cross::blocked(state, command, args).is_some() || eviction::is_refused(state, command) {
+    if cross::blocked(state, command, args).is_some() || apply::is_refused(state, command) {
         return None;
     }
     // Only a log entry decides that a key has expired.
@@ -67,8 +27,12 @@ pub fn reply(
 
 #[cfg(test)]
 mod tests {
+
+    use command::WriteContext;
+    use command::apply::apply;
+
     use super::*;
-    use crate::{WriteContext, apply, by_name};
+    use crate::table::by_name;
 
     #[test]
     fn the_reply_is_that_of_the_handler_which_changes_nothing() {

@@ -6,11 +6,10 @@
 //! may have put a command elsewhere.
 
 use base::varint;
-
-use crate::log::LogError;
-use crate::spec::{KeyFlags, Role, Spec};
-use crate::split::Split;
-use crate::{glob, sort};
+use command::codec::LogError;
+use command::split::Split;
+use command::{KeyFlags, Role, Spec, glob};
+use datatypes::sort;
 
 /// Allows a call if all of it is allowed. A user may have several, and needs one that allows a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +92,7 @@ pub fn check<'p>(
 
 impl Permission {
     fn check(&self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Denied> {
-        if !spec.flags.contains(crate::Flags::NO_AUTH) && !self.commands.allow(spec.name, args) {
+        if !spec.flags.contains(command::Flags::NO_AUTH) && !self.commands.allow(spec.name, args) {
             return Err(Denied::Command);
         }
         if let Some(patterns) = &self.keys {
@@ -278,6 +277,7 @@ fn take_counted<T>(
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     fn text(text: &str) -> Vec<u8> {

@@ -6,15 +6,16 @@
 
 pub(crate) mod attempt;
 mod counts;
-mod flags;
+pub(crate) mod flags;
 pub(crate) mod functions;
 pub(crate) mod guarded;
+pub(crate) mod help_text;
 pub(crate) mod no_writes;
 pub(crate) mod observer;
 mod reply;
-mod running;
+pub(crate) mod running;
 mod server_commands;
-mod speculation;
+pub(crate) mod speculation;
 mod steps;
 pub(crate) mod trace;
 pub mod watch;
@@ -22,22 +23,22 @@ pub mod watch;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-pub(crate) use speculation::{Manner, Stopped, resume, speculate};
-
 use base::Feature;
+use command::argument::{Outcome, integer, is, owned};
+use command::estimate::cost;
+use command::index::Index;
+use command::split::{Gather, Split};
+use command::{
+    Applied, Categories, Command, CommandId, Cost, Flags, Handler, KeyFlags, KeySpec, ReadContext,
+    Reply, Role, Spec, WriteContext, help, reads, writes,
+};
 use keyspace::{Digest, Discarded, ShardState};
 use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
 
 use self::flags::ScriptFlags;
 use self::running::{Access, Caller, Limit, Running, TOO_MANY_MESSAGES};
-use crate::argument::{Outcome, integer, is, owned};
-use crate::cross::Halt;
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Role, Spec};
-use crate::split::{Gather, Split};
-use crate::table::{reads, writes};
-use crate::{
-    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, cost, format1, help,
-};
+use crate::format1;
+use crate::locks::Halt;
 
 /// A longer text is none: it is compiled at once, which takes time.
 const TEXT_BYTES: usize = 1 << 20;
@@ -96,7 +97,13 @@ const SUBCOMMAND: Spec = Spec {
 
 const EVERYWHERE: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
-pub(crate) const COMMANDS: &[Command] = &[
+/// The commands of the data types and of scripts. A script looks its calls up here, also those that it may not make.
+pub(crate) static INDEX: Index = Index::EMPTY
+    .with(&datatypes::COMMANDS)
+    .with(COMMANDS)
+    .with(functions::COMMANDS);
+
+pub(crate) static COMMANDS: &[Command] = &[
     Command {
         id: CommandId(230),
         spec: Spec {
@@ -333,7 +340,11 @@ fn call(
 }
 
 /// The flags of a script; with `is_new`, the text is looked at as well.
-fn check(digest: Digest, text: &[u8], is_new: bool) -> Result<ScriptFlags, Reply<'static>> {
+pub(crate) fn check(
+    digest: Digest,
+    text: &[u8],
+    is_new: bool,
+) -> Result<ScriptFlags, Reply<'static>> {
     let flags = flags::parse(text)?;
     if is_new {
         if text.len() > TEXT_BYTES {
@@ -585,7 +596,7 @@ fn script(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'s
         let text = text.ok_or(Reply::refusal("NOSCRIPT No matching script."))?;
         Ok(owned(text.to_vec()))
     } else {
-        let mut help = help::in_format(args[0], state.format());
+        let mut help = help_text::in_format(args[0], state.format());
         if state.format().lacks(Feature::CommandOptions)
             && let Reply::Array(lines) = &mut help
         {

@@ -14,17 +14,21 @@
 //! replies grow too large, later commands fail instead.
 
 use base::{Db, Feature, Format, field, varint};
+use command::apply::{self, apply_if_full};
+use command::argument::Outcome;
+use command::codec::LogError;
+use command::estimate::{cost, growth, transient};
+use command::reply::{LEAST_BYTES, NO_MEMORY};
+use command::spec::{Decode, runs_script};
+use command::{
+    Applied, Command, CommandId, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Reach,
+    ReadContext, Reply, Returns, Spec, Traits, WriteContext, reads,
+};
 use keyspace::{Discarded, Keyspace, Lookups, ShardState, Version};
 
-use crate::argument::Outcome;
-use crate::cross::{self, Halt};
-use crate::log::{self, LogError};
-use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Returns, Spec, Traits};
-use crate::table::{apply_if_full, reads};
-use crate::{
-    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, cost, eviction, growth,
-    scripts, transient,
-};
+use crate::locks::Halt;
+use crate::scripts;
+use crate::table;
 
 /// Reads how its keys stand: an array of what [`Watched::push`] takes.
 pub static WATCH: Command = Command {
@@ -48,13 +52,16 @@ pub static EXEC: Command = Command {
         name: "exec",
         arity: 3,
         flags: Flags::WRITE,
-        cost: Cost::Of(|args, state, _| cost::of_transaction(args[2], state)),
-        growth: Growth::Of(|args, keyspace| growth::of_transaction(keyspace, args[2])),
+        cost: Cost::Of(|args, state, _| cost::of_transaction(args[2], state, DECODE)),
+        growth: Growth::Of(|args, keyspace| growth::of_transaction(keyspace, args[2], DECODE)),
         returns: Returns::Data,
+        queued: Some(DECODE),
         ..Spec::EMPTY
     },
     handler: Handler::Flush(exec),
 };
+
+const DECODE: Decode = |bytes, args| table::decode_listed(bytes, args).ok();
 
 /// The replies to a transaction's writes may exceed the data that it has removed or replaced by this much.
 const REPLY_BYTES: usize = 192 << 20;
@@ -94,7 +101,7 @@ impl ReadBudget {
 
     /// Whether the next read must return [`NOT_RUN`]. Replicas differ in it, so no write may depend on it.
     pub fn is_spent(&mut self, keyspace: &Keyspace) -> bool {
-        if self.memory_bytes > transient::LEAST_BYTES
+        if self.memory_bytes > LEAST_BYTES
             && keyspace.format().has(Feature::ResultBudgets)
             && self.memory_bytes > transient::last_resort_bytes(keyspace)
         {
@@ -226,7 +233,7 @@ pub(crate) fn check(args: &[&[u8]]) -> Result<(), LogError> {
     }
     let mut args = Vec::new();
     while !commands.is_empty() {
-        log::decode_listed(&mut commands, &mut args)?;
+        table::decode_listed(&mut commands, &mut args)?;
     }
     Ok(())
 }
@@ -234,7 +241,7 @@ pub(crate) fn check(args: &[&[u8]]) -> Result<(), LogError> {
 /// The key with which a transaction of these arguments begins, so that it can be brought nearer.
 pub fn first_key<'a>(args: &[&'a [u8]]) -> Option<(Db, &'a [u8])> {
     let (mut commands, mut call) = (*args.get(2)?, Vec::new());
-    let (command, db) = log::decode_listed(&mut commands, &mut call).ok()?;
+    let (command, db) = table::decode_listed(&mut commands, &mut call).ok()?;
     let key = call.get(command.spec.likely_key()?)?;
     Some((db, key))
 }
@@ -253,8 +260,8 @@ fn adds_something(keyspace: &Keyspace, mut commands: &[u8]) -> bool {
     let mut args = Vec::new();
     while !commands.is_empty() {
         let (command, _) =
-            log::decode_listed(&mut commands, &mut args).unwrap_or_else(|error| unfit(error));
-        if eviction::is_refused(keyspace, command) {
+            table::decode_listed(&mut commands, &mut args).unwrap_or_else(|error| unfit(error));
+        if apply::is_refused(keyspace, command) {
             return true;
         }
     }
@@ -264,7 +271,7 @@ fn adds_something(keyspace: &Keyspace, mut commands: &[u8]) -> bool {
 /// The encoded length of the commands behind the last write; `None` without a write.
 fn bytes_behind_writes(mut commands: &[u8]) -> Option<usize> {
     let (mut args, mut behind) = (Vec::new(), None);
-    while let Ok((command, _)) = log::decode_listed(&mut commands, &mut args) {
+    while let Ok((command, _)) = table::decode_listed(&mut commands, &mut args) {
         if command.handler.is_write() {
             behind = Some(commands.len());
         }
@@ -347,7 +354,7 @@ pub fn run_all(
     let mut args = Vec::new();
     while !commands.is_empty() {
         let (command, db) =
-            log::decode_listed(&mut commands, &mut args).unwrap_or_else(|error| unfit(error));
+            table::decode_listed(&mut commands, &mut args).unwrap_or_else(|error| unfit(error));
         // Not the step by which the commands of an entry differ, or some would draw the same chance.
         seed = seed.wrapping_add(0xd134_2543_de82_ef95);
         let context = WriteContext {
@@ -365,7 +372,7 @@ pub fn run_all(
             Handler::Read(read)
                 if is_before_write
                     && !command.spec.keys.is_empty()
-                    && !cross::runs_script(&command.spec) =>
+                    && !runs_script(&command.spec) =>
             {
                 Some(read)
             }
@@ -407,7 +414,7 @@ pub fn run_all(
                 reads.is_some(),
             );
             has_lost_read = ran.is_none();
-            let (reply, bytes) = ran.unwrap_or((eviction::NO_MEMORY, 0));
+            let (reply, bytes) = ran.unwrap_or((NO_MEMORY, 0));
             match bytes > limit {
                 true => long_string_bytes = bytes,
                 false => memory_bytes += bytes,
@@ -436,7 +443,7 @@ pub fn run_all(
     (all.finish(Reply::Array), memory_bytes + long_string_bytes)
 }
 
-/// As [`run_all`], in an entry with a [slice](crate::watch::with_slice). If a script needs more than that, or a rollback of its own, the
+/// As [`run_all`], in an entry with a [slice](crate::scripts::watch::with_slice). If a script needs more than that, or a rollback of its own, the
 /// whole transaction is rolled back and halts.
 pub fn run_sliced(
     state: &mut ShardState,
@@ -447,7 +454,7 @@ pub fn run_sliced(
 ) -> (Applied, usize) {
     let (mut commands, mut call) = (args[2], Vec::new());
     let (mut has_script, mut is_undoable) = (false, true);
-    while let Ok((command, _)) = log::decode_listed(&mut commands, &mut call) {
+    while let Ok((command, _)) = table::decode_listed(&mut commands, &mut call) {
         has_script |= cost::is_script(command);
         // The undo log leaves out the script cache and the libraries.
         is_undoable &= command.spec.subcommands.is_empty() || command.spec.group != "scripting";
@@ -535,9 +542,13 @@ impl Collected {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::{apply, by_name};
+
     use base::Timestamp;
+    use command::apply::apply;
+
+    use super::*;
+    use crate::log;
+    use crate::table::by_name;
 
     fn keyspace() -> ShardState {
         let mut keyspace = ShardState::new(1);

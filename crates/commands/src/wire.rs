@@ -21,12 +21,17 @@
 //! changes its meaning, so a node that does not know one refuses the reply rather than misread it.
 
 use std::borrow::Cow;
+use std::sync::LazyLock;
 use std::vec;
 
 use base::field;
 use base::varint::{self, VarintError};
+use command::Reply;
+use command::help::Pages;
+use datatypes::keys::object;
 
-use crate::{Reply, help};
+use crate::scripts::help_text;
+use crate::table::COMMANDS;
 
 /// Why bytes are not a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -96,7 +101,14 @@ fn known_status(text: &str) -> Option<&'static str> {
         .chain(FORMS)
         .copied()
         .find(|kind| *kind == text);
-    kind.or_else(|| help::known_line(text))
+    kind.or_else(|| help_line(text))
+}
+
+fn help_line(text: &str) -> Option<&'static str> {
+    static PAGES: LazyLock<Pages> = LazyLock::new(|| Pages::new(&[COMMANDS]));
+    let old = help_text::FORMAT2.map(|(_, old)| old);
+    let mut lines = PAGES.lines().chain(object::HELP).chain(old);
+    lines.find(|line| *line == text)
 }
 
 /// Appends a reply. In place of what nests deeper than [`MAX_DEPTH`] stands a refusal.

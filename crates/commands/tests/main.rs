@@ -3,10 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
 
 mod budgets;
+mod cost;
 mod determinism;
 mod dumps;
 mod feed;
 mod golden;
+mod growth;
 mod holes;
 mod in_process;
 mod inputs;
@@ -16,6 +18,8 @@ mod moves;
 mod payloads;
 mod prepared;
 mod random_calls;
+mod reach;
+mod records;
 mod reservations;
 mod rollback;
 #[path = "../../rdb/tests/samples/mod.rs"]

@@ -1,18 +1,24 @@
-//! Within `server`, imports run one way. Cargo forbids cycles between crates, but not between modules.
+//! Within the larger crates, imports run one way. Cargo forbids cycles between crates, but not between modules.
 //!
 //! The order is the table in the header of the crate's `lib.rs`, whose rows begin with a module's name, from the top layer down.
+//! A row `*` stands for all unlisted modules, of which none may import another.
 
 use super::Violation;
 use super::files::Text;
 use super::vocabulary::is_shipped;
 
-const SOURCES: &str = "crates/server/src/";
-const ROOT: &str = "crates/server/src/lib.rs";
+const CRATES: [&str; 4] = ["command", "commands", "datatypes", "server"];
 
 /// The modules that the table lacks or invents, and the paths in shipped code that do not lead down.
 pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
-    let root = sources.iter().find(|source| source.path == ROOT);
-    let rows = root.into_iter().flat_map(|root| root.text.lines());
+    let of_crate = |name| check_crate(&format!("crates/{name}/src/"), sources);
+    CRATES.into_iter().flat_map(of_crate).collect()
+}
+
+fn check_crate(directory: &str, sources: &[Text]) -> Vec<Violation> {
+    let root = &format!("{directory}lib.rs");
+    let header = sources.iter().find(|source| source.path == *root);
+    let rows = header.into_iter().flat_map(|it| it.text.lines());
     let order: Vec<&str> = rows
         .filter_map(|row| row.strip_prefix("//! | `")?.split('`').next())
         .collect();
@@ -24,20 +30,21 @@ pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
             message,
         });
     };
-    for layer in &order {
-        let path = format!("{SOURCES}{layer}.rs");
+    for layer in order.iter().filter(|layer| **layer != "*") {
+        let path = format!("{directory}{layer}.rs");
         if sources.iter().all(|source| source.path != path) {
-            report(ROOT, 0, format!("lists `{layer}`, which is not a module"));
+            report(root, 0, format!("lists `{layer}`, which is not a module"));
         }
     }
     for Text { path, text } in sources {
-        let inner = path.strip_prefix(SOURCES);
-        let Some(inner) = inner.filter(|_| path != ROOT && is_shipped(path)) else {
+        let inner = path.strip_prefix(directory);
+        let Some(inner) = inner.filter(|_| path != root && is_shipped(path)) else {
             continue;
         };
         let module = inner.split(['/', '.']).next().unwrap_or_default();
-        let Some(level) = order.iter().position(|layer| *layer == module) else {
-            let message = format!("`{module}` is in no layer: add it to the table in {ROOT}");
+        let level_of = |name| order.iter().position(|layer| *layer == name);
+        let Some(level) = level_of(module).or(level_of("*")) else {
+            let message = format!("`{module}` is in no layer: add it to the table in {root}");
             report(path, 0, message);
             continue;
         };
@@ -50,9 +57,10 @@ pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
             for rest in from_root.chain(line.split(&up_to_root).skip(1)) {
                 let mut words = rest.split(|c: char| !c.is_alphanumeric() && c != '_');
                 let target = words.next().unwrap_or_default();
-                if !order[level..].contains(&target) {
+                let is_below = level_of(target).is_some_and(|it| it > level);
+                if target != module && !is_below {
                     let message = format!(
-                        "`{module}` may name only the modules below it in {ROOT}, one per path: pass it the part that it needs"
+                        "`{module}` may name only the modules below it in {root}, one per path: pass it the part that it needs"
                     );
                     report(path, number, message);
                 }
@@ -65,6 +73,9 @@ pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const SOURCES: &str = "crates/server/src/";
+    const ROOT: &str = "crates/server/src/lib.rs";
 
     /// The files and lines that are refused in a crate of two layers and one more file.
     fn found(path: &str, text: &str) -> Vec<String> {
@@ -98,6 +109,23 @@ mod tests {
         let allowed = "use crate::low::A;\nuse super::B;\n/// [`crate::high`]\nmod tests {\nuse crate::high::C;";
         assert!(found("low/a.rs", allowed).is_empty());
         assert!(found("high/a.rs", "use crate::low::A;").is_empty());
+    }
+
+    #[test]
+    fn unlisted_modules_share_the_row_with_a_star() {
+        let files = [
+            ("lib", "//! | `*` | a |\n//! | `low` | b |"),
+            ("one", "use crate::low::A;\nuse crate::one::B;"),
+            ("two", "use crate::one::B;"),
+            ("low", "use crate::one::B;"),
+        ];
+        let path = |name| format!("crates/datatypes/src/{name}.rs");
+        let sources = files.map(|(name, text)| Text {
+            path: path(name),
+            text: text.into(),
+        });
+        let refused = Vec::from_iter(check(&sources).into_iter().map(|it| it.path));
+        assert_eq!(refused, ["two", "low"].map(path));
     }
 
     #[test]

@@ -40,7 +40,12 @@ const FILES: &[(&str, &[&str])] = &[
 ];
 
 /// The crates that may change a keyspace apart from its state.
-const MAY_CHANGE: [&str; 2] = ["crates/keyspace/", "crates/commands/"];
+const MAY_CHANGE: [&str; 4] = [
+    "crates/keyspace/",
+    "crates/command/",
+    "crates/datatypes/",
+    "crates/commands/",
+];
 
 /// The inherent `impl` blocks of these types in other files, and the uses of `&mut Keyspace` in other crates.
 pub(super) fn check(sources: &[Text]) -> Vec<Violation> {

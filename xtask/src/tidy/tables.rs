@@ -9,14 +9,14 @@ use super::vocabulary::is_shipped;
 /// The table of features, the ranges of command ids, and the modules that hold what only format 1 needs.
 const MAY_NAME_FORMATS: &[&str] = &[
     "crates/base/src/format.rs",
-    "crates/commands/src/table.rs",
+    "crates/command/src/spec/record.rs",
     "/format1.rs",
 ];
 
-/// The table of commands, the one of connection commands in scripts, and format 1's frozen lists. The reader of a `redis.conf`
+/// The table of connection commands in scripts, and format 1's frozen lists. The reader of a `redis.conf`
 /// compares directives, of which `save` and `slaveof` are spelt like commands.
 const MAY_COMPARE_COMMANDS: &[&str] = &[
-    "crates/commands/src/table.rs",
+    "crates/command/src/spec/record.rs",
     "crates/commands/src/scripts/running.rs",
     "crates/piccolo/src/config/directives/reader.rs",
     "/format1.rs",
@@ -93,7 +93,7 @@ pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
             if compares_command(line, matches_name, &commands) && !may_compare {
                 report(
                     number,
-                    "branches on a command's name: state the fact in its record (crates/commands/src/spec.rs)",
+                    "branches on a command's name: state the fact in its record (crates/command/src/spec.rs)",
                 );
             }
             previous = line;

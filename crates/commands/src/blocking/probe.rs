@@ -4,11 +4,11 @@
 //! A probe carries a token of its client. The leader reserves an element for the token when the probe returns, so that one
 //! element wakes one client, until the client releases it or probes again.
 
+use command::{Command, CommandId, Cost, Flags, Handler, Reply, Spec, WriteContext};
+use datatypes::streams::blocking as streams;
 use keyspace::{Keyspace, Kind};
 
 use super::Wait;
-use crate::streams::blocking as streams;
-use crate::{Command, CommandId, Cost, Flags, Handler, Reply, Spec, WriteContext};
 
 const FLAGS: Flags = Flags::WRITE.with(Flags::BLOCKING).with(Flags::FAST);
 
@@ -21,11 +21,11 @@ pub static READY: Command = Command {
         arity: -3,
         flags: FLAGS,
         waits: |args| {
-            Some(Wait {
-                kind: *Kind::ALL.get(usize::from(*args[1].first()?))?,
-                keys: 2..args.len(),
-                timeout: None,
-            })
+            Some((
+                *Kind::ALL.get(usize::from(*args[1].first()?))?,
+                2..args.len(),
+                None,
+            ))
         },
         ..Spec::EMPTY
     },

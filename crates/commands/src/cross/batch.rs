@@ -11,19 +11,22 @@ mod sizes;
 use std::time::Duration;
 
 use base::{Db, Feature, ShardId, Timestamp, varint};
+use command::estimate::{growth, returned};
+use command::reply::OOM;
+use command::spec::{runs_script, spans_keyspace};
+use command::split::Split;
+use command::{Command, Growth, Handler, codec, internal};
 use keyspace::{
     Claim, Holder, KeyMark, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Version, Vote,
 };
 
-pub use read::{READ, Reading, Token};
-
 use super::commit::Ballot;
 use super::protocol::{self, MALFORMED, number, time};
-use super::{Halt, Outcome, decode, receipts, runs_script, spans_keyspace};
-use crate::spec::Growth;
-use crate::split::Split;
-use crate::table::internal;
-use crate::{Command, Handler, eviction, growth, log, returned, transaction};
+use super::{Outcome, decode, receipts};
+use crate::locks::Halt;
+use crate::transaction;
+
+pub use read::{READ, Reading, Token};
 
 /// A key that expires within this time gets an exclusive lock even for a read; see [`Terms::expires_at`](protocol::Terms).
 const EXPIRY_MARGIN_MS: u64 = 1000;
@@ -143,7 +146,7 @@ impl Units {
     #[inline]
     pub fn push(&mut self, unit: u32, command: &Command, db: Db, args: &[&[u8]]) {
         self.begin(unit, false);
-        log::encode(&mut self.ops, command.id, db, &args[1..]);
+        codec::encode(&mut self.ops, command.id, db, &args[1..]);
         self.growth_bytes += growth::of_arguments(command, args);
     }
 
@@ -435,7 +438,7 @@ fn stage(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
             || state.is_full_after(2 * growth_bytes)
             || growth_bytes >= state.memory_headroom())
     {
-        return Some(Outcome::Refused(eviction::OOM));
+        return Some(Outcome::Refused(OOM));
     }
     receipts::stage(bytes, state.locks.epoch, &mut units, &mut refused);
     let vote = Vote {

@@ -13,14 +13,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use base::{Feature, ShardId, Timestamp, varint};
+use command::argument::owned;
+use command::spec::spans_keyspace;
+use command::{Applied, Command, Handler, Reply, internal};
 use keyspace::{Decision, Holder, ShardState, TransactionId, Vote};
 
 use super::batch::{self, Verdict};
 use super::protocol::{self, MALFORMED, number, time};
-use super::{Outcome, keys_of, receipts, spans_keyspace, staged, work};
-use crate::argument::owned;
-use crate::table::internal;
-use crate::{Applied, Command, Handler, Reply, wire};
+use super::{Outcome, keys_of, receipts, staged, work};
+use crate::wire;
 
 /// A replica keeps the replies to a transaction up to this size, for a coordinator that asks again.
 pub(super) const KEPT_REPLY_BYTES: usize = 256 << 10;

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use base::{Db, Timestamp};
+use command::argument::{STRING_BYTES_MAX, owned, parse_integer};
+use command::{Reply, Shortcut};
 use keyspace::{End, Entry, Keyspace, Kind};
 
 use super::step::Pending;
-use crate::argument::{STRING_BYTES_MAX, owned, parse_integer};
-use crate::{Reply, Shortcut};
 
 /// A smaller value is copied at once.
 pub(super) const LARGE_BYTES: usize = 32 << 10;

@@ -4,11 +4,11 @@
 //! names a missing database is staged in a form that always fails, and a shard votes for any other only once it has the database.
 
 use base::{Db, Feature};
+use command::argument::parse_integer;
+use command::{Role, Spec, Traits};
 use keyspace::Keyspace;
 
 use super::work;
-use crate::argument::parse_integer;
-use crate::{Role, Spec, Traits};
 
 /// A database number that is out of range in every cluster.
 pub const NO_DB: &[u8] = b"256";

@@ -6,17 +6,18 @@
 use std::collections::BTreeMap;
 
 use base::{Db, ShardId};
+use command::apply::run_handler;
+use command::argument::{has_any, is, parse_integer};
+use command::estimate::{growth, transient};
+use command::spec::runs_script;
+use command::split::Split;
+use command::{Command, KeyFlags, Reach, Reply, Role, Traits, WriteContext};
 use keyspace::{Class, Classes, Keyspace, ShardState};
 
-use super::claim_order::CLAIM_ORDER;
-use super::ops::{PUT, RAW};
-use super::runs_script;
 use super::step::{Speculation, Stop};
-use crate::argument::{has_any, is, parse_integer};
-use crate::spec::{KeyFlags, Reach, Role, Traits};
-use crate::split::Split;
-use crate::table::run_handler;
-use crate::{Command, Reply, WriteContext, by_name, growth, transient};
+use crate::internal::claim_order::CLAIM_ORDER;
+use crate::internal::put::{PUT, RAW};
+use crate::table::by_name;
 
 pub(super) use self::partial::SELECTED;
 
@@ -190,7 +191,8 @@ impl Call<'_, '_> {
         let keys: Vec<usize> = command.spec.key_positions(args).collect();
         let narrowed =
             |key: usize| [&args[..keys[0]], &[args[key], args[key + keys.len()]]].concat();
-        let group = crate::streams::blocking::group(args).filter(|_| command.handler.is_write());
+        let group =
+            datatypes::streams::blocking::group(args).filter(|_| command.handler.is_write());
         // No stream may be read for a group unless all can be.
         for key in keys.iter().filter(|_| group.is_some()) {
             let create = [

@@ -1,20 +1,18 @@
 //! Keeps ordinary commands away from locked keys, and from slots of other shards.
 
 use base::{Db, DbSet, Feature};
-use keyspace::{Holder, Locks, Mode, ShardState, TransactionId};
+use command::spec::spans_keyspace;
+use command::split::Split;
+use command::{Command, CommandId, Flags, Handler, Reply, Spec, Traits};
+use keyspace::{Mode, ShardState, TransactionId};
 
-use super::{EXPECT, Halt, extra_dbs, owner, runs_script, work};
+use super::{EXPECT, extra_dbs, logged, owner};
 use crate::blocking::{ENDS, TAKE};
-use crate::import::IMPORT;
-use crate::spec::{Flags, Role, Spec, Traits};
-use crate::split::Split;
+use crate::internal::eviction;
+use crate::internal::import::IMPORT;
+use crate::locks::{self, Halt};
+use crate::table::{self, by_name};
 use crate::transaction::{self, EXEC, WATCH};
-use crate::{Command, CommandId, Handler, Reply, by_name, eviction, log, sort};
-
-/// Whether the command reads or writes all keys of a database. SCRIPT and FUNCTION go to all shards too, but use no key.
-pub fn spans_keyspace(spec: &Spec) -> bool {
-    matches!(spec.split, Split::Everywhere(_) | Split::ByCursor) && spec.subcommands.is_empty()
-}
 
 /// Whether a call may use any key of its shard without naming it, so that its request needs an [`EXPECT`].
 #[inline]
@@ -39,17 +37,9 @@ pub(crate) fn keys_of<'a>(
         .flat_map(move |key| dbs.iter().map(move |db| (db, args[key])))
 }
 
-/// The transaction that keeps a call from running. Reads of the whole keyspace are never blocked: their coordinator waits.
-pub(crate) fn blocker(
-    state: &ShardState,
-    command: &Command,
-    args: &[&[u8]],
-) -> Option<TransactionId> {
+/// As [`locks::blocker`], also for internal commands.
+fn blocker(state: &ShardState, command: &Command, args: &[&[u8]]) -> Option<TransactionId> {
     let (locks, spec) = (&state.locks, &command.spec);
-    let mode = match command.handler.is_write() {
-        true => Mode::Exclusive,
-        false => Mode::Shared,
-    };
     if command.id == EXEC.id {
         let mut watched = transaction::watched(args[1]);
         let of_watched = watched.find_map(|(_, _, key)| locks.blocker(Some(key), Mode::Shared));
@@ -59,51 +49,25 @@ pub(crate) fn blocker(
         let taken = by_name(args[1]).filter(|taken| taken.spec.check(&args[1..]).is_ok())?;
         return blocker(state, taken, &args[1..]);
     }
-    if (spans_keyspace(spec) || command.id == IMPORT.id) && mode == Mode::Exclusive
-        || spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
-    {
-        return locks.blocker(None, mode);
+    if command.id == IMPORT.id {
+        return locks.blocker(None, Mode::Exclusive);
     }
-    if matches!(spec.role, Role::Libraries | Role::ScriptCache) {
-        return blocker_of_scripts(locks, spec, args)
-            .filter(|_| state.format().has(Feature::WaitForCommit));
-    }
-    // Scripts check each of their calls, and eviction each key. The coordinator waits for ENDS.
-    if runs_script(spec) || [eviction::EVICT.id, ENDS.id].contains(&command.id) {
+    // Eviction checks each key. The coordinator waits for ENDS.
+    if [eviction::EVICT.id, ENDS.id].contains(&command.id) {
         return None;
     }
-    let mut keys = spec.key_positions(args).map(|key| args[key]);
     // It only notes where EXEC starts from, which must be after all that has committed.
     if command.id == WATCH.id {
+        let mut keys = spec.key_positions(args).map(|key| args[key]);
         let waits = state.format().has(Feature::WaitForCommit);
         return keys.find_map(|key| locks.writer(key)).filter(|_| waits);
     }
-    keys.find_map(|key| locks.blocker(Some(key), mode))
-}
-
-/// For FUNCTION and SCRIPT, which name no key.
-fn blocker_of_scripts(locks: &Locks, spec: &Spec, args: &[&[u8]]) -> Option<TransactionId> {
-    if spec.role == Role::Libraries {
-        // A transaction that uses the libraries locks all keys of shard 0, so any one key stands for them.
-        let mode = match spec.subcommand(args[1])?.flags.contains(Flags::WRITE) {
-            true => Mode::Exclusive,
-            false => Mode::Shared,
-        };
-        return locks.blocker(Some(b""), mode);
-    }
-    let uses_cache = |holder: &&Holder| {
-        let mut found = false;
-        work::for_each(&holder.staged, |command, _, _| {
-            found |= command.spec.role == Role::ScriptCache;
-        });
-        found
-    };
-    locks.holders().find(uses_cache).map(|holder| holder.id)
+    locks::blocker(state, command, args)
 }
 
 fn blocker_of_any(state: &ShardState, mut commands: &[u8]) -> Option<TransactionId> {
     let mut args = Vec::new();
-    while let Ok((command, _)) = log::decode_listed(&mut commands, &mut args) {
+    while let Ok((command, _)) = table::decode_listed(&mut commands, &mut args) {
         if let Some(id) = blocker(state, command, &args) {
             return Some(id);
         }
@@ -154,7 +118,7 @@ pub fn halts_local_read(
 fn halt_of_reads(state: &ShardState, mut reads: &[u8]) -> Option<Reply<'static>> {
     let mut args = Vec::new();
     while (state.slots.has_moved() || !state.locks.is_empty())
-        && let Ok((command, _)) = log::decode(&mut reads, &mut args)
+        && let Ok((command, _)) = logged::decode(&mut reads, &mut args)
     {
         let reply = match command.id == EXPECT.id {
             true => owner::contradict(state, args[1]),

@@ -18,17 +18,17 @@
 use std::collections::BTreeSet;
 
 use base::{Db, Feature, KeyFilter, ShardId, Slot, SlotMap, SlotRange, varint};
+use command::argument::owned;
+use command::{Command, Flags, Handler, Reach, Reply, codec, internal};
 use keyspace::{
     Claim, Decision, Departure, Digest, Holder, PageCursor, Pages, Phase, ShardState, TransactionId,
 };
 
+use super::Outcome;
 use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, may_enter, number};
-use super::{Halt, Outcome};
-use crate::argument::owned;
-use crate::reconcile::{ASSIGN, CLAIM, SUSPEND};
-use crate::resize::LIMIT;
-use crate::table::internal;
-use crate::{Command, Flags, Handler, Reach, Reply, log};
+use super::reconcile::{ASSIGN, CLAIM, SUSPEND};
+use crate::internal::resize::LIMIT;
+use crate::locks::Halt;
 
 /// These bits are set in the nonce of every move. They make its decision and commit wait for a sync in every `fsync` mode: a
 /// power failure must not leave a slot with two owners or none.
@@ -53,7 +53,7 @@ pub const LACKS_MEMORY: Reply<'static> = Reply::refusal(
 const LEAST_HEADROOM_BYTES: usize = 1 << 20;
 /// A page up to this size may use that headroom, so that nearly empty slots always move.
 const SMALL_PAGE_BYTES: usize = 16 << 10;
-/// The [cost](crate::cost) of freeing one key.
+/// The [cost](command::estimate::cost) of freeing one key.
 pub(crate) const FREED_KEY: usize = 128;
 
 /// Takes [`survey_argument`] and returns a [`Survey`].
@@ -309,7 +309,7 @@ fn leave(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
         return Some(refusal);
     }
     let mut staged = Vec::new();
-    log::encode(&mut staged, DROP.id, Db::default(), &[args[1]]);
+    codec::encode(&mut staged, DROP.id, Db::default(), &[args[1]]);
     state.lock(Holder {
         id,
         since,

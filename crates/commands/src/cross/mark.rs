@@ -1,12 +1,11 @@
 //! The state of a whole shard in brief, from which a reader of all shards learns that it saw them at one moment.
 
 use base::{PerDb, SlotMap, Timestamp, varint};
+use command::argument::owned;
+use command::{Command, Handler, Reply, internal};
 use keyspace::{LogPosition, ShardState, TransactionId};
 
 use super::protocol::{self, MALFORMED, number, time};
-use crate::argument::owned;
-use crate::table::internal;
-use crate::{Command, Handler, Reply};
 
 /// Takes [`protocol::ids_argument`] with one id, and returns a [`Mark`].
 pub static MARK: Command = internal(
@@ -15,7 +14,7 @@ pub static MARK: Command = internal(
     2,
     Handler::Read(|state, args, context| {
         // Slots with two owners could make up for those with none.
-        if crate::reconcile::suspension(state).is_some() {
+        if super::reconcile::suspension(state).is_some() {
             return Reply::refusal("TRYAGAIN the shard is being recovered");
         }
         let id = protocol::ids(args[1]).next();

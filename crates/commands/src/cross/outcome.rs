@@ -1,87 +1,12 @@
 //! What a shard answers a coordinator, other than a command's result. These travel as replies, whose forms only this module knows.
 
-use base::{SlotMap, Timestamp};
+use base::Timestamp;
+use command::argument::owned;
+use command::{Command, Reply};
 use keyspace::TransactionId;
 
 use super::protocol::{self, AWAIT, COMMIT, HOLDING, MALFORMED, RESOLVE};
-use crate::argument::owned;
-use crate::{Command, Reply};
-
-/// Why a command had no effect and must be sent again. It travels as a push reply, which no command or script returns.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Halt {
-    /// That transaction holds one of its keys.
-    Locked(TransactionId),
-    /// A script needs other shards, and was rolled back.
-    Foreign,
-    /// A script needs more than its [slice](crate::watch::with_slice), and was rolled back, with its transaction if it is in one.
-    Slow,
-    /// The request was routed by an old slot map. This is the shard's.
-    Moved(SlotMap),
-    /// Nothing is in its way: an earlier command of its entry has halted, or has used up the space for replies.
-    Again,
-}
-
-impl Halt {
-    /// The reply that stands for it.
-    pub fn reply(&self) -> Reply<'static> {
-        let mut bytes = Vec::new();
-        Reply::Push(match self {
-            Halt::Locked(holder) => {
-                holder.encode(&mut bytes);
-                vec![owned(bytes)]
-            }
-            Halt::Foreign => Vec::new(),
-            Halt::Slow => vec![Reply::ZERO],
-            Halt::Moved(slots) => {
-                slots.encode(&mut bytes);
-                vec![Reply::Null, owned(bytes)]
-            }
-            Halt::Again => vec![Reply::Null],
-        })
-    }
-
-    /// The halt that a reply stands for.
-    #[inline]
-    pub fn of(reply: &Reply<'_>) -> Option<Halt> {
-        match reply {
-            Reply::Push(parts) => Halt::decode(parts),
-            _ => None,
-        }
-    }
-
-    fn decode(parts: &[Reply<'_>]) -> Option<Halt> {
-        Some(match parts {
-            [Reply::Bulk(id), ..] => Halt::Locked(TransactionId::decode(&mut &id[..])?),
-            [] => Halt::Foreign,
-            [Reply::Integer(_), ..] => Halt::Slow,
-            [Reply::Null, Reply::Bulk(slots)] => {
-                SlotMap::decode(&mut &slots[..]).map_or(Halt::Again, Halt::Moved)
-            }
-            _ => Halt::Again,
-        })
-    }
-
-    /// Cuts the replies to a request off at the first halt, and returns that.
-    #[inline]
-    pub fn split_off(replies: &mut Vec<Reply<'_>>) -> Option<Halt> {
-        let mut numbered = replies.iter().enumerate();
-        let (at, halt) = numbered.find_map(|(at, reply)| Some((at, Halt::of(reply)?)))?;
-        replies.truncate(at);
-        Some(halt)
-    }
-
-    /// The reply to the last command of a request.
-    ///
-    /// # Errors
-    /// The first halt among them.
-    pub fn or_last(mut replies: Vec<Reply<'static>>) -> Result<Reply<'static>, Halt> {
-        match Halt::split_off(&mut replies) {
-            Some(halt) => Err(halt),
-            None => Ok(replies.pop().unwrap_or(Reply::Null)),
-        }
-    }
-}
+use crate::locks::Halt;
 
 /// The outcome of a step of [two-phase commit](protocol), or of a [handover](super::handover).
 #[derive(Debug, PartialEq)]
@@ -171,6 +96,7 @@ impl Outcome {
 
 #[cfg(test)]
 mod tests {
+
     use base::ShardId;
 
     use super::protocol::PREPARE;

@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Db, DbSet, SlotRange, Swaps, Timestamp};
+use command::apply::run_within;
+use command::argument::parse_integer;
+use command::estimate::{growth, transient};
+use command::reply::{ELEMENT_BYTES, NO_MEMORY};
+use command::spec::spans_keyspace;
+use command::{Command, Handler, Reply, Role, Shortcut, WriteContext};
+use datatypes::keys::scan::parse_cursor;
 use keyspace::{Budget, Expiry, Keyspace, ShardState};
 
+use super::atomic_import::as_on_replica;
 use super::deferred::{self, Deferred};
+use super::keys_of;
 use super::step::{Pending, Stop};
-use super::{keys_of, spans_keyspace};
-use crate::argument::parse_integer;
-use crate::eviction::NO_MEMORY;
-use crate::import::atomic::as_on_replica;
-use crate::scan::parse_cursor;
-use crate::table::run_within;
-use crate::{Command, Handler, Reply, Role, Shortcut, WriteContext, growth, transient};
 
 /// Runs commands without changing the shard. `B` borrows the shard's state, except between two steps.
 pub(super) struct Overlay<B> {
@@ -54,7 +56,7 @@ impl<B> Overlay<B> {
 
     /// The memory of the copies and changes, beside the names of their keys and the arguments of deferred writes.
     pub(super) fn size_bytes(&self) -> usize {
-        self.bytes + self.copied.len() * 2 * transient::ELEMENT_BYTES
+        self.bytes + self.copied.len() * 2 * ELEMENT_BYTES
     }
 }
 
@@ -344,7 +346,7 @@ impl<'k> Overlay<&'k ShardState> {
                 Reply::Array(page)
             }
             (Role::PickKey, key) if key == Reply::Null || !is_visible(&key) => {
-                let all = crate::by_name(b"keys").expect("KEYS is a command");
+                let all = crate::table::by_name(b"keys").expect("KEYS is a command");
                 let mut keys = elements(self.read_all(all, &[b"keys", b"*"], context));
                 match keys.len() {
                     0 => Reply::Null,

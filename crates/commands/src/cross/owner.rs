@@ -5,18 +5,20 @@
 //! cannot be sent a wrong key, so it checks none.
 
 use base::{Feature, ShardId, Slot, SlotMap, SlotRange, varint};
+use command::split::Split;
+use command::{Command, Handler, Reply, internal};
+use datatypes::keys::scan::parse_cursor;
 use keyspace::{Keyspace, ShardState, TransactionId};
 
+use super::handover;
 use super::protocol::number;
 use super::scan::SCAN_PART;
-use super::{Halt, handover};
 use crate::blocking::{FINDS, READY, READY_IN_GROUP, TAKE, Wait};
-use crate::import::IMPORT;
-use crate::scan::parse_cursor;
-use crate::split::Split;
-use crate::table::internal;
+use crate::internal::eviction;
+use crate::internal::import::IMPORT;
+use crate::locks::Halt;
+use crate::table::{self, by_name};
 use crate::transaction::{self, EXEC};
-use crate::{Command, Handler, Reply, by_name, eviction, log};
 
 /// Takes a [`belief`], and halts unless that is true.
 pub static EXPECT: Command = internal(
@@ -97,7 +99,7 @@ enum Named<'a> {
 fn names(command: &Command, args: &[&[u8]], test: &mut dyn FnMut(Named<'_>) -> bool) -> bool {
     if command.id == EXEC.id {
         let (mut queued, mut call) = (args[2], Vec::new());
-        while let Ok((command, _)) = log::decode_listed(&mut queued, &mut call) {
+        while let Ok((command, _)) = table::decode_listed(&mut queued, &mut call) {
             if names(command, &call, test) {
                 return true;
             }
@@ -163,6 +165,6 @@ pub(super) fn lacks_guard(state: &ShardState, command: &Command, args: &[&[u8]])
 /// Whether it is a client's call that can share a request with others.
 pub fn is_batched(command: &Command, args: &[&[u8]]) -> bool {
     ([EXEC.id, IMPORT.id, FINDS.id].contains(&command.id)
-        || log::called_by_id(command.id).is_some())
+        || table::called_by_id(command.id).is_some())
         && Wait::of(command, args).is_none()
 }

@@ -16,6 +16,9 @@
 //! [`commit`](mod@commit) has their further steps.
 
 use base::{Db, DbSet, Feature, ShardId, Timestamp, varint};
+use command::estimate::growth;
+use command::reply::NO_MEMORY;
+use command::{Applied, Command, Flags, Growth, Handler, ReadContext, Reply, apply, internal};
 use keyspace::{
     Claim, Decision, Holder, Locks, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Vote,
 };
@@ -23,16 +26,14 @@ use keyspace::{
 use super::commit::{self, Ballot, RUN};
 use super::handover::{ACCEPT, STAGE};
 use super::mark::MARK;
-use super::owner::EXPECT;
+use super::owner::{self, EXPECT};
 use super::work::{self, Work};
-use super::{Halt, Outcome, batch, keys_of, owner, staged};
-use crate::libraries::GENERATION;
+use super::{Outcome, batch, decode, keys_of, staged};
+use crate::internal::libraries::GENERATION;
+use crate::locks::Halt;
 use crate::messages::BARRIER;
-use crate::spec::{Flags, Growth};
-use crate::table::internal;
+use crate::scripts::watch::ASK;
 use crate::transaction::WATCH;
-use crate::watch::ASK;
-use crate::{Applied, Command, Handler, ReadContext, Reply, eviction, growth};
 
 /// The most transactions that hold or await locks on one shard.
 const HOLDERS_MAX: usize = 1 << 16;
@@ -42,7 +43,7 @@ const DECISIONS_MAX: usize = 1 << 20;
 /// A command whose argument is a [`Proposal`] grows by the commands in that.
 const fn proposing(mut command: Command) -> Command {
     command.spec.growth = Growth::Of(|args, keyspace| {
-        proposed(args[1]).map_or(0, |commands| growth::of_staged(keyspace, commands))
+        proposed(args[1]).map_or(0, |commands| growth::of_staged(keyspace, commands, decode))
     });
     command
 }
@@ -313,16 +314,16 @@ impl Proposal {
             if super::extra_dbs::is_behind(state, &self.work.ops) {
                 return Err(Outcome::Conflict);
             }
-            crate::import::atomic::vote(state, &self.work.ops).map_err(Outcome::Refused)?;
+            super::atomic_import::vote(state, &self.work.ops).map_err(Outcome::Refused)?;
         }
-        match growth::of_staged(state, &self.work.ops) {
+        match growth::of_staged(state, &self.work.ops, decode) {
             _ if self.work.needs_room && state.is_full() => {
-                Err(Outcome::Refused(eviction::refusal(state)))
+                Err(Outcome::Refused(apply::refusal(state)))
             }
             bytes @ 1..
                 if bytes >= state.memory_headroom() || bytes as u64 > RESERVED_BYTES_MAX =>
             {
-                Err(Outcome::Refused(eviction::NO_MEMORY))
+                Err(Outcome::Refused(NO_MEMORY))
             }
             bytes => {
                 let at = self.terms.time.unwrap_or(state.stamp());

@@ -11,12 +11,12 @@
 use std::ops::Range;
 
 use base::varint;
+use command::Reply;
 use keyspace::{Decision, ShardState, TransactionId, Vote};
 
 use super::batch::Verdict;
 use super::commit::{KEPT_REPLY_BYTES, Run, keep_replies};
 use super::protocol::number;
-use crate::Reply;
 
 /// No command is this long.
 const END: u64 = u32::MAX as u64;

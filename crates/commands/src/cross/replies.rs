@@ -6,14 +6,16 @@
 use std::collections::BTreeMap;
 
 use base::{Feature, Timestamp};
+use command::estimate::{growth, returned, transient};
+use command::reply::{ELEMENT_BYTES, NO_MEMORY, OOM};
+use command::spec::spans_keyspace;
+use command::split::Split;
+use command::{Command, Growth, Handler, Reach, Reply, Role, internal};
 use keyspace::{Keyspace, NoTouch, ShardState};
 
 use super::overlay::Overlay;
 use super::step::BYTES_MAX;
-use super::{decode, keys_of, spans_keyspace, work};
-use crate::split::Split;
-use crate::table::internal;
-use crate::{Command, Growth, Handler, Reach, Reply, Role, eviction, growth, returned, transient};
+use super::{decode, keys_of, work};
 
 /// The first command on each shard of a transaction that stands for a stretch of a pipeline. It has no effect. Its argument is the
 /// limit of the shard's replies, as a little-endian u64.
@@ -48,7 +50,7 @@ pub(super) fn admit(
     let of_stretch = stretch_limit(ops);
     // The prediction leaves out the rounding of allocations.
     if of_stretch.is_some() && growth_bytes > 0 && state.is_full_after(2 * growth_bytes) {
-        return Err(eviction::OOM);
+        return Err(OOM);
     }
     let limit = of_stretch.unwrap_or(BYTES_MAX);
     // At the commit, nothing refuses a pop.
@@ -57,7 +59,7 @@ pub(super) fn admit(
         pops_fit &= transient::fits(state, returned::by_pop(state, command, db, args));
     });
     if !pops_fit {
-        return Err(eviction::NO_MEMORY);
+        return Err(NO_MEMORY);
     }
     if estimate(state, ops) <= limit.min(transient::limit(state)) {
         return Ok(());
@@ -87,7 +89,7 @@ fn rehearse(
             && reply.as_ref().map_or(true, transient::is_too_large)
             && work::writes_after(ops, position)
         {
-            return Err(eviction::NO_MEMORY);
+            return Err(NO_MEMORY);
         }
         if let Ok(reply) = reply {
             bytes += reply.logged_bytes();
@@ -102,7 +104,7 @@ fn rehearse(
             return Err(TOO_LARGE);
         }
         if memory_bytes > memory_limit {
-            return Err(eviction::NO_MEMORY);
+            return Err(NO_MEMORY);
         }
         position += 1;
     }
@@ -139,10 +141,7 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
                 && !matches!(spec.growth, Growth::Unknown)
                 && (matches!(spec.split, Split::ByKey(_)) || spec.key_positions(&args).count() < 2);
             let bytes = match stores_arguments {
-                true => args
-                    .iter()
-                    .map(|arg| arg.len() + transient::ELEMENT_BYTES)
-                    .sum(),
+                true => args.iter().map(|arg| arg.len() + ELEMENT_BYTES).sum(),
                 false => usize::MAX,
             };
             for key in spec.key_positions(&args) {

@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 
 use base::{Format, ShardId, SlotMap, SlotRange};
+use command::{Command, CommandId, Handler, ReadContext, Reply, Spec};
+use datatypes::keys::scan::{self, parse_cursor};
 use keyspace::{Keyspace, ShardState};
 
 use super::overlay::elements;
-use crate::scan::{self, parse_cursor};
-use crate::{Command, CommandId, Handler, ReadContext, Reply, Spec};
 
 const SCAN: &Command = &scan::COMMANDS[0];
 

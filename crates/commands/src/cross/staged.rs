@@ -3,12 +3,13 @@
 use std::ops::Range;
 
 use base::{Db, Feature, Timestamp};
+use command::apply::run_within;
+use command::estimate::transient;
+use command::{Applied, Command, Reply};
 use keyspace::{Budget, Keyspace, Located, ShardState, Sought, TransactionId};
 
 use super::{ops, work};
-use crate::table::run_within;
 use crate::transaction::Collected;
-use crate::{Applied, Command, Reply, transient};
 
 /// Decodes commands several at a time, so that their keys are prefetched together.
 pub(super) struct Window<'o> {

@@ -9,30 +9,35 @@
 mod ahead;
 mod bulk;
 mod kept;
+mod messages;
+mod script;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 
 use base::{Db, Rng, ShardId, SlotMap, Timestamp, varint};
+use command::estimate::transient;
+use command::estimate::work::Meter;
+use command::spec::{runs_script, spans_keyspace};
+use command::split::{Gather, Split};
+use command::{
+    Command, CommandId, Flags, Handler, Reach, ReadContext, Reply, Role, Spec, WriteContext,
+};
+use datatypes::geo;
 use keyspace::{Keyspace, ShardState};
-
-pub use self::ahead::put_forecast;
 
 use self::ahead::Ahead;
 use super::overlay::Overlay;
-use super::protocol::{MALFORMED, number, time};
+use super::protocol::{MALFORMED, number};
 use super::work::{self, READ_BYTES, Work};
-use super::{
-    Halt, Scan, belief, decode, flows, keys_of, merge, owner, parts_of, route, runs_script,
-    spans_keyspace,
-};
-use crate::argument::owned;
-use crate::spec::{Flags, Reach, Role, Spec};
-use crate::split::{Gather, Split};
-use crate::work::Meter;
-use crate::{
-    Command, CommandId, Handler, ReadContext, Reply, WriteContext, geo, scripts, transient, wire,
-};
+use super::{Scan, belief, decode, flows, keys_of, merge, owner, parts_of, route};
+use crate::locks::Halt;
+use crate::scripts;
+use crate::scripts::speculation::Manner;
+use crate::wire;
+
+pub use self::ahead::put_forecast;
+pub use self::messages::{Mode, OWN_SLOTS, Progress, Step, Stop};
 
 /// The limit of a transaction's commands, and of the replies that one command's speculation records.
 pub const BYTES_MAX: usize = 192 << 20;
@@ -64,143 +69,6 @@ pub static STEP: Command = Command {
     }),
 };
 
-/// As [`Step::slots`]: the shard takes its own map, because the caller checks ownership itself.
-pub const OWN_SLOTS: &[u8] = &[0];
-
-/// The argument of [`STEP`].
-pub struct Step<'a> {
-    /// The time of the transaction. Without one, the shard's.
-    pub time: Option<Timestamp>,
-    /// The shard's time counts as this one if it is earlier.
-    pub not_before: Timestamp,
-    /// The seed of the transaction.
-    pub seed: u64,
-    /// The position of the command in its transaction, which varies the seed of a script. 0 before format 4.
-    pub position: u32,
-    /// The transaction's commands on this shard so far, in their log encoding.
-    pub ops: &'a [u8],
-    /// The command to run on. If it is empty, the step returns the replies to `ops` instead.
-    pub call: &'a [u8],
-    /// The [`Progress::record`]s of its earlier steps.
-    pub record: &'a [u8],
-    /// The script that an EVALSHA names, once it is known.
-    pub script: &'a [u8],
-    /// A client monitors the calls of scripts.
-    pub shows_calls: bool,
-    /// The cluster has [`CopiedClaimOrder`](base::Feature::CopiedClaimOrder). A step runs between entries, where its shard
-    /// does not know the format, and must make the same calls as the steps on nodes of an older version.
-    pub copies_claim_order: bool,
-    /// Likewise for [`PartialCopies`](base::Feature::PartialCopies).
-    pub copies_parts: bool,
-    /// The coordinator's encoded slot map, by which all steps route their calls; empty while no slot has moved.
-    pub slots: &'a [u8],
-    /// Anything but [`Mode::Alone`] needs [`LinearSpeculation`](base::Feature::LinearSpeculation).
-    pub mode: Mode<'a>,
-}
-
-/// How a step runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode<'a> {
-    /// The step has all that it needs, and leaves nothing at the shard.
-    Alone,
-    /// The shard keeps its state for the next step. This one continues the state of that [`Progress::token`], or starts anew with 0.
-    /// `ops` has only the commands that the state lacks. So has `record` if `call` is empty, which continues the last command.
-    /// The reply is null if the state is gone.
-    Keep(u64),
-    /// The shard drops its state, and returns `OK`.
-    Forget,
-    /// The step answers calls for other shards from a forecast ([`put_forecast`]), and then guesses the replies to so many more.
-    /// Unless the command is a script, further commands may follow it in `call`.
-    RunAhead(u64, &'a [u8]),
-    /// `call` holds the [`Progress::guesses`] for this shard. Their results are the record, as far as they fit in so many bytes.
-    Forecast(u64),
-    /// `call` holds commands that probably stay on this shard. The reply is an array with a [`Progress`] for each, up to the first
-    /// one that does not, or that needs a step of its own. The number tells the steps of a transaction apart.
-    Bulk(u64),
-    /// As `RunAhead`, for commands of a pipeline, of which any may be a script. `script` holds those that EVALSHA may name, each behind
-    /// its length. None can be killed, and a rollback must end the transaction. It needs [`ScriptStretches`](base::Feature::ScriptStretches).
-    Stretch(u64, &'a [u8]),
-}
-
-impl<'a> Mode<'a> {
-    /// Nothing for `Alone`, as in format 2. Otherwise its number and a varint; a forecast takes the rest.
-    fn encode(self, out: &mut Vec<u8>) {
-        let (kind, number, rest) = match self {
-            Mode::Alone => return,
-            Mode::Keep(token) => (1, token, &[][..]),
-            Mode::Forget => (2, 0, &[][..]),
-            Mode::RunAhead(guesses, forecast) => (3, guesses, forecast),
-            Mode::Forecast(limit_bytes) => (4, limit_bytes, &[][..]),
-            Mode::Bulk(number) => (5, number, &[][..]),
-            Mode::Stretch(guesses, forecast) => (6, guesses, forecast),
-        };
-        out.push(kind);
-        varint::put(out, number);
-        out.extend_from_slice(rest);
-    }
-
-    fn decode(mut bytes: &'a [u8]) -> Option<Mode<'a>> {
-        let Some(kind) = bytes.split_off_first() else {
-            return Some(Mode::Alone);
-        };
-        let number = number(&mut bytes)?;
-        Some(match kind {
-            1 => Mode::Keep(number),
-            2 => Mode::Forget,
-            3 => Mode::RunAhead(number, bytes),
-            4 => Mode::Forecast(number),
-            5 => Mode::Bulk(number),
-            6 => Mode::Stretch(number, bytes),
-            _ => return None,
-        })
-    }
-}
-
-/// The result of a step.
-pub struct Progress {
-    /// The time at which it ran.
-    pub time: Timestamp,
-    /// The shard's own time.
-    pub now: Timestamp,
-    /// The commands that it staged and the keys that it read.
-    pub work: BTreeMap<ShardId, Work>,
-    /// Its further calls: for each a hash of the call, the steps that a script pays, and the reply.
-    pub record: Vec<u8>,
-    /// The script that an EVALSHA names, if the step looked it up.
-    pub script: Vec<u8>,
-    /// The [trace](crate::Traced) of a script that this step has finished.
-    pub trace: Vec<u8>,
-    /// The step read only keys of its shard that are neither locked nor about to expire. If it is the only one, its reply stands.
-    pub is_valid: bool,
-    /// A budget has ended the script: what its earlier steps staged must be dropped before `work` is added.
-    pub is_rolled_back: bool,
-    /// The command's reply, or why there is none yet.
-    pub outcome: Result<Reply<'static>, Stop>,
-    /// Names the state that the shard has kept; 0 if there is none. It and the following fields are empty in [`Mode::Alone`].
-    pub token: u64,
-    /// The number of its further calls.
-    pub calls: u64,
-    /// The calls whose replies it has guessed, in their log encoding.
-    pub guesses: BTreeMap<ShardId, Vec<u8>>,
-    /// The replies to the commands that it has finished before the one that `record` and `outcome` are about.
-    pub replies: Vec<Reply<'static>>,
-}
-
-/// Why a step ended before its command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
-    /// The next call is for that shard.
-    Next(ShardId),
-    /// This shard has not cached the script.
-    NoScript,
-    /// A script made another call than in an earlier step, as after a change of its library.
-    Diverged,
-    /// The commands or the record exceed [`BYTES_MAX`].
-    TooLarge,
-    /// The copies and new values take too much memory.
-    NoMemory,
-}
-
 impl Work {
     /// The commands, for [`Step::ops`].
     pub fn ops(&self) -> &[u8] {
@@ -209,50 +77,6 @@ impl Work {
 }
 
 impl<'a> Step<'a> {
-    /// The time or 0, `not_before`, the seed and flags as varints, then the other fields behind their lengths. The flags are 1
-    /// for `shows_calls`, 2 for `copies_claim_order` and 4 for `copies_parts`, plus 256 times the position. The mode comes last.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        varint::put(&mut out, self.time.map_or(0, Timestamp::millis));
-        varint::put(&mut out, self.not_before.millis());
-        varint::put(&mut out, self.seed);
-        let flags = u64::from(self.shows_calls)
-            | u64::from(self.copies_claim_order) << 1
-            | u64::from(self.copies_parts) << 2
-            | u64::from(self.position) << 8;
-        varint::put(&mut out, flags);
-        for part in [self.ops, self.call, self.record, self.script, self.slots] {
-            varint::put_bytes(&mut out, part);
-        }
-        self.mode.encode(&mut out);
-        out
-    }
-
-    fn decode(mut bytes: &'a [u8]) -> Option<Step<'a>> {
-        let time = Some(time(&mut bytes)?).filter(|time| *time != Timestamp::ZERO);
-        let (not_before, seed) = (
-            Timestamp::from_millis(number(&mut bytes)?),
-            number(&mut bytes)?,
-        );
-        let flags = number(&mut bytes)?;
-        let mut part = || varint::take_bytes(&mut bytes).ok();
-        Some(Step {
-            time,
-            not_before,
-            seed,
-            position: (flags >> 8) as u32,
-            ops: part()?,
-            call: part()?,
-            record: part()?,
-            script: part()?,
-            slots: part()?,
-            shows_calls: flags & 1 != 0,
-            copies_claim_order: flags & 2 != 0,
-            copies_parts: flags & 4 != 0,
-            mode: Mode::decode(bytes)?,
-        })
-    }
-
     /// The seed for the script that follows so many commands of this step.
     fn command_seed(&self, before: u64) -> u64 {
         match u64::from(self.position) + before {
@@ -321,113 +145,7 @@ struct Place<'k> {
 /// The progress of a step, or the reply that takes its place.
 type Finished = Result<Progress, Reply<'static>>;
 
-impl Progress {
-    /// An array of a head, the record, the script, the trace and the command's reply. The head has the times, flags and outcome as
-    /// varints, and each shard with its work. If it `is_extended`, the token, calls and guesses follow as one string, then the replies.
-    fn reply(self, is_extended: bool) -> Reply<'static> {
-        let mut head = Vec::new();
-        let stop = match self.outcome {
-            Ok(_) => 0,
-            Err(Stop::NoScript) => 1,
-            Err(Stop::Diverged) => 2,
-            Err(Stop::TooLarge) => 3,
-            Err(Stop::NoMemory) => 4,
-            Err(Stop::Next(shard)) => 5 + u64::from(shard.0),
-        };
-        let flags = u64::from(self.is_valid) | u64::from(self.is_rolled_back) << 1;
-        for number in [self.time.millis(), self.now.millis(), flags, stop] {
-            varint::put(&mut head, number);
-        }
-        for (shard, work) in &self.work {
-            varint::put(&mut head, shard.0.into());
-            work.encode(&mut head);
-        }
-        let mut parts = vec![
-            owned(head),
-            owned(self.record),
-            owned(self.script),
-            owned(self.trace),
-            self.outcome.unwrap_or(Reply::Null),
-        ];
-        if is_extended {
-            let mut tail = Vec::new();
-            varint::put(&mut tail, self.token);
-            varint::put(&mut tail, self.calls);
-            for (shard, calls) in &self.guesses {
-                varint::put(&mut tail, shard.0.into());
-                varint::put_bytes(&mut tail, calls);
-            }
-            parts.push(owned(tail));
-            parts.extend(self.replies);
-        }
-        Reply::Array(parts)
-    }
-
-    /// Reads the reply to [`STEP`].
-    ///
-    /// # Errors
-    /// The error for the client.
-    pub fn of(reply: Reply<'static>) -> Result<Progress, Reply<'static>> {
-        match reply {
-            Reply::Array(parts) => Progress::of_parts(parts).ok_or(MALFORMED),
-            refusal => Err(refusal),
-        }
-    }
-
-    fn of_parts(mut parts: Vec<Reply<'static>>) -> Option<Progress> {
-        let mut extension = parts.split_off(parts.len().min(5)).into_iter();
-        let (mut token, mut calls, mut guesses) = (0, 0, BTreeMap::new());
-        if let Some(Reply::Bulk(tail)) = extension.next() {
-            let tail = &mut &tail[..];
-            (token, calls) = (number(tail)?, number(tail)?);
-            while !tail.is_empty() {
-                let shard = ShardId(number(tail)?.try_into().ok()?);
-                guesses.insert(shard, varint::take_bytes(tail).ok()?.to_vec());
-            }
-        }
-        let [
-            Reply::Bulk(head),
-            Reply::Bulk(record),
-            Reply::Bulk(script),
-            Reply::Bulk(trace),
-            reply,
-        ] = <[_; 5]>::try_from(parts).ok()?
-        else {
-            return None;
-        };
-        let head = &mut &head[..];
-        let (time, now, flags) = (time(head)?, time(head)?, number(head)?);
-        let outcome = match number(head)? {
-            0 => Ok(reply),
-            1 => Err(Stop::NoScript),
-            2 => Err(Stop::Diverged),
-            3 => Err(Stop::TooLarge),
-            4 => Err(Stop::NoMemory),
-            next => Err(Stop::Next(ShardId((next - 5).try_into().ok()?))),
-        };
-        let mut work = BTreeMap::new();
-        while !head.is_empty() {
-            work.insert(ShardId(number(head)?.try_into().ok()?), Work::decode(head)?);
-        }
-        Some(Progress {
-            time,
-            now,
-            work,
-            record: record.into_owned(),
-            script: script.into_owned(),
-            is_valid: flags & 1 != 0,
-            is_rolled_back: flags & 2 != 0,
-            trace: trace.into_owned(),
-            outcome,
-            token,
-            calls,
-            guesses,
-            replies: extension.collect(),
-        })
-    }
-}
-
-/// The [`effort`](crate::effort) of a call of [`STEP`].
+/// The [`effort`](command::estimate::reach::effort) of a call of [`STEP`].
 fn effort(bytes: &[u8], state: &ShardState) -> Option<usize> {
     let (step, mut args) = (Step::decode(bytes)?, Vec::new());
     if step.mode != Mode::Alone {
@@ -509,9 +227,9 @@ pub(crate) struct Speculation<'k> {
     /// Present in [`Mode::RunAhead`].
     ahead: Option<Ahead<'k>>,
     /// How a script runs in this step.
-    pub(crate) manner: scripts::Manner,
+    pub(crate) manner: Manner,
     /// The script that has stopped in this step, for the next one.
-    pub(crate) stopped: Option<Box<scripts::Stopped>>,
+    stopped: Option<Box<script::Stopped>>,
     /// See [`Progress::calls`].
     calls: u64,
     /// The recorded calls that have not been repeated yet.
@@ -562,7 +280,7 @@ impl<'k> Speculation<'k> {
             command_seed: step.command_seed(0),
             picks: Rng::of(step.seed, place.random),
             ahead: None,
-            manner: scripts::Manner::Plain,
+            manner: Manner::Plain,
             stopped: None,
             calls: 0,
             replayed: record,
@@ -591,7 +309,7 @@ impl<'k> Speculation<'k> {
         let mut args = Vec::new();
         let (command, db) = decode(calls, &mut args)?;
         Some(if runs_script(&command.spec) {
-            scripts::speculate(self, command, db, &args)
+            script::speculate(self, command, db, &args)
         } else {
             self.is_exempt = !command.spec.flags.contains(Flags::DENYOOM);
             self.call(command, db, &args)

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 
 use base::{Db, Timestamp, varint};
+use command::estimate::cost;
+use command::spec::spans_keyspace;
+use command::{Command, Flags, WriteContext, codec};
 use keyspace::{Claim, Mode, ShardState, Version};
 
+use super::atomic_import::APPLY;
+use super::decode;
 use super::handover::DROP;
-use super::{decode, spans_keyspace};
-use crate::import::atomic::APPLY;
-use crate::libraries::ADVANCE;
+use crate::internal::libraries::ADVANCE;
 use crate::transaction::{self, EXEC};
-use crate::{Command, Flags, WriteContext, cost, log};
 
 /// What a key that was read takes beside its name.
 pub(super) const READ_BYTES: usize = 64;
@@ -46,7 +48,7 @@ struct Savepoint {
 impl Work {
     /// Adds a command and returns its position.
     pub fn push(&mut self, command: &Command, db: Db, args: &[&[u8]]) -> usize {
-        log::encode(&mut self.ops, command.id, db, &args[1..]);
+        codec::encode(&mut self.ops, command.id, db, &args[1..]);
         self.has_writes |= command.handler.is_write();
         self.needs_room |= command.spec.flags.contains(Flags::DENYOOM);
         self.len += 1;
@@ -113,7 +115,11 @@ impl Work {
     pub fn publishes(&self) -> bool {
         let mut found = false;
         for_each(&self.ops, |command, _, _| {
-            found |= [super::PUBLISH.id, crate::messages::QUEUED.id].contains(&command.id);
+            found |= [
+                crate::scripts::speculation::PUBLISH.id,
+                crate::messages::QUEUED.id,
+            ]
+            .contains(&command.id);
         });
         found
     }

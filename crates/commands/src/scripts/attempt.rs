@@ -9,13 +9,13 @@
 
 use std::cell::RefCell;
 
+use command::{Applied, Reply};
 use script::{Error, Failure, Heap, Host, Interpreter, Interrupt, Limits, Value};
 
 use super::reply;
 use super::running::{Progress, Running};
-use crate::{Applied, Reply};
 
-/// The [`cost`](crate::cost::of) of one step of the interpreter.
+/// The [`cost`](command::estimate::cost::of) of one step of the interpreter.
 const STEP_COST: usize = 4;
 
 thread_local! {
@@ -42,7 +42,7 @@ struct Call {
 /// A script that has run in part. No other command may use its keyspace until it is resumed.
 pub struct SuspendedScript(Attempt);
 
-/// Runs `apply`, which applies one [script call](crate::cost::is_script), and deducts its cost from `allowance`.
+/// Runs `apply`, which applies one [script call](command::estimate::cost::is_script), and deducts its cost from `allowance`.
 ///
 /// # Errors
 /// The allowance ran out.

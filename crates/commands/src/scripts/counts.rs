@@ -4,9 +4,8 @@ use std::sync::Mutex;
 
 use base::lock;
 use base::usage::Sample;
+use command::{Reply, Spec};
 use keyspace::{CallCounts, ScriptCalls};
-
-use crate::{Reply, Spec};
 
 /// See the module.
 #[derive(Default)]

@@ -1,24 +1,24 @@
 //! The first line of a script, if it begins with `#!`: who runs it, and what it does without.
 
+use command::Reply;
+use command::reply::OOM;
 use keyspace::Keyspace;
 use script::FLAGS;
 
-use crate::{Reply, eviction};
-
 /// What the first line says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ScriptFlags {
+pub(crate) struct ScriptFlags {
     /// There is such a line.
-    pub(super) has_flags: bool,
+    pub(crate) has_flags: bool,
     /// `no-writes`
     pub(super) no_writes: bool,
     /// `allow-oom`
-    pub(super) allow_oom: bool,
+    pub(crate) allow_oom: bool,
 }
 
 impl ScriptFlags {
     /// Of what only reads, and says so.
-    pub(super) const NO_WRITES: ScriptFlags = ScriptFlags {
+    pub(crate) const NO_WRITES: ScriptFlags = ScriptFlags {
         has_flags: true,
         no_writes: true,
         allow_oom: false,
@@ -36,7 +36,7 @@ impl ScriptFlags {
     pub(super) fn check_room(self, keyspace: &Keyspace) -> Result<(), Reply<'static>> {
         let needs_room = self.has_flags && !self.no_writes && !self.allow_oom;
         match needs_room && keyspace.is_full() {
-            true => Err(eviction::OOM),
+            true => Err(OOM),
             false => Ok(()),
         }
     }

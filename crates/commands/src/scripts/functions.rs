@@ -10,24 +10,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Feature, Format};
+use command::argument::{Outcome, is, owned, parse_integer};
+use command::split::{Gather, Split};
+use command::{
+    Applied, Command, CommandId, Cost, Flags, Handler, ReadContext, Reply, Role, Spec,
+    WriteContext, apply, glob, help, reads, writes,
+};
 use keyspace::{Discarded, FunctionIndex, ShardState};
 use script::{FLAGS, Failure, Function, Limits, Run, sha1};
 
 use super::flags::ScriptFlags;
 use super::running::{Access, Caller, Running};
-use super::watch;
 use super::{
-    EVAL, EVAL_RO, INTERPRETER, NOT_FOR_READS, SUBCOMMAND, TEXT_BYTES, TOO_LONG, interpret,
+    EVAL, EVAL_RO, INTERPRETER, NOT_FOR_READS, SUBCOMMAND, TEXT_BYTES, TOO_LONG, help_text,
+    interpret, watch,
 };
-use crate::argument::{Outcome, is, owned, parse_integer};
 use crate::format1::SCRIPT_LIMITS;
-use crate::glob;
-use crate::spec::{Cost, Flags, Role, Spec};
-use crate::split::{Gather, Split};
-use crate::table::{reads, writes};
-use crate::{
-    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction, help,
-};
 
 const FCALL: Spec = Spec {
     name: "fcall",
@@ -51,13 +49,13 @@ const CHANGE: Spec = Spec {
     ..LIBRARIES
 };
 
-pub(crate) const COMMANDS: &[Command] = &[
+pub(crate) static COMMANDS: &[Command] = &[
     Command {
         id: CommandId(235),
         spec: Spec {
             name: "function",
             flags: Flags::NONE,
-            categories: crate::spec::Categories::NONE,
+            categories: command::Categories::NONE,
             summary: "Manages function libraries.",
             complexity: "Depends on the subcommand",
             split: Split::Everywhere(Gather::AnyOne),
@@ -373,7 +371,7 @@ fn function(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<
     let rest = &args[2..];
     match args[1].to_ascii_lowercase().as_slice() {
         b"load" | b"restore" if state.format().has(Feature::MemoryBudgets) && state.is_full() => {
-            Err(eviction::refusal(state))
+            Err(apply::refusal(state))
         }
         b"load" => load(state, rest),
         b"restore" => restore(state, rest),
@@ -402,7 +400,7 @@ fn function(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<
             Ok(owned(rdb::write_libraries(texts.map(|text| &**text))))
         }
         b"kill" => Err(watch::NOTBUSY),
-        _ => Ok(help::in_format(args[0], state.format())),
+        _ => Ok(help_text::in_format(args[0], state.format())),
     }
 }
 
@@ -460,7 +458,7 @@ fn restore(state: &mut ShardState, args: &[&[u8]]) -> Outcome<'static> {
             ));
         }
     }
-    let texts = rdb::read_libraries(crate::dump::open(state, args[0])?)
+    let texts = rdb::read_libraries(datatypes::dump::open(state, args[0])?)
         .map_err(|corrupt| Reply::error(format_args!("ERR {corrupt}")))?;
     let mut libraries = match flushes {
         true => Libraries::new(),
@@ -705,7 +703,7 @@ pub(super) fn fcall_ro(
 }
 
 /// Calls a function in a speculation, whose host `running` makes.
-pub(super) fn speculate<'r>(
+pub(crate) fn speculate<'r>(
     state: &ShardState,
     args: &[&[u8]],
     is_read: bool,

@@ -4,13 +4,15 @@
 //! [`Permission::encode`] writes it, and the call. So every replica checks what the script calls by the same permissions,
 //! those that the caller had when it called, and a call of one who may do everything takes no byte more.
 
-use super::running::Caller;
-use super::{EVAL, EVAL_RO, functions};
-use crate::permission::Permission;
-use crate::spec::{Cost, KeySpec, Role, Spec};
-use crate::{
-    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, by_name, cost,
+use command::estimate::cost;
+use command::{
+    Applied, Command, CommandId, Cost, Handler, KeySpec, ReadContext, Reply, Role, Spec,
+    WriteContext,
 };
+
+use super::running::Caller;
+use super::{EVAL, EVAL_RO, INDEX, functions};
+use crate::permission::Permission;
 
 /// The arguments before the call.
 const BEFORE: usize = 2;
@@ -74,7 +76,7 @@ pub fn unlogged<'a>(
 ) -> Option<(&'static Command, Vec<&'a [u8]>)> {
     (command.id == LOGGED_RO.id).then_some(())?;
     Some(match args[1] {
-        [] => (by_name(args[BEFORE])?, args[BEFORE..].to_vec()),
+        [] => (INDEX.by_name(args[BEFORE])?, args[BEFORE..].to_vec()),
         _ => (
             &GUARDED_RO,
             [&[GUARDED_RO.spec.name.as_bytes()], &args[1..]].concat(),
@@ -100,15 +102,15 @@ pub fn guard_of(command: &Command) -> Option<&'static Command> {
     matches!(command.spec.role, Role::Eval | Role::EvalSha | Role::Fcall).then_some(guard)
 }
 
-pub(super) const MALFORMED: Reply<'static> =
+pub(crate) const MALFORMED: Reply<'static> =
     Reply::refusal("ERR the permissions of the caller are malformed");
 
 /// A call of a script with what its caller may do.
-pub(super) struct Guarded<'c, 'a> {
+pub(crate) struct Guarded<'c, 'a> {
     /// `None` allows everything.
-    pub(super) permissions: Option<Vec<Permission>>,
-    pub(super) called: &'static Command,
-    pub(super) call: &'c [&'a [u8]],
+    pub(crate) permissions: Option<Vec<Permission>>,
+    pub(crate) called: &'static Command,
+    pub(crate) call: &'c [&'a [u8]],
 }
 
 impl Guarded<'_, '_> {
@@ -119,7 +121,7 @@ impl Guarded<'_, '_> {
     }
 }
 
-pub(super) fn opened<'c, 'a>(args: &'c [&'a [u8]], guard: &Command) -> Option<Guarded<'c, 'a>> {
+pub(crate) fn opened<'c, 'a>(args: &'c [&'a [u8]], guard: &Command) -> Option<Guarded<'c, 'a>> {
     by_id(guard.id)?;
     let (mut bytes, call) = (args[1], &args[BEFORE..]);
     let is_logged_read = guard.id == LOGGED_RO.id;
@@ -128,7 +130,7 @@ pub(super) fn opened<'c, 'a>(args: &'c [&'a [u8]], guard: &Command) -> Option<Gu
     } else {
         guard.id
     };
-    let called = by_name(call[0]).filter(|command| {
+    let called = INDEX.by_name(call[0]).filter(|command| {
         guard_of(command).is_some_and(|own| own.id == expected) && command.spec.check(call).is_ok()
     })?;
     let mut permissions = Vec::new();

@@ -1,9 +1,9 @@
 //! Which script calls may run during `CLIENT PAUSE WRITE`.
 
+use command::Role;
 use keyspace::ShardState;
 
 use super::{digest, flags, functions};
-use crate::Role;
 
 /// Whether a call of `EVAL`, `EVALSHA` or `FCALL` runs code with the `no-writes` flag. False if the
 /// keyspace lacks that code.

@@ -6,11 +6,11 @@ use std::cell::RefCell;
 use std::fmt;
 use std::sync::Arc;
 
+use command::Reply;
 use keyspace::ShardState;
 
 use super::counts::Counts;
 use super::trace::Trace;
-use crate::Reply;
 
 thread_local! {
     static CURRENT: RefCell<Option<ScriptObserver>> = const { RefCell::new(None) };
@@ -27,7 +27,7 @@ pub enum ScriptEvent<'e> {
     Delegated,
     /// A script has ended on this node after this many calls.
     Finished(u64),
-    /// A speculated, forwarded or audited script has taken effect. The bytes are for [`Traced::all`](crate::Traced::all).
+    /// A speculated, forwarded or audited script has taken effect. The bytes are for [`Traced::all`](super::trace::Traced::all).
     Committed(&'e [u8]),
     /// Scripts have read these keys on another node; `None` if there are too many to list.
     Read(Option<&'e [&'e [u8]]>),
@@ -87,7 +87,7 @@ impl Drop for Observing {
 }
 
 #[inline]
-pub(super) fn called(args: &[&[u8]]) {
+pub(crate) fn called(args: &[&[u8]]) {
     CURRENT.with_borrow(|observer| {
         if let Some(observer) = observer {
             observer.report(ScriptEvent::Called(args));

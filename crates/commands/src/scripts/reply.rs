@@ -3,10 +3,13 @@
 use std::borrow::Cow;
 
 use base::{DoubleText, Feature, Format};
+use command::Reply;
+use command::estimate::transient;
+use datatypes::numbers::score;
 use keyspace::Keyspace;
 use script::{Error, Heap, TableRef, Value};
 
-use crate::{Reply, format1, score, transient};
+use crate::format1;
 
 /// Tables lie in each other to this depth at the most, so that a reply can go from node to node.
 const MAX_DEPTH: usize = 30;

@@ -1,31 +1,33 @@
 //! A script that is running: what becomes of its commands.
 
 use base::{Db, Feature, Format};
+use command::apply::{self, apply_if_full};
+use command::argument::{STRING_BYTES_MAX, is};
+use command::estimate::{cost, transient};
+use command::reply::NO_MEMORY;
+use command::routing::has_fixed_tag;
+use command::spec::spans_keyspace;
+use command::split::Split;
+use command::{Applied, Command, Flags, Handler, Reply, Role, Spec, Traits, WriteContext};
+use datatypes::streams::blocking::is_refused_in_script;
+use datatypes::{geo, sort};
 use keyspace::{Discarded, ShardState};
 use script::{Error, Heap, Host, Value};
 
 use super::counts::Counts;
 use super::flags::ScriptFlags;
 use super::functions::RunningFunction;
-use super::speculation::{Manner, Speculated};
+use super::speculation::{self, Manner, Speculated};
 use super::steps::Charge;
 use super::watch::{self, Watched};
-use super::{reply, server_commands};
-use crate::argument::{STRING_BYTES_MAX, is};
-use crate::cross::{self, Halt};
+use super::{INDEX, reply, server_commands};
+use crate::format1;
+use crate::locks::{self, Halt};
 use crate::messages::Published;
 use crate::permission::{self, Denied, Permission};
-use crate::sort;
-use crate::spec::{Flags, Role, Spec, Traits};
-use crate::split::{self, Split};
-use crate::streams::blocking::is_refused_in_script;
-use crate::table::{apply_if_full, by_name_in};
-use crate::{
-    Applied, Command, Handler, Reply, WriteContext, cost, eviction, format1, geo, transient,
-};
 
 /// The data that a script may use.
-pub(super) enum Access<'k> {
+pub(crate) enum Access<'k> {
     Read(&'k ShardState),
     Write(&'k mut ShardState),
     /// Any shard. The state is that of the current one, for its settings.
@@ -33,7 +35,7 @@ pub(super) enum Access<'k> {
 }
 
 /// Runs a call on its shards. Returns the reply and its steps; `None` ends the script, which goes on at another shard.
-pub(super) type Remote<'k> =
+pub(crate) type Remote<'k> =
     dyn FnMut(&'static Command, Db, &[&[u8]]) -> Option<(Reply<'static>, u64)> + 'k;
 
 /// Whether a logged script is rolled back and reported with a [`Halt`] when it cannot finish on this shard.
@@ -43,7 +45,7 @@ pub(super) fn may_halt(state: &ShardState) -> bool {
 }
 
 /// See the module.
-pub(super) struct Running<'k> {
+pub(crate) struct Running<'k> {
     access: Access<'k>,
     context: WriteContext,
     flags: ScriptFlags,
@@ -68,7 +70,7 @@ pub(super) struct Running<'k> {
     /// The limit at which the last call ended the script.
     pub(super) limit: Option<Limit>,
     /// Present in a speculation.
-    pub(super) speculated: Option<&'k Speculated>,
+    pub(crate) speculated: Option<&'k Speculated>,
     /// Set while it runs in a job.
     pub(super) watched: Option<Watched>,
     counts: Counts,
@@ -95,7 +97,7 @@ pub(super) struct Progress {
 
 /// What the caller of a script may do.
 #[derive(Clone, Copy)]
-pub(super) struct Caller<'c> {
+pub(crate) struct Caller<'c> {
     /// Everything if none.
     permissions: Option<&'c [Permission]>,
     /// It has called a read-only variant, which runs in the log.
@@ -103,12 +105,12 @@ pub(super) struct Caller<'c> {
 }
 
 impl<'c> Caller<'c> {
-    pub(super) const UNBOUND: Caller<'static> = Caller {
+    pub(crate) const UNBOUND: Caller<'static> = Caller {
         permissions: None,
         only_reads: false,
     };
 
-    pub(super) fn with(permissions: &'c [Permission]) -> Caller<'c> {
+    pub(crate) fn with(permissions: &'c [Permission]) -> Caller<'c> {
         Caller {
             permissions: Some(permissions),
             ..Caller::UNBOUND
@@ -206,10 +208,12 @@ fn of_connection(name: &[u8]) -> Option<&'static Spec> {
 /// The command that a script calls, unless it is one of the connection.
 #[inline]
 fn command_of(format: Format, args: &[&[u8]]) -> Option<&'static Command> {
-    by_name_in(format, args[0]).or_else(|| match format.lacks(Feature::ScriptsAsRedis8) {
-        true => None,
-        false => server_commands::find(args),
-    })
+    INDEX
+        .by_name_in(format, args[0])
+        .or_else(|| match format.lacks(Feature::ScriptsAsRedis8) {
+            true => None,
+            false => server_commands::find(args),
+        })
 }
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
@@ -230,7 +234,7 @@ const NOTED_BYTES: usize = 32 << 20;
 const NOTE_BYTES: usize = 128;
 
 impl<'k> Running<'k> {
-    pub(super) fn new(
+    pub(crate) fn new(
         access: Access<'k>,
         context: WriteContext,
         flags: ScriptFlags,
@@ -455,7 +459,7 @@ impl<'k> Running<'k> {
             return outcome;
         }
         let has_room = self.flags.allow_oom || self.has_written;
-        if !has_room && eviction::is_refused(self.state(), command) {
+        if !has_room && apply::is_refused(self.state(), command) {
             return Err(OOM.into());
         }
         if let Some(allowance) = self.allowance {
@@ -475,8 +479,7 @@ impl<'k> Running<'k> {
             Access::Write(state) => {
                 let Applied { reply, discarded } = apply_if_full(state, command, args, context);
                 // Redis never refuses a script for memory after its first write, so no script expects to go on.
-                let is_refused =
-                    self.has_written && reply.is_error() && reply == eviction::NO_MEMORY;
+                let is_refused = self.has_written && reply.is_error() && reply == NO_MEMORY;
                 if is_refused || state.is_undo_full() {
                     return Err(self.end_at(Limit::NodeMemory, steps));
                 }
@@ -532,7 +535,7 @@ impl<'k> Running<'k> {
             return Ok(());
         }
         if may_halt {
-            let is_local = !cross::spans_keyspace(spec)
+            let is_local = !spans_keyspace(spec)
                 && geo::with_one_destination(spec, args).is_none()
                 && (spec.split != Split::ByPattern || sort::patterns(args).next().is_none())
                 && spec
@@ -540,7 +543,7 @@ impl<'k> Running<'k> {
                     .all(|key| state.slots.is_for(args[key]));
             self.halt = match is_local {
                 true if state.locks.is_empty() => None,
-                true => cross::blocker(state, command, args).map(Halt::Locked),
+                true => locks::blocker(state, command, args).map(Halt::Locked),
                 false => Some(Halt::Foreign),
             };
             return self.halt.as_ref().map_or(Ok(()), |_| Err(String::new()));
@@ -552,7 +555,7 @@ impl<'k> Running<'k> {
             );
         }
         // Where a pattern leads is certain only with a tag before its `*`.
-        let stays = |pattern: &[u8]| split::has_fixed_tag(pattern) && state.slots.is_for(pattern);
+        let stays = |pattern: &[u8]| has_fixed_tag(pattern) && state.slots.is_for(pattern);
         let leads_away = spec.split == Split::ByPattern
             && !sort::patterns(args).all(|(_, pattern)| stays(pattern));
         match !leads_away && spec.key_positions(args).all(|key| state.slots.is_for(args[key])) {
@@ -624,7 +627,7 @@ impl<'k> Running<'k> {
             {
                 self.count_message(channel, text, steps)?;
                 return self.run_remote(
-                    &cross::PUBLISH,
+                    &speculation::PUBLISH,
                     &[b"announce", spec.name.as_bytes(), channel, text],
                     steps,
                 );

@@ -5,13 +5,14 @@
 
 use std::fmt::Write;
 
+use command::argument::{Outcome, integer, is};
+use command::{Command, CommandId, Flags, Handler, ReadContext, Reply, Spec, getkeys, reads};
+use datatypes::keys::memory;
 use keyspace::{Keyspace, ShardState};
+use script::redis_version;
 
+use super::INDEX;
 use super::running::NOT_ALLOWED;
-use crate::argument::{Outcome, integer, is};
-use crate::spec::{Flags, Spec};
-use crate::table::{by_name_in, reads};
-use crate::{Command, CommandId, Handler, ReadContext, Reply, getkeys, memory, redis_version};
 
 /// These commands are never in the log by themselves, so they share one id that nothing looks up.
 const fn command(name: &'static str, arity: i16, handler: Handler) -> Command {
@@ -67,7 +68,10 @@ const NO_CLUSTER: Handler =
 const OF_ONE_NODE: Handler = Handler::Read(|_, args, _| of_one_node(args));
 
 fn of_one_node(call: &[&[u8]]) -> Reply<'static> {
-    let words = call.iter().take(2).map(|word| crate::spec::lossy(word, 32));
+    let words = call
+        .iter()
+        .take(2)
+        .map(|word| command::spec::lossy(word, 32));
     Reply::error(format_args!(
         "ERR {} is not allowed from scripts: its reply differs between nodes, and every replica runs the script; \
          call it from the client",
@@ -100,7 +104,7 @@ fn wait<'k>(_: &'k Keyspace, args: &[&[u8]], _: ReadContext) -> Outcome<'k> {
 
 /// Knows the data commands only: the others can differ between the nodes' versions.
 fn keys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], _: ReadContext) -> Outcome<'k> {
-    let command = by_name_in(keyspace.format(), args[2]);
+    let command = INDEX.by_name_in(keyspace.format(), args[2]);
     let with_flags = is(args[1], "getkeysandflags");
     Ok(getkeys::keys(
         command.map(|command| &command.spec),

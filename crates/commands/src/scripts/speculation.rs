@@ -1,23 +1,17 @@
-//! Scripts whose keys are in several shards, run as a [`Speculation`].
+//! The state of a script whose calls go to several shards, and the commands that it stages. `cross::step::script` drives it.
 
 use std::cell::Cell;
 
-use base::{Db, ShardId, Timestamp};
-use keyspace::{ShardState, SpeculatedScript};
+use command::{Command, Handler, Reply, internal};
+use keyspace::ShardState;
 use script::{Failure, Host, Interpreter, Limits, Value};
 
 use super::flags::ScriptFlags;
 use super::functions::RunningFunction;
-use super::running::{Access, Caller, Progress, Running};
+use super::running::{Progress, Running};
 use super::trace::Trace;
-use super::{
-    NOT_FOR_READS, Run, cached, check, functions, guarded, interpret_on, run_script, sha1,
-    split_args,
-};
-use crate::cross::step::{Speculation, Stop};
-use crate::cross::{self, CACHE, PUBLISH};
-use crate::permission::Permission;
-use crate::{Command, Flags, Reply, Role, WriteContext};
+use super::{NOT_FOR_READS, Run, check, interpret_on, run_script, sha1, split_args};
+use crate::messages::{Published, SHARDED};
 
 /// How a step runs a script.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,44 +38,25 @@ impl Manner {
 
 /// What a [`Running`] script shares with its speculation.
 #[derive(Default)]
-pub(super) struct Speculated {
-    pub(super) manner: Manner,
+pub(crate) struct Speculated {
+    pub(crate) manner: Manner,
     /// It gets the calls and their counts.
-    pub(super) trace: Trace,
+    pub(crate) trace: Trace,
     /// The steps that the script has taken.
-    pub(super) steps: Cell<u64>,
+    pub(crate) steps: Cell<u64>,
     /// It has stopped before its end.
-    pub(super) is_halted: Cell<bool>,
+    pub(crate) is_halted: Cell<bool>,
     /// Its staged writes must be dropped.
-    pub(super) is_rolled_back: Cell<bool>,
+    pub(crate) is_rolled_back: Cell<bool>,
     /// A `SELECT` was out of range.
-    pub(super) has_missed_db: Cell<bool>,
+    pub(crate) has_missed_db: Cell<bool>,
     /// Its state, if it can be resumed.
-    suspended: Cell<Option<Box<Resumable>>>,
-}
-
-/// A call of a script, between its steps.
-pub(crate) struct Stopped {
-    /// The shard of its first key.
-    first: ShardId,
-    db: Db,
-    is_read: bool,
-    is_function: bool,
-    /// Its text, unless it is a function or only reads.
-    cacheable: Option<Vec<u8>>,
-    permissions: Option<Vec<Permission>>,
-    flags: ScriptFlags,
-    /// Whether its first write may add data.
-    starts_by_adding: Option<bool>,
-    /// Where its last call begins in the record.
-    record_offset: usize,
-    trace: Trace,
-    suspended: Option<Box<Resumable>>,
+    pub(crate) suspended: Cell<Option<Box<Resumable>>>,
 }
 
 /// A script on an interpreter of its own.
-pub(super) struct Resumable {
-    interpreter: Interpreter,
+pub(crate) struct Resumable {
+    pub(crate) interpreter: Interpreter,
     name: String,
     function: Option<RunningFunction>,
     /// While it is suspended: the state of its host, and whether that gives the replies of RESP3.
@@ -99,7 +74,7 @@ impl Resumable {
     }
 
     /// Runs it until it ends or stops.
-    pub(super) fn run(
+    pub(crate) fn run(
         mut self: Box<Self>,
         running: &mut Running<'_>,
         start: impl FnOnce(&mut Interpreter, Limits, &mut dyn Host) -> Result<Value, Failure>,
@@ -120,197 +95,7 @@ impl Resumable {
     }
 }
 
-impl Stopped {
-    /// The offset in the record from which [`resume`] repeats calls; `None` if the script must start again.
-    pub(crate) fn resumes_at(&self) -> Option<usize> {
-        self.suspended.as_ref().map(|_| self.record_offset)
-    }
-
-    /// For SCRIPT KILL and FUNCTION KILL.
-    pub(crate) fn shown(&self, since: Timestamp) -> SpeculatedScript {
-        SpeculatedScript {
-            since,
-            is_function: self.is_function,
-            has_written: self.starts_by_adding.is_some(),
-        }
-    }
-
-    pub(crate) fn size_bytes(&self) -> usize {
-        let interpreter = self.suspended.as_ref().map(|it| &it.interpreter);
-        // Tables and stacks have spare capacity.
-        interpreter.map_or(0, |it| 2 * it.size_bytes())
-            + self.cacheable.as_ref().map_or(0, Vec::len)
-            + self.trace.size_bytes()
-    }
-}
-
-/// Runs the next step of a call of EVAL, FCALL or one of their variants.
-pub(crate) fn speculate(
-    run: &mut Speculation<'_>,
-    command: &'static Command,
-    db: Db,
-    args: &[&[u8]],
-) -> Result<Reply<'static>, Stop> {
-    let (base, seed) = (run.base, run.command_seed);
-    let first = cross::first_shard(&command.spec, args, run.slots);
-    let (called, args, permissions) = match guarded::opened(args, command) {
-        Some(guarded) => (guarded.called, guarded.call, guarded.permissions),
-        None if guarded::guard_of(command).is_some() => (command, args, None),
-        None => return Ok(guarded::MALFORMED),
-    };
-    let (role, is_read) = (called.spec.role, !called.handler.is_write());
-    let text = match role {
-        Role::EvalSha if run.script.is_empty() => {
-            run.found_script = cached(base, args[1]).ok_or(Stop::NoScript)?.to_vec();
-            run.found_script.clone()
-        }
-        Role::EvalSha => run.script.to_vec(),
-        _ => args[1].to_vec(),
-    };
-    let is_function = role == Role::Fcall;
-    // Later calls look for the script at the shard of their first key. The first step runs there, or that of their stretch.
-    let is_new = !is_function
-        && !is_read
-        && (first == base.slots.shard() || run.runs_ahead())
-        && !run.is_replaying()
-        && (run.follows_script_command() || base.scripts.get(&sha1(&text)).is_none());
-    if is_new && check(sha1(&text), &text, true).is_ok() {
-        run.stage_unrecorded(base.slots.shard(), &CACHE, db, &[b"cache", &text]);
-    }
-    let script = Box::new(Stopped {
-        first,
-        db,
-        is_read,
-        is_function,
-        cacheable: (!is_function && !is_read).then(|| text.clone()),
-        permissions,
-        flags: ScriptFlags::default(),
-        starts_by_adding: None,
-        record_offset: 0,
-        trace: Trace::new(run.shows_calls),
-        suspended: None,
-    });
-    drive(run, script, |host| {
-        let running = |flags| host.running(flags);
-        let reply = match is_function {
-            true => functions::speculate(base, args, is_read, seed, running),
-            false => evaluate(base, &text, args, is_read, seed, running),
-        };
-        reply.unwrap_or_else(|refusal| refusal)
-    })
-}
-
-/// Runs the next step of a script from where it [has stopped](Stopped::resumes_at).
-pub(crate) fn resume(
-    run: &mut Speculation<'_>,
-    mut script: Box<Stopped>,
-) -> Result<Reply<'static>, Stop> {
-    let (suspended, flags) = (script.suspended.take(), script.flags);
-    let suspended = suspended.expect("the caller has looked");
-    drive(run, script, |host| {
-        let resume =
-            |interpreter: &mut Interpreter, _, host: &mut dyn Host| interpreter.resume(host);
-        suspended.run(&mut host.running(flags), resume)
-    })
-}
-
-/// A host that lacks only the flags of its script.
-struct Unflagged<'k> {
-    access: Access<'k>,
-    context: WriteContext,
-    caller: Caller<'k>,
-    is_read: bool,
-    flags: &'k Cell<ScriptFlags>,
-    speculated: &'k Speculated,
-}
-
-impl<'k> Unflagged<'k> {
-    fn running(self, flags: ScriptFlags) -> Running<'k> {
-        self.flags.set(flags);
-        let flags = match self.is_read {
-            true => ScriptFlags::NO_WRITES,
-            false => flags,
-        };
-        let mut running = Running::new(self.access, self.context, flags, self.caller);
-        running.speculated = Some(self.speculated);
-        running
-    }
-}
-
-/// Has `interpret` run the script on a host whose calls go through the speculation.
-fn drive(
-    run: &mut Speculation<'_>,
-    mut script: Box<Stopped>,
-    interpret: impl FnOnce(Unflagged<'_>) -> Reply<'static>,
-) -> Result<Reply<'static>, Stop> {
-    let (base, first) = (run.base, script.first);
-    let context = WriteContext {
-        db: script.db,
-        stamp: run.time,
-        seed: run.seed,
-    };
-    let speculated = Speculated {
-        manner: run.manner,
-        trace: std::mem::take(&mut script.trace),
-        ..Speculated::default()
-    };
-    let (mut stop, flags) = (None, Cell::new(script.flags));
-    let mut remote = |command: &'static Command, db, args: &[&[u8]]| {
-        if command.handler.is_write() && command.id != PUBLISH.id {
-            // As on one shard, a script without flags may do anything after a first write that adds nothing.
-            let (flags, adds) = (flags.get(), command.spec.flags.contains(Flags::DENYOOM));
-            let starts_by_adding = *script.starts_by_adding.get_or_insert(adds);
-            run.is_exempt = !adds || flags.allow_oom || !flags.has_flags && !starts_by_adding;
-        }
-        script.record_offset = run.record_offset();
-        let (before, calls) = (run.steps, run.calls());
-        let reply = match command.id == PUBLISH.id {
-            true => run
-                .stage(run.shard_of_messages(first), command, db, args)
-                .map(|()| Reply::ZERO),
-            false => run.call(command, db, args),
-        };
-        // Each call is reported once, by the step that completes it.
-        if reply.is_ok() && run.calls() > calls && command.id != PUBLISH.id {
-            super::observer::called(args);
-        }
-        stop = reply.as_ref().err().copied();
-        Some((reply.ok()?, run.steps - before))
-    };
-    let reply = interpret(Unflagged {
-        access: Access::Remote(base, &mut remote),
-        context,
-        caller: (script.permissions.as_deref()).map_or(Caller::UNBOUND, Caller::with),
-        is_read: script.is_read,
-        flags: &flags,
-        speculated: &speculated,
-    });
-    if let Manner::Sliced(left) = &mut run.manner {
-        *left = left.saturating_sub(speculated.steps.get());
-    }
-    if speculated.is_rolled_back.get() {
-        run.roll_back();
-        // As on one shard, the script stays cached.
-        if let Some(text) = &script.cacheable {
-            run.stage_unrecorded(first, &CACHE, script.db, &[b"cache", text]);
-        }
-    }
-    if !speculated.is_halted.get() {
-        // It came further at a shard that already has more databases.
-        if speculated.has_missed_db.get() && !speculated.is_rolled_back.get() && run.is_replaying()
-        {
-            return Err(Stop::Diverged);
-        }
-        run.trace = speculated.trace.encode();
-        return Ok(reply);
-    }
-    (script.flags, script.trace) = (flags.get(), speculated.trace);
-    script.suspended = speculated.suspended.into_inner();
-    run.stopped = Some(script);
-    Err(stop.unwrap_or(Stop::Next(base.slots.shard())))
-}
-
-fn evaluate<'r>(
+pub(crate) fn evaluate<'r>(
     base: &ShardState,
     text: &[u8],
     args: &[&[u8]],
@@ -335,3 +120,25 @@ fn evaluate<'r>(
         &mut running(flags),
     ))
 }
+
+/// Caches a script as EVAL does.
+pub(crate) static CACHE: Command = internal(
+    434,
+    "cache",
+    2,
+    Handler::Write(|state, args, _| {
+        super::cache(state, args[1]);
+        Reply::Ok
+    }),
+);
+
+/// Sends a script's message. Its arguments are `publish` or `spublish`, the channel and the message.
+pub(crate) static PUBLISH: Command = internal(
+    435,
+    "announce",
+    4,
+    Handler::Write(|state, args, _| {
+        Published::new(args[1] == SHARDED.as_bytes(), args[2], args[3]).record(state);
+        Reply::Ok
+    }),
+);

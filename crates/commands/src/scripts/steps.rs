@@ -1,14 +1,14 @@
 //! What a script pays for a command: its arguments, and the work that the command did.
 //!
-//! Handlers count their searches with [`crate::work`]. The interpreter charges for the reply as it allocates it.
+//! Handlers count their searches with [`command::estimate::work`]. The interpreter charges for the reply as it allocates it.
 
 use base::Feature;
+use command::estimate::work::{INSERT, Meter, VISIT};
+use command::reply::{LEAST_BYTES, NO_MEMORY, TOO_LONG};
+use command::{Reply, Spec, Steps, WriteContext};
 use keyspace::{Keyspace, Kind, ShardState};
 
-use crate::eviction::NO_MEMORY;
-use crate::reply::TOO_LONG;
-use crate::work::{INSERT, Meter, VISIT};
-use crate::{Reply, Spec, Steps, WriteContext, format1, transient};
+use crate::format1;
 
 /// Most arguments name an element to look up or to store.
 const ARGUMENT: u64 = 12;
@@ -74,7 +74,7 @@ impl Charge {
             (_, Reply::Error(_))
                 if *reply == NO_MEMORY && keyspace.format().has(Feature::ResultBudgets) =>
             {
-                transient::LEAST_BYTES as u64 / 32
+                LEAST_BYTES as u64 / 32
             }
             _ => 0,
         };

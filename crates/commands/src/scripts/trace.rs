@@ -15,14 +15,14 @@ const ERROR: u8 = 2;
 
 /// A trace in progress. It is encoded as records: a kind, then the fields of a [`Traced`], as varints or behind their lengths.
 #[derive(Default)]
-pub(super) struct Trace {
+pub(crate) struct Trace {
     /// The calls, if a client monitors them.
     calls: Option<RefCell<Vec<u8>>>,
     pub(super) counts: Mutex<ScriptCalls>,
 }
 
 impl Trace {
-    pub(super) fn new(shows_calls: bool) -> Trace {
+    pub(crate) fn new(shows_calls: bool) -> Trace {
         Trace {
             calls: shows_calls.then(RefCell::default),
             ..Trace::default()
@@ -30,7 +30,7 @@ impl Trace {
     }
 
     /// Records a call, unless the calls would take more than `limit_bytes`.
-    pub(super) fn call(&self, db: Db, args: &[&[u8]], limit_bytes: usize) {
+    pub(crate) fn call(&self, db: Db, args: &[&[u8]], limit_bytes: usize) {
         let Some(calls) = &self.calls else { return };
         let out = &mut *calls.borrow_mut();
         if out.len() + args.iter().map(|arg| arg.len()).sum::<usize>() <= limit_bytes {
@@ -41,11 +41,11 @@ impl Trace {
     }
 
     /// The memory of its calls.
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         self.calls.as_ref().map_or(0, |it| it.borrow().capacity())
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = self.calls.as_ref().map_or(Vec::new(), RefCell::take);
         let counts = lock(&self.counts);
         for (name, counts) in &counts.commands {
@@ -64,7 +64,7 @@ impl Trace {
     }
 }
 
-/// A record of [`ScriptEvent::Committed`](crate::ScriptEvent::Committed).
+/// A record of [`ScriptEvent::Committed`](super::observer::ScriptEvent::Committed).
 #[derive(Debug)]
 pub enum Traced<'t> {
     /// A call, for `MONITOR`.

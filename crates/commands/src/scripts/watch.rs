@@ -5,14 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use base::{Feature, Format, Timestamp, lock};
+use command::argument::is;
+use command::{Command, Handler, Reply, Role, Spec, internal};
 use keyspace::ShardState;
 use script::Interrupt;
 
 use super::functions::RunningFunction;
-use crate::argument::is;
-use crate::spec::{Role, Spec};
-use crate::table::internal;
-use crate::{Command, Handler, Reply};
 
 /// The steps that a script gets in the log before it must run as a trial: about 0.1 s.
 pub const SLICE_STEPS: u64 = 10_000_000;
@@ -37,7 +35,7 @@ thread_local! {
     static WATCH: RefCell<Option<Watch>> = const { RefCell::new(None) };
 }
 
-/// Runs `apply`. A script in it that may write and needs more than `steps` halts with [`Halt::Slow`](crate::cross::Halt::Slow). With 0, none does.
+/// Runs `apply`. A script in it that may write and needs more than `steps` halts with [`Halt::Slow`](crate::locks::Halt::Slow). With 0, none does.
 #[inline]
 pub fn with_slice<R>(steps: u64, apply: impl FnOnce() -> R) -> R {
     SLICE.set(steps);

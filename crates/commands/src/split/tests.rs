@@ -1,12 +1,15 @@
 use std::collections::BTreeSet;
 
 use base::{Db, Timestamp};
+use command::apply::apply;
+use command::split::elements;
+use command::{Handler, ReadContext, WriteContext};
 use keyspace::ShardState;
 use proptest::prelude::*;
 
 use super::*;
 use crate::format1::next_cursor;
-use crate::{COMMANDS, Handler, ReadContext, WriteContext, apply, by_name};
+use crate::table::{COMMANDS, by_name};
 
 const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
 const SEED: u64 = 0x5eed;

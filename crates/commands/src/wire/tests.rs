@@ -30,7 +30,7 @@ fn a_reply_takes_little() {
 fn a_status_stays_one() {
     for status in ["none", "string", "zset"]
         .into_iter()
-        .chain(crate::object::HELP)
+        .chain(datatypes::keys::object::HELP)
     {
         let status = Reply::Simple(status);
         assert_eq!(decoded(&encoded(&status)), Ok(status));

@@ -4,15 +4,16 @@
 //! and is not locked, had its value when the coordinator sent the batch. So all such reads, on all shards, share that moment.
 
 use base::{Db, Timestamp, varint};
+use command::argument::owned;
+use command::estimate::reach::{SHORT_BYTES, effort};
+use command::{Command, Handler, ReadContext, Reply, internal};
 use keyspace::{LogPosition, Mode, ShardState};
 
 use super::{Units, Verdict, admits, entries};
-use crate::argument::owned;
-use crate::cross::Halt;
 use crate::cross::protocol::{MALFORMED, number, time};
 use crate::cross::staged::Window;
-use crate::table::internal;
-use crate::{Command, Handler, ReadContext, Reply, SHORT_BYTES, effort, wire};
+use crate::locks::Halt;
+use crate::wire;
 
 /// Takes [`Units::read_argument`] and returns a [`Reading`].
 pub static READ: Command = internal(

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use base::Db;
+use command::estimate::{returned, transient};
+use command::reply::ELEMENT_BYTES;
+use command::{Command, Flags, Handler, Reach, ReadContext, Returns};
 use keyspace::{KeyMark, Kind, NoTouch, ShardState};
 
 use crate::cross::keys_of;
-use crate::spec::{Flags, Returns};
-use crate::transient::{self, ELEMENT_BYTES};
-use crate::{Command, Handler, Reach, ReadContext, returned};
 
 /// A read of named elements in a larger value is measured by running it.
 const SMALL_BYTES: usize = 4 << 10;

@@ -7,16 +7,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::DoubleText;
+use command::apply::run_handler;
+use command::argument::{is, owned, parse_integer};
+use command::estimate::transient;
+use command::{
+    Command, CommandId, Flags, Growth, Handler, KeyFlags, KeySpec, ReadContext, Reply, Role, Spec,
+    WriteContext, codec,
+};
+use datatypes::sort::has_patterns;
 use keyspace::{Class, Classes, ShardState};
 
 use super::{Call, Flow, Keys, named};
-use crate::argument::{is, owned, parse_integer};
-use crate::cross::ops::PUT;
 use crate::cross::overlay::elements;
-use crate::cross::{decode, has_patterns, step};
-use crate::spec::{Flags, Growth, KeyFlags, KeySpec, Role, Spec};
-use crate::table::run_handler;
-use crate::{Command, CommandId, Handler, ReadContext, Reply, WriteContext, log, transient};
+use crate::cross::{decode, step};
+use crate::internal::put::PUT;
 
 /// A source with up to this many members is copied as soon as its size is known.
 const SMALL: i64 = 128;
@@ -91,7 +95,7 @@ impl Call<'_, '_> {
     pub(super) fn store_selection(&mut self, source: usize, destination: usize) -> Flow {
         let (source, destination, mut call) =
             (self.args[source], self.args[destination], Vec::new());
-        log::encode(&mut call, self.command.id, self.db, &self.args[1..]);
+        codec::encode(&mut call, self.command.id, self.db, &self.args[1..]);
         let args: [&[u8]; 4] = [b"selected", source, destination, &call];
         let mut parts = elements(checked!(self.run.call(&SELECTED, self.db, &args)?)).into_iter();
         let reply = parts.next().unwrap_or(Reply::Null);

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use command::Reply;
+use command::estimate::transient;
+use command::reply::{ELEMENT_BYTES, NO_MEMORY};
+use datatypes::sort;
+
 use super::{Call, Flow, Keys, named};
 use crate::cross::overlay::elements;
 use crate::cross::step::Stop;
-use crate::eviction::NO_MEMORY;
-use crate::{Reply, sort, transient};
 
 impl Call<'_, '_> {
     /// `keys` are those that the call names.
@@ -29,7 +32,7 @@ impl Call<'_, '_> {
         let (mut whole, mut parts, mut bytes) = (Keys::new(), BTreeSet::new(), 0);
         for element in elements(listed) {
             for (key, field) in sort::reached(self.args, options, &element) {
-                let size = key.len() + 2 * transient::ELEMENT_BYTES;
+                let size = key.len() + 2 * ELEMENT_BYTES;
                 let name = (self.shard_of(&key), self.db, key);
                 let is_new = match self.run.copies_parts && !keys.contains_key(&name) {
                     true => parts.insert((name, field)),

@@ -11,15 +11,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 
 use base::{Db, ShardId, varint};
+use command::argument::is;
+use command::estimate::work::Meter;
+use command::spec::spans_keyspace;
+use command::{Command, Reply, codec};
 
 use super::{Finished, Mode, Speculation, Step, Stop};
-use crate::argument::is;
 use crate::cross::protocol::number;
 use crate::cross::work::Work;
-use crate::cross::{decode, script_of, spans_keyspace};
-use crate::scripts::{Manner, watch};
-use crate::work::Meter;
-use crate::{Command, Reply, log, wire};
+use crate::cross::{decode, script_of};
+use crate::scripts::speculation::Manner;
+use crate::scripts::watch;
+use crate::wire;
 
 /// The limit of the calls that a step guesses, with the replies that it takes for them.
 const GUESSED_BYTES_MAX: usize = 16 << 20;
@@ -158,7 +161,7 @@ impl Speculation<'_> {
             return Err(Stop::Next(shard));
         };
         let mut call = Vec::new();
-        log::encode(&mut call, command.id, db, &args[1..]);
+        codec::encode(&mut call, command.id, db, &args[1..]);
         // Some commands exist only within a step.
         if decode(&mut &call[..], &mut Vec::new()).is_none_or(|(it, _)| it.id != command.id) {
             return Err(Stop::Next(shard));

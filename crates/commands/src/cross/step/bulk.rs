@@ -1,10 +1,11 @@
 //! [`Mode::Bulk`](super::Mode::Bulk): one step runs many commands that stay on its shard.
 
+use command::Reply;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Speculation;
-use crate::Reply;
-use crate::scripts::{Manner, watch};
+use crate::scripts::speculation::Manner;
+use crate::scripts::watch;
 
 /// With replies and commands of this size, a step takes no further command.
 const BYTES_MAX: usize = 4 << 20;

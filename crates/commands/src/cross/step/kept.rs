@@ -3,12 +3,13 @@
 //! A step may run twice or at two leaders, and the coordinator uses one of the replies. So a state is named by a hash of all that its
 //! steps have returned, and is only continued under that name.
 
+use command::Reply;
 use keyspace::ShardState;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Finished, Place, Progress, Speculation, Staged, Step};
+use super::{Finished, Place, Progress, Speculation, Staged, Step, script};
 use crate::cross::work::Work;
-use crate::{Reply, scripts};
+use crate::scripts::speculation;
 
 /// What a state takes beside its data: an empty keyspace, and the libraries of an interpreter.
 const BASE_BYTES: usize = 64 << 10;
@@ -26,7 +27,7 @@ struct Kept {
     call: Vec<u8>,
     record: Vec<u8>,
     script: Vec<u8>,
-    stopped: Option<Box<scripts::Stopped>>,
+    stopped: Option<Box<script::Stopped>>,
 }
 
 pub(super) fn run(step: &Step<'_>, place: Place<'_>, token: u64) -> Option<Finished> {
@@ -55,12 +56,12 @@ pub(super) fn run(step: &Step<'_>, place: Place<'_>, token: u64) -> Option<Finis
     let mut run = Speculation::new(step, place, staged, &kept.record, &kept.script)?;
     // An interpreter of its own pays only for a script that returns to this shard.
     if step.call.is_empty() {
-        run.manner = scripts::Manner::Resumable;
+        run.manner = speculation::Manner::Resumable;
     }
     let outcome = match kept.stopped.and_then(|it| Some((it.resumes_at()?, it))) {
         Some((offset, script)) => {
             run.replayed = &kept.record[offset..];
-            scripts::resume(&mut run, script)
+            script::resume(&mut run, script)
         }
         None => run.command(&mut &kept.call[..])?,
     };

@@ -1,0 +1,121 @@
+//! The encoding of commands in log entries and transactions.
+//!
+//! Each command is:
+//!
+//! | bytes | what |
+//! | --- | --- |
+//! | varint | the command's id |
+//! | 1 | the database |
+//! | varint | how many arguments follow (the name is not among them) |
+//! | for each: varint, bytes | its length and itself |
+//!
+//! A varint is LEB128 in its shortest form. The name of a command does not stand in the log, so
+//! ids never change meaning. Decoding refuses whatever encoding does not write; that what it
+//! accepts is what was written is the log's checksum to say.
+
+use base::varint::{self, VarintError};
+use base::{Db, Format};
+
+use crate::spec::{Command, CommandId};
+
+/// Why bytes are not a batch of commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LogError {
+    /// They end inside a header or a command.
+    #[error("the entry ends inside a command")]
+    Truncated,
+    /// A number is longer than it need be or does not fit.
+    #[error("the entry has a malformed number")]
+    Malformed,
+    /// Another version wrote the batch.
+    #[error(
+        "the entry has format version {0}, and this program reads up to version {latest}: was it written by a newer one?",
+        latest = Format::LATEST
+    )]
+    Version(u8),
+    /// No command of this program has that id.
+    #[error(
+        "the entry holds a command of id {0}, which this program does not know: was it written by a newer one?"
+    )]
+    UnknownCommand(u64),
+    /// The command takes another number of arguments.
+    #[error("the entry holds {command} with {arguments} arguments")]
+    Arity {
+        /// The command's name.
+        command: &'static str,
+        /// How many there were, with the name.
+        arguments: usize,
+    },
+}
+
+impl From<VarintError> for LogError {
+    fn from(error: VarintError) -> LogError {
+        match error {
+            VarintError::Truncated => LogError::Truncated,
+            VarintError::Malformed => LogError::Malformed,
+        }
+    }
+}
+
+/// Appends a command; `args` are those after the name.
+pub fn encode(out: &mut Vec<u8>, id: CommandId, db: Db, args: &[&[u8]]) {
+    out.reserve(16 + args.iter().map(|arg| arg.len() + 5).sum::<usize>());
+    if let (Ok(id @ ..0x80), Ok(count @ ..0x80)) = (u8::try_from(id.0), u8::try_from(args.len())) {
+        out.extend_from_slice(&[id, db.number(), count]);
+    } else {
+        varint::put(out, u64::from(id.0));
+        out.push(db.number());
+        varint::put(out, args.len() as u64);
+    }
+    for arg in args {
+        varint::put(out, arg.len() as u64);
+        out.extend_from_slice(arg);
+    }
+}
+
+/// Takes a command that `by_id` knows from the front of `bytes`, and appends its name and arguments to `args`.
+#[inline(always)]
+pub fn decode_with<'a>(
+    bytes: &mut &'a [u8],
+    args: &mut Vec<&'a [u8]>,
+    by_id: impl FnOnce(CommandId) -> Option<&'static Command>,
+) -> Result<(&'static Command, Db), LogError> {
+    // A copy of the slice stays in registers.
+    let (start, mut rest) = (args.len(), *bytes);
+    let id = varint::take(&mut rest)?;
+    let Some(command) = u16::try_from(id).ok().and_then(|id| by_id(CommandId(id))) else {
+        return Err(LogError::UnknownCommand(id));
+    };
+    let &db = rest.split_off_first().ok_or(LogError::Truncated)?;
+    let db = Db::new(db);
+    let count = varint::take(&mut rest)?;
+    // Each argument takes a byte at the least: no garbage makes this reserve more than the entry's size.
+    if count > rest.len() as u64 {
+        return Err(LogError::Truncated);
+    }
+    args.reserve(count as usize + 1);
+    args.push(command.spec.name.as_bytes());
+    for _ in 0..count {
+        args.push(varint::take_bytes(&mut rest)?);
+    }
+    *bytes = rest;
+    if command.spec.check(&args[start..]).is_err() {
+        return Err(LogError::Arity {
+            command: command.spec.name,
+            arguments: args.len() - start,
+        });
+    }
+    Ok((command, db))
+}
+
+/// The ids of encoded commands, without a table.
+pub fn ids(mut bytes: &[u8]) -> impl Iterator<Item = CommandId> {
+    std::iter::from_fn(move || {
+        let id = varint::take(&mut bytes).ok()?.try_into().ok()?;
+        bytes.split_off_first()?;
+        for _ in 0..varint::take(&mut bytes).ok()? {
+            varint::take_bytes(&mut bytes).ok()?;
+        }
+        Some(CommandId(id))
+    })
+}

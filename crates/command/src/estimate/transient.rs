@@ -1,0 +1,214 @@
+//! The memory that a command may take while it runs: the copy of a result that it stores, or its reply.
+//!
+//! Both can be far larger than the arguments and the data, since a call may name one value many times. Handlers check them before they
+//! copy or change anything. In an entry, the limits follow from its budget. Other reads go by the node's free memory.
+
+use base::Feature;
+use keyspace::{Budget, Element, Keyspace, ShardState};
+
+use crate::reply::{ELEMENT_BYTES, LEAST_BYTES, NO_MEMORY, Reply, TOO_LONG};
+use crate::spec::{Command, Traits};
+
+/// The reply to a read that the process has no [spare](base::spare) memory for. The later writes of its pipeline must not run.
+pub const SHORT_OF_MEMORY: Reply<'static> = Reply::refusal(
+    "TRYAGAIN the node is near its memory limit; nothing was done; retry with backoff, or ask for less at once",
+);
+
+/// Half of the free memory, because the result is copied once more: into the keyspace, a script's heap or a client's buffer.
+/// Outside an entry it is a third of the free or the spare memory, whichever is more, because other reads run at the same time.
+pub fn limit(keyspace: &Keyspace) -> usize {
+    let half = keyspace.memory_headroom() / 2;
+    LEAST_BYTES.max(match keyspace.format() {
+        format if format.lacks(Feature::ResultBudgets) => usize::MAX,
+        _ if keyspace.is_applying() => half,
+        _ => half.min(
+            keyspace
+                .free_memory()
+                .max(base::spare::bytes().unwrap_or(0))
+                / 3,
+        ),
+    })
+}
+
+/// Whether a result that takes this much memory is within the limit of one command.
+#[inline]
+pub fn fits(keyspace: &Keyspace, bytes: usize) -> bool {
+    bytes <= LEAST_BYTES || bytes <= limit(keyspace)
+}
+
+/// Whether the replies of several commands in an entry have used up the memory. What the commands have removed counts as free.
+#[inline]
+pub fn is_exhausted(keyspace: &Keyspace, bytes: usize) -> bool {
+    bytes > LEAST_BYTES
+        && keyspace.format().has(Feature::ResultBudgets)
+        && bytes - LEAST_BYTES > keyspace.memory_headroom()
+}
+
+/// The limit of a reply that is built piece by piece.
+pub fn reply_limit(keyspace: &Keyspace) -> usize {
+    limit(keyspace).min(Reply::OWNED_BYTES_MAX)
+}
+
+/// The memory for replies that a write may make irreplaceable: all that the node has. Replicas differ in it, so no write may depend on it.
+pub fn last_resort_bytes(keyspace: &Keyspace) -> usize {
+    let free = keyspace.memory_headroom().max(keyspace.free_memory());
+    free.saturating_add(LEAST_BYTES)
+}
+
+/// Runs a read of an entry again that was refused for its memory, because a later write may remove what it reads. Its limit covers
+/// half of the node's free memory, or all data of the shard.
+#[cold]
+pub fn read_again<R>(state: &mut ShardState, read: impl FnOnce(&mut ShardState) -> R) -> R {
+    let of_node = last_resort_bytes(state) / 2 + LEAST_BYTES / 2;
+    let of_shard = state.data_bytes() + LEAST_BYTES;
+    within(state, of_node.max(of_shard), read)
+}
+
+/// The memory that the replies of a transaction may take, for its writes and for the reads before them.
+pub fn transaction_limit(keyspace: &Keyspace) -> usize {
+    keyspace.memory_headroom().saturating_add(LEAST_BYTES)
+}
+
+/// The limit of a read that a transaction across shards was admitted with: it must succeed, unless that would end the process.
+pub fn admitted_limit(keyspace: &Keyspace) -> usize {
+    last_resort_bytes(keyspace).max(keyspace.data_bytes() + LEAST_BYTES)
+}
+
+/// Runs `work` with a [`limit`] of that many bytes.
+pub fn within<R>(
+    state: &mut ShardState,
+    bytes: usize,
+    work: impl FnOnce(&mut ShardState) -> R,
+) -> R {
+    state.with_headroom(bytes.saturating_mul(2), work)
+}
+
+/// Whether a read got no reply because of its size. A write behind it must not run: it may remove what the read was to return.
+pub fn is_too_large(reply: &Reply<'_>) -> bool {
+    is_refusal(reply) || reply.is_error() && *reply == TOO_LONG
+}
+
+/// Whether it is the reply to a read that needs more than its limit.
+#[inline]
+pub fn is_refusal(reply: &Reply<'_>) -> bool {
+    reply.is_error() && *reply == NO_MEMORY
+}
+
+/// Refuses a result of `count` elements that have `bytes` together.
+#[inline]
+pub fn check(keyspace: &Keyspace, count: usize, bytes: usize) -> Result<(), Reply<'static>> {
+    let size = count.saturating_mul(ELEMENT_BYTES).saturating_add(bytes);
+    match fits(keyspace, size) {
+        true => Ok(()),
+        false => Err(NO_MEMORY),
+    }
+}
+
+/// Refuses a copy of these elements.
+pub fn check_copy<'k>(
+    keyspace: &Keyspace,
+    elements: impl Iterator<Item = Element<'k>>,
+) -> Result<(), Reply<'static>> {
+    let sum = |(count, bytes), element: Element<'_>| (count + 1, bytes + element.len());
+    let (count, bytes) = elements.fold((0, 0), sum);
+    check(keyspace, count, bytes)
+}
+
+/// Refuses to pop `count` elements for the memory of their reply. One element can always be popped.
+pub fn check_pop(
+    keyspace: &Keyspace,
+    count: usize,
+    bytes: impl FnOnce() -> usize,
+) -> Result<(), Reply<'static>> {
+    if count > 1 {
+        check(keyspace, count, 0)?;
+        check(keyspace, count, bytes())?;
+    }
+    Ok(())
+}
+
+/// Collects the elements of a reply whose length is not known beforehand.
+pub struct Elements<'k> {
+    replies: Vec<Reply<'k>>,
+    left_bytes: usize,
+}
+
+impl<'k> Elements<'k> {
+    /// None yet, with the [`limit`] of one command.
+    pub fn new(keyspace: &Keyspace) -> Elements<'k> {
+        Elements {
+            replies: Vec::new(),
+            left_bytes: limit(keyspace),
+        }
+    }
+
+    /// All of `replies`, or `OOM`.
+    pub fn collect(
+        keyspace: &Keyspace,
+        replies: impl Iterator<Item = Reply<'k>>,
+    ) -> Result<Vec<Reply<'k>>, Reply<'static>> {
+        let mut all = Elements::new(keyspace);
+        for reply in replies {
+            if all.is_full() {
+                return Err(NO_MEMORY);
+            }
+            all.push(reply);
+        }
+        Ok(all.replies)
+    }
+
+    /// Beyond the limit, the element is dropped and [`Elements::finish`] fails.
+    #[inline]
+    pub fn push(&mut self, reply: Reply<'k>) {
+        if !self.is_full() {
+            self.left_bytes = self.left_bytes.saturating_sub(reply.memory_bytes());
+            self.replies.push(reply);
+        }
+    }
+
+    /// Their number.
+    #[expect(clippy::len_without_is_empty, reason = "no caller needs it")]
+    pub fn len(&self) -> usize {
+        self.replies.len()
+    }
+
+    /// Whether the limit is reached.
+    pub fn is_full(&self) -> bool {
+        self.left_bytes == 0
+    }
+
+    /// The elements, or `OOM`.
+    pub fn finish(self) -> Result<Vec<Reply<'k>>, Reply<'static>> {
+        match self.is_full() {
+            true => Err(NO_MEMORY),
+            false => Ok(self.replies),
+        }
+    }
+
+    /// The elements up to the limit, for a command that may return fewer than it was asked for.
+    pub fn into_taken(self) -> Vec<Reply<'k>> {
+        self.replies
+    }
+}
+
+/// The budget of a command when its transaction across shards commits, given that of the entry; `None` if its memory is reserved.
+///
+/// A script may have seen the command's reply in advance. That run gets [`LEAST_BYTES`], so a command that succeeded then succeeds
+/// now, and one that stops at its limit stops at the same point.
+pub fn at_commit(command: &Command, entry: Budget) -> Option<Budget> {
+    match command.spec.has(Traits::TRUNCATES) {
+        true => Some(Budget {
+            hard_bytes: 0,
+            ..entry
+        }),
+        false => command.spec.has(Traits::UNRESERVED).then_some(entry),
+    }
+}
+
+/// Sets the budget of a scratch keyspace so that it has that much free memory.
+pub fn grant(scratch: &mut Keyspace, free_bytes: usize) {
+    scratch.set_budget(Budget {
+        hard_bytes: scratch.data_bytes().saturating_add(free_bytes),
+        ..Budget::UNLIMITED
+    });
+}

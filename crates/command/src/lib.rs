@@ -1,0 +1,41 @@
+//! What a command is: its record, arguments, reply, encoding and estimates. It defines no command.
+//!
+//! A [`Command`] has an id for the log, a handler, and a [`Spec`] with every other fact about it. Other code reads those facts
+//! instead of comparing names.
+//!
+//! The modules are layers: each imports only those below it, which `cargo xtask tidy` checks.
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | `apply` | running a handler within a memory budget |
+//! | `glob` | pattern matching |
+//! | `estimate` | the time and memory that a call takes |
+//! | `codec` | the encoding of commands |
+//! | `index` | lookup by id and name |
+//! | `help` | `HELP` of containers |
+//! | `getkeys` | `COMMAND GETKEYS` |
+//! | `routing` | the shards of a call's keys |
+//! | `spec` | records and handlers |
+//! | `split` | merging the replies of several shards |
+//! | `argument` | argument parsing and common errors |
+//! | `reply` | replies |
+
+pub mod apply;
+pub mod argument;
+pub mod codec;
+pub mod estimate;
+pub mod getkeys;
+pub mod glob;
+pub mod help;
+pub mod index;
+pub mod reply;
+pub mod routing;
+pub mod spec;
+pub mod split;
+
+pub use reply::Reply;
+pub use spec::{
+    Applied, Argument, ArgumentKind, Awaited, Begin, ByCall, Categories, Command, CommandId, Cost,
+    Estimate, Find, Flags, Growth, Handler, KeyFlags, KeySpec, NoOp, Reach, ReadContext, Returns,
+    Role, Shortcut, Spec, Steps, Traits, WriteContext, internal,
+};

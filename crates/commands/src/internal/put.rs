@@ -1,0 +1,89 @@
+//! Replaces a key with a value that a transaction across shards has computed.
+
+use base::{Feature, Timestamp};
+use command::argument::parse_integer;
+use command::estimate::cost;
+use command::{
+    Command, CommandId, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Reply, Shortcut, Spec,
+    WriteContext,
+};
+use datatypes::dump;
+use keyspace::{Class, Keyspace};
+
+use super::claim_order;
+use crate::table::by_name;
+
+/// Replaces a key. Its arguments are the key, its expiry in Unix ms or -1, a DUMP payload or nothing to remove the key, and
+/// the names of the keyspace events to publish. [`RAW`] among these keeps the encoding of a short string, and a reply of
+/// [`CLAIM_ORDER`](claim_order::CLAIM_ORDER) the claim order of a stream.
+pub(crate) static PUT: Command = Command {
+    id: CommandId(433),
+    spec: Spec {
+        name: "put",
+        arity: -4,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::one(1, KeyFlags::OW)],
+        cost: Cost::Of(|args, _, _| args[3].len() * cost::LOADED),
+        growth: Growth::Unknown,
+        shortcut: Shortcut::IgnoresValue(|_| true),
+        ..Spec::EMPTY
+    },
+    handler: Handler::Write(|state, args, context| put(state, args, context)),
+};
+
+/// The one encoding that does not follow from a string's content.
+pub(crate) const RAW: &[u8] = b"raw";
+
+fn put(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply<'static> {
+    let (db, key, payload) = (context.db, args[1], args[3]);
+    let expires_at = parse_integer(args[2]).and_then(|millis| millis.try_into().ok());
+    if payload.is_empty() {
+        keyspace.remove(db, key);
+    } else if let Err(refusal) = dump::load(
+        keyspace,
+        db,
+        key,
+        expires_at.map(Timestamp::from_millis),
+        payload,
+    ) {
+        return refusal;
+    }
+    if args[4..].contains(&RAW) && keyspace.entry(db, key).is_some() {
+        keyspace.append(db, key, b"").ok();
+    }
+    if keyspace.format().has(Feature::CopiedClaimOrder) {
+        for argument in &args[4..] {
+            claim_order::restore(keyspace, db, key, argument);
+        }
+    }
+    for (class, event) in args[4..].iter().filter_map(|name| event(name)) {
+        keyspace.notify(class, event, db, key);
+    }
+    Reply::Ok
+}
+
+/// The events of multi-key commands.
+fn event(name: &[u8]) -> Option<(Class, &'static str)> {
+    const OTHERS: [(Class, &str); 6] = [
+        (Class::Generic, "rename_from"),
+        (Class::Generic, "rename_to"),
+        (Class::Generic, "copy_to"),
+        (Class::Expired, "expired"),
+        (Class::List, "sortstore"),
+        (Class::SortedSet, "georadiusstore"),
+    ];
+    let of_command = by_name(name).map(|command| {
+        let class = match command.spec.group {
+            "string" | "hyperloglog" => Class::String,
+            "set" => Class::Set,
+            "sorted-set" | "geo" => Class::SortedSet,
+            _ => Class::Generic,
+        };
+        (class, command.spec.name)
+    });
+    of_command.or_else(|| {
+        OTHERS
+            .into_iter()
+            .find(|(_, event)| event.as_bytes() == name)
+    })
+}

@@ -1,0 +1,143 @@
+//! Reads that run outside the log: whether they must wait for an entry, and the limit of their replies.
+//!
+//! Only an entry's stamp decides that a key has expired. A reader's clock may be ahead of the last stamp, and the next stamp may be
+//! earlier than that clock, after a failover or a clock correction. So a read of a key or hash field whose expiry lies between the
+//! two waits for an entry with a later stamp.
+
+use base::{Db, Timestamp};
+use command::estimate::transient::{SHORT_OF_MEMORY, limit};
+use command::split::Split;
+use command::{Categories, Command, Reply, Traits};
+use datatypes::sort;
+use keyspace::Keyspace;
+
+use crate::cross;
+
+/// Whether a read at `now` would tell of a key what no stamp has said yet. `args[0]` is the name.
+#[inline]
+pub fn hangs_on_clock(
+    command: &Command,
+    args: &[&[u8]],
+    keyspace: &Keyspace,
+    db: Db,
+    now: Timestamp,
+) -> bool {
+    !keyspace.is_settled(db, now) && looks_at_unsettled(command, args, keyspace, db, now)
+}
+
+#[cold]
+fn looks_at_unsettled(
+    command: &Command,
+    args: &[&[u8]],
+    keyspace: &Keyspace,
+    db: Db,
+    now: Timestamp,
+) -> bool {
+    let spec = &command.spec;
+    // These do not wait for other fields of the hash. Taking `FIELDS` and its count for fields does no harm.
+    if spec.has(Traits::NAMED_FIELDS) {
+        return !keyspace.are_fields_settled(db, args[1], &args[2..], now);
+    }
+    // Transactions across shards validate what they read.
+    if crate::cross::by_id(command.id).is_some() {
+        return false;
+    }
+    let mut keys = spec.key_positions(args).peekable();
+    // What names no key may look at all of them, and a script or a pattern of SORT may whatever it names.
+    let may_look_at_all = keys.peek().is_none()
+        || spec.categories.contains(Categories::SCRIPTING)
+        || spec.split == Split::ByPattern && sort::patterns(args).next().is_some();
+    may_look_at_all || keys.any(|key| !keyspace.is_key_settled(db, args[key], now))
+}
+
+/// A copy of the reply to a read, or `OOM`. If it `can_wait`, it also needs spare memory, or gets [`SHORT_OF_MEMORY`].
+#[inline]
+pub fn own_read(
+    keyspace: &Keyspace,
+    command: &Command,
+    reply: Reply<'_>,
+    can_wait: bool,
+) -> Reply<'static> {
+    // Other internal commands have limits of their own, and their callers expect no refusal.
+    let is_of_client = || crate::table::by_id(command.id).is_some();
+    if can_wait
+        && !base::spare::covers(reply.memory_bytes())
+        && (is_of_client() || command.id == cross::step::STEP.id)
+    {
+        return SHORT_OF_MEMORY;
+    }
+    reply.into_owned_within(|| match is_of_client() {
+        true => limit(keyspace),
+        false => usize::MAX,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+
+    use command::WriteContext;
+    use command::apply::apply;
+    use keyspace::ShardState;
+
+    use super::*;
+    use crate::table::by_name;
+
+    fn run(keyspace: &mut ShardState, call: &str) {
+        let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
+        let context = WriteContext {
+            db: Db::default(),
+            stamp: keyspace.stamp(),
+            seed: 0,
+        };
+        let command = by_name(args[0]).expect("the command is known");
+        apply(keyspace, command, &args, context);
+    }
+
+    fn hangs(keyspace: &ShardState, call: &str, now: u64) -> bool {
+        let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
+        let command = by_name(args[0]).expect("the command is known");
+        let now = Timestamp::from_millis(now);
+        hangs_on_clock(command, &args, keyspace, Db::default(), now)
+    }
+
+    #[test]
+    fn only_what_looks_at_a_key_that_expires_after_the_stamp_does() {
+        let mut keyspace = ShardState::new(1);
+        keyspace.set_stamp(Timestamp::from_millis(1_000));
+        run(&mut keyspace, "set a 1 pxat 2000");
+        run(&mut keyspace, "set b 1");
+        for call in ["get a", "mget b a", "dbsize", "scan 0", "object encoding a"] {
+            assert!(!hangs(&keyspace, call, 1_999), "{call}");
+            assert!(hangs(&keyspace, call, 2_000), "{call}");
+        }
+        assert!(!hangs(&keyspace, "mget b c", 5_000));
+        keyspace.set_stamp(Timestamp::from_millis(2_000));
+        assert!(!hangs(&keyspace, "get a", 5_000));
+        assert!(!hangs(&keyspace, "scan 0", 2_000));
+    }
+
+    #[test]
+    fn only_what_may_see_a_field_that_expires_after_the_stamp_does() {
+        let mut keyspace = ShardState::new(1);
+        run(&mut keyspace, "hset h a 1 b 2 c 3");
+        run(&mut keyspace, "hpexpireat h 1000 fields 1 a");
+        run(&mut keyspace, "hpexpireat h 2000 fields 1 b");
+        keyspace.set_stamp(Timestamp::from_millis(1_000));
+        for call in [
+            "hget h b",
+            "httl h fields 2 c b",
+            "hlen h",
+            "hgetall h",
+            "exists h",
+        ] {
+            assert!(!hangs(&keyspace, call, 1_999), "{call}");
+            assert!(hangs(&keyspace, call, 2_000), "{call}");
+        }
+        for call in ["hget h c", "hmget h a c", "hlen other", "sort_ro l"] {
+            assert!(!hangs(&keyspace, call, 5_000), "{call}");
+        }
+        assert!(hangs(&keyspace, "sort_ro l by *->b", 2_000));
+        run(&mut keyspace, "pexpireat h 3000");
+        assert!(hangs(&keyspace, "hget h c", 5_000));
+    }
+}

@@ -1,0 +1,461 @@
+//! Strings as rows of bits, the first one being the highest of the first byte: SETBIT, GETBIT, BITCOUNT, BITPOS,
+//! BITOP.
+
+pub(crate) mod fields;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use base::{Feature, Format};
+use command::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
+use command::estimate::{growth, work};
+use command::{
+    Categories, Command, CommandId, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext,
+    Reply, Shortcut, Spec, Steps, Traits, WriteContext, reads, writes,
+};
+use keyspace::{Class, Expiry, Keyspace};
+
+use crate::keys::delete;
+
+const BITMAP: Spec = Spec {
+    categories: Categories::BITMAP,
+    group: "bitmap",
+    since: "2.2.0",
+    complexity: "O(1)",
+    ..Spec::EMPTY
+};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        id: CommandId(190),
+        spec: Spec {
+            name: "setbit",
+            arity: 4,
+            flags: Flags::WRITE.with(Flags::DENYOOM),
+            keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
+            summary: "Sets or clears one bit of a string, padding with zero bytes, and returns the old bit.",
+            syntax: "key bit-offset bit",
+            cost: Cost::Padding,
+            steps: Steps::Padding,
+            growth: Growth::Extend(|args, _| Some(growth::number(args[2])? / 8 + 1)),
+            shortcut: Shortcut::SetBit,
+            ..BITMAP
+        },
+        handler: writes!(setbit),
+    },
+    Command {
+        id: CommandId(191),
+        spec: Spec {
+            name: "getbit",
+            arity: 3,
+            flags: Flags::READONLY.with(Flags::FAST),
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
+            summary: "Returns a bit of the string at a key.",
+            syntax: "key bit-offset",
+            shortcut: Shortcut::GetBit,
+            ..BITMAP
+        },
+        handler: reads!(getbit),
+    },
+    Command {
+        id: CommandId(192),
+        spec: Spec {
+            name: "bitcount",
+            arity: -2,
+            flags: Flags::READONLY,
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
+            since: "2.6.0",
+            summary: "Counts the bits that are set in the string at a key.",
+            complexity: "O(N), N being the length of the range",
+            syntax: "key [start [end [BYTE | BIT]]]",
+            reach: Reach::Span,
+            ..BITMAP
+        },
+        handler: reads!(bitcount),
+    },
+    Command {
+        id: CommandId(193),
+        spec: Spec {
+            name: "bitpos",
+            arity: -3,
+            flags: Flags::READONLY,
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
+            since: "2.8.7",
+            summary: "Returns the position of the first 1 or 0 bit in a string.",
+            complexity: "O(N), N being the length of the range",
+            syntax: "key bit [start [end [BYTE | BIT]]]",
+            ..BITMAP
+        },
+        handler: reads!(bitpos),
+    },
+    Command {
+        id: CommandId(194),
+        spec: Spec {
+            name: "bitop",
+            arity: -4,
+            flags: Flags::WRITE.with(Flags::DENYOOM),
+            keys: &[
+                KeySpec::one(2, KeyFlags::REPLACE),
+                KeySpec::range(3, -1, 1, KeyFlags::READ),
+            ],
+            since: "2.6.0",
+            summary: "Combines strings bit by bit and stores the result.",
+            complexity: "O(N), N being the total length of the strings",
+            syntax: "<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]",
+            traits: Traits::COMPOUNDS,
+            growth: Growth::Largest,
+            ..BITMAP
+        },
+        handler: writes!(bitop),
+    },
+];
+
+const BITS_MAX: u64 = STRING_BYTES_MAX as u64 * 8;
+const NO_OFFSET: Reply<'static> =
+    Reply::refusal("ERR bit offset is not an integer or out of range");
+
+/// The place of a bit that a string may have.
+fn offset(argument: &[u8]) -> Result<u64, Reply<'static>> {
+    let offset = parse_integer(argument).and_then(|offset| u64::try_from(offset).ok());
+    offset.filter(|&offset| offset < BITS_MAX).ok_or(NO_OFFSET)
+}
+
+/// The byte with that bit, 0 past the end, and the bit in it.
+fn byte_with(string: &[u8], offset: u64) -> (usize, u8, u8) {
+    let at = (offset / 8) as usize;
+    (
+        at,
+        string.get(at).copied().unwrap_or(0),
+        0x80 >> (offset % 8),
+    )
+}
+
+fn setbit(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let offset = offset(args[2])?;
+    let set = match parse_integer(args[3]) {
+        Some(bit @ 0..=1) => bit == 1,
+        _ => {
+            return Err(Reply::refusal("ERR bit is not an integer or out of range"));
+        }
+    };
+    let string = match keyspace.entry(context.db, args[1]) {
+        Some(entry) => string_of(&entry)?,
+        None => b"",
+    };
+    let (at, byte, bit) = byte_with(string, offset);
+    let before = byte & bit != 0;
+    if before != set || at >= string.len() {
+        let byte = if set { byte | bit } else { byte & !bit };
+        keyspace.set_range(context.db, args[1], at, &[byte])?;
+        keyspace.notify(Class::String, "setbit", context.db, args[1]);
+    }
+    Ok(before.into())
+}
+
+fn getbit<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let offset = offset(args[2])?;
+    let Some(entry) = keyspace.get(context.db, args[1], context.now) else {
+        return Ok(Reply::ZERO);
+    };
+    entry.touch(context.now);
+    let (_, byte, bit) = byte_with(string_of(&entry)?, offset);
+    Ok((byte & bit != 0).into())
+}
+
+/// Bits that follow each other in a string, at least one.
+#[derive(Clone, Copy)]
+struct Span {
+    first: usize,
+    last: usize,
+}
+
+impl Span {
+    /// From `start` to `end`, both included, of so many; negative ones count from the last, -1.
+    fn new(start: i64, end: i64, count: usize) -> Option<Span> {
+        let count = i64::try_from(count).expect("no string is that long");
+        let from_start = |index: i64| {
+            if index < 0 {
+                (count + index).max(0)
+            } else {
+                index
+            }
+        };
+        let (first, last) = (from_start(start), from_start(end).min(count - 1));
+        (first <= last).then_some(Span {
+            first: first as usize,
+            last: last as usize,
+        })
+    }
+
+    fn of_bytes(self) -> Span {
+        Span {
+            first: self.first * 8,
+            last: self.last * 8 + 7,
+        }
+    }
+
+    /// The bytes with these bits; which bits of the first one, and of the last one, are meant.
+    fn cut(self, string: &[u8]) -> (&[u8], u8, u8) {
+        let bytes = &string[self.first / 8..=self.last / 8];
+        (bytes, 0xff >> (self.first % 8), 0xff << (7 - self.last % 8))
+    }
+}
+
+/// Whether indices count bits.
+fn counts_bits(unit: &[u8]) -> Result<bool, Reply<'static>> {
+    match unit {
+        unit if is(unit, "BIT") => Ok(true),
+        unit if is(unit, "BYTE") => Ok(false),
+        _ => Err(SYNTAX),
+    }
+}
+
+fn span(start: i64, end: i64, bits: bool, string: &[u8]) -> Option<Span> {
+    if bits {
+        Span::new(start, end, string.len() * 8)
+    } else {
+        Span::new(start, end, string.len()).map(Span::of_bytes)
+    }
+}
+
+/// The range of BITCOUNT or BITPOS.
+#[derive(Default)]
+struct Range {
+    start: i64,
+    end: Option<i64>,
+    counts_bits: bool,
+}
+
+fn bitcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let is_format1 = keyspace.format().lacks(Feature::CorrectedResults);
+    let parse = || match args[2..] {
+        [] => Ok(Range::default()),
+        // Valkey's form.
+        [start] if !is_format1 => Ok(Range {
+            start: integer(start)?,
+            ..Range::default()
+        }),
+        [start, end, ref unit @ ..] if unit.len() <= 1 => {
+            let (start, end) = (integer(start)?, integer(end)?);
+            let counts_bits = match unit {
+                [unit] if !(is_format1 && is_reversed(start, end)) => counts_bits(unit)?,
+                _ => false,
+            };
+            Ok(Range {
+                start,
+                end: Some(end),
+                counts_bits,
+            })
+        }
+        _ => Err(SYNTAX),
+    };
+    let Some((string, range)) = string_and_range(keyspace, args[1], parse(), context)? else {
+        return Ok(Reply::ZERO);
+    };
+    let end = range.end.unwrap_or(-1);
+    let span = span(range.start, end, range.counts_bits, string)
+        .filter(|_| !is_reversed(range.start, end));
+    Ok(span.map_or(0, |span| count(string, span)).into())
+}
+
+/// Such a range is empty, although both ends may be clamped to the first index.
+fn is_reversed(start: i64, end: i64) -> bool {
+    start < 0 && end < 0 && start > end
+}
+
+/// The string at a key with the parsed range. Format 1 reports a malformed range only if the key holds a string.
+fn string_and_range<'k>(
+    keyspace: &'k Keyspace,
+    key: &[u8],
+    range: Result<Range, Reply<'static>>,
+    context: ReadContext,
+) -> Result<Option<(&'k [u8], Range)>, Reply<'static>> {
+    let range = match keyspace.format().lacks(Feature::CorrectedResults) {
+        true => range,
+        false => Ok(range?),
+    };
+    let Some(entry) = keyspace.get(context.db, key, context.now) else {
+        return Ok(None);
+    };
+    entry.touch(context.now);
+    Ok(Some((string_of(&entry)?, range?)))
+}
+
+fn count(string: &[u8], span: Span) -> usize {
+    let (bytes, of_first, of_last) = span.cut(string);
+    work::bytes(bytes.len());
+    let (words, rest) = bytes.as_chunks::<8>();
+    let in_words = words
+        .iter()
+        .map(|word| u64::from_ne_bytes(*word).count_ones() as usize);
+    let in_rest = rest.iter().map(|byte| byte.count_ones() as usize);
+    let outside =
+        (bytes[0] & !of_first).count_ones() + (bytes[bytes.len() - 1] & !of_last).count_ones();
+    in_words.sum::<usize>() + in_rest.sum::<usize>() - outside as usize
+}
+
+fn bitpos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    const NONE: Reply<'static> = Reply::Integer(-1);
+    let set = match integer(args[2])? {
+        bit @ 0..=1 => bit == 1,
+        _ => return Err(Reply::refusal("ERR The bit argument must be 1 or 0.")),
+    };
+    let parse = || {
+        let mut range = Range::default();
+        match args[3..] {
+            [] => {}
+            [start, ref rest @ ..] if rest.len() <= 2 => {
+                range.start = integer(start)?;
+                range.counts_bits = rest.get(1).map_or(Ok(false), |unit| counts_bits(unit))?;
+                range.end = rest.first().map(|end| integer(end)).transpose()?;
+            }
+            _ => return Err(SYNTAX),
+        }
+        Ok(range)
+    };
+    let Some((string, range)) = string_and_range(keyspace, args[1], parse(), context)? else {
+        return Ok(if set { NONE } else { Reply::ZERO });
+    };
+    let Range {
+        start,
+        end,
+        counts_bits,
+    } = range;
+    let Some(span) = span(start, end.unwrap_or(-1), counts_bits, string) else {
+        return Ok(NONE);
+    };
+    let found = find(string, span, set);
+    work::bytes((found.unwrap_or(span.last) - span.first) / 8);
+    Ok(match found {
+        Some(at) => at.into(),
+        // Past its end a string is zeros, unless the call says where to end.
+        None if !set && end.is_none() => (string.len() * 8).into(),
+        None => NONE,
+    })
+}
+
+/// The first bit of these that is set, or is not.
+fn find(string: &[u8], span: Span, set: bool) -> Option<usize> {
+    let (bytes, of_first, of_last) = span.cut(string);
+    let skipped = if set { 0 } else { 0xff };
+    let last = bytes.len() - 1;
+    let found = |at: usize| {
+        let from = if at == 0 { of_first } else { 0xff };
+        let to = if at == last { of_last } else { 0xff };
+        let bits = (bytes[at] ^ skipped) & from & to;
+        (bits != 0).then(|| (span.first / 8 + at) * 8 + bits.leading_zeros() as usize)
+    };
+    found(0).or_else(|| {
+        let (words, _) = bytes[1..].as_chunks::<8>();
+        let skipped_words = words.iter().take_while(|word| **word == [skipped; 8]);
+        (1 + skipped_words.count() * 8..bytes.len()).find_map(found)
+    })
+}
+
+/// An operator of BITOP, of the first source and the others.
+type Operator = fn(&[u8], &[&[u8]]) -> Vec<u8>;
+
+fn operator(name: &[u8], sources: usize, format: Format) -> Result<Operator, Reply<'static>> {
+    let name = name.to_ascii_uppercase();
+    Ok(match &name[..] {
+        b"AND" => |first, others| fold(&[&[first], others].concat(), |one, other| one & other),
+        b"OR" => |first, others| union(&[&[first], others].concat()),
+        b"XOR" => |first, others| fold(&[&[first], others].concat(), |one, other| one ^ other),
+        b"NOT" if sources > 1 => {
+            return Err(Reply::refusal(
+                "ERR BITOP NOT must be called with a single source key.",
+            ));
+        }
+        b"NOT" => |first, _| first.iter().map(|byte| !byte).collect(),
+        _ if format.lacks(Feature::CommandOptions) => return Err(SYNTAX),
+        b"DIFF" | b"DIFF1" | b"ANDOR" if sources < 2 => {
+            return Err(Reply::error(format_args!(
+                "ERR BITOP {} must be called with at least two source keys.",
+                name.escape_ascii()
+            )));
+        }
+        b"DIFF" => |first, others| padded(first, union(others), |first, any| first & !any),
+        b"DIFF1" => |first, others| padded(first, union(others), |first, any| !first & any),
+        b"ANDOR" => |first, others| padded(first, union(others), |first, any| first & any),
+        b"ONE" => |first, others| in_exactly_one(&[&[first], others].concat()),
+        _ => return Err(SYNTAX),
+    })
+}
+
+fn bitop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let (destination, sources) = (args[2], &args[3..]);
+    let combine = operator(args[1], sources.len(), keyspace.format())?;
+    let string_at = |key: &[u8]| {
+        let entry = keyspace.entry(context.db, key);
+        let entry = entry.inspect(|entry| entry.touch(context.stamp));
+        entry.map_or(Ok(&b""[..]), |entry| string_of(&entry))
+    };
+    let first = string_at(sources[0])?;
+    // Each other string with how often it counts. To no operator does four times differ from twice.
+    let mut named = BTreeMap::new();
+    for key in &sources[1..] {
+        let (_, times) = named.entry(key).or_insert((string_at(key)?, 0));
+        *times = if *times == 3 { 2 } else { *times + 1 };
+    }
+    let others = named.into_values();
+    let others = others.flat_map(|(string, times)| std::iter::repeat_n(string, times));
+    let others = others.inspect(|string| work::bytes(string.len()));
+    let result = combine(first, &others.collect::<Vec<_>>());
+    work::bytes(first.len());
+    work::bytes(result.len());
+    if !result.is_empty() {
+        keyspace.set(context.db, destination, &result, Expiry::Clear);
+        keyspace.notify(Class::String, "set", context.db, destination);
+    } else {
+        delete(keyspace, context.db, destination);
+    }
+    Ok(result.len().into())
+}
+
+fn union(strings: &[&[u8]]) -> Vec<u8> {
+    fold(strings, |one, other| one | other)
+}
+
+/// Two strings combined byte by byte; the shorter one ends in zeros.
+fn padded(first: &[u8], mut second: Vec<u8>, with: impl Fn(u8, u8) -> u8) -> Vec<u8> {
+    second.resize(second.len().max(first.len()), 0);
+    let (both, rest) = second.split_at_mut(first.len());
+    for (byte, first) in both.iter_mut().zip(first) {
+        *byte = with(*first, *byte);
+    }
+    for byte in rest {
+        *byte = with(0, *byte);
+    }
+    second
+}
+
+/// The bits that are set in exactly one of the strings.
+fn in_exactly_one(strings: &[&[u8]]) -> Vec<u8> {
+    let len = strings.iter().map(|string| string.len()).max().unwrap_or(0);
+    let (mut once, mut again) = (vec![0; len], vec![0; len]);
+    for string in strings {
+        for ((once, again), byte) in once.iter_mut().zip(&mut again).zip(*string) {
+            *again |= *once & byte;
+            *once = (*once | byte) & !*again;
+        }
+    }
+    once
+}
+
+/// All strings combined byte by byte; the shorter ones end in zeros.
+fn fold(strings: &[&[u8]], with: impl Fn(u8, u8) -> u8) -> Vec<u8> {
+    let mut strings = strings.to_vec();
+    strings.sort_unstable_by_key(|string| Reverse(string.len()));
+    let mut result = strings[0].to_vec();
+    for pair in strings.windows(2) {
+        // What lies beyond the one before has met zeros, and more of them change nothing.
+        let (both, rest) = result[..pair[0].len()].split_at_mut(pair[1].len());
+        for (byte, other) in both.iter_mut().zip(pair[1]) {
+            *byte = with(*byte, *other);
+        }
+        for byte in rest {
+            *byte = with(*byte, 0);
+        }
+    }
+    result
+}

@@ -1,0 +1,209 @@
+//! Sorted sets of places: GEOADD, GEODIST, GEOHASH, GEOPOS. What looks for places is in `search`.
+
+mod area;
+mod cell;
+mod polygon;
+pub(crate) mod search;
+
+use command::argument::{Outcome, SYNTAX, is, owned};
+use command::{
+    Begin, Categories, Command, CommandId, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext,
+    Reply, Spec, WriteContext, reads, writes,
+};
+use keyspace::{Keyspace, SortedSet};
+
+use self::cell::Position;
+use crate::numbers::score;
+use crate::sorted_sets::Adding;
+
+const GEO: Spec = Spec {
+    flags: Flags::READONLY,
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
+    categories: Categories::GEO,
+    group: "geo",
+    since: "3.2.0",
+    complexity: "O(log N) for each member, N being the size of the index",
+    ..Spec::EMPTY
+};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        id: CommandId(205),
+        spec: Spec {
+            name: "geoadd",
+            arity: -5,
+            flags: Flags::WRITE.with(Flags::DENYOOM),
+            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+            summary: "Adds members to a geospatial index, or updates their coordinates.",
+            syntax: "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
+            cost: Cost::Arguments,
+            ..GEO
+        },
+        handler: writes!(geoadd),
+    },
+    Command {
+        id: CommandId(206),
+        spec: Spec {
+            name: "geodist",
+            arity: -4,
+            summary: "Measures the distance between two geospatial members.",
+            syntax: "key member1 member2 [M | KM | FT | MI]",
+            reach: Reach::Small,
+            ..GEO
+        },
+        handler: reads!(geodist),
+    },
+    Command {
+        id: CommandId(207),
+        spec: Spec {
+            name: "geohash",
+            arity: -2,
+            summary: "Returns the positions of members as geohashes.",
+            syntax: "key [member [member ...]]",
+            reach: Reach::Small,
+            ..GEO
+        },
+        handler: reads!(geohash),
+    },
+    Command {
+        id: CommandId(208),
+        spec: Spec {
+            name: "geopos",
+            arity: -2,
+            summary: "Returns the longitudes and latitudes of members.",
+            syntax: "key [member [member ...]]",
+            reach: Reach::Small,
+            ..GEO
+        },
+        handler: reads!(for_each, &Reply::NullArray, position_reply),
+    },
+];
+
+/// The place that two arguments name.
+fn position(longitude: &[u8], latitude: &[u8]) -> Result<Position, Reply<'static>> {
+    let (longitude, latitude) = (score::score(longitude)?, score::score(latitude)?);
+    Position::new(longitude, latitude).ok_or_else(|| {
+        Reply::error(format_args!(
+            "ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}"
+        ))
+    })
+}
+
+/// A unit in metres.
+fn unit(name: &[u8]) -> Result<f64, Reply<'static>> {
+    const UNITS: [(&str, f64); 4] = [("M", 1.0), ("KM", 1000.0), ("FT", 0.3048), ("MI", 1609.34)];
+    let found = UNITS.iter().find(|(unit, _)| is(name, unit));
+    found.map(|(_, metres)| *metres).ok_or(Reply::refusal(
+        "ERR unsupported unit provided. please use M, KM, FT, MI",
+    ))
+}
+
+/// A distance with four decimals.
+fn distance_reply(distance: f64) -> Reply<'static> {
+    // Rounded as Redis does, which scales first.
+    let scaled = (distance * 10_000.0).round_ties_even() as u64;
+    owned(format!("{}.{:04}", scaled / 10_000, scaled % 10_000))
+}
+
+fn position_reply(position: Position) -> Reply<'static> {
+    Reply::Array(vec![
+        Reply::Decimal(position.longitude),
+        Reply::Decimal(position.latitude),
+    ])
+}
+
+fn geoadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let (adding, rest) = Adding::parse(&args[2..], false);
+    let (places, []) = rest.as_chunks::<3>() else {
+        return Err(SYNTAX);
+    };
+    if places.is_empty() || !adding.suits_places() {
+        return Err(SYNTAX);
+    }
+    let scored = places.iter().map(|[longitude, latitude, member]| {
+        let position = position(longitude, latitude)?;
+        Ok((position.score(), *member))
+    });
+    let scored = scored.collect::<Result<Vec<_>, Reply<'static>>>()?;
+    adding.add(keyspace, args[1], &scored, context)
+}
+
+fn set<'k>(
+    keyspace: &'k Keyspace,
+    args: &[&[u8]],
+    context: ReadContext,
+) -> Result<Option<SortedSet<'k>>, Reply<'static>> {
+    Ok(keyspace.sorted_set(context.db, args[1], context.now)?)
+}
+
+fn geodist<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let unit = match args[4..] {
+        [] => 1.0,
+        [name] => unit(name)?,
+        _ => return Err(SYNTAX),
+    };
+    let set = set(keyspace, args, context)?;
+    let position = |member| set?.score(member).map(Position::of_score);
+    Ok(match (position(args[2]), position(args[3])) {
+        (Some(one), Some(other)) => distance_reply(area::distance(one, other) / unit),
+        _ => Reply::Null,
+    })
+}
+
+/// An answer for each member that is named.
+fn for_each<'k>(
+    keyspace: &'k Keyspace,
+    args: &[&[u8]],
+    context: ReadContext,
+    absent: &Reply<'static>,
+    show: fn(Position) -> Reply<'static>,
+) -> Outcome<'k> {
+    let set = set(keyspace, args, context)?;
+    let reply = |member: &&[u8]| {
+        let score = set.and_then(|set| set.score(member));
+        score.map_or(absent.clone(), |score| show(Position::of_score(score)))
+    };
+    Ok(Reply::Array(args[2..].iter().map(reply).collect()))
+}
+
+fn geohash<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    for_each(keyspace, args, context, &Reply::Null, |position| {
+        owned(position.geohash())
+    })
+}
+
+/// A call of GEORADIUS or GEORADIUSBYMEMBER that names several destinations, with only the last one, which is the one that
+/// counts. The key specifications find only the first ones, as in Redis.
+#[inline]
+pub fn with_one_destination<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+    let [
+        _,
+        KeySpec {
+            begin: Begin::Keyword("STORE", from),
+            ..
+        },
+        _,
+    ] = spec.keys
+    else {
+        return None;
+    };
+    let (start, mut options) = args.split_at(*from as usize);
+    let (mut call, mut destinations) = (start.to_vec(), Vec::new());
+    while let [option, rest @ ..] = options {
+        let is_store =
+            command::argument::is(option, "STORE") || command::argument::is(option, "STOREDIST");
+        options = match rest {
+            [key, rest @ ..] if is_store => {
+                destinations.push((call.len(), [*option, *key]));
+                rest
+            }
+            _ => {
+                call.push(option);
+                rest
+            }
+        };
+    }
+    let (at, last) = destinations.pop().filter(|_| !destinations.is_empty())?;
+    call.splice(at..at, last);
+    Some(call)
+}

@@ -1,0 +1,85 @@
+//! MEMORY USAGE: what a key takes. The rest of MEMORY is about a node, not about data.
+
+use command::argument::{Outcome, SYNTAX, is, parse_integer};
+use command::{
+    Command, CommandId, Flags, Handler, KeyFlags, KeySpec, ReadContext, Reply, Spec, reads,
+};
+use keyspace::{Entry, Keyspace};
+
+/// Tells the bytes that a key and its value take. Clients call it as a subcommand of MEMORY, which the session has.
+pub static USAGE: Command = Command {
+    id: CommandId(502),
+    spec: Spec {
+        name: "memory|usage",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: &[KeySpec::one(2, KeyFlags::RO)],
+        ..Spec::EMPTY
+    },
+    handler: reads!(usage),
+};
+
+/// MEMORY USAGE in a script. Replicas allocate differently, so it returns the size that memory budgets count, which is a
+/// function of the content.
+pub const ESTIMATE: Handler = reads!(estimate);
+
+fn estimate<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let entry = find(keyspace, args, context)?;
+    Ok(entry.map_or(Reply::Null, |entry| entry.data_bytes().into()))
+}
+
+/// The figure is exact at once, so whatever is said of samples makes no difference.
+fn usage<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let entry = find(keyspace, args, context)?;
+    Ok(entry.map_or(Reply::Null, |entry| entry.memory_bytes().into()))
+}
+
+/// Checks the options of a call and looks up its key.
+fn find<'k>(
+    keyspace: &'k Keyspace,
+    args: &[&[u8]],
+    context: ReadContext,
+) -> Result<Option<Entry<'k>>, Reply<'static>> {
+    match args[3..] {
+        [] => {}
+        [option, count] if is(option, "SAMPLES") => {
+            if parse_integer(count).is_none_or(|count| count < 0) {
+                return Err(SYNTAX);
+            }
+        }
+        _ => return Err(SYNTAX),
+    }
+    Ok(keyspace.get(context.db, args[2], context.now))
+}
+
+#[cfg(test)]
+mod tests {
+
+    use base::{Db, Timestamp};
+    use keyspace::{Expiry, ShardState};
+
+    use super::*;
+
+    #[test]
+    fn a_key_takes_more_than_its_bytes() {
+        let mut keyspace = ShardState::new(1);
+        keyspace.set(Db::default(), b"k", &[b'x'; 1000], Expiry::Clear);
+        let ask = |args: &[&[u8]]| {
+            let context = ReadContext {
+                db: Db::default(),
+                now: Timestamp::ZERO,
+                random: 1,
+            };
+            usage(&keyspace, args, context).unwrap_or_else(|refusal| refusal)
+        };
+        let Reply::Integer(bytes) = ask(&[b"memory", b"usage", b"k"]) else {
+            panic!("it is there");
+        };
+        assert!((1001..1300).contains(&bytes), "{bytes}");
+        let sampled = ask(&[b"memory", b"usage", b"k", b"samples", b"0"]);
+        assert_eq!(sampled, Reply::Integer(bytes));
+        assert_eq!(ask(&[b"memory", b"usage", b"absent"]), Reply::Null);
+        assert_eq!(ask(&[b"memory", b"usage", b"k", b"samples", b"-1"]), SYNTAX);
+        assert_eq!(ask(&[b"memory", b"usage", b"k", b"samples"]), SYNTAX);
+    }
+}

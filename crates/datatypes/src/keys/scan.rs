@@ -1,0 +1,217 @@
+//! Finding keys: SCAN, KEYS, RANDOMKEY.
+
+use base::{Feature, Format};
+use command::argument::{Outcome, SYNTAX, integer, is, owned};
+use command::estimate::{transient, work};
+use command::split::{Gather, Split};
+use command::{
+    Categories, Command, CommandId, Flags, Reach, ReadContext, Reply, Role, Spec, glob, reads,
+};
+use keyspace::{Keyspace, Kind, ShardState};
+
+const GENERIC: Spec = Spec {
+    flags: Flags::READONLY,
+    categories: Categories::KEYSPACE,
+    group: "generic",
+    since: "1.0.0",
+    ..Spec::EMPTY
+};
+
+/// The records; the first is that of SCAN.
+pub const COMMANDS: &[Command] = &[
+    Command {
+        id: CommandId(41),
+        spec: Spec {
+            name: "scan",
+            arity: -2,
+            since: "2.8.0",
+            summary: "Scans the keys of the database with a cursor.",
+            complexity: "O(1) per call, O(N) for a full scan, N being the number of keys",
+            syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+            tips: &[
+                "nondeterministic_output",
+                "request_policy:special",
+                "response_policy:special",
+            ],
+            split: Split::ByCursor,
+            reach: Reach::Page,
+            role: Role::ScanKeys,
+            ..GENERIC
+        },
+        handler: reads!(scan),
+    },
+    Command {
+        id: CommandId(42),
+        spec: Spec {
+            name: "keys",
+            arity: 2,
+            categories: Categories::KEYSPACE.with(Categories::DANGEROUS),
+            summary: "Lists all keys that match a pattern.",
+            complexity: "O(N), N being the number of keys in the database",
+            syntax: "pattern",
+            tips: &["request_policy:all_shards", "nondeterministic_output_order"],
+            split: Split::Everywhere(Gather::Append),
+            role: Role::ListKeys,
+            ..GENERIC
+        },
+        handler: reads!(keys),
+    },
+    Command {
+        id: CommandId(43),
+        spec: Spec {
+            name: "randomkey",
+            arity: 1,
+            summary: "Returns a key picked at random.",
+            complexity: "O(1)",
+            tips: &[
+                "request_policy:all_shards",
+                "response_policy:special",
+                "nondeterministic_output",
+            ],
+            split: Split::Everywhere(Gather::AnyOne),
+            reach: Reach::Small,
+            role: Role::PickKey,
+            ..GENERIC
+        },
+        handler: reads!(randomkey),
+    },
+];
+
+/// What `strtoul` of C reads to the end of a C string: a sign, even a minus, is accepted, and so is
+/// nothing at all.
+pub fn parse_cursor(arg: &[u8]) -> Option<u64> {
+    let text = &arg[..memchr::memchr(0, arg).unwrap_or(arg.len())];
+    let (negative, digits) = match text {
+        [] => return Some(0),
+        [b'-', digits @ ..] => (true, digits),
+        [b'+', digits @ ..] => (false, digits),
+        _ => (false, text),
+    };
+    let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
+    let number: u64 = is_number.then(|| std::str::from_utf8(digits).ok()?.parse().ok())??;
+    Some(if negative {
+        number.wrapping_neg()
+    } else {
+        number
+    })
+}
+
+/// A pattern that leaves something out.
+fn pattern(arg: &[u8]) -> Option<&[u8]> {
+    (arg != b"*").then_some(arg)
+}
+
+/// The cursor argument of SCAN and its kin.
+pub(crate) fn cursor(arg: &[u8]) -> Result<u64, Reply<'static>> {
+    parse_cursor(arg).ok_or(Reply::refusal("ERR invalid cursor"))
+}
+
+/// What follows the cursor of SCAN and its kin.
+pub struct Options<'a> {
+    /// The number of elements to visit.
+    pub count: usize,
+    wanted: Option<&'a [u8]>,
+    kind: Option<&'a [u8]>,
+    /// `NOVALUES`, or Valkey's `NOSCORES`.
+    pub(crate) names_only: bool,
+}
+
+impl<'a> Options<'a> {
+    /// The options of a scan of a collection of that kind, or of the keys.
+    pub fn parse(
+        mut args: &[&'a [u8]],
+        of: Option<Kind>,
+        format: Format,
+    ) -> Result<Options<'a>, Reply<'static>> {
+        let mut options = Options {
+            count: 10,
+            wanted: None,
+            kind: None,
+            names_only: false,
+        };
+        while let Some(option) = args.split_off_first() {
+            let mut value = || args.split_off_first().copied().ok_or(SYNTAX);
+            let is_new = format.has(Feature::CommandOptions);
+            if is(option, "COUNT") {
+                options.count = usize::try_from(integer(value()?)?)
+                    .ok()
+                    .filter(|&count| count > 0)
+                    .ok_or(SYNTAX)?;
+            } else if is(option, "MATCH") {
+                options.wanted = pattern(value()?);
+            } else if is(option, "TYPE") && (of.is_none() || !is_new) {
+                options.kind = Some(value()?);
+            } else if is(option, "NOVALUES") && is_new {
+                if of != Some(Kind::Hash) {
+                    return Err(Reply::refusal(
+                        "ERR NOVALUES option can only be used in HSCAN",
+                    ));
+                }
+                options.names_only = true;
+            } else if is(option, "NOSCORES") && is_new && of == Some(Kind::SortedSet) {
+                options.names_only = true;
+            } else {
+                return Err(SYNTAX);
+            }
+        }
+        // Format 1 checks the later options first.
+        if of.is_some() && options.kind.is_some() {
+            return Err(SYNTAX);
+        }
+        Ok(options)
+    }
+
+    /// Whether a key or an element is wanted.
+    pub(crate) fn wants(&self, name: &[u8]) -> bool {
+        work::add(1, work::VISIT);
+        self.wanted.is_none_or(|wanted| glob::matches(wanted, name))
+    }
+}
+
+/// What a call of SCAN or its kin answers.
+pub fn page<'k>(next: u64, found: Vec<Reply<'k>>) -> Reply<'k> {
+    let next = owned(itoa::Buffer::new().format(next));
+    Reply::Array(vec![next, Reply::Array(found)])
+}
+
+/// The handler of SCAN.
+pub fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let cursor = cursor(args[1])?;
+    let options = Options::parse(&args[2..], None, state.format())?;
+    // The walk also passes expired keys, which it does not show.
+    work::add(options.count.min(state.len(context.db)), work::VISIT);
+    let mut found = transient::Elements::new(state);
+    let next = state.scan(
+        context.db,
+        cursor,
+        options.count,
+        context.now,
+        &mut |entry| {
+            let kind = options.kind;
+            if options.wants(entry.key()) && kind.is_none_or(|kind| is(kind, entry.type_name())) {
+                found.push(owned(entry.key()));
+            }
+        },
+    );
+    Ok(page(next, found.finish()?))
+}
+
+fn keys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let wanted = pattern(args[1]);
+    work::add(keyspace.len(context.db), work::VISIT);
+    let mut found = transient::Elements::new(keyspace);
+    keyspace.for_each(context.db, context.now, &mut |entry| {
+        if wanted.is_none_or(|wanted| glob::matches(wanted, entry.key())) {
+            found.push(owned(entry.key()));
+        }
+    });
+    Ok(Reply::Array(found.finish()?))
+}
+
+fn randomkey<'k>(keyspace: &'k Keyspace, _args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let entry = keyspace.random(context.db, context.random, context.now);
+    if entry.is_none() {
+        work::add(keyspace.len(context.db), work::VISIT);
+    }
+    Ok(entry.map_or(Reply::Null, |entry| Reply::bulk(entry.key())))
+}

@@ -1,0 +1,153 @@
+//! Commands that wait for a list: BLPOP, BRPOP, BLMOVE, BRPOPLPUSH, BLMPOP. What runs here is what they do at
+//! once; how they wait is told in [`commands::blocking`].
+
+use std::time::Duration;
+
+use command::argument::{Outcome, owned};
+use command::{
+    Command, CommandId, Cost, Flags, KeyFlags, KeySpec, Reply, Returns, Role, Spec, WriteContext,
+    writes,
+};
+use keyspace::{Class, End, Keyspace, Kind};
+
+use super::moving::{Taking, end, move_one};
+use super::{LIST, pop_one, popped_from};
+use crate::blocking::{after_timeout, before_timeout, timeout};
+
+const POPPING: Spec = Spec {
+    arity: -3,
+    since: "2.0.0",
+    flags: Flags::WRITE.with(Flags::BLOCKING),
+    keys: &[KeySpec::range(1, -2, 1, KeyFlags::TAKE)],
+    complexity: "O(N), N being the number of keys",
+    syntax: "key [key ...] timeout",
+    cost: Cost::Arguments,
+    role: Role::PopFirst,
+    waits: |args| before_timeout(args, Kind::List),
+    ..LIST
+};
+
+const MOVING: Spec = Spec {
+    flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::BLOCKING),
+    keys: &[
+        KeySpec::one(1, KeyFlags::TAKE),
+        KeySpec::one(2, KeyFlags::RW.with(KeyFlags::INSERT)),
+    ],
+    complexity: "O(1)",
+    cost: Cost::Arguments,
+    role: Role::MoveElement,
+    waits: |args| Some((Kind::List, 1..2, check_move(args).ok()?)),
+    ..LIST
+};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        id: CommandId(250),
+        spec: Spec {
+            name: "blpop",
+            summary: "Pops the head of the first non-empty list, blocking while all are empty.",
+            ..POPPING
+        },
+        handler: writes!(pop_first, End::Head),
+    },
+    Command {
+        id: CommandId(251),
+        spec: Spec {
+            name: "brpop",
+            summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
+            ..POPPING
+        },
+        handler: writes!(pop_first, End::Tail),
+    },
+    Command {
+        id: CommandId(252),
+        spec: Spec {
+            name: "blmove",
+            arity: 6,
+            since: "6.2.0",
+            summary: "Moves an element from one list to another, blocking while the source is empty.",
+            syntax: "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
+            ..MOVING
+        },
+        handler: writes!(blmove),
+    },
+    Command {
+        id: CommandId(253),
+        spec: Spec {
+            name: "brpoplpush",
+            arity: 4,
+            since: "2.2.0",
+            summary: "Moves the tail of one list to the head of another, blocking while the source is empty.",
+            syntax: "source destination timeout",
+            deprecated: Some(("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")),
+            ..MOVING
+        },
+        handler: writes!(brpoplpush),
+    },
+    Command {
+        id: CommandId(254),
+        spec: Spec {
+            name: "blmpop",
+            arity: -5,
+            since: "7.0.0",
+            flags: Flags::WRITE.with(Flags::BLOCKING),
+            keys: &[KeySpec::counted(2, 1, KeyFlags::TAKE)],
+            summary: "Pops elements from the first non-empty list, blocking while all are empty.",
+            complexity: "O(N+M), N being the number of keys and M the number of elements popped",
+            syntax: "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
+            cost: Cost::Counted,
+            returns: Returns::Counted,
+            role: Role::PopFirst,
+            waits: |args| {
+                after_timeout(args, Kind::List, Taking::parse(&args[2..]).ok()?.keys.len())
+            },
+            ..LIST
+        },
+        handler: writes!(blmpop),
+    },
+];
+
+fn pop_first(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    from: End,
+) -> Outcome<'static> {
+    let [_, keys @ .., wait] = args else {
+        unreachable!("the number of arguments was checked");
+    };
+    timeout(wait)?;
+    for key in keys {
+        if let Some(element) = pop_one(keyspace, key, context, from)? {
+            keyspace.notify_change(Class::List, popped_from(from), context.db, key);
+            return Ok(Reply::Array(vec![owned(*key), owned(element)]));
+        }
+    }
+    Ok(Reply::NullArray)
+}
+
+/// The timeout of a BLMOVE or BRPOPLPUSH that is not refused.
+fn check_move(args: &[&[u8]]) -> Result<Option<Duration>, Reply<'static>> {
+    if let [_, _, _, from, to, _] = args {
+        end(from)?;
+        end(to)?;
+    }
+    timeout(args[args.len() - 1])
+}
+
+fn blmove(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    check_move(args)?;
+    let (from, to) = (end(args[3])?, end(args[4])?);
+    move_one(keyspace, [args[1], args[2]], context, from, to)
+}
+
+fn brpoplpush(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    check_move(args)?;
+    move_one(keyspace, [args[1], args[2]], context, End::Tail, End::Head)
+}
+
+fn blmpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let taking = Taking::parse(&args[2..])?;
+    timeout(args[1])?;
+    taking.run(keyspace, context)
+}

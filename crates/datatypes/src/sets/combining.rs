@@ -1,0 +1,359 @@
+//! What is in several sets: SINTER, SUNION, SDIFF, and what stores their results.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+
+use base::{Db, Feature, Timestamp};
+use command::argument::{Outcome, SYNTAX, integer, is, non_negative};
+use command::estimate::{transient, work};
+use command::{
+    Command, CommandId, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec,
+    Traits, WriteContext, reads, writes,
+};
+use keyspace::{Class, Distinct, Element, Keyspace, Set};
+
+use crate::keys::delete;
+
+/// What answers with the members.
+const GIVING: Spec = Spec {
+    arity: -2,
+    flags: Flags::READONLY,
+    keys: &[KeySpec::range(1, -1, 1, KeyFlags::READ)],
+    syntax: "key [key ...]",
+    tips: &["nondeterministic_output_order"],
+    ..super::SET
+};
+
+/// What stores them.
+const STORING: Spec = Spec {
+    arity: -3,
+    flags: Flags::WRITE.with(Flags::DENYOOM),
+    keys: &[
+        KeySpec::one(1, KeyFlags::REPLACE),
+        KeySpec::range(2, -1, 1, KeyFlags::READ),
+    ],
+    syntax: "destination key [key ...]",
+    traits: Traits::COMPOUNDS,
+    ..super::SET
+};
+
+const ALL_MEMBERS: &str = "O(N log N), N being the number of members of all sets";
+const EACH_SET: &str = "O(N*M), N being the size of the smallest set and M the number of sets";
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        id: CommandId(79),
+        spec: Spec {
+            name: "sinter",
+            summary: "Returns the intersection of the given sets.",
+            complexity: EACH_SET,
+            role: Role::Intersect,
+            ..GIVING
+        },
+        handler: reads!(give, intersection),
+    },
+    Command {
+        id: CommandId(80),
+        spec: Spec {
+            name: "sintercard",
+            arity: -3,
+            keys: &[KeySpec::counted(1, 1, KeyFlags::READ)],
+            since: "7.0.0",
+            summary: "Returns the size of the intersection of the given sets.",
+            complexity: EACH_SET,
+            syntax: "numkeys key [key ...] [LIMIT limit]",
+            tips: &[],
+            reach: Reach::All,
+            role: Role::Intersect,
+            ..GIVING
+        },
+        handler: reads!(sintercard),
+    },
+    Command {
+        id: CommandId(81),
+        spec: Spec {
+            name: "sinterstore",
+            summary: "Stores the intersection of the given sets.",
+            complexity: EACH_SET,
+            growth: Growth::Intersection,
+            role: Role::Intersect,
+            ..STORING
+        },
+        handler: writes!(store, "sinterstore", intersection),
+    },
+    Command {
+        id: CommandId(82),
+        spec: Spec {
+            name: "sunion",
+            summary: "Returns the union of the given sets.",
+            complexity: ALL_MEMBERS,
+            ..GIVING
+        },
+        handler: reads!(give, union),
+    },
+    Command {
+        id: CommandId(83),
+        spec: Spec {
+            name: "sunionstore",
+            summary: "Stores the union of the given sets.",
+            complexity: ALL_MEMBERS,
+            growth: Growth::Union,
+            ..STORING
+        },
+        handler: writes!(store, "sunionstore", union),
+    },
+    Command {
+        id: CommandId(84),
+        spec: Spec {
+            name: "sdiff",
+            summary: "Returns the members of the first set that are in none of the others.",
+            complexity: ALL_MEMBERS,
+            role: Role::Subtract,
+            ..GIVING
+        },
+        handler: reads!(give, difference),
+    },
+    Command {
+        id: CommandId(85),
+        spec: Spec {
+            name: "sdiffstore",
+            summary: "Stores the members of the first set that are in none of the others.",
+            complexity: ALL_MEMBERS,
+            growth: Growth::Difference,
+            role: Role::Subtract,
+            ..STORING
+        },
+        handler: writes!(store, "sdiffstore", difference),
+    },
+];
+
+/// The sets at keys, absent ones as none. After the first each comes once, however often it is named: more would change nothing
+/// but the time that it takes.
+fn sets<'k>(
+    keyspace: &'k Keyspace,
+    db: Db,
+    keys: &[&[u8]],
+    now: Timestamp,
+) -> Result<Vec<Option<Set<'k>>>, Reply<'static>> {
+    let (mut sets, mut seen) = (Vec::new(), BTreeSet::new());
+    for key in keys {
+        let set = keyspace.members(db, key, now)?;
+        if sets.is_empty() || seen.insert(key) {
+            sets.push(set);
+        }
+    }
+    Ok(sets)
+}
+
+fn contains(set: &Set<'_>, member: Element<'_>) -> bool {
+    work::element(member, work::VISIT);
+    member.with_bytes(|member| set.contains(member))
+}
+
+/// A way to make one set of several.
+type Combine = for<'k> fn(&Keyspace, &[Option<Set<'k>>]) -> Combined<'k>;
+type Combined<'k> = Result<Vec<Element<'k>>, Reply<'static>>;
+
+/// Visits the members that all sets have, until it is told to stop by `false`.
+fn visit_common<'k>(sets: &[Option<Set<'k>>], visit: &mut dyn FnMut(Element<'k>) -> bool) {
+    let present: Option<Vec<Set<'k>>> = sets.iter().copied().collect();
+    let Some(mut present) = present else { return };
+    present.sort_by_key(Set::len);
+    let Some((smallest, others)) = present.split_first() else {
+        return;
+    };
+    smallest.visit(&mut |member| {
+        work::add(1, work::VISIT);
+        let everywhere = others.iter().all(|set| contains(set, member));
+        !everywhere || visit(member)
+    });
+}
+
+fn intersection<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
+    let mut common = Vec::new();
+    visit_common(sets, &mut |member| {
+        common.push(member);
+        true
+    });
+    transient::check(keyspace, common.len(), 0).map(|()| common)
+}
+
+fn union<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
+    transient::check(keyspace, sets.iter().flatten().map(Set::len).sum(), 0)?;
+    let largest = sets.iter().flatten().map(Set::len).max().unwrap_or(0);
+    let for_each = |visit: &mut dyn FnMut(Element<'k>)| {
+        for set in sets.iter().flatten() {
+            set.for_each(&mut |member| {
+                work::element(member, work::INSERT);
+                visit(member);
+            });
+        }
+    };
+    if sets.iter().flatten().count() == 1 {
+        let mut all = Vec::with_capacity(largest);
+        for_each(&mut |member| all.push(member));
+        return Ok(all);
+    }
+    let mut all = Distinct::with_capacity(keyspace, largest);
+    for_each(&mut |member| {
+        all.insert(member);
+    });
+    Ok(all.into_elements())
+}
+
+fn difference<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
+    let Some((Some(first), others)) = sets.split_first() else {
+        return Ok(Vec::new());
+    };
+    let others: Vec<&Set<'k>> = others.iter().flatten().collect();
+    let mut rest = Vec::new();
+    work::add(first.len(), work::VISIT);
+    // Either each member is looked for in each set, or all that is in the others is gathered once.
+    let gathered: usize = others.iter().map(|set| set.len()).sum();
+    if gathered < first.len().saturating_mul(others.len()) / 2 {
+        let mut taken = Distinct::with_capacity(keyspace, 0);
+        for set in others {
+            set.for_each(&mut |member| {
+                work::element(member, work::INSERT);
+                taken.insert(member);
+            });
+        }
+        first.for_each(&mut |member| {
+            work::element(member, work::VISIT);
+            if !taken.contains(member) {
+                rest.push(member);
+            }
+        });
+    } else {
+        first.for_each(&mut |member| {
+            let is_in = |set: &&Set<'k>| contains(set, member);
+            if !others.iter().any(is_in) {
+                rest.push(member);
+            }
+        });
+    }
+    transient::check(keyspace, rest.len(), 0).map(|()| rest)
+}
+
+fn give<'k>(
+    keyspace: &'k Keyspace,
+    args: &[&[u8]],
+    context: ReadContext,
+    combine: Combine,
+) -> Outcome<'k> {
+    let sets = sets(keyspace, context.db, &args[1..], context.now)?;
+    Ok(Reply::Set(
+        combine(keyspace, &sets)?
+            .into_iter()
+            .map(Reply::from)
+            .collect(),
+    ))
+}
+
+fn store(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    event: &'static str,
+    combine: Combine,
+) -> Outcome<'static> {
+    let sets = sets(keyspace, context.db, &args[2..], context.stamp)?;
+    let members = combine(keyspace, &sets)?.into_iter();
+    transient::check_copy(keyspace, members.as_slice().iter().copied())?;
+    // The destination may be one of the sets.
+    let members: Vec<Vec<u8>> = members
+        .map(|member| member.to_bytes().into_owned())
+        .collect();
+    let Some(first) = members.first() else {
+        delete(keyspace, context.db, args[1]);
+        return Ok(Reply::ZERO);
+    };
+    let format = keyspace.format();
+    let Ok(()) = keyspace.put_members(context.db, args[1], None, |set| {
+        // Format 1 applies the limit for integers whenever the first member is one.
+        if format.lacks(Feature::CorrectedResults) || !set.could_pack(members.len()) {
+            set.expect(members.len(), first);
+        }
+        members.iter().for_each(|member| {
+            work::element(Element::Bytes(member), work::INSERT);
+            set.add(member);
+        });
+        Ok::<_, Infallible>(())
+    });
+    keyspace.notify(Class::Set, event, context.db, args[1]);
+    Ok(members.len().into())
+}
+
+fn sintercard<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let none = Reply::refusal("ERR numkeys should be greater than 0");
+    let count = match integer(args[1]) {
+        Ok(count @ 1..) => usize::try_from(count).unwrap_or(usize::MAX),
+        _ => return Err(none),
+    };
+    let Some((keys, mut options)) = args[2..].split_at_checked(count) else {
+        return Err(Reply::refusal(
+            "ERR Number of keys can't be greater than number of args",
+        ));
+    };
+    let mut limit = usize::MAX;
+    while let [option, rest @ ..] = options {
+        let [value, rest @ ..] = rest else {
+            return Err(SYNTAX);
+        };
+        if !is(option, "LIMIT") {
+            return Err(SYNTAX);
+        }
+        limit = match non_negative(value, "ERR LIMIT can't be negative")? {
+            0 => usize::MAX,
+            number => number,
+        };
+        options = rest;
+    }
+    let sets = sets(keyspace, context.db, keys, context.now)?;
+    let mut found = 0;
+    visit_common(&sets, &mut |_| {
+        found += 1;
+        found < limit
+    });
+    Ok(found.into())
+}
+
+#[cfg(test)]
+mod tests {
+
+    use base::Format;
+
+    use super::*;
+
+    #[test]
+    fn only_format_1_applies_the_limit_for_integers_to_a_mixed_result() {
+        for (format, encoding) in [(Format::V1, "hashtable"), (Format::V2, "listpack")] {
+            let mut keyspace = keyspace::ShardState::new(1);
+            keyspace.set_format(format);
+            let limit = ("set-max-intset-entries", Some(&b"2"[..]));
+            keyspace.change_settings(&[limit]).unwrap();
+            let context = WriteContext {
+                db: Db::default(),
+                stamp: keyspace.stamp(),
+                seed: 1,
+            };
+            let replies = [
+                "sadd s 1 a",
+                "sadd s b",
+                "sinterstore d s",
+                "object encoding d",
+            ]
+            .map(|line| {
+                let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+                command::apply::apply(
+                    &mut keyspace,
+                    crate::testing::by_name(args[0]).unwrap(),
+                    &args,
+                    context,
+                )
+                .reply
+            });
+            assert_eq!(replies[3], Reply::bulk(encoding.as_bytes()));
+        }
+    }
+}

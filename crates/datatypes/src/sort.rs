@@ -1,0 +1,446 @@
+//! SORT and SORT_RO: the elements of a list, set or sorted set in an order of their own or of what other keys hold.
+//!
+//! Where Redis leaves the order open, it is given here, so that replicas agree: what compares equal stays as it stood, and a
+//! set without an order is sorted by its members.
+
+use std::cmp::Ordering;
+use std::convert::Infallible;
+use std::ops::Range;
+
+use base::{Db, Timestamp};
+use command::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
+use command::estimate::{transient, work};
+use command::reply::TOO_LONG;
+use command::split::Split;
+use command::{
+    Begin, Categories, Command, CommandId, Find, Flags, Growth, KeyFlags, KeySpec, Reach,
+    ReadContext, Reply, Spec, Traits, WriteContext, reads, writes,
+};
+use keyspace::{Class, Element, End, Keyspace, Kind};
+
+use crate::keys::delete;
+use crate::numbers::score;
+use crate::select::partial_sort::sorted_part;
+
+/// The keys that patterns lead to: known only once the elements are.
+const BY_PATTERN: KeySpec = KeySpec {
+    flags: KeyFlags::READ,
+    begin: Begin::Unknown(|_| None),
+    find: Find::Unknown,
+};
+
+const SORT_RO: Spec = Spec {
+    name: "sort_ro",
+    arity: -2,
+    flags: Flags::READONLY,
+    keys: &[KeySpec::one(1, KeyFlags::READ), BY_PATTERN],
+    categories: Categories::SET
+        .with(Categories::SORTEDSET)
+        .with(Categories::LIST)
+        .with(Categories::DANGEROUS),
+    group: "generic",
+    since: "7.0.0",
+    summary: "Returns the elements of a list, set or sorted set, sorted.",
+    complexity: "O(N+M*log(M)), N being the number of elements and M the number returned",
+    syntax: "key [BY key-pattern] [LIMIT offset count] [GET key-pattern [GET key-pattern ...]] [ASC | DESC] [ALPHA]",
+    split: Split::ByPattern,
+    reach: Reach::All,
+    ..Spec::EMPTY
+};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        id: CommandId(200),
+        spec: Spec {
+            name: "sort",
+            flags: Flags::WRITE.with(Flags::DENYOOM),
+            keys: &[
+                KeySpec::one(1, KeyFlags::READ),
+                BY_PATTERN,
+                KeySpec {
+                    flags: KeyFlags::REPLACE,
+                    begin: Begin::Unknown(|args| Sorting::parse(args, true).ok()?.destination),
+                    find: Find::Unknown,
+                },
+            ],
+            since: "1.0.0",
+            summary: "Returns the elements of a list, set or sorted set, sorted, or stores them in a list.",
+            syntax: "key [BY key-pattern] [LIMIT offset count] [GET key-pattern [GET key-pattern ...]] [ASC | DESC] [ALPHA] \
+                     [STORE destination]",
+            traits: Traits::COMPOUNDS.with(Traits::UNRESERVED),
+            growth: Growth::Selection(1),
+            ..SORT_RO
+        },
+        handler: writes!(sort),
+    },
+    Command {
+        id: CommandId(201),
+        spec: SORT_RO,
+        handler: reads!(sort_ro),
+    },
+];
+
+/// What a call asks for.
+#[derive(Default)]
+struct Sorting<'a> {
+    /// The pattern of what is compared in the place of the elements.
+    by: Option<&'a [u8]>,
+    /// The elements come in the order in which they stand.
+    as_it_stands: bool,
+    offset: i64,
+    /// Negative for all.
+    count: i64,
+    gets: Vec<&'a [u8]>,
+    descending: bool,
+    alpha: bool,
+    /// Which argument names the list to store to.
+    destination: Option<usize>,
+}
+
+impl<'a> Sorting<'a> {
+    fn parse(args: &[&'a [u8]], stores: bool) -> Result<Sorting<'a>, Reply<'static>> {
+        let mut sorting = Sorting {
+            count: -1,
+            ..Sorting::default()
+        };
+        let mut options = args.get(2..).unwrap_or_default();
+        while let [option, rest @ ..] = options {
+            options = match *rest {
+                _ if is(option, "ASC") || is(option, "DESC") => {
+                    sorting.descending = is(option, "DESC");
+                    rest
+                }
+                _ if is(option, "ALPHA") => {
+                    sorting.alpha = true;
+                    rest
+                }
+                [offset, count, ref rest @ ..] if is(option, "LIMIT") => {
+                    (sorting.offset, sorting.count) = (integer(offset)?, integer(count)?);
+                    rest
+                }
+                [_, ref rest @ ..] if stores && is(option, "STORE") => {
+                    sorting.destination = Some(args.len() - rest.len() - 1);
+                    rest
+                }
+                [pattern, ref rest @ ..] if is(option, "BY") => {
+                    sorting.by = Some(pattern);
+                    sorting.as_it_stands |= !pattern.contains(&b'*');
+                    rest
+                }
+                [pattern, ref rest @ ..] if is(option, "GET") => {
+                    sorting.gets.push(pattern);
+                    rest
+                }
+                _ => return Err(SYNTAX),
+            };
+        }
+        Ok(sorting)
+    }
+
+    /// Which ones of so many are wanted.
+    fn range(&self, len: usize) -> Range<usize> {
+        let most = |number: i64| usize::try_from(number).unwrap_or(0).min(len);
+        let start = most(self.offset);
+        match self.count {
+            ..0 => start..len,
+            count => start..(start + most(count)).min(len),
+        }
+    }
+}
+
+/// The patterns by which a call reaches other keys than those that it names, each with its option.
+pub fn patterns<'a>(args: &[&'a [u8]]) -> impl Iterator<Item = (&'static str, &'a [u8])> + use<'a> {
+    let sorting = Sorting::parse(args, true).unwrap_or_default();
+    let by = sorting.by.into_iter().map(|pattern| ("BY", pattern));
+    let gets = sorting.gets.into_iter().map(|pattern| ("GET", pattern));
+    by.chain(gets)
+        .filter(|(_, pattern)| pattern.contains(&b'*'))
+}
+
+/// The keys to which the patterns of these options lead for an element, each with its field if it is a hash.
+pub fn reached<'a>(
+    args: &[&'a [u8]],
+    options: &[&str],
+    element: &Reply<'_>,
+) -> Vec<(Vec<u8>, Option<&'a [u8]>)> {
+    let patterns = patterns(args).filter(|(option, _)| options.contains(option));
+    let keys = patterns.filter_map(|(_, pattern)| match (Pattern::new(pattern), element) {
+        (Pattern::Key(before, after, field), Reply::Bulk(element)) => {
+            Some(([before, element, after].concat(), field))
+        }
+        _ => None,
+    });
+    keys.collect()
+}
+
+/// For a call with `GET` and `LIMIT`: a call of SORT_RO that returns the elements for which it gets something.
+pub fn selection(args: &[&[u8]]) -> Option<Vec<Vec<u8>>> {
+    let sorting = Sorting::parse(args, true).ok()?;
+    if sorting.count < 0 || sorting.gets.is_empty() {
+        return None;
+    }
+    let (offset, count) = (sorting.offset.to_string(), sorting.count.to_string());
+    let mut call = vec![
+        &b"sort_ro"[..],
+        args[1],
+        b"limit",
+        offset.as_bytes(),
+        count.as_bytes(),
+    ];
+    if let Some(by) = sorting.by {
+        call.extend([
+            &b"by"[..],
+            if sorting.as_it_stands { b"nosort" } else { by },
+        ]);
+    }
+    call.extend(sorting.descending.then_some(&b"desc"[..]));
+    call.extend(sorting.alpha.then_some(&b"alpha"[..]));
+    Some(call.into_iter().map(Vec::from).collect())
+}
+
+/// Where a value is looked up.
+#[derive(Clone, Copy)]
+struct Data<'k> {
+    keyspace: &'k Keyspace,
+    db: Db,
+    now: Timestamp,
+}
+
+/// What a pattern gives for an element.
+enum Pattern<'a> {
+    /// The element.
+    Itself,
+    /// Nothing: it is the same for all.
+    Constant,
+    /// A string, or a field of a hash, at the key with the element between these.
+    Key(&'a [u8], &'a [u8], Option<&'a [u8]>),
+}
+
+impl<'a> Pattern<'a> {
+    fn new(pattern: &'a [u8]) -> Pattern<'a> {
+        if pattern == b"#" {
+            return Pattern::Itself;
+        }
+        let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
+            return Pattern::Constant;
+        };
+        let (before, after) = (&pattern[..star], &pattern[star + 1..]);
+        let arrow = after.windows(2).position(|pair| pair == b"->");
+        match arrow.map(|arrow| (&after[..arrow], &after[arrow + 2..])) {
+            Some((after, field)) if !field.is_empty() => Pattern::Key(before, after, Some(field)),
+            _ => Pattern::Key(before, after, None),
+        }
+    }
+
+    fn get<'k>(&self, element: Element<'k>, data: Data<'k>) -> Option<Element<'k>> {
+        let Data { keyspace, db, now } = data;
+        let (before, after, field) = match *self {
+            Pattern::Itself => return Some(element),
+            Pattern::Constant => return None,
+            Pattern::Key(before, after, field) => (before, after, field),
+        };
+        let key = element.with_bytes(|element| [before, element, after].concat());
+        work::element(Element::Bytes(&key), work::INSERT);
+        match field {
+            // Another kind of value is as good as none.
+            Some(field) => keyspace.hash(db, &key, now).ok()??.get(field),
+            None => {
+                let entry = keyspace.get(db, &key, now)?;
+                entry.touch(now);
+                entry.string().map(Element::Bytes)
+            }
+        }
+    }
+}
+
+fn compare(one: Element<'_>, other: Element<'_>) -> Ordering {
+    one.with_bytes(|one| other.with_bytes(|other| one.cmp(other)))
+}
+
+/// By what an element is sorted.
+enum Weight<'k> {
+    Number(f64),
+    /// Nothing comes before all else.
+    Text(Option<Element<'k>>),
+}
+
+impl Weight<'_> {
+    fn is_text(&self) -> bool {
+        matches!(self, Weight::Text(Some(_)))
+    }
+}
+
+/// The elements that a call is about, in the order that it asks for.
+fn sorted<'k>(
+    data: Data<'k>,
+    key: &[u8],
+    sorting: &Sorting<'_>,
+) -> Result<Vec<Element<'k>>, Reply<'static>> {
+    let Data { keyspace, db, now } = data;
+    let mut elements = Vec::new();
+    let mut push = |element| elements.push(element);
+    let check = |range: Range<usize>| transient::check(keyspace, range.len(), 0).map(|()| range);
+    let stretch = |len| {
+        check(match sorting.as_it_stands {
+            true if sorting.descending => {
+                let range = sorting.range(len);
+                len - range.end..len - range.start
+            }
+            true => sorting.range(len),
+            false => 0..len,
+        })
+    };
+    let kind = keyspace.get(db, key, now).map(|entry| entry.kind());
+    match kind {
+        None => {}
+        Some(Kind::List) => {
+            if let Some(list) = keyspace.list(db, key, now)? {
+                list.range(stretch(list.len())?, &mut push);
+            }
+        }
+        Some(Kind::SortedSet) => {
+            if let Some(set) = keyspace.sorted_set(db, key, now)? {
+                set.for_each(stretch(set.len())?, false, &mut |member, _| push(member));
+            }
+        }
+        Some(Kind::Set) => {
+            if let Some(set) = keyspace.members(db, key, now)? {
+                check(0..set.len())?;
+                set.for_each(&mut push);
+            }
+        }
+        Some(_) => return Err(WRONG_TYPE),
+    }
+    work::add(elements.len(), work::VISIT);
+    if sorting.as_it_stands && kind != Some(Kind::Set) {
+        if sorting.descending {
+            elements.reverse();
+        }
+        return Ok(elements);
+    }
+    sort_elements(data, elements, sorting)
+}
+
+fn sort_elements<'k>(
+    data: Data<'k>,
+    elements: Vec<Element<'k>>,
+    sorting: &Sorting<'_>,
+) -> Result<Vec<Element<'k>>, Reply<'static>> {
+    let by = sorting.by.filter(|_| !sorting.as_it_stands);
+    let by = by.map(Pattern::new);
+    let alpha = sorting.alpha || sorting.as_it_stands;
+    let weigh = |element| {
+        let compared = match &by {
+            Some(pattern) => pattern.get(element, data),
+            None => Some(element),
+        };
+        work::element(compared.unwrap_or(element), work::INSERT);
+        let weight = match compared {
+            compared if alpha => Weight::Text(compared),
+            None => Weight::Number(0.0),
+            Some(Element::Number(number)) => Weight::Number(number as f64),
+            Some(Element::Bytes(text)) => Weight::Number(score::lenient(text).ok_or(
+                Reply::refusal("ERR One or more scores can't be converted into double"),
+            )?),
+        };
+        Ok((weight, element))
+    };
+    let weighed = elements.into_iter().map(weigh);
+    let weighed = weighed.collect::<Result<Vec<_>, Reply<'static>>>()?;
+    let range = sorting.range(weighed.len());
+    let sorted = sorted_part(weighed, range, |(one, element), (other, other_element)| {
+        let order = match (one, other) {
+            (Weight::Number(one), Weight::Number(other)) => one
+                .partial_cmp(other)
+                .unwrap_or(Ordering::Equal)
+                .then_with(|| compare(*element, *other_element)),
+            (Weight::Text(Some(one)), Weight::Text(Some(other))) => compare(*one, *other),
+            _ => one.is_text().cmp(&other.is_text()),
+        };
+        if sorting.descending {
+            order.reverse()
+        } else {
+            order
+        }
+    });
+    Ok(sorted.into_iter().map(|(_, element)| element).collect())
+}
+
+/// What a call answers with or stores.
+fn results<'k>(
+    data: Data<'k>,
+    key: &[u8],
+    sorting: &Sorting<'_>,
+) -> Result<Vec<Option<Element<'k>>>, Reply<'static>> {
+    let elements = sorted(data, key, sorting)?.into_iter();
+    if sorting.gets.is_empty() {
+        return Ok(elements.map(Some).collect());
+    }
+    let patterns: Vec<_> = sorting.gets.iter().map(|get| Pattern::new(get)).collect();
+    // There may be as many patterns as there are elements.
+    let count = elements.len().saturating_mul(patterns.len());
+    if count > Reply::OWNED_BYTES_MAX / size_of::<Reply<'_>>() {
+        return Err(TOO_LONG);
+    }
+    transient::check(data.keyspace, count, 0)?;
+    let mut results = Vec::with_capacity(count);
+    for element in elements {
+        results.extend(patterns.iter().map(|pattern| pattern.get(element, data)));
+    }
+    Ok(results)
+}
+
+fn answer<'k>(results: Vec<Option<Element<'k>>>) -> Reply<'k> {
+    let each = results.into_iter();
+    Reply::Array(
+        each.map(|one| one.map_or(Reply::Null, Reply::from))
+            .collect(),
+    )
+}
+
+fn sort_ro<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let ReadContext { db, now, .. } = context;
+    let sorting = Sorting::parse(args, false)?;
+    let data = Data { keyspace, db, now };
+    Ok(answer(results(data, args[1], &sorting)?))
+}
+
+fn sort(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let WriteContext { db, stamp: now, .. } = context;
+    let sorting = Sorting::parse(args, true)?;
+    let data = Data { keyspace, db, now };
+    let results = results(data, args[1], &sorting)?;
+    let found = results.iter().map(|it| it.unwrap_or(Element::Bytes(b"")));
+    transient::check_copy(keyspace, found)?;
+    let results = match answer(results).into_owned() {
+        Reply::Array(results) => results,
+        refusal => return Err(refusal),
+    };
+    let Some(destination) = sorting.destination.map(|at| args[at]) else {
+        return Ok(Reply::Array(results));
+    };
+    // What a pattern does not lead to is an empty string there.
+    let elements = results.iter().map(|one| match one {
+        Reply::Bulk(bytes) => &bytes[..],
+        _ => &[],
+    });
+    let elements: Vec<&[u8]> = elements.collect();
+    if elements.is_empty() {
+        delete(keyspace, db, destination);
+        return Ok(Reply::ZERO);
+    }
+    for element in &elements {
+        work::element(Element::Bytes(element), work::VISIT);
+    }
+    let Ok(()) = keyspace.put_list(db, destination, None, |list| {
+        list.push(End::Tail, &elements);
+        Ok::<_, Infallible>(())
+    });
+    keyspace.notify(Class::List, "sortstore", db, destination);
+    Ok(elements.len().into())
+}
+
+/// Whether the call is a SORT that reads the keys which match its patterns.
+pub fn has_patterns(spec: &Spec, args: &[&[u8]]) -> bool {
+    spec.split == Split::ByPattern && patterns(args).next().is_some()
+}

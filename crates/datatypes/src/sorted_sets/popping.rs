@@ -1,0 +1,207 @@
+//! What removes the ends of sorted sets and returns them: ZPOPMIN, ZPOPMAX, ZMPOP.
+
+use base::Db;
+use command::argument::{Outcome, SYNTAX, integer, is, owned};
+use command::estimate::transient;
+use command::{
+    Command, CommandId, Cost, Flags, KeyFlags, KeySpec, NoOp, Reply, Returns, Role, Spec,
+    WriteContext, writes,
+};
+use keyspace::{Absent, Class, Keyspace, SortedSet};
+
+use super::{SORTED_SET, into_owned};
+
+const POPPING: Spec = Spec {
+    arity: -2,
+    flags: Flags::WRITE.with(Flags::FAST),
+    keys: &[KeySpec::one(1, KeyFlags::TAKE)],
+    since: "5.0.0",
+    complexity: "O(M log N), M being the number of members popped and N the size of the set",
+    syntax: "key [count]",
+    cost: Cost::Popping,
+    returns: Returns::Popped,
+    no_op: |args| {
+        NoOp::of_pop(
+            args,
+            || Reply::Array(Vec::new()),
+            || Reply::Pairs(Vec::new()),
+        )
+    },
+    ..SORTED_SET
+};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        id: CommandId(140),
+        spec: Spec {
+            name: "zpopmin",
+            summary: "Removes and returns members with the lowest scores.",
+            ..POPPING
+        },
+        handler: writes!(pop_one, End::Min),
+    },
+    Command {
+        id: CommandId(141),
+        spec: Spec {
+            name: "zpopmax",
+            summary: "Removes and returns members with the highest scores.",
+            ..POPPING
+        },
+        handler: writes!(pop_one, End::Max),
+    },
+    Command {
+        id: CommandId(142),
+        spec: Spec {
+            name: "zmpop",
+            arity: -4,
+            flags: Flags::WRITE,
+            keys: &[KeySpec::counted(1, 1, KeyFlags::TAKE)],
+            since: "7.0.0",
+            summary: "Pops members from the first non-empty sorted set.",
+            complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
+            syntax: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
+            cost: Cost::Counted,
+            returns: Returns::Counted,
+            role: Role::PopFirst,
+            ..SORTED_SET
+        },
+        handler: writes!(zmpop),
+    },
+];
+
+/// An end of a sorted set.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum End {
+    /// Where the scores are least.
+    Min,
+    /// Where they are highest.
+    Max,
+}
+
+/// Takes up to `count` members from an end of the set at a key, which is not empty if it is there.
+pub(crate) fn pop(
+    keyspace: &mut Keyspace,
+    db: Db,
+    key: &[u8],
+    end: End,
+    count: usize,
+) -> Result<Vec<(Vec<u8>, f64)>, Reply<'static>> {
+    let Some(set) = keyspace.sorted_set(db, key, keyspace.stamp())? else {
+        return Ok(Vec::new());
+    };
+    let count = count.min(set.len());
+    if count == 0 {
+        return Ok(Vec::new());
+    }
+    let ranks = match end {
+        End::Min => 0..count,
+        End::Max => set.len() - count..set.len(),
+    };
+    transient::check(keyspace, 2 * count, 0)?;
+    let mut members = Vec::with_capacity(count);
+    set.for_each(ranks.clone(), end == End::Max, &mut |member, score| {
+        members.push((member, score));
+    });
+    let bytes = || members.iter().map(|(member, _)| member.len()).sum();
+    transient::check_pop(keyspace, count, bytes)?;
+    let members = into_owned(members);
+    keyspace.change_sorted_set(db, key, Absent::Leave, |set| set.remove_ranks(ranks))?;
+    let event = match end {
+        End::Min => "zpopmin",
+        End::Max => "zpopmax",
+    };
+    keyspace.notify_change(Class::SortedSet, event, db, key);
+    Ok(members)
+}
+
+fn pair((member, score): (Vec<u8>, f64)) -> (Reply<'static>, Reply<'static>) {
+    (owned(member), Reply::Double(score))
+}
+
+fn pop_one(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    end: End,
+) -> Outcome<'static> {
+    let count = match args[2..] {
+        [] => None,
+        [count] => Some(positive(
+            count,
+            0,
+            "ERR value is out of range, must be positive",
+        )?),
+        _ => return Err(SYNTAX),
+    };
+    let members = pop(keyspace, context.db, args[1], end, count.unwrap_or(1))?;
+    let pairs = members.into_iter().map(pair);
+    Ok(if count.is_some() {
+        Reply::Pairs(pairs.collect())
+    } else {
+        // One pair stands alone, in either protocol.
+        let flat = pairs.flat_map(|(member, score)| [member, score]);
+        Reply::Array(flat.collect())
+    })
+}
+
+/// A whole number of at least that.
+fn positive(arg: &[u8], least: i64, refusal: &'static str) -> Result<usize, Reply<'static>> {
+    let number = integer(arg).ok().filter(|number| *number >= least);
+    let number = number.ok_or(Reply::refusal(refusal))?;
+    Ok(usize::try_from(number).unwrap_or(usize::MAX))
+}
+
+/// What ZMPOP and BZMPOP take: from which keys, at which end and how many members.
+pub(super) struct Taking<'a> {
+    pub(super) keys: &'a [&'a [u8]],
+    end: End,
+    count: usize,
+}
+
+impl<'a> Taking<'a> {
+    /// Reads the arguments from the number of keys on.
+    pub(super) fn parse(args: &'a [&'a [u8]]) -> Result<Taking<'a>, Reply<'static>> {
+        let number = positive(args[0], 1, "ERR numkeys should be greater than 0")?;
+        let Some((keys, [end, options @ ..])) = args[1..].split_at_checked(number) else {
+            return Err(SYNTAX);
+        };
+        let end = if is(end, "MIN") {
+            End::Min
+        } else if is(end, "MAX") {
+            End::Max
+        } else {
+            return Err(SYNTAX);
+        };
+        let count = match options {
+            [] => 1,
+            [option, count] if is(option, "COUNT") => {
+                positive(count, 1, "ERR count should be greater than 0")?
+            }
+            [option, count, _, ..] if is(option, "COUNT") => {
+                positive(count, 1, "ERR count should be greater than 0")?;
+                return Err(SYNTAX);
+            }
+            _ => return Err(SYNTAX),
+        };
+        Ok(Taking { keys, end, count })
+    }
+
+    /// Takes them from the first key that is there.
+    pub(super) fn run(self, keyspace: &mut Keyspace, context: WriteContext) -> Outcome<'static> {
+        for key in self.keys {
+            let set: Option<SortedSet<'_>> = keyspace.sorted_set(context.db, key, context.stamp)?;
+            if set.is_some() {
+                let members = pop(keyspace, context.db, key, self.end, self.count)?;
+                let pairs = members.into_iter().map(pair);
+                let pairs = pairs.map(|(member, score)| Reply::Array(vec![member, score]));
+                let pairs = Reply::Array(pairs.collect());
+                return Ok(Reply::Array(vec![owned(*key), pairs]));
+            }
+        }
+        Ok(Reply::NullArray)
+    }
+}
+
+fn zmpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    Taking::parse(&args[1..])?.run(keyspace, context)
+}

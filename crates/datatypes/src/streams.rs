@@ -1,0 +1,428 @@
+//! Streams: XADD, XRANGE and their kin on entries that are named. What reads several streams is in `reading`, consumer
+//! groups are in `groups`, what they wait for in `pending`, XINFO is in `info`.
+//!
+//! Format 2 behaves as Redis 8.8 does, and format 1 much as Redis 7.0.
+
+pub mod blocking;
+pub(crate) mod deleting;
+pub(crate) mod groups;
+pub(crate) mod idmp;
+mod ids;
+pub(crate) mod info;
+pub(crate) mod pending;
+pub(crate) mod reading;
+pub(crate) mod releasing;
+pub mod replay;
+pub(crate) mod trimming;
+
+use std::sync::LazyLock;
+
+use base::{Feature, Format, Timestamp};
+use command::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is};
+use command::estimate::{reach, transient};
+use command::help::Pages;
+use command::{
+    Categories, Command, CommandId, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply,
+    Spec, Traits, WriteContext, reads, writes,
+};
+use idmp::IdmpOption;
+use ids::NewId;
+use keyspace::{Absent, Class, Group, Keyspace, StreamEntry, StreamId};
+use trimming::Trimming;
+
+const STREAM: Spec = Spec {
+    categories: Categories::STREAM,
+    group: "stream",
+    since: "5.0.0",
+    ..Spec::EMPTY
+};
+
+static HELP: LazyLock<Pages> = LazyLock::new(|| Pages::new(&[groups::COMMANDS, info::COMMANDS]));
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        id: CommandId(160),
+        spec: Spec {
+            name: "xadd",
+            arity: -5,
+            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+            summary: "Appends an entry to a stream and optionally trims the stream.",
+            complexity: "O(1), and O(N) where N entries are trimmed",
+            syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
+            tips: &["nondeterministic_output"],
+            cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
+            traits: Traits::ADDS_ONE,
+            ..STREAM
+        },
+        handler: writes!(add, Sender::Client),
+    },
+    Command {
+        id: CommandId(161),
+        spec: Spec {
+            name: "xlen",
+            arity: 2,
+            flags: Flags::READONLY.with(Flags::FAST),
+            keys: &[KeySpec::one(1, KeyFlags::RO)],
+            summary: "Counts the entries of a stream.",
+            complexity: "O(1)",
+            syntax: "key",
+            ..STREAM
+        },
+        handler: reads!(xlen),
+    },
+    Command {
+        id: CommandId(162),
+        spec: Spec {
+            name: "xrange",
+            summary: "Returns the stream entries in an ID range.",
+            syntax: "key start-id end-id [COUNT count]",
+            ..RANGE
+        },
+        handler: reads!(range, false),
+    },
+    Command {
+        id: CommandId(163),
+        spec: Spec {
+            name: "xrevrange",
+            summary: "Returns the stream entries in an ID range, newest first.",
+            syntax: "key end-id start-id [COUNT count]",
+            ..RANGE
+        },
+        handler: reads!(range, true),
+    },
+    Command {
+        id: CommandId(164),
+        spec: Spec {
+            name: "xdel",
+            arity: -3,
+            flags: Flags::WRITE.with(Flags::FAST),
+            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
+            summary: "Deletes entries of a stream.",
+            complexity: "O(log N) for each id, N being the number of entries",
+            syntax: "key id [id ...]",
+            ..STREAM
+        },
+        handler: writes!(xdel),
+    },
+    Command {
+        id: CommandId(165),
+        spec: Spec {
+            name: "xtrim",
+            arity: -4,
+            flags: Flags::WRITE,
+            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
+            summary: "Trims a stream to a maximum length or a minimum ID.",
+            complexity: "O(N), N being the number of entries deleted; whole stream nodes are freed at once",
+            syntax: "key <<MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]>",
+            tips: &["nondeterministic_output"],
+            cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
+            ..STREAM
+        },
+        handler: writes!(trim, Sender::Client),
+    },
+    Command {
+        id: CommandId(174),
+        spec: Spec {
+            name: "xsetid",
+            arity: -3,
+            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+            summary: "Sets the last ID of a stream; used by tools that copy streams.",
+            complexity: "O(1)",
+            syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
+            ..STREAM
+        },
+        handler: writes!(set_id, Sender::Client),
+    },
+];
+
+/// What XRANGE and XREVRANGE have in common.
+const RANGE: Spec = Spec {
+    arity: -4,
+    flags: Flags::READONLY,
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
+    complexity: "O(N), N being the number of entries returned",
+    reach: Reach::SmallIf(|args| match reach::value_of(args, 1, "count") {
+        Some(at) => reach::is_small(args, at),
+        // One id is one entry at the most.
+        None => args[2] == args[3],
+    }),
+    ..STREAM
+};
+
+/// An entry as it is answered: its id, and its fields and values in turn.
+fn entry_reply(entry: StreamEntry<'_>) -> Reply<'_> {
+    let mut fields = Vec::with_capacity(2 * entry.fields.len());
+    for (name, value) in entry.fields {
+        fields.extend([name.into(), value.into()]);
+    }
+    Reply::Array(vec![ids::reply(entry.id), Reply::Array(fields)])
+}
+
+/// A number of which Redis has a signed one.
+fn number(number: u64) -> Reply<'static> {
+    Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
+}
+
+/// Delivery counts stop here, from format 2 on.
+const DELIVERIES_MAX: u64 = i64::MAX as u64;
+
+/// The delivery count after one more delivery.
+fn delivered_again(deliveries: u64, format: Format) -> u64 {
+    match format.lacks(Feature::CorrectedStreams) {
+        true => deliveries.saturating_add(1),
+        false => deliveries.min(DELIVERIES_MAX - 1) + 1,
+    }
+}
+
+/// Makes an entry pending at a consumer.
+fn assign(
+    group: &mut Group,
+    format: Format,
+    id: StreamId,
+    to: &[u8],
+    at: Timestamp,
+    deliveries: u64,
+) {
+    match format.lacks(Feature::CorrectedStreams) {
+        true => group.assign(id, to, at, deliveries),
+        false => group.assign_last(id, to, at, deliveries),
+    }
+}
+
+/// Where a command comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sender {
+    Client,
+    /// See [`replay`].
+    Primary,
+}
+
+fn add(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    sender: Sender,
+) -> Outcome<'static> {
+    let WriteContext { db, stamp, .. } = context;
+    let (key, format) = (args[1], keyspace.format());
+    let (mut trimming, mut absent) = (Trimming::default(), Absent::Make);
+    let (mut new_id, mut idmp) = (NewId::Next, None);
+    let mut rest = &args[2..];
+    while let [arg, fields @ ..] = rest {
+        if **arg == *b"*" {
+            rest = fields;
+            break;
+        }
+        if trimming.take(&mut rest, format)?
+            || format.has(Feature::CommandOptions) && IdmpOption::take(&mut idmp, &mut rest)?
+        {
+            continue;
+        }
+        rest = fields;
+        if !is(arg, "NOMKSTREAM") {
+            new_id = NewId::parse(arg)?;
+            if idmp.is_some() && sender == Sender::Client {
+                return Err(Reply::refusal(
+                    "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+                ));
+            }
+            break;
+        }
+        absent = Absent::Leave;
+    }
+    let trimming = trimming.finish(keyspace.limits(), false, sender)?;
+    if rest.is_empty() || rest.len() % 2 == 1 {
+        return Err(Reply::refusal(
+            "ERR wrong number of arguments for 'xadd' command",
+        ));
+    }
+    if new_id == NewId::Given(StreamId::MIN) {
+        return Err(Reply::refusal(
+            "ERR The ID specified in XADD must be greater than 0-0",
+        ));
+    }
+    let stream = keyspace.stream(db, key, stamp)?;
+    let identity = idmp.map(|option| option.identity(rest));
+    if let Some(identity) = identity.as_ref().filter(|_| new_id == NewId::Next) {
+        let first =
+            stream.and_then(|stream| stream.find_idmp(identity.producer, &identity.iid, stamp));
+        if first.is_some() || sender == Sender::Primary {
+            keyspace.change_stream_metadata(db, key, idmp::count_duplicate)?;
+            return Ok(first.map_or(Reply::Null, ids::reply));
+        }
+    }
+    let last_id = match stream {
+        Some(stream) => stream.last_id(),
+        None if absent == Absent::Leave => return Ok(Reply::Null),
+        None => StreamId::MIN,
+    };
+    if last_id == StreamId::MAX {
+        return Err(Reply::refusal(
+            "ERR The stream has exhausted the last possible ID, unable to add more items",
+        ));
+    }
+    let id = new_id.after(last_id, stamp).ok_or(Reply::refusal(
+        "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+    ))?;
+    let trimmed = keyspace.change_stream(db, key, absent, |stream| {
+        stream.append(id, rest);
+        match identity {
+            Some(identity) => identity.record(stream, id, stamp),
+            None => stream.expire_idmp(None, stamp),
+        }
+        let cut = trimming.and_then(|rule| rule.plan(stream));
+        cut.map_or(0, |cut| cut.apply(stream))
+    })?;
+    keyspace.notify(Class::Stream, "xadd", db, key);
+    if trimmed > Some(0) {
+        keyspace.notify(Class::Stream, "xtrim", db, key);
+    }
+    Ok(ids::reply(id))
+}
+
+fn xlen<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let stream = keyspace.stream(context.db, args[1], context.now)?;
+    Ok(stream.map_or(0, |stream| stream.len()).into())
+}
+
+fn range<'k>(
+    keyspace: &'k Keyspace,
+    args: &[&[u8]],
+    context: ReadContext,
+    reversed: bool,
+) -> Outcome<'k> {
+    let (start, end) = if reversed {
+        (args[3], args[2])
+    } else {
+        (args[2], args[3])
+    };
+    let (start, end) = (ids::start(start)?, ids::end(end)?);
+    let mut count = usize::MAX;
+    let mut rest = &args[4..];
+    while let [option, tail @ ..] = rest {
+        let [most, tail @ ..] = tail else {
+            return Err(SYNTAX);
+        };
+        if !is(option, "COUNT") {
+            return Err(SYNTAX);
+        }
+        count = usize::try_from(integer(most)?).unwrap_or(0);
+        rest = tail;
+    }
+    let Some(stream) = keyspace.stream(context.db, args[1], context.now)? else {
+        return Ok(Reply::Array(Vec::new()));
+    };
+    if count == 0 {
+        return Ok(Reply::NullArray);
+    }
+    Ok(Reply::Array(if reversed {
+        let entries = stream.range_reversed(start, end).take(count);
+        transient::Elements::collect(keyspace, entries.map(entry_reply))?
+    } else {
+        let entries = stream.range(start, end).take(count);
+        transient::Elements::collect(keyspace, entries.map(entry_reply))?
+    }))
+}
+
+fn xdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let Some(stream) = keyspace.stream(context.db, args[1], context.stamp)? else {
+        return Ok(Reply::ZERO);
+    };
+    let ids = ids::parse_all(&args[2..])?;
+    if ids.iter().all(|id| stream.get(*id).is_none()) {
+        return Ok(Reply::ZERO);
+    }
+    let deleted = keyspace.change_stream(context.db, args[1], Absent::Leave, |stream| {
+        ids.iter().filter(|id| stream.delete(**id)).count()
+    })?;
+    keyspace.notify(Class::Stream, "xdel", context.db, args[1]);
+    Ok(deleted.unwrap_or(0).into())
+}
+
+fn trim(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    sender: Sender,
+) -> Outcome<'static> {
+    let mut trimming = Trimming::default();
+    let mut rest = &args[2..];
+    while !rest.is_empty() {
+        if !trimming.take(&mut rest, keyspace.format())? {
+            return Err(SYNTAX);
+        }
+    }
+    let Some(rule) = trimming.finish(keyspace.limits(), true, sender)? else {
+        return Ok(Reply::ZERO);
+    };
+    let stream = keyspace.stream(context.db, args[1], context.stamp)?;
+    let Some(cut) = stream.and_then(|stream| rule.plan(stream)) else {
+        return Ok(Reply::ZERO);
+    };
+    let trimmed = keyspace.change_stream(context.db, args[1], Absent::Leave, |stream| {
+        stream.expire_idmp(None, context.stamp);
+        cut.apply(stream)
+    })?;
+    keyspace.notify(Class::Stream, "xtrim", context.db, args[1]);
+    Ok(trimmed.unwrap_or(0).into())
+}
+
+fn set_id(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    sender: Sender,
+) -> Outcome<'static> {
+    let last_id = ids::parse(args[2])?;
+    let (mut entries_added, mut max_deleted_id) = (None, None);
+    let mut rest = &args[3..];
+    while let [option, tail @ ..] = rest {
+        rest = match tail {
+            [number, tail @ ..] if is(option, "ENTRIESADDED") => {
+                let number = u64::try_from(integer(number)?);
+                entries_added =
+                    Some(number.map_err(|_| Reply::refusal("ERR entries_added must be positive"))?);
+                tail
+            }
+            [id, tail @ ..] if is(option, "MAXDELETEDID") => {
+                let id = ids::parse(id)?;
+                if last_id < id {
+                    return Err(Reply::refusal(
+                        "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+                    ));
+                }
+                max_deleted_id = Some(id).filter(|id| *id != StreamId::MIN);
+                tail
+            }
+            _ => return Err(SYNTAX),
+        };
+    }
+    let stream = keyspace.stream(context.db, args[1], context.stamp)?;
+    let stream = stream.ok_or(NO_SUCH_KEY)?;
+    let is_strict = keyspace.format().has(Feature::CorrectedStreams) && sender == Sender::Client;
+    if is_strict && last_id < stream.counters().max_deleted_id {
+        return Err(Reply::refusal(
+            "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+        ));
+    }
+    if Some(last_id) < stream.last_entry() {
+        return Err(Reply::refusal(
+            "ERR The ID specified in XSETID is smaller than the target stream top item",
+        ));
+    }
+    if !stream.is_empty() && entries_added.is_some_and(|added| added < stream.len() as u64) {
+        return Err(Reply::refusal(
+            "ERR The entries_added specified in XSETID is smaller than the target stream length",
+        ));
+    }
+    keyspace.change_stream_metadata(context.db, args[1], |stream| {
+        stream.set_last_id(last_id, entries_added, max_deleted_id);
+    })?;
+    keyspace.notify(Class::Stream, "xsetid", context.db, args[1]);
+    Ok(Reply::Ok)
+}
+
+#[cfg(test)]
+mod tests;

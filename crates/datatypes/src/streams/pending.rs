@@ -1,0 +1,451 @@
+//! What was delivered to consumers and not acknowledged: XPENDING, XCLAIM, XAUTOCLAIM.
+
+use base::{Feature, Format, Timestamp};
+use command::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
+use command::estimate::transient::{self, Elements};
+use command::estimate::{reach, work};
+use command::spec::lossy;
+use command::{
+    Command, CommandId, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Spec,
+    Traits, WriteContext, reads, writes,
+};
+use keyspace::{Class, Group, Keyspace, Pending, StreamId, StreamMut};
+
+use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        id: CommandId(170),
+        spec: Spec {
+            name: "xpending",
+            arity: -3,
+            flags: Flags::READONLY,
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
+            summary: "Lists the entries that were delivered to a group but not acknowledged.",
+            complexity: "O(N), N being the number of entries scanned; O(M) for the summary, M being the number of consumers",
+            syntax: "key group [[IDLE milliseconds] start-id end-id count [consumer]]",
+            tips: &["nondeterministic_output"],
+            reach: Reach::SmallIf(|args| {
+                args.len() == 3 || !is(args[3], "idle") && reach::is_small(args, 5)
+            }),
+            traits: Traits::SHOWS_TIME,
+            ..STREAM
+        },
+        handler: reads!(xpending),
+    },
+    Command {
+        id: CommandId(171),
+        spec: Spec {
+            name: "xclaim",
+            arity: -6,
+            flags: Flags::WRITE.with(Flags::FAST),
+            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+            summary: "Transfers pending entries to another consumer.",
+            complexity: "O(log N) for each id, N being the number of entries pending",
+            syntax: "key group consumer min-idle-time id [id ...] [IDLE milliseconds] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID last-id]",
+            tips: &["nondeterministic_output"],
+            returns: Returns::Data,
+            traits: Traits::TRUNCATES,
+            ..STREAM
+        },
+        handler: writes!(xclaim),
+    },
+    Command {
+        id: CommandId(172),
+        spec: Spec {
+            name: "xautoclaim",
+            arity: -6,
+            since: "6.2.0",
+            flags: Flags::WRITE.with(Flags::FAST),
+            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
+            summary: "Scans for idle pending entries and transfers them to another consumer.",
+            complexity: "O(1) if the count is small",
+            syntax: "key group consumer min-idle-time start-id [COUNT count] [JUSTID]",
+            tips: &["nondeterministic_output"],
+            cost: Cost::Counted,
+            returns: Returns::Data,
+            traits: Traits::TRUNCATES,
+            ..STREAM
+        },
+        handler: writes!(xautoclaim),
+    },
+];
+
+/// How many entries XAUTOCLAIM looks at for each that it may claim.
+const ATTEMPTS: usize = 10;
+
+pub(super) fn no_group(key: &[u8], group: &[u8]) -> Reply<'static> {
+    Reply::error(format_args!(
+        "NOGROUP No such key '{}' or consumer group '{}'",
+        lossy(key, usize::MAX),
+        lossy(group, usize::MAX),
+    ))
+}
+
+/// For how many ms an entry was pending.
+pub(super) fn idle(pending: &Pending, now: Timestamp) -> u64 {
+    now.millis().saturating_sub(pending.delivered_at.millis())
+}
+
+/// Whether an entry has been idle for so long. A released one always has.
+fn is_idle(pending: &Pending, min_idle: u64, now: Timestamp) -> bool {
+    pending.is_released() || idle(pending, now) >= min_idle
+}
+
+/// The ms that an entry must have been pending to be claimed; a negative number is none.
+fn min_idle(arg: &[u8], refusal: &'static str) -> Result<u64, Reply<'static>> {
+    let millis = parse_integer(arg).ok_or(Reply::refusal(refusal))?;
+    Ok(u64::try_from(millis).unwrap_or(0))
+}
+
+fn xpending<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let range = match args[3..] {
+        [] => None,
+        [_, _, _] | [_, _, _, _] | [_, _, _, _, _] | [_, _, _, _, _, _] => {
+            Some(PendingRange::parse(&args[3..])?)
+        }
+        _ => return Err(SYNTAX),
+    };
+    let stream = keyspace.stream(context.db, args[1], context.now)?;
+    let group = stream
+        .and_then(|stream| stream.group(args[2]))
+        .ok_or_else(|| no_group(args[1], args[2]))?;
+    Ok(match range {
+        Some(range) => range.reply(keyspace, group, context.now)?,
+        None => summary(group),
+    })
+}
+
+fn summary(group: &Group) -> Reply<'_> {
+    let first = group.pending_from(StreamId::MIN).next();
+    let (Some(first), Some(last)) = (first, group.last_pending()) else {
+        return Reply::Array(vec![
+            Reply::ZERO,
+            Reply::Null,
+            Reply::Null,
+            Reply::NullArray,
+        ]);
+    };
+    work::add(group.consumers_len(), work::VISIT);
+    let consumers = group
+        .consumers()
+        .filter(|consumer| consumer.pending_len() > 0);
+    let consumers = consumers.map(|consumer| {
+        let pending = consumer.pending_len().to_string();
+        Reply::Array(vec![Reply::bulk(consumer.name()), owned(pending)])
+    });
+    Reply::Array(vec![
+        group.pending_len().into(),
+        ids::reply(first.id),
+        ids::reply(last.id),
+        Reply::Array(consumers.collect()),
+    ])
+}
+
+/// Which entries XPENDING is to tell one by one.
+struct PendingRange<'a> {
+    min_idle: u64,
+    start: StreamId,
+    end: StreamId,
+    count: usize,
+    consumer: Option<&'a [u8]>,
+}
+
+impl<'a> PendingRange<'a> {
+    fn parse(args: &[&'a [u8]]) -> Result<PendingRange<'a>, Reply<'static>> {
+        let (min_idle, args) = match args {
+            [option, millis, rest @ ..] if is(option, "IDLE") => (integer(millis)?, rest),
+            _ => (0, args),
+        };
+        let [start, end, count, rest @ ..] = args else {
+            return Err(SYNTAX);
+        };
+        let count = integer(count)?;
+        Ok(PendingRange {
+            min_idle: u64::try_from(min_idle).unwrap_or(0),
+            start: ids::start(start)?,
+            end: ids::end(end)?,
+            count: usize::try_from(count).unwrap_or(0),
+            consumer: rest.first().copied(),
+        })
+    }
+
+    fn reply<'k>(&self, keyspace: &Keyspace, group: &'k Group, now: Timestamp) -> Outcome<'k> {
+        let of_group: Box<dyn Iterator<Item = &'k Pending>> = match self.consumer {
+            None => Box::new(group.pending_from(self.start)),
+            Some(name) => {
+                let consumer = group.consumer(name).into_iter();
+                let ids = consumer.flat_map(|consumer| consumer.pending_from(self.start));
+                Box::new(ids.filter_map(|id| group.pending(id)))
+            }
+        };
+        let pending = of_group
+            .take_while(|pending| pending.id <= self.end)
+            .inspect(|_| work::add(1, work::VISIT))
+            .filter(|pending| is_idle(pending, self.min_idle, now))
+            .take(self.count);
+        let pending = pending.map(|pending| {
+            Reply::Array(vec![
+                ids::reply(pending.id),
+                Reply::bulk(pending.consumer()),
+                match pending.is_released() {
+                    true => Reply::Integer(-1),
+                    false => number(idle(pending, now)),
+                },
+                number(pending.deliveries),
+            ])
+        });
+        Elements::collect(keyspace, pending).map(Reply::Array)
+    }
+}
+
+/// How XCLAIM and XAUTOCLAIM make an entry pending at a consumer.
+struct Claim<'a> {
+    format: Format,
+    group: &'a [u8],
+    consumer: &'a [u8],
+    /// Entries that were delivered later are left where they are.
+    min_idle: u64,
+    delivered_at: Timestamp,
+    deliveries: Option<u64>,
+    /// Also what is not pending.
+    force: bool,
+    only_ids: bool,
+}
+
+/// What became of an entry that was to be claimed.
+enum Claimed {
+    Yes(Reply<'static>),
+    No,
+    /// It was deleted from the stream, and now from what is pending.
+    Gone,
+}
+
+impl Claim<'_> {
+    /// Notes that the consumer was seen; whether it was created. Format 1 waits until it has claimed something.
+    fn begin(&self, stream: &mut StreamMut<'_>, now: Timestamp) -> bool {
+        let see = |group: &mut Group| group.see_consumer(self.consumer, now);
+        self.format.has(Feature::CorrectedStreams)
+            && stream.change_group(self.group, see) == Some(true)
+    }
+
+    /// Claims an entry; `made` becomes true if the consumer was made for it.
+    fn claim(
+        &self,
+        stream: &mut StreamMut<'_>,
+        id: StreamId,
+        now: Timestamp,
+        made: &mut bool,
+    ) -> Claimed {
+        let pending = stream.group(self.group).and_then(|group| group.pending(id));
+        let is_early = pending.is_some_and(|pending| !is_idle(pending, self.min_idle, now));
+        let before = pending.map(|pending| pending.deliveries);
+        let Some(entry) = stream.get(id) else {
+            if before.is_none() {
+                return Claimed::No;
+            }
+            stream.change_group(self.group, |group| group.acknowledge(id));
+            return Claimed::Gone;
+        };
+        if is_early || (before.is_none() && !self.force) {
+            return Claimed::No;
+        }
+        let reply = if self.only_ids {
+            ids::reply(id)
+        } else {
+            entry_reply(entry).into_owned()
+        };
+        // What is forced was delivered once before it is claimed.
+        let before = before.unwrap_or(1);
+        let again = match self.only_ids {
+            true => before,
+            false => delivered_again(before, self.format),
+        };
+        stream.change_group(self.group, |group| {
+            *made |= group.see_consumer(self.consumer, now);
+            let deliveries = self.deliveries.unwrap_or(again);
+            assign(
+                group,
+                self.format,
+                id,
+                self.consumer,
+                self.delivered_at,
+                deliveries,
+            );
+            group.set_active(self.consumer, Some(now));
+        });
+        Claimed::Yes(reply)
+    }
+}
+
+fn xclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let WriteContext { db, stamp: now, .. } = context;
+    let (key, group) = (args[1], args[2]);
+    let stream = keyspace.stream(db, key, now)?;
+    if stream.and_then(|stream| stream.group(group)).is_none() {
+        return Err(no_group(key, group));
+    }
+    let mut claim = Claim {
+        format: keyspace.format(),
+        group,
+        consumer: args[3],
+        min_idle: min_idle(args[4], "ERR Invalid min-idle-time argument for XCLAIM")?,
+        delivered_at: now,
+        deliveries: None,
+        force: false,
+        only_ids: false,
+    };
+    // What is no id is an option.
+    let ids: Vec<StreamId> = args[5..]
+        .iter()
+        .map_while(|arg| ids::try_parse(arg))
+        .collect();
+    let last_id = claim.options(&args[5 + ids.len()..], now)?;
+    let limit = transient::reply_limit(keyspace);
+    let mut made = false;
+    let claimed = keyspace.change_stream_metadata(db, key, |stream| {
+        made = claim.begin(stream, now);
+        stream.change_group(group, |group| group.raise_last_id(last_id));
+        let (mut claimed, mut bytes) = (Vec::new(), 0);
+        for id in ids {
+            // The same entry may be claimed as often as somebody likes. What would make the reply too long stays where it is.
+            if bytes > limit {
+                break;
+            }
+            if let Claimed::Yes(reply) = claim.claim(stream, id, now, &mut made) {
+                bytes += reply.size_bytes();
+                claimed.push(reply);
+            }
+        }
+        claimed
+    })?;
+    if made {
+        keyspace.notify(Class::Stream, "xgroup-createconsumer", db, key);
+    }
+    Ok(Reply::Array(claimed.unwrap_or_default()))
+}
+
+impl Claim<'_> {
+    /// Reads the options of XCLAIM; the id up to which the group is to have read.
+    fn options(&mut self, args: &[&[u8]], now: Timestamp) -> Result<StreamId, Reply<'static>> {
+        let value = |arg: &[u8], refusal| parse_integer(arg).ok_or(Reply::refusal(refusal));
+        let mut last_id = StreamId::MIN;
+        let mut rest = args;
+        while let [option, tail @ ..] = rest {
+            rest = match tail {
+                _ if is(option, "FORCE") => {
+                    self.force = true;
+                    tail
+                }
+                _ if is(option, "JUSTID") => {
+                    self.only_ids = true;
+                    tail
+                }
+                [millis, tail @ ..] if is(option, "IDLE") => {
+                    let millis = value(millis, "ERR Invalid IDLE option argument for XCLAIM")?;
+                    self.deliver_at(i128::from(now.millis()) - i128::from(millis), now);
+                    tail
+                }
+                [millis, tail @ ..] if is(option, "TIME") => {
+                    let millis = value(millis, "ERR Invalid TIME option argument for XCLAIM")?;
+                    self.deliver_at(millis.into(), now);
+                    tail
+                }
+                [count, tail @ ..] if is(option, "RETRYCOUNT") => {
+                    let count = value(count, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
+                    self.deliveries = u64::try_from(count).ok();
+                    tail
+                }
+                [id, tail @ ..] if is(option, "LASTID") => {
+                    last_id = ids::parse(id)?;
+                    tail
+                }
+                _ => {
+                    return Err(Reply::error(format_args!(
+                        "ERR Unrecognized XCLAIM option '{}'",
+                        lossy(option, usize::MAX)
+                    )));
+                }
+            };
+        }
+        Ok(last_id)
+    }
+
+    /// A moment that is not in the past is taken for now: the client's clock may be ahead.
+    fn deliver_at(&mut self, millis: i128, now: Timestamp) {
+        let past = u64::try_from(millis).ok().filter(|at| *at <= now.millis());
+        self.delivered_at = past.map_or(now, Timestamp::from_millis);
+    }
+}
+
+fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let WriteContext { db, stamp: now, .. } = context;
+    let (key, group) = (args[1], args[2]);
+    let mut claim = Claim {
+        format: keyspace.format(),
+        group,
+        consumer: args[3],
+        min_idle: min_idle(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?,
+        delivered_at: now,
+        deliveries: None,
+        force: false,
+        only_ids: false,
+    };
+    let start = ids::start(args[5])?;
+    let mut left = 100_usize;
+    let mut rest = &args[6..];
+    while let [option, tail @ ..] = rest {
+        rest = match tail {
+            [count, tail @ ..] if is(option, "COUNT") => {
+                let count = parse_integer(count).and_then(|count| usize::try_from(count).ok());
+                left = count
+                    .filter(|count| (1..=usize::MAX >> 5).contains(count))
+                    .ok_or(Reply::refusal("ERR COUNT must be > 0"))?;
+                tail
+            }
+            _ if is(option, "JUSTID") => {
+                claim.only_ids = true;
+                tail
+            }
+            _ => return Err(SYNTAX),
+        };
+    }
+    let stream = keyspace.stream(db, key, now)?;
+    if stream.and_then(|stream| stream.group(group)).is_none() {
+        return Err(no_group(key, group));
+    }
+    let (mut claimed, mut gone, mut made) = (Elements::new(keyspace), Vec::new(), false);
+    let next = keyspace.change_stream_metadata(db, key, |stream| {
+        made = claim.begin(stream, now);
+        let pending_from = |stream: &StreamMut<'_>, from| {
+            let group = stream.group(group)?;
+            Some(group.pending_from(from).next()?.id)
+        };
+        let mut next = pending_from(stream, start);
+        let mut attempts = left.saturating_mul(ATTEMPTS);
+        while let Some(id) = next
+            && left > 0
+            && attempts > 0
+            && !claimed.is_full()
+        {
+            attempts -= 1;
+            work::add(1, work::INSERT);
+            match claim.claim(stream, id, now, &mut made) {
+                Claimed::Yes(reply) => claimed.push(reply),
+                Claimed::Gone => gone.push(ids::reply(id)),
+                Claimed::No => left += 1,
+            }
+            left -= 1;
+            next = id.next().and_then(|from| pending_from(stream, from));
+        }
+        next
+    })?;
+    if made {
+        keyspace.notify(Class::Stream, "xgroup-createconsumer", db, key);
+    }
+    Ok(Reply::Array(vec![
+        ids::reply(next.flatten().unwrap_or(StreamId::MIN)),
+        Reply::Array(claimed.into_taken()),
+        Reply::Array(gone),
+    ]))
+}

@@ -1,0 +1,237 @@
+//! How XADD and XTRIM are told to trim.
+
+use base::{Db, Feature, Format};
+use command::Reply;
+use command::argument::{integer, is};
+use command::estimate::work;
+use keyspace::{Keyspace, Limits, NoTouch, Stream, StreamId, StreamMut, Trim, TrimWork};
+
+use super::deleting::References;
+use super::idmp::IdmpOption;
+use super::{Sender, ids};
+
+/// Options of trimming, as far as they were read.
+#[derive(Default)]
+pub(super) struct Trimming {
+    to: Option<Trim>,
+    /// `~`: by whole nodes alone.
+    is_rough: bool,
+    limit: Option<u64>,
+    references: Option<References>,
+}
+
+impl Trimming {
+    /// Takes an option from the front of the arguments; false if none of trimming stands there.
+    pub(super) fn take(
+        &mut self,
+        args: &mut &[&[u8]],
+        format: Format,
+    ) -> Result<bool, Reply<'static>> {
+        let [option, rest @ ..] = *args else {
+            return Ok(false);
+        };
+        if format.has(Feature::CommandOptions)
+            && self.references.is_none()
+            && let Some(references) = References::parse(option)
+        {
+            (self.references, *args) = (Some(references), rest);
+            return Ok(true);
+        }
+        let is_len = is(option, "MAXLEN");
+        let (is_rough, value, rest) = match rest {
+            [] => return Ok(false),
+            [limit, rest @ ..] if is(option, "LIMIT") => {
+                self.limit = Some(count(limit, "ERR The LIMIT argument must be >= 0.")?);
+                *args = rest;
+                return Ok(true);
+            }
+            _ if !is_len && !is(option, "MINID") => return Ok(false),
+            [b"~", value, rest @ ..] => (true, value, rest),
+            [b"=", value, rest @ ..] | [value, rest @ ..] => (false, value, rest),
+        };
+        if self.to.is_some() {
+            return Err(Reply::refusal(
+                "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+            ));
+        }
+        self.is_rough = is_rough;
+        self.to = Some(if is_len {
+            Trim::MaxLen(count(value, "ERR The MAXLEN argument must be >= 0.")?)
+        } else {
+            Trim::MinId(ids::parse(value)?)
+        });
+        *args = rest;
+        Ok(true)
+    }
+
+    /// What all of them say together; none if nothing is to be trimmed, which is refused where it is required.
+    pub(super) fn finish(
+        self,
+        limits: &Limits,
+        is_required: bool,
+        sender: Sender,
+    ) -> Result<Option<Rule>, Reply<'static>> {
+        if self.to.is_none() && self.limit.is_some_and(|limit| limit > 0) {
+            return Err(Reply::refusal(
+                "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
+            ));
+        }
+        if self.to.is_none() && is_required {
+            return Err(Reply::refusal(
+                "ERR syntax error, XTRIM must be called with a trimming strategy",
+            ));
+        }
+        if self.limit.is_some() && !self.is_rough && sender == Sender::Client {
+            return Err(Reply::refusal(
+                "ERR syntax error, LIMIT cannot be used without the special ~ option",
+            ));
+        }
+        let work = if self.is_rough {
+            TrimWork::WholeNodes(self.limit.unwrap_or_else(|| usual_limit(limits)))
+        } else {
+            TrimWork::Exact
+        };
+        let references = self.references.unwrap_or_default();
+        Ok(self.to.map(|to| Rule {
+            to,
+            work,
+            references,
+        }))
+    }
+}
+
+/// Validated trimming options.
+#[derive(Clone, Copy)]
+pub(super) struct Rule {
+    to: Trim,
+    work: TrimWork,
+    references: References,
+}
+
+/// The entries that a rule removes from one stream.
+pub(super) enum Cut {
+    Prefix(Trim, TrimWork),
+    Entries(Vec<StreamId>, References),
+}
+
+impl Rule {
+    /// None if nothing is to be removed.
+    pub(super) fn plan(self, stream: Stream<'_>) -> Option<Cut> {
+        if self.references == References::Keep {
+            let trims = stream.would_trim(self.to, self.work);
+            return trims.then_some(Cut::Prefix(self.to, self.work));
+        }
+        let ids = self.select(stream);
+        (!ids.is_empty()).then_some(Cut::Entries(ids, self.references))
+    }
+
+    /// With `DELREF` and `ACKED`, `~` only sets a limit, which is checked for whole nodes. The scan ends with the first
+    /// node that the threshold does not cover entirely, even if `ACKED` has kept too many entries.
+    fn select(self, stream: Stream<'_>) -> Vec<StreamId> {
+        let is_excess = |id: StreamId, removed: usize| match self.to {
+            Trim::MaxLen(most) => (stream.len() - removed) as u64 > most,
+            Trim::MinId(least) => id < least,
+        };
+        let mut read_by_all = StreamId::MAX;
+        if self.references == References::Respect {
+            work::add(stream.groups_len(), work::VISIT);
+            let groups = stream.groups();
+            read_by_all = groups.fold(read_by_all, |least, group| least.min(group.last_id()));
+        }
+        let (mut ids, mut node) = (Vec::new(), Vec::new());
+        for mut entries in stream.entries_by_node() {
+            let Some(first) = entries.next().map(|entry| entry.id) else {
+                break;
+            };
+            if first > read_by_all || !is_excess(first, ids.len()) {
+                break;
+            }
+            node.clear();
+            node.push(first);
+            node.extend(entries.map(|entry| entry.id));
+            work::add(node.len(), work::VISIT);
+            let with_node = ids.len() + node.len();
+            if matches!(self.work, TrimWork::WholeNodes(most @ 1..) if with_node as u64 > most) {
+                break;
+            }
+            let is_covered = is_excess(node[node.len() - 1], with_node - 1);
+            for &id in &node {
+                if is_excess(id, ids.len()) && self.references.allow(stream, id) {
+                    ids.push(id);
+                }
+            }
+            if !is_covered {
+                break;
+            }
+        }
+        ids
+    }
+}
+
+impl Cut {
+    /// Returns the number of entries removed.
+    pub(super) fn apply(self, stream: &mut StreamMut<'_>) -> usize {
+        match self {
+            Cut::Prefix(to, work) => stream.trim(to, work),
+            Cut::Entries(ids, references) => {
+                for &id in &ids {
+                    references.clean_up(stream, id);
+                    stream.trim_entry(id);
+                }
+                ids.len()
+            }
+        }
+    }
+}
+
+/// The [cost](command::estimate::cost) of an XADD or XTRIM.
+pub(super) fn cost(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+    estimate(args, keyspace, db).unwrap_or(0) * command::estimate::cost::TRIMMED
+}
+
+/// An upper bound on the work of trimming in an XADD or XTRIM, in entries of a plain trim. None if it does not trim.
+fn estimate(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
+    /// Removing entries one by one is this many times slower than freeing nodes, for each group.
+    const ONE_BY_ONE: usize = 16;
+    let (mut trimming, mut rest) = (Trimming::default(), &args[2..]);
+    while let [option, tail @ ..] = rest {
+        if is(option, "NOMKSTREAM") {
+            rest = tail;
+        } else if !trimming.take(&mut rest, Format::LATEST).ok()?
+            && !IdmpOption::take(&mut None, &mut rest).ok()?
+        {
+            break;
+        }
+    }
+    let rule = trimming.finish(keyspace.limits(), false, Sender::Primary);
+    let rule = rule.ok()??;
+    let _no_touch = NoTouch::begin();
+    let stream = keyspace.stream(db, args[1], keyspace.stamp()).ok()??;
+    let excess = match rule.to {
+        Trim::MaxLen(most) => stream.len().checked_sub(usize::try_from(most).ok()?)?,
+        Trim::MinId(_) => stream.len(),
+    };
+    let one_by_one = |entries: usize| entries * ONE_BY_ONE * (1 + stream.groups_len());
+    Some(match (rule.references, rule.work) {
+        (References::Keep, TrimWork::Exact) => excess,
+        (References::Keep, TrimWork::WholeNodes(_)) => 0,
+        (References::Delete, _) => one_by_one(excess),
+        // The scan may pass over all pending entries.
+        (References::Respect, _) => {
+            let pending = stream.groups().map(|group| group.pending_len());
+            one_by_one(stream.len().min(excess + pending.sum::<usize>()))
+        }
+    })
+}
+
+/// So many entries one rough trimming removes at most if it is not told otherwise: those of a hundred nodes.
+fn usual_limit(limits: &Limits) -> u64 {
+    match limits.stream_node_max_entries {
+        0 => 10_000,
+        most => (most as u64).saturating_mul(100).min(1_000_000),
+    }
+}
+
+fn count(arg: &[u8], refusal: &'static str) -> Result<u64, Reply<'static>> {
+    u64::try_from(integer(arg)?).map_err(|_| Reply::refusal(refusal))
+}
