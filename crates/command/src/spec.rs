@@ -290,6 +290,10 @@ impl Spec {
         if self.flags.contains(Flags::BLOCKING) {
             all = all.with(Categories::BLOCKING);
         }
+        // Redis derives neither `fast` nor `slow` for the commands of modules.
+        if self.flags.contains(Flags::MODULE) {
+            return all;
+        }
         all.with(if self.flags.contains(Flags::FAST) {
             Categories::FAST
         } else {
