@@ -24,6 +24,7 @@ impl Content {
     pub(super) fn of(keyspace: &ShardState, db: Db, entry: Entry<'_>) -> Content {
         match entry.kind() {
             Kind::String => Content::String(entry.string().expect("it is a string").to_vec()),
+            Kind::Extension => unreachable!("the model has only the classic types"),
             Kind::Hash => {
                 let hash = keyspace.hash(db, entry.key(), Timestamp::ZERO);
                 let mut fields = BTreeMap::new();
