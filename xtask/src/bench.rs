@@ -21,6 +21,7 @@ mod comparison;
 mod disk;
 mod failover;
 mod growth;
+mod json;
 mod latency;
 pub(crate) mod load;
 mod machine;
@@ -66,7 +67,7 @@ enum Kind {
 }
 
 /// The names for `--only`, in the order in which they run.
-const SUBJECTS: [(&str, Kind); 27] = [
+const SUBJECTS: [(&str, Kind); 29] = [
     ("speed", Kind::Compared("One node", speed::run)),
     (
         "replicated",
@@ -92,6 +93,8 @@ const SUBJECTS: [(&str, Kind); 27] = [
     ("bullmq", Kind::Compared("BullMQ", bullmq::run)),
     ("keys", Kind::Compared("Number of keys", speed::keys)),
     ("types", Kind::Compared("Other data types", types::run)),
+    ("json", Kind::Compared("JSON", json::run)),
+    ("json-changes", Kind::Printed(json::changes)),
     ("unions", Kind::Compared("Large unions", unions::run)),
     ("disk", Kind::Compared("Disk use", disk::run)),
     ("tls", Kind::Compared("TLS", tls::run)),
