@@ -3,13 +3,15 @@
 //! A type implements [`Value`] and has a row in [`TYPES`]. The keyspace stores it as an *extension*, and derives expiry, snapshots,
 //! digests, rollback, slot moves, eviction, DUMP and backups from the trait. This crate knows neither keys nor commands.
 
+pub mod array;
+
 use std::any::Any;
 
 use base::Feature;
 use rdb::{Corrupt, Reader, TypeTag, Writer};
 
 /// Every extension type.
-pub static TYPES: &[&ValueType] = &[];
+pub static TYPES: &[&ValueType] = &[&array::TYPE];
 
 /// The facts about a type that do not depend on a value.
 pub struct ValueType {
