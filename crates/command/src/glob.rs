@@ -12,8 +12,8 @@
 
 use crate::estimate::work;
 
-/// Some tenths of a second.
-const STEPS_MAX: usize = 1 << 28;
+/// A match fails after this many steps, which take some tenths of a second.
+pub const STEPS_MAX: usize = 1 << 28;
 
 /// Whether all of `string` matches `pattern`.
 pub fn matches(pattern: &[u8], string: &[u8]) -> bool {

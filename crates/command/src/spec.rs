@@ -68,6 +68,8 @@ pub struct Spec {
     pub growth: Growth,
     /// What its reply holds if it writes.
     pub returns: Returns,
+    /// The most elements of its reply that stand for neither stored data nor an argument, such as the nulls of a range.
+    pub padding: ByCall<usize>,
     /// How much it looks at if it reads.
     pub reach: Reach,
     /// For a range or a search in a sorted set: how many members it visits, unless it is refused.
@@ -117,6 +119,7 @@ impl Spec {
         cost: Cost::ByFlags,
         growth: Growth::Arguments,
         returns: Returns::ByKeys,
+        padding: |_| 0,
         reach: Reach::Limited,
         members: |_, _, _| None,
         steps: Steps::Fixed(0),

@@ -15,6 +15,7 @@
 //! | `select` | random picks and partial sorting |
 //! | `numbers` | floating-point numbers |
 
+mod arrays;
 mod bitmaps;
 mod blocking;
 pub mod dump;
@@ -59,6 +60,7 @@ const SUBJECTS: &[&[Command]] = &[
     sorted_sets::combining::COMMANDS,
     lists::COMMANDS,
     lists::moving::COMMANDS,
+    arrays::COMMANDS,
     bitmaps::COMMANDS,
     bitmaps::fields::COMMANDS,
     sort::COMMANDS,

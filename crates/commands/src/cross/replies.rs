@@ -122,6 +122,7 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
         if repeats && args.len() > 2 || spans_keyspace(spec) || spec.role == Role::Libraries {
             return usize::MAX;
         }
+        total = total.saturating_add((spec.padding)(&args) * ELEMENT_BYTES);
         if returned::may_hold_data(command, &args) {
             for (db, key) in keys_of(spec, db, &args) {
                 let stored = keyspace
@@ -151,4 +152,18 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
         }
     }
     total
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nulls_of_a_range_count() {
+        let args: &[&[u8]] = &[b"argetrange", b"absent", b"0", b"999"];
+        let (command, state) = (crate::by_name(args[0]).unwrap(), ShardState::new(1));
+        let mut op = Vec::new();
+        crate::log::encode(&mut op, command.id, base::Db::default(), &args[1..]);
+        assert_eq!(estimate(&state, &op.repeat(3)), 2000 * ELEMENT_BYTES);
+    }
 }

@@ -4,6 +4,7 @@
 //! so the format is computed here, in whole numbers. Reading and adding round to nearest, ties to
 //! even; printing is exact before it is cut, as `%.17Lf` of glibc.
 
+mod convert;
 mod natural;
 
 use std::cmp::Ordering;
@@ -16,9 +17,9 @@ const EXPONENT_MIN: i32 = -16445;
 /// The exponent of the least significant bit of the largest numbers.
 const EXPONENT_MAX: i32 = 16320;
 /// Redis reads numbers into a buffer of this size, with a final NUL.
-const TEXT_BYTES_MAX: usize = 5 * 1024;
+pub(crate) const TEXT_BYTES_MAX: usize = 5 * 1024;
 
-/// A number, or an infinity of either sign: nothing that is computed with one is of use.
+/// A number, or an infinity of either sign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extended {
     /// `mantissa` times 2 to the `exponent`.
@@ -367,9 +368,13 @@ impl fmt::Display for Extended {
 
 /// The decimal digits of `mantissa` times 2 to the `exponent`.
 fn integer_digits(mantissa: u64, exponent: u32) -> String {
-    const CHUNK: u32 = 1_000_000_000;
     let mut number = Natural::from_u64(mantissa);
     number.shift_left(exponent);
+    decimal_digits(number)
+}
+
+fn decimal_digits(mut number: Natural) -> String {
+    const CHUNK: u32 = 1_000_000_000;
     let mut chunks = Vec::new();
     while !number.is_zero() {
         chunks.push(number.divide(CHUNK));

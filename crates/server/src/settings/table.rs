@@ -76,6 +76,7 @@ const REPLICAS: &str = "replication uses Raft; see the `cluster` section of the 
 const SLOTS: &str = "clients see the cluster as one standalone Redis";
 const PROCESS: &str = "left to the service manager or operator";
 const COUNTERS: &str = "LFU counters always use these defaults";
+const ARRAYS: &str = "arrays are stored as trees, not in slices";
 const EXPIRY: &str = "expired keys are indexed by time, not sampled";
 
 /// All of them, by name.
@@ -116,6 +117,9 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("aof-rewrite-incremental-fsync", "yes", Form::YesNo).idle(LOG),
     setting("aof-timestamp-enabled", "no", Form::YesNo).idle(LOG),
     setting("aof-use-rdb-preamble", "yes", Form::YesNo).idle(LOG),
+    setting("array-slice-size", "4096", Form::Number(256, 65_536)).idle(ARRAYS),
+    setting("array-sparse-kmax", "10", Form::Number(0, 256)).idle(ARRAYS),
+    setting("array-sparse-kmin", "5", Form::Number(0, 256)).idle(ARRAYS),
     setting("auto-aof-rewrite-min-size", "67108864", SIZE).idle(LOG),
     setting("auto-aof-rewrite-percentage", "100", SMALL).idle(LOG),
     setting("busy-reply-threshold", "5000", COUNT).formerly("lua-time-limit")

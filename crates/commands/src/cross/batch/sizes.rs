@@ -86,5 +86,17 @@ pub(super) fn of_reply(
     let of_added = added.saturating_mul(times);
     of_stored
         .saturating_add(of_added)
-        .saturating_add(ELEMENT_BYTES * args.len())
+        .saturating_add(ELEMENT_BYTES * (args.len() + (spec.padding)(args)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nulls_of_a_range_count() {
+        let args: &[&[u8]] = &[b"argetrange", b"absent", b"0", b"999"];
+        let (command, state) = (crate::by_name(args[0]).unwrap(), ShardState::new(1));
+        assert!(of_reply(&state, (command, Db::default(), args), 0) >= 1000 * ELEMENT_BYTES);
+    }
 }

@@ -1,0 +1,115 @@
+//! AROP. It computes in 80-bit floating point, as Redis does on x86-64, and skips values that are not numbers.
+
+use std::cmp::Ordering;
+
+use base::Db;
+use command::argument::{Outcome, is, owned};
+use command::estimate::work;
+use command::{ReadContext, Reply};
+use keyspace::{Keyspace, ShardState};
+use values::array::as_double;
+
+use super::indexes::{SEEK, array, between, bounds, effort, range_size, wrong_arity};
+use crate::numbers::float80::{Extended, TEXT_BYTES_MAX};
+
+enum Operation<'a> {
+    Sum,
+    /// The number that compares like this with the others.
+    Extreme(Ordering),
+    Bitwise(fn(i64, i64) -> i64),
+    Match(&'a [u8]),
+    Used,
+}
+
+fn operation<'a>(args: &[&'a [u8]]) -> Result<Operation<'a>, Reply<'static>> {
+    let operation = match args[4] {
+        name if is(name, "sum") => Operation::Sum,
+        name if is(name, "min") => Operation::Extreme(Ordering::Less),
+        name if is(name, "max") => Operation::Extreme(Ordering::Greater),
+        name if is(name, "and") => Operation::Bitwise(|a, b| a & b),
+        name if is(name, "or") => Operation::Bitwise(|a, b| a | b),
+        name if is(name, "xor") => Operation::Bitwise(|a, b| a ^ b),
+        name if is(name, "used") => Operation::Used,
+        name if !is(name, "match") => return Err(Reply::refusal("ERR unknown operation")),
+        _ if args.len() == 6 => return Ok(Operation::Match(args[5])),
+        _ => return Err(Reply::refusal("ERR MATCH requires a value argument")),
+    };
+    match args.len() {
+        5 => Ok(operation),
+        _ => Err(wrong_arity(args)),
+    }
+}
+
+fn number(value: &[u8]) -> Option<Extended> {
+    work::add(1, work::VISIT);
+    // Redis holds some decimals as doubles, which shows in the last digits of a result.
+    let double = as_double(value).map(Extended::from_double);
+    double.or_else(|| Extended::parse_short(value)).or_else(|| {
+        let number = Extended::parse(value);
+        // A number may turn out to be out of range only after all the work.
+        let is_out_of_range = || {
+            value.len() < TEXT_BYTES_MAX
+                && str::from_utf8(value).is_ok_and(|it| it.parse::<f64>().is_ok())
+        };
+        let charged = number.or_else(|| is_out_of_range().then_some(Extended::MAX));
+        work::add(1, charged.map_or(0, Extended::steps));
+        work::add(value.len().min(TEXT_BYTES_MAX), 4);
+        number
+    })
+}
+
+fn number_reply(number: Extended) -> Reply<'static> {
+    work::add(1, number.steps());
+    owned(number.to_significant_digits())
+}
+
+pub(super) fn arop<'k>(
+    keyspace: &'k Keyspace,
+    args: &[&[u8]],
+    context: ReadContext,
+) -> Outcome<'k> {
+    let ((from, to), operation) = (bounds(args)?, operation(args)?);
+    let array = array(keyspace, args, context)?;
+    work::add(2, SEEK);
+    let values = array.scan(from, to).map(|(_, value)| {
+        work::add(1, work::VISIT);
+        work::bytes(value.len());
+        value
+    });
+    let reply = match operation {
+        Operation::Used => Some(array.measure(between((from, to))).count.into()),
+        Operation::Match(wanted) => Some(values.filter(|it| *it == wanted).count().into()),
+        Operation::Sum => {
+            let mut numbers = values.filter_map(number);
+            let sum = numbers
+                .next()
+                .map(|first| numbers.try_fold(first, Extended::add_ieee));
+            sum.map(|sum| sum.map_or(Reply::bulk(b"nan"), number_reply))
+        }
+        Operation::Extreme(order) => {
+            let better = |best, next: Extended| {
+                if next.compare(best) == order {
+                    next
+                } else {
+                    best
+                }
+            };
+            values.filter_map(number).reduce(better).map(number_reply)
+        }
+        Operation::Bitwise(combine) => {
+            let integers = values.filter_map(|value| number(value)?.truncate());
+            integers.reduce(combine).map(Reply::Integer)
+        }
+    };
+    Ok(reply.unwrap_or(Reply::Null))
+}
+
+pub(super) fn reach(args: &[&[u8]], state: &ShardState, db: Db) -> usize {
+    /// Parsing a number can take this many times longer than reading it.
+    const PARSE: usize = 32;
+    match operation(args) {
+        Ok(Operation::Used) | Err(_) => 0,
+        Ok(Operation::Match(_)) => effort(range_size(state, args, db)),
+        Ok(_) => PARSE * effort(range_size(state, args, db)),
+    }
+}

@@ -1,0 +1,214 @@
+//! ARGREP.
+
+use std::borrow::Cow;
+
+use base::Db;
+use command::argument::{Outcome, SYNTAX, is};
+use command::estimate::transient::Elements;
+use command::estimate::work::{self, Meter};
+use command::{ReadContext, Reply, glob};
+use keyspace::{Keyspace, ShardState};
+use memchr::memmem::Finder;
+use values::array::Array;
+
+use super::indexes::{
+    ELEMENT_EFFORT, SEEK, array, between, effort, index, index_reply, limit, pair_reply, peek,
+};
+use super::regex::{self, Regex};
+
+/// As in Redis.
+const PREDICATES_MAX: usize = 250;
+/// A search may take this many steps, and more for each byte that it visits.
+const BASE_STEPS: u64 = 1 << 28;
+const BYTE_STEPS: u64 = 256;
+
+const TOO_SLOW: Reply<'static> = Reply::refusal(
+    "ERR the search exceeds its work limit; use simpler patterns or a shorter range",
+);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Exact,
+    Substring,
+    Glob,
+    Regex,
+}
+
+const KINDS: [(&str, Kind); 4] = [
+    ("exact", Kind::Exact),
+    ("match", Kind::Substring),
+    ("glob", Kind::Glob),
+    ("re", Kind::Regex),
+];
+
+#[derive(Default)]
+struct Query<'a> {
+    /// `None` is the last element.
+    bounds: [Option<u64>; 2],
+    patterns: Vec<(Kind, &'a [u8])>,
+    needs_all: bool,
+    ignores_case: bool,
+    with_values: bool,
+    limit: Option<usize>,
+}
+
+impl<'a> Query<'a> {
+    fn parse(args: &[&'a [u8]]) -> Result<Query<'a>, Reply<'static>> {
+        let bound = |arg: &[u8]| match arg {
+            b"-" => Ok(Some(0)),
+            b"+" => Ok(None),
+            _ => index(arg).map(Some),
+        };
+        let mut query = Query {
+            bounds: [bound(args[2])?, bound(args[3])?],
+            ..Query::default()
+        };
+        let mut rest = args[4..].iter();
+        while let Some(word) = rest.next() {
+            match KINDS.iter().find(|(name, _)| is(word, name)) {
+                Some((_, kind)) => query.add(*kind, rest.next().ok_or(SYNTAX)?)?,
+                None if is(word, "and") || is(word, "or") => query.needs_all = is(word, "and"),
+                None if is(word, "nocase") => query.ignores_case = true,
+                None if is(word, "withvalues") => query.with_values = true,
+                None if is(word, "limit") => query.limit = Some(limit(rest.next().ok_or(SYNTAX)?)?),
+                None => return Err(SYNTAX),
+            }
+        }
+        if query.patterns.is_empty() {
+            Err(SYNTAX)
+        } else {
+            Ok(query)
+        }
+    }
+
+    fn add(&mut self, kind: Kind, pattern: &'a [u8]) -> Result<(), Reply<'static>> {
+        if self.patterns.len() == PREDICATES_MAX {
+            return Err(Reply::error(format_args!(
+                "ERR too many predicates, maximum is {PREDICATES_MAX}"
+            )));
+        }
+        if kind == Kind::Regex && pattern.len() > regex::BYTES_MAX {
+            return Err(Reply::error(format_args!(
+                "ERR regular expression is too long, maximum is {} bytes",
+                regex::BYTES_MAX
+            )));
+        }
+        self.patterns.push((kind, pattern));
+        Ok(())
+    }
+
+    fn bounds(&self, array: &Array) -> (u64, u64) {
+        self.bounds
+            .map(|bound| bound.unwrap_or(array.end().saturating_sub(1)))
+            .into()
+    }
+
+    /// The text in lower case, if case is ignored.
+    fn fold<'t>(&self, text: &'t [u8]) -> Cow<'t, [u8]> {
+        match self.ignores_case && text.iter().any(u8::is_ascii_uppercase) {
+            true => text.to_ascii_lowercase().into(),
+            false => text.into(),
+        }
+    }
+
+    fn compile(&self) -> Result<Vec<Predicate<'a>>, Reply<'static>> {
+        let mut size_left = regex::SIZE_MAX;
+        let compile = |&(kind, pattern): &(Kind, &'a [u8])| {
+            Ok(match kind {
+                Kind::Exact => Predicate::Exact(self.fold(pattern)),
+                Kind::Substring => {
+                    Predicate::Substring(Box::new(Finder::new(&self.fold(pattern)).into_owned()))
+                }
+                Kind::Glob => Predicate::Glob(self.fold(pattern)),
+                Kind::Regex => {
+                    Predicate::Regex(Regex::compile(pattern, self.ignores_case, &mut size_left)?)
+                }
+            })
+        };
+        self.patterns.iter().map(compile).collect()
+    }
+}
+
+enum Predicate<'a> {
+    Exact(Cow<'a, [u8]>),
+    Substring(Box<Finder<'a>>),
+    Glob(Cow<'a, [u8]>),
+    Regex(Regex),
+}
+
+impl Predicate<'_> {
+    /// The most steps that a value of this length takes. A glob also counts its own.
+    fn steps(&self, len: usize) -> u64 {
+        work::VISIT
+            + match self {
+                Predicate::Regex(regex) => (len as u64 + 1) * regex.size,
+                Predicate::Glob(pattern) => (len + pattern.len()) as u64 / 8,
+                _ => len as u64 / 8,
+            }
+    }
+
+    fn matches(&self, value: &[u8], folded: &[u8]) -> bool {
+        match self {
+            Predicate::Exact(wanted) => **wanted == *folded,
+            Predicate::Substring(finder) => finder.find(folded).is_some(),
+            Predicate::Glob(pattern) => glob::matches(pattern, folded),
+            Predicate::Regex(regex) => regex.is_match(value),
+        }
+    }
+}
+
+pub(super) fn argrep<'k>(
+    keyspace: &'k Keyspace,
+    args: &[&[u8]],
+    context: ReadContext,
+) -> Outcome<'k> {
+    let query = Query::parse(args)?;
+    let (predicates, array) = (query.compile()?, array(keyspace, args, context)?);
+    let ((from, to), mut found) = (query.bounds(array), Elements::new(keyspace));
+    let (meter, mut budget) = (Meter::start(), BASE_STEPS);
+    work::add(2, SEEK);
+    for (index, value) in array.scan(from, to) {
+        budget += BYTE_STEPS * (value.len() + ELEMENT_EFFORT) as u64;
+        let (folded, mut is_match) = (query.fold(value), false);
+        for predicate in &predicates {
+            let steps = predicate.steps(value.len());
+            if meter.steps() + steps > budget {
+                return Err(TOO_SLOW);
+            }
+            work::add(1, steps);
+            let attempt = Meter::start();
+            is_match = predicate.matches(value, &folded);
+            // A glob gives up as if it did not match.
+            if attempt.steps() >= glob::STEPS_MAX as u64 {
+                return Err(TOO_SLOW);
+            }
+            if is_match != query.needs_all {
+                break;
+            }
+        }
+        if is_match {
+            found.push(if query.with_values {
+                pair_reply((index, value))
+            } else {
+                index_reply(index)
+            });
+            if found.is_full() || Some(found.len()) == query.limit {
+                break;
+            }
+        }
+    }
+    found.finish().map(Reply::Array)
+}
+
+pub(super) fn reach(args: &[&[u8]], state: &ShardState, db: Db) -> usize {
+    let (Ok(query), array) = (Query::parse(args), peek(state, args, db)) else {
+        return 0;
+    };
+    let scan = effort(array.measure(between(query.bounds(array))));
+    let efforts = query.patterns.iter().map(|(kind, pattern)| match kind {
+        Kind::Exact | Kind::Substring => scan + pattern.len(),
+        Kind::Glob => scan.saturating_mul(1 + pattern.len()),
+        Kind::Regex => regex::effort(pattern, scan),
+    });
+    efforts.fold(0, usize::saturating_add)
+}

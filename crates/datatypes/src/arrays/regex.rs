@@ -1,0 +1,404 @@
+//! The regular expressions of ARGREP: POSIX extended syntax on bytes, with the escapes and flags that Redis accepts.
+//!
+//! `regex-syntax` reads another dialect, so this parser builds its tree, and `regex-automata` matches in linear time. Limits and steps
+//! count the pattern's own size, so they do not change with the version of either library.
+
+use command::Reply;
+use command::estimate::work;
+use regex_automata::meta;
+use regex_syntax::hir::{Class, ClassBytes, ClassBytesRange, Hir, Look, Repetition};
+
+/// The longest pattern and the highest count of a repetition, as in Redis.
+pub(super) const BYTES_MAX: usize = 2048;
+const REPEATS_MAX: u32 = 255;
+/// The most atoms and operators in the patterns of a call, with counted repetitions written out.
+pub(super) const SIZE_MAX: u64 = 100_000;
+/// The deepest nesting of groups and repetitions.
+const DEPTH_MAX: usize = 64;
+/// The memory for the cached states of one pattern.
+const CACHE_BYTES: usize = 256 << 10;
+/// The steps of compiling a pattern, and each unit of its length and size.
+const COMPILE_STEPS: u64 = 5_000;
+const UNIT_STEPS: u64 = 200;
+
+const TOO_COMPLEX: Reply<'static> =
+    Reply::refusal("ERR regular expression is too complex; use less nesting or repetition");
+
+type Parsed<T> = Result<T, Reply<'static>>;
+
+fn invalid<T>(reason: &str) -> Parsed<T> {
+    Err(Reply::error(format_args!(
+        "ERR invalid regular expression: {reason}"
+    )))
+}
+
+pub(super) struct Regex {
+    matcher: meta::Regex,
+    /// The most steps for each byte that it searches.
+    pub(super) size: u64,
+}
+
+impl Regex {
+    /// Compiles a pattern, and deducts its size from `size_left`.
+    pub(super) fn compile(
+        pattern: &[u8],
+        ignores_case: bool,
+        size_left: &mut u64,
+    ) -> Parsed<Regex> {
+        work::add(pattern.len(), UNIT_STEPS);
+        let Tree { hir, size, .. } = parse(pattern, ignores_case)?;
+        *size_left = size_left.checked_sub(size).ok_or(TOO_COMPLEX)?;
+        work::add(1, COMPILE_STEPS + size * UNIT_STEPS);
+        let config = meta::Config::new()
+            .utf8_empty(false)
+            .nfa_size_limit(None)
+            .dfa(false)
+            .hybrid_cache_capacity(CACHE_BYTES);
+        let matcher = meta::Builder::new().configure(config).build_from_hir(&hir);
+        Ok(Regex {
+            matcher: matcher.map_err(|_| TOO_COMPLEX)?,
+            size,
+        })
+    }
+
+    pub(super) fn is_match(&self, value: &[u8]) -> bool {
+        self.matcher.is_match(value)
+    }
+}
+
+/// The effort of compiling a pattern and searching data that takes `scan` to read.
+pub(super) fn effort(pattern: &[u8], scan: usize) -> usize {
+    /// Parsing a longer pattern would take long itself.
+    const PARSED_BYTES_MAX: usize = 128;
+    let size = match pattern.len() {
+        len if !pattern.contains(&b'{') => len as u64,
+        ..=PARSED_BYTES_MAX => parse(pattern, false).map_or(0, |tree| tree.size),
+        _ => SIZE_MAX,
+    };
+    scan.saturating_mul(size as usize)
+        .saturating_add(4 * (COMPILE_STEPS + size * UNIT_STEPS) as usize)
+}
+
+fn parse(pattern: &[u8], ignores_case: bool) -> Parsed<Tree> {
+    if pattern.is_empty() {
+        return Err(Reply::refusal("ERR regular expression is empty"));
+    }
+    let mut parser = Parser {
+        rest: pattern,
+        ..Parser::default()
+    };
+    let tree = parser.alternation(Scope {
+        ignores_case,
+        ..Scope::default()
+    })?;
+    match parser.highest_reference {
+        None => Ok(tree),
+        Some(group) if group > parser.groups => invalid("Invalid back reference"),
+        Some(_) => Err(Reply::refusal(
+            "ERR regular expression backreferences are not supported",
+        )),
+    }
+}
+
+struct Tree {
+    hir: Hir,
+    size: u64,
+    depth: usize,
+}
+
+impl Tree {
+    fn leaf(hir: Hir) -> Tree {
+        Tree {
+            hir,
+            size: 1,
+            depth: 0,
+        }
+    }
+
+    fn join(parts: Vec<Tree>, join: fn(Vec<Hir>) -> Hir) -> Tree {
+        Tree {
+            size: parts.iter().map(|part| part.size).sum::<u64>().max(1),
+            depth: parts.iter().map(|part| part.depth).max().unwrap_or(0),
+            hir: join(parts.into_iter().map(|part| part.hir).collect()),
+        }
+    }
+
+    /// A group is repeated once.
+    fn repeat(self, min: u32, max: Option<u32>) -> Parsed<Tree> {
+        let (size, depth) = (
+            1 + self.size * u64::from(max.unwrap_or(min).max(1)),
+            self.depth + 1,
+        );
+        if size > SIZE_MAX || depth > DEPTH_MAX {
+            return Err(TOO_COMPLEX);
+        }
+        let hir = Hir::repetition(Repetition {
+            min,
+            max,
+            greedy: true,
+            sub: Box::new(self.hir),
+        });
+        Ok(Tree { hir, size, depth })
+    }
+}
+
+/// What the enclosing groups and flags determine.
+#[derive(Clone, Copy, Default)]
+struct Scope {
+    ignores_case: bool,
+    dot_excludes_newline: bool,
+    is_in_group: bool,
+    depth: usize,
+}
+
+impl Scope {
+    /// A class of the bytes in these ranges, each given by its two ends, or of all others.
+    fn class(self, ranges: &[u8], is_negated: bool) -> Hir {
+        let ranges = ranges.as_chunks().0.iter();
+        let mut class =
+            ClassBytes::new(ranges.map(|[low, high]| ClassBytesRange::new(*low, *high)));
+        if self.ignores_case {
+            class.case_fold_simple();
+        }
+        if is_negated {
+            class.negate();
+        }
+        Hir::class(Class::Bytes(class))
+    }
+
+    fn literal(self, byte: u8) -> Hir {
+        self.class(&[byte, byte], false)
+    }
+}
+
+const SPACES: &[u8] = b"\t\r  ";
+
+fn named_ranges(name: &[u8]) -> Parsed<&'static [u8]> {
+    Ok(match name {
+        b"alnum" => b"09AZaz",
+        b"alpha" => b"AZaz",
+        b"blank" => b"\t\t  ",
+        b"cntrl" => b"\0\x1f\x7f\x7f",
+        b"digit" => b"09",
+        b"graph" => b"!~",
+        b"lower" => b"az",
+        b"print" => b" ~",
+        b"punct" => b"!/:@[`{~",
+        b"space" => SPACES,
+        b"upper" => b"AZ",
+        b"xdigit" => b"09AFaf",
+        _ => return invalid("Unknown character class name"),
+    })
+}
+
+#[derive(Default)]
+struct Parser<'p> {
+    rest: &'p [u8],
+    groups: usize,
+    highest_reference: Option<usize>,
+}
+
+impl<'p> Parser<'p> {
+    fn next(&mut self) -> Option<u8> {
+        self.rest.split_off_first().copied()
+    }
+
+    fn eat(&mut self, text: &[u8]) -> bool {
+        self.rest
+            .strip_prefix(text)
+            .map(|rest| self.rest = rest)
+            .is_some()
+    }
+
+    /// Takes the text up to and including `end`, and returns it without that.
+    fn until(&mut self, end: &[u8]) -> Option<&'p [u8]> {
+        let (text, rest) = self.rest.split_at(memchr::memmem::find(self.rest, end)?);
+        self.rest = &rest[end.len()..];
+        Some(text)
+    }
+
+    fn number(&mut self, radix: u32, digits_max: usize) -> Option<u32> {
+        let digits = self
+            .rest
+            .iter()
+            .take(digits_max)
+            .map_while(|it| char::from(*it).to_digit(radix));
+        self.rest = &self.rest[digits.clone().count()..];
+        digits.reduce(|number, digit| number.saturating_mul(radix).saturating_add(digit))
+    }
+
+    fn alternation(&mut self, scope: Scope) -> Parsed<Tree> {
+        let mut branches = vec![self.sequence(scope)?];
+        while self.eat(b"|") {
+            branches.push(self.sequence(scope)?);
+        }
+        Ok(Tree::join(branches, Hir::alternation))
+    }
+
+    fn sequence(&mut self, scope: Scope) -> Parsed<Tree> {
+        let mut parts = Vec::new();
+        while let [byte, rest @ ..] = self.rest
+            && *byte != b'|'
+            && !(*byte == b')' && scope.is_in_group)
+        {
+            self.rest = rest;
+            let part = match byte {
+                b'*' | b'+' | b'?' | b'{' => {
+                    let (min, max) = self.repetition(*byte)?;
+                    parts
+                        .pop()
+                        .unwrap_or_else(|| Tree::leaf(Hir::empty()))
+                        .repeat(min, max)?
+                }
+                b'\\' if self.eat(b"Q") => {
+                    let quoted = self
+                        .until(b"\\E")
+                        .unwrap_or_else(|| std::mem::take(&mut self.rest));
+                    parts.extend(quoted.iter().map(|byte| Tree::leaf(scope.literal(*byte))));
+                    continue;
+                }
+                b'(' => self.group(scope)?,
+                b'\\' => Tree::leaf(self.escape(scope)?),
+                b'[' => Tree::leaf(self.bracket(scope)?),
+                b'.' if scope.dot_excludes_newline => Tree::leaf(scope.class(b"\n\n", true)),
+                b'.' => Tree::leaf(scope.class(b"", true)),
+                b'^' => Tree::leaf(Hir::look(Look::Start)),
+                b'$' => Tree::leaf(Hir::look(Look::End)),
+                _ => Tree::leaf(scope.literal(*byte)),
+            };
+            parts.push(part);
+        }
+        Ok(Tree::join(parts, Hir::concat))
+    }
+
+    fn repetition(&mut self, operator: u8) -> Parsed<(u32, Option<u32>)> {
+        let counts = match operator {
+            b'*' => (0, None),
+            b'+' => (1, None),
+            b'?' => (0, Some(1)),
+            _ => self.counts()?,
+        };
+        // Laziness does not change whether there is a match.
+        if !self.eat(b"?") && matches!(self.rest, [b'*' | b'+', ..]) {
+            return invalid("Invalid use of repetition operators");
+        }
+        Ok(counts)
+    }
+
+    fn counts(&mut self) -> Parsed<(u32, Option<u32>)> {
+        const MALFORMED: &str = "Invalid contents of {}";
+        let (min, is_range) = (self.number(10, BYTES_MAX), self.eat(b","));
+        let max = if is_range {
+            self.number(10, BYTES_MAX)
+        } else {
+            min
+        };
+        match self.next() {
+            _ if max.is_some() && min > max => invalid(MALFORMED),
+            _ if min.max(max) > Some(REPEATS_MAX) => {
+                invalid("Maximum repetition in {} larger than 255")
+            }
+            None => invalid("Missing '}'"),
+            Some(b'}') if is_range || min.is_some() => Ok((min.unwrap_or(0), max)),
+            Some(_) => invalid(MALFORMED),
+        }
+    }
+
+    fn group(&mut self, mut scope: Scope) -> Parsed<Tree> {
+        scope.depth += 1;
+        if scope.depth > DEPTH_MAX {
+            return Err(TOO_COMPLEX);
+        }
+        let (has_flags, mut enables) = (self.eat(b"?"), true);
+        self.groups += usize::from(!has_flags);
+        while has_flags && !self.eat(b":") {
+            match self.next() {
+                Some(b'i') => scope.ignores_case = enables,
+                Some(b'n') => scope.dot_excludes_newline = enables,
+                // These only choose among several matches.
+                Some(b'r' | b'U') => {}
+                Some(b'-') => enables = false,
+                // After bare flags or a comment, the rest of the enclosing group forms a group.
+                Some(byte) if byte == b')' || byte == b'#' && self.until(b")").is_some() => {
+                    return self.alternation(scope)?.repeat(1, Some(1));
+                }
+                _ => return invalid("Invalid regexp"),
+            }
+        }
+        scope.is_in_group = true;
+        let inner = self.alternation(scope)?;
+        match self.eat(b")") {
+            true => inner.repeat(1, Some(1)),
+            false => invalid("Missing ')'"),
+        }
+    }
+
+    fn escape(&mut self, scope: Scope) -> Parsed<Hir> {
+        let Some(byte) = self.next() else {
+            return invalid("Trailing backslash");
+        };
+        Ok(match byte {
+            b'd' | b'D' => scope.class(b"09", byte == b'D'),
+            b's' | b'S' => scope.class(SPACES, byte == b'S'),
+            b'w' | b'W' => scope.class(b"09AZ__az", byte == b'W'),
+            // In Redis, both ends of a value are boundaries.
+            b'b' => Hir::alternation(
+                [Look::Start, Look::End, Look::WordAscii]
+                    .map(Hir::look)
+                    .into(),
+            ),
+            b'B' => Hir::look(Look::WordAsciiNegate),
+            b'<' => Hir::look(Look::WordStartAscii),
+            b'>' => Hir::look(Look::WordEndAscii),
+            b'a' => scope.literal(0x07),
+            b'e' => scope.literal(0x1b),
+            b'f' => scope.literal(0x0c),
+            b'n' => scope.literal(b'\n'),
+            b'r' => scope.literal(b'\r'),
+            b't' => scope.literal(b'\t'),
+            b'x' => {
+                let is_braced = self.eat(b"{");
+                let code = self.number(16, if is_braced { BYTES_MAX } else { 2 });
+                if is_braced && !self.eat(b"}") {
+                    return invalid("Missing '}'");
+                }
+                u8::try_from(code.unwrap_or(0))
+                    .map_or_else(|_| Hir::fail(), |byte| scope.literal(byte))
+            }
+            b'0'..=b'9' => {
+                self.highest_reference = self.highest_reference.max(Some((byte - b'0').into()));
+                Hir::empty()
+            }
+            _ => Hir::literal([byte]),
+        })
+    }
+
+    fn bracket(&mut self, scope: Scope) -> Parsed<Hir> {
+        let (is_negated, mut ranges) = (self.eat(b"^"), Vec::new());
+        while ranges.is_empty() || !self.eat(b"]") {
+            match *self.rest {
+                [] => return invalid("Missing ']'"),
+                [low, b'-', high, ..] if high != b']' => {
+                    if low > high {
+                        return invalid("Invalid character range");
+                    }
+                    ranges.extend([low, high]);
+                    self.rest = &self.rest[3..];
+                }
+                [b'[', b'.' | b'=', ..] => return invalid("Unknown collating element"),
+                [b'[', b':', ..] => {
+                    self.rest = &self.rest[2..];
+                    ranges.extend(named_ranges(self.until(b":]").unwrap_or_default())?);
+                }
+                [b'-', next, ..] if next != b']' && !ranges.is_empty() => {
+                    return invalid("Invalid character range");
+                }
+                [byte, ..] => {
+                    ranges.extend([byte, byte]);
+                    self.next();
+                }
+            }
+        }
+        Ok(scope.class(&ranges, is_negated))
+    }
+}
