@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
-use rdb::Flavor;
+use rdb::{Flavor, Loss};
 
 use self::snapshot::Download;
 use crate::admin::{Ended, NodeToAsk, interrupt};
@@ -27,7 +27,7 @@ const BUFFER_BYTES: usize = 1 << 20;
 ///
 /// Each shard is captured at one point of its log, while writes continue. The file holds all databases, function
 /// libraries, users and settings. `piccolo import` restores it into any cluster. Redis 7.0 and later and Valkey load
-/// it too, unless it has hash field expiry, XNACK or IDMP state: then see --flavor.
+/// it too, unless it has hash field expiry, XNACK or IDMP state, arrays or module types such as JSON: then see --flavor.
 /// If the cluster cannot take a snapshot, the keys are read one by one and the exit code is 3.
 #[derive(Args, Clone, Debug)]
 pub struct ExportArgs {
@@ -51,13 +51,13 @@ pub struct ExportArgs {
 enum FlavorName {
     /// A lossless backup
     Piccolo,
-    /// Redis 7.0 or later, or any Valkey; without field expiry, XNACK and IDMP state
+    /// Redis 7.0 or later, or any Valkey; without field expiry, XNACK and IDMP state, arrays and module types
     #[value(name = "redis-7")]
     Redis7,
-    /// Redis 8.8; lossless
+    /// Redis 8.8 with its modules; lossless
     #[value(name = "redis-8")]
     Redis8,
-    /// Valkey 9.1; without XNACK and IDMP state
+    /// Valkey 9.1; without XNACK and IDMP state, arrays and module types
     #[value(name = "valkey-9")]
     Valkey9,
 }
@@ -87,6 +87,16 @@ struct Exported {
     settings: Option<usize>,
 }
 
+/// Counts a key that was converted with these losses.
+fn count_key(tally: &mut Tally, key: &[u8], bytes: usize, losses: &[Loss]) {
+    for loss in losses {
+        tally.refuse(&loss.to_string(), key);
+    }
+    if !matches!(losses, [Loss::Key(_)]) {
+        tally.add_key(bytes);
+    }
+}
+
 /// Exports, and says how that went: on standard error if the file goes to standard output.
 ///
 /// # Errors
@@ -113,8 +123,8 @@ pub fn export(args: &ExportArgs) -> Result<Ended> {
     }
     if exported.needs_redis_8 && flavor == Flavor::Backup {
         eprintln!(
-            "note: the file has hash field expiry, XNACK or IDMP state in the encodings of Redis 8.8; for other servers, \
-             export with --flavor redis-7 or --flavor valkey-9"
+            "note: the file has hash field expiry, XNACK or IDMP state, arrays or module types in the encodings of Redis 8.8; \
+             for other servers, export with --flavor redis-7 or --flavor valkey-9"
         );
     }
     let (elapsed, tally) = (start.elapsed(), exported.tally);

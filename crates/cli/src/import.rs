@@ -9,7 +9,7 @@
 //! - `files`, `manifest`, `directories`, `redis_cluster`: the parts of a source. `config`: users and settings.
 //! - `replica`, `psync`, `spool`: a replication connection. `writes`: the commands in it or in an AOF.
 //! - `window`: how much is in flight. `ledger`, `clocks`, `memory`: keys that the target accepts and then loses.
-//! - `split`, `staging`, `dumps`: values that are too large for one `RESTORE` or `DUMP`.
+//! - `split`, `staging`, `dumps`: values that are too large for one `RESTORE` or `DUMP`. `types`: those that the target lacks.
 //! - `verify`, `content`: `--verify`. `rescue`: `--rescue`. `restore`: `piccolo restore`.
 
 mod aof;
@@ -40,6 +40,7 @@ pub(crate) mod source;
 mod split;
 mod spool;
 mod staging;
+mod types;
 mod verify;
 mod window;
 mod worker;

@@ -20,7 +20,7 @@ use crate::dialect::{CANDIDATE_HASH_HEADER, Dialect};
 use crate::foreign::{ARRAY, Foreign, MODULE_VALUE, letters, module_name};
 use crate::form::Form;
 use crate::reader::{COMPRESSED, NUMBER_8, NUMBER_16, NUMBER_32, Reader, WIDE_32, WIDE_64};
-use crate::{Corrupt, STRING_BYTES_MAX, auxiliary};
+use crate::{Corrupt, STRING_BYTES_MAX, TypeTag, auxiliary};
 
 /// What is read at once at most, so that a length that lies takes no memory.
 const PIECE_BYTES: u64 = 64 << 10;
@@ -117,6 +117,7 @@ pub struct File<R> {
     /// It was more than a string may have, and is not kept.
     is_too_long: bool,
     skips_values: bool,
+    keeps_tag: fn(TypeTag) -> bool,
     needs_redis_8: bool,
     value_bytes_max: usize,
     /// The field [`auxiliary::ACTIVE_TIMES`] of the next entry.
@@ -153,6 +154,7 @@ impl<R: Read> File<R> {
             found: Vec::new(),
             is_too_long: false,
             skips_values: false,
+            keeps_tag: |_| true,
             needs_redis_8: false,
             value_bytes_max: STRING_BYTES_MAX,
             active_times: None,
@@ -175,7 +177,12 @@ impl<R: Read> File<R> {
         self.skips_values = true;
     }
 
-    /// Whether a value so far has a type that only Redis 7.4 or later knows.
+    /// From now on tagged values of other types are not kept in memory, but reported as [`Foreign`].
+    pub fn keep_only_tags(&mut self, keeps_tag: fn(TypeTag) -> bool) {
+        self.keeps_tag = keeps_tag;
+    }
+
+    /// Whether a value so far has a type that only Redis 7.4 or later, or a module, knows.
     pub fn needs_redis_8(&self) -> bool {
         self.needs_redis_8
     }
@@ -250,7 +257,7 @@ impl<R: Read> File<R> {
                     let start = self.offset;
                     let foreign = match form {
                         Some(form) => self.value(form).map(|()| None)?,
-                        None => Some(self.foreign_value(kind)?),
+                        None => self.tagged_value(kind)?,
                     };
                     let value = match foreign.or(metadata) {
                         Some(foreign) => Err(foreign),
@@ -407,7 +414,7 @@ impl<R: Read> File<R> {
         (0..self.length()?).try_for_each(|_| pass(self))
     }
 
-    /// The type that was just read; none for a foreign one whose end can be found.
+    /// The type that was just read; none for a tagged one.
     fn form(&self, kind: u8) -> Result<Option<Form>, FileError> {
         let form = Form::of_number(kind).ok();
         if self.dialect.shares(kind) && (form.is_some() || matches!(kind, MODULE_VALUE | ARRAY)) {
@@ -525,16 +532,25 @@ impl<R: Read> File<R> {
         Ok(())
     }
 
-    /// Skips a module's value or an array.
-    fn foreign_value(&mut self, kind: u8) -> Result<Foreign, FileError> {
-        // Nothing of it is kept.
-        self.is_too_long = true;
-        if kind == MODULE_VALUE {
-            let name = module_name(self.length()?);
-            self.module_parts()?;
-            return Ok(Foreign::Module(name));
+    /// As [`File::value`] for a module's value or an array. Returns the reason if its type is not kept.
+    fn tagged_value(&mut self, kind: u8) -> Result<Option<Foreign>, FileError> {
+        self.needs_redis_8 = true;
+        self.found.push(kind);
+        let tag = match kind {
+            MODULE_VALUE => TypeTag::of_module(self.length()?),
+            _ => TypeTag::Array,
+        };
+        let foreign = (!(self.keeps_tag)(tag)).then(|| tag.into());
+        self.is_too_long |= foreign.is_some();
+        match tag {
+            TypeTag::Module(_) => self.module_parts()?,
+            TypeTag::Array => self.array_elements()?,
         }
-        // The number of elements, the optional insert index, and each element's index, tag and content.
+        Ok(foreign)
+    }
+
+    /// The number of elements, the optional insert index, and each element's index, tag and content.
+    fn array_elements(&mut self) -> Result<(), FileError> {
         let count = self.length()?;
         if self.length()? != 0 {
             self.length()?;
@@ -547,7 +563,7 @@ impl<R: Read> File<R> {
                 _ => return Err(self.corrupt("an array is malformed")),
             }
         }
-        Ok(Foreign::Array)
+        Ok(())
     }
 
     /// Skips the metadata that modules attached to a key. Returns the first class that must not be ignored.

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use crate::file::{AUXILIARY, DATABASE, END, EXPIRES_MILLIS, FUNCTIONS};
 use crate::flavor::convert;
 use crate::form::Form;
-use crate::{Flavor, Loss, StreamState, Writer, auxiliary, crc64};
+use crate::{Flavor, Loss, StreamState, TypeTag, Writer, auxiliary, crc64};
 
 /// A dump file that is being written, for the servers of one [`Flavor`]. They refuse one that has a key twice.
 pub struct FileWriter<W> {
@@ -56,7 +56,7 @@ impl<W: Write> FileWriter<W> {
         self.write(&part.into_bytes())
     }
 
-    /// Whether a value so far has a type that only Redis 7.4 or later knows.
+    /// Whether a value so far has a type that only Redis 7.4 or later, or a module, knows.
     pub fn needs_redis_8(&self) -> bool {
         self.needs_redis_8
     }
@@ -78,7 +78,9 @@ impl<W: Write> FileWriter<W> {
         if let Some(state) = &converted.state {
             self.announce_stream(state)?;
         }
-        self.entry(db, key, expires_at, &converted.value)?;
+        if !matches!(converted.losses[..], [Loss::Key(_)]) {
+            self.entry(db, key, expires_at, &converted.value)?;
+        }
         Ok(converted.losses)
     }
 
@@ -119,7 +121,8 @@ impl<W: Write> FileWriter<W> {
             part.byte(EXPIRES_MILLIS);
             part.moment(expires_at);
         }
-        self.needs_redis_8 |= Form::of_number(value[0]).is_ok_and(Form::needs_redis_8);
+        self.needs_redis_8 |= Form::of_number(value[0]).is_ok_and(Form::needs_redis_8)
+            || TypeTag::of(value).is_some();
         part.byte(value[0]);
         part.string(key);
         self.write(&part.into_bytes())?;

@@ -1,6 +1,7 @@
 //! The servers that a file is written for, and the conversion of values to their encodings.
 //!
 //! Piccolo writes all other values as Redis 7.0 does, so only hashes with field expiry and streams are converted.
+//! Tagged values are kept or dropped whole.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,16 +9,16 @@ use std::fmt;
 use crate::form::Form;
 use crate::reader::Reader;
 use crate::stream_state::NACKED_CONSUMER;
-use crate::{Corrupt, Hash, StreamState, Value, Writer};
+use crate::{Corrupt, Foreign, Hash, StreamState, TypeTag, Value, Writer};
 
 /// The servers that must load a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flavor {
-    /// Loses nothing. Every server loads it, unless it has field expiry, released entries or idempotent producers.
+    /// Loses nothing. Every server loads it, unless it has field expiry, released entries, idempotent producers or tagged values.
     Backup,
     /// Redis 7.0 and later, and every Valkey.
     Redis7,
-    /// Redis 8.8.
+    /// Redis 8.8 with its modules.
     Redis8,
     /// Valkey 9.1.
     Valkey9,
@@ -44,6 +45,8 @@ pub enum Loss {
     Nacked,
     /// The state of idempotent producers.
     Idempotence,
+    /// The whole key, because of its type.
+    Key(TypeTag),
 }
 
 impl fmt::Display for Loss {
@@ -55,6 +58,7 @@ impl fmt::Display for Loss {
                 "XNACK state of streams (the entries are pending at the consumer {NACKED_CONSUMER})"
             ),
             Loss::Idempotence => f.write_str("IDMP state of streams (duplicates are not detected)"),
+            Loss::Key(tag) => write!(f, "{} (the keys are left out)", Foreign::from(*tag)),
         }
     }
 }
@@ -74,6 +78,12 @@ pub(crate) fn convert(value: &[u8], flavor: Flavor) -> Result<Converted<'_>, Cor
         losses: Vec::new(),
         state: None,
     };
+    if let Some(tag) = TypeTag::of(value) {
+        if matches!(flavor, Flavor::Redis7 | Flavor::Valkey9) {
+            converted.losses.push(Loss::Key(tag));
+        }
+        return Ok(converted);
+    }
     let form = Form::of_number(Reader::new(value).byte()?)?;
     if form < Form::Stream2 {
         return Ok(converted);

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use crate::TypeTag;
 use crate::dialect::{CANDIDATE_HASH_HEADER, Dialect};
 use crate::file::{KEY_METADATA, skip_key_metadata};
 use crate::form::Form;
@@ -17,16 +18,25 @@ pub(crate) const LETTERS: &[u8; 64] =
 /// Why a value cannot be taken over.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Foreign {
-    /// It is of the module type of that name, which alone can read it.
+    /// It is of the module type of that name, which the receiver lacks.
     Module(String),
     /// A module has attached metadata of this class to the key, and does not allow loading the key without it.
     Metadata(String),
-    /// It is an array of Redis 8.8.
+    /// It is an array of Redis 8.8, and the receiver has no arrays.
     Array,
     /// It takes more than [`STRING_BYTES_MAX`](crate::STRING_BYTES_MAX).
     TooLong,
     /// It is of a form that a later version of Redis has.
     Unknown(u8),
+}
+
+impl From<TypeTag> for Foreign {
+    fn from(tag: TypeTag) -> Foreign {
+        match tag {
+            TypeTag::Module(name) => Foreign::Module(String::from_utf8_lossy(&name).into_owned()),
+            TypeTag::Array => Foreign::Array,
+        }
+    }
 }
 
 impl fmt::Display for Foreign {
@@ -74,7 +84,7 @@ fn normalize(mut value: &[u8], dialect: Dialect) -> Result<Cow<'_, [u8]>, Foreig
         _ if !dialect.shares(kind) => Err(Foreign::Unknown(kind)),
         _ if dialect.is_candidate_hash(kind) => Ok([&CANDIDATE_HASH_HEADER, rest].concat().into()),
         _ if Form::of_number(kind).is_ok() => Ok(Cow::Borrowed(value)),
-        MODULE_VALUE | ARRAY => Ok(Cow::Borrowed(value)),
+        _ if TypeTag::of(value).is_some() => Ok(Cow::Borrowed(value)),
         _ => Err(Foreign::Unknown(kind)),
     }
 }
@@ -117,19 +127,25 @@ mod tests {
         assert_eq!(adopt(sealed(known, 12)), Ok(Ok(sealed(known, 11))));
         assert_eq!(adopt(sealed(known, 80)), Ok(Ok(sealed(known, 11))));
         for (value, foreign) in [
-            (&b"\x1c\0"[..], Foreign::Array),
+            (&b"\x07\x81"[..], Foreign::Unknown(7)),
             (b"\x1d\0", Foreign::Unknown(29)),
             (
                 b"\xf3\x01\0\x83\x10\0\x02\x05\0\0\x01v",
                 Foreign::Metadata("ABCD".to_owned()),
             ),
+        ] {
+            assert_eq!(adopt(sealed(value, 12)), Ok(Err(foreign)));
+        }
+        for (value, foreign) in [
+            (&b"\x1c\0"[..], Foreign::Array),
             // ReJSON-RL, version 3.
             (
                 b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\0",
                 Foreign::Module("ReJSON-RL".to_owned()),
             ),
         ] {
-            assert_eq!(adopt(sealed(value, 12)), Ok(Err(foreign)));
+            assert_eq!(adopt(sealed(value, 14)), Ok(Ok(sealed(value, 11))));
+            assert_eq!(TypeTag::of(value).map(Foreign::from), Some(foreign));
         }
         // Metadata that its module allows to be ignored.
         let with_metadata = [b"\xf3\x01\x01\x83\x10\0\x02\x05\0", &known[..]].concat();

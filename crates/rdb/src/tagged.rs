@@ -15,6 +15,19 @@ pub enum TypeTag {
     Array,
 }
 
+impl TypeTag {
+    /// The tag of a value, unless it has a classic type.
+    pub fn of(value: &[u8]) -> Option<TypeTag> {
+        Tagged::read(Reader::new(value)).map(|it| it.tag)
+    }
+
+    pub(crate) fn of_module(id: u64) -> TypeTag {
+        TypeTag::Module(std::array::from_fn(|at| {
+            LETTERS[(id >> (58 - 6 * at)) as usize % 64]
+        }))
+    }
+}
+
 /// The opcode before a field of a module value.
 #[derive(Clone, Copy)]
 pub enum Field {
@@ -46,8 +59,7 @@ impl<'b> Tagged<'b> {
             ARRAY => (TypeTag::Array, 0),
             MODULE_VALUE => {
                 let id = body.length().ok()?;
-                let name = std::array::from_fn(|at| LETTERS[(id >> (58 - 6 * at)) as usize % 64]);
-                (TypeTag::Module(name), id as u16 % 1024)
+                (TypeTag::of_module(id), id as u16 % 1024)
             }
             _ => return None,
         };

@@ -24,6 +24,7 @@ fn file_of(header: &[u8], content: &[u8]) -> Vec<u8> {
 
 fn read(bytes: &[u8]) -> Result<Vec<Part>, FileError> {
     let mut file = File::open(bytes)?;
+    file.keep_only_tags(|_| false);
     let mut parts = Vec::new();
     while let Some(part) = file.next_part()? {
         parts.push(part);
@@ -116,6 +117,39 @@ fn what_cannot_be_taken_is_passed_over_and_told() {
         read(&unknown),
         Err(FileError::Unknown { kind: 29, .. })
     ));
+}
+
+#[test]
+fn tagged_values_are_kept_whole_or_dropped_by_flavor() {
+    use rdb::{FileWriter, Flavor, Loss, TypeTag};
+    let values: [(&[u8], _); 2] = [
+        (
+            b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00",
+            TypeTag::Module(*b"ReJSON-RL"),
+        ),
+        (b"\x1c\x01\x00\x00\x03\x01v", TypeTag::Array),
+    ];
+    for (flavor, keeps) in [
+        (Flavor::Backup, true),
+        (Flavor::Redis8, true),
+        (Flavor::Redis7, false),
+        (Flavor::Valkey9, false),
+    ] {
+        for (value, tag) in values {
+            let mut writer = FileWriter::new(Vec::new(), flavor).unwrap();
+            let losses = writer.convert_entry(0, b"k", Some(5), value).unwrap();
+            assert_eq!(losses, (!keeps).then_some(Loss::Key(tag)).as_slice());
+            assert_eq!(writer.needs_redis_8(), keeps);
+            let bytes = writer.finish().unwrap();
+            let mut file = File::open(&bytes[..]).unwrap();
+            let found = file.next_part().unwrap().map(|part| match part {
+                Part::Entry(entry) => entry.value.unwrap(),
+                other => panic!("{other:?}"),
+            });
+            assert_eq!(found.as_deref(), keeps.then_some(value));
+            assert_eq!(file.needs_redis_8(), keeps);
+        }
+    }
 }
 
 #[test]

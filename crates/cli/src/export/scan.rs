@@ -12,7 +12,7 @@ use rdb::{FileWriter, Flavor};
 use resp::Value;
 use resp::client::request;
 
-use super::Exported;
+use super::{Exported, count_key};
 use crate::control::Target;
 use crate::import::News;
 use crate::import::source::{Source, Work};
@@ -142,10 +142,8 @@ impl<W: Write> Exporter<'_, W> {
             _ => None,
         };
         let value = rdb::open(payload).context("received a corrupt value")?;
-        for loss in self.file.convert_entry(db, key, expires_at, value)? {
-            self.tally.refuse(&loss.to_string(), key);
-        }
-        self.tally.add_key(payload.len());
+        let losses = self.file.convert_entry(db, key, expires_at, value)?;
+        count_key(&mut self.tally, key, payload.len(), &losses);
         Ok(())
     }
 

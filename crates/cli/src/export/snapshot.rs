@@ -11,7 +11,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use rdb::{File, FileError, FileWriter, Flavor, Part, auxiliary};
 use resp::client::request;
 
-use super::{BUFFER_BYTES, Exported};
+use super::{BUFFER_BYTES, Exported, count_key};
 use crate::control::{Target, refused};
 use crate::link::{Patience, may_pass};
 use crate::progress::Progress;
@@ -178,15 +178,15 @@ fn read_file(
         match part {
             None => break,
             Some(Part::Entry(entry)) => {
-                tally.add_key(entry.value_bytes as usize + rdb::FOOTER_BYTES);
+                let mut losses = Vec::new();
                 if let Some(out) = &mut converted {
                     let value = entry
                         .value
                         .map_err(|foreign| anyhow!("unexpected {foreign}"))?;
-                    for loss in out.convert_entry(entry.db, &entry.key, entry.expires_at, &value)? {
-                        tally.refuse(&loss.to_string(), &entry.key);
-                    }
+                    losses = out.convert_entry(entry.db, &entry.key, entry.expires_at, &value)?;
                 }
+                let bytes = entry.value_bytes as usize + rdb::FOOTER_BYTES;
+                count_key(tally, &entry.key, bytes, &losses);
             }
             Some(Part::Functions(code)) => {
                 tally.libraries += 1;

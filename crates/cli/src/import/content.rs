@@ -62,7 +62,10 @@ impl Content {
                     return Ok(None);
                 }
             }
-            Value::Tagged(_) => return Err(rdb::Corrupt("unknown value type")),
+            // A type can have several encodings, so compare the one that this version writes.
+            Value::Tagged(value) => {
+                add(sum, values::from_rdb(value, usize::MAX)?.write_rdb().take())?;
+            }
             Value::Stream(stream) => {
                 let (mut group, mut consumer, groups) =
                     (Vec::new(), Vec::new(), &mut content.groups);

@@ -171,7 +171,11 @@ impl<'s> Follower<'s> {
         if has_new_databases {
             progress::note("the target now has more databases: loading a new snapshot");
         }
-        if has_new_databases || !position.streams.keys().all(is_known) {
+        let has_new_types = replay.batches.has_new_types()?;
+        if has_new_types {
+            progress::note("the target now has more value types: loading a new snapshot");
+        }
+        if has_new_databases || has_new_types || !position.streams.keys().all(is_known) {
             position.streams.clear();
             redo = None;
         }

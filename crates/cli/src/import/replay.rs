@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use base::{Db, DbSet};
-use rdb::{File, Part};
+use rdb::{File, Foreign, Part, TypeTag};
 
 use super::batches::Batches;
 use super::clocks::{self, EARLY_FIELDS, EARLY_KEYS};
@@ -191,6 +191,7 @@ impl<'s> Replay<'s> {
     ) -> Result<()> {
         let mut file = Side::Source.of(File::open(input).context("cannot read the snapshot"))?;
         file.keep_long_values();
+        file.keep_only_tags(super::types::is_known);
         while let Some(part) =
             Side::Source.of(file.next_part().context("cannot read the snapshot"))?
         {
@@ -205,7 +206,7 @@ impl<'s> Replay<'s> {
                 Part::Entry(entry) if entry.db >= self.batches.db_count => {
                     self.batches.refuse_database(&entry.key);
                 }
-                Part::Entry(entry) => match entry.value {
+                Part::Entry(entry) => match self.storable(&entry.key, entry.value)? {
                     Err(foreign) => self.batches.refuse(&foreign.to_string(), &entry.key),
                     Ok(value) if is_large(&value) => {
                         self.load_large(entry.db as u8, &entry.key, &value, entry.expires_at)?;
@@ -234,6 +235,18 @@ impl<'s> Replay<'s> {
             }
         }
         self.commit(false)
+    }
+
+    /// The value, unless the target lacks its type.
+    fn storable(
+        &mut self,
+        key: &[u8],
+        value: Result<Vec<u8>, Foreign>,
+    ) -> Result<Result<Vec<u8>, Foreign>> {
+        Ok(match value.as_deref().ok().and_then(TypeTag::of) {
+            Some(tag) => self.batches.type_refusal(key, tag)?.map_or(value, Err),
+            None => value,
+        })
     }
 
     /// Counts a key of a snapshot as stored, expired or lost.

@@ -346,6 +346,7 @@ pub(super) fn read_entries(
     };
     let mut file = File::open(part.read()?)?;
     file.keep_long_values();
+    file.keep_only_tags(super::types::is_known);
     // An export is in the order of the slots, and changes the database at nearly every key.
     let (mut pending, mut keys, mut bytes) = (BTreeMap::<u64, Vec<Entry>>::new(), 0, 0);
     let mut size = factor();

@@ -129,7 +129,10 @@ impl<'c, V: FnMut(&[&[u8]]) -> Visited> Commands<'c, V> {
                     None => Ok(()),
                 })
             }
-            Value::Tagged(_) => Err(rdb::Corrupt("unknown value type")),
+            Value::Tagged(value) => values::from_rdb(value, usize::MAX)?
+                .write_commands(COMMAND_BYTES, &mut |name, args| {
+                    self.emit(name, args, "", &[])
+                }),
             Value::Stream(stream) => {
                 self.empty_stream(StreamState::read(stream.clone())?)?;
                 stream.for_each(&mut |part| match part {

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Result, anyhow, bail};
 use base::lock;
+use rdb::TypeTag;
 use resp::Value;
 use resp::client::request;
 
@@ -15,6 +16,7 @@ use super::ledger::{Ledger, Record};
 use super::source::{PIECE_BYTES, PIECE_KEYS, SCALE_MAX, Server, Work};
 use super::split::is_large;
 use super::staging::{Setback, Staging};
+use super::types::TargetTypes;
 use super::verify::{Found, MISSING, Reader, now_millis};
 use super::window::Scale;
 use super::{News, Side, databases, dumps};
@@ -69,6 +71,7 @@ pub(super) struct Worker<'s> {
     /// How many databases the target has.
     databases: u64,
     clocks: Clocks,
+    types: TargetTypes<'s>,
     /// For the ledger: the keys of the current piece that the target has.
     records: Vec<Record>,
 }
@@ -105,6 +108,7 @@ impl<'s> Worker<'s> {
         Ok(Worker {
             databases: databases::count(&mut link)?,
             clocks: Clocks::compare(&mut link)?,
+            types: TargetTypes::new(stop),
             records: Vec::new(),
             target: link,
             address: target,
@@ -366,8 +370,24 @@ impl<'s> Worker<'s> {
         Ok(Err(Setback::Disturbed))
     }
 
+    /// Returns the items whose types the target has, and reports the others.
+    fn storable(&mut self, items: Vec<Item>, tally: &mut Tally) -> Result<Vec<Item>> {
+        let mut storable = Vec::with_capacity(items.len());
+        for item in items {
+            if let Some(tag) = TypeTag::of(item.value())
+                && let Some(foreign) = self.types.refusal(&mut self.target, &item.key, tag)?
+            {
+                tally.refuse(&foreign.to_string(), &item.key);
+            } else {
+                storable.push(item);
+            }
+        }
+        Ok(storable)
+    }
+
     /// Restores keys, those that are not taken again and again.
-    fn restore(&mut self, db: u64, mut items: Vec<Item>, tally: &mut Tally) -> Result<()> {
+    fn restore(&mut self, db: u64, items: Vec<Item>, tally: &mut Tally) -> Result<()> {
+        let mut items = self.storable(items, tally)?;
         let (mut patience, mut present) = (Patience::new(self.stop), Vec::new());
         if !self.replace {
             present = self.take_present(db, &mut items)?;
