@@ -43,7 +43,8 @@ pub enum Value {
 
 impl Value {
     /// How deep arrays, sets, maps and pushes may stand in one another.
-    pub const MAX_DEPTH: usize = 64;
+    /// A JSON document alone can have 128.
+    pub const MAX_DEPTH: usize = 160;
 
     /// Decodes the reply at the start of `buffer` and gives its length; `None` while it is incomplete.
     /// Attributes are dropped. What is allocated is in proportion to the bytes that are there.

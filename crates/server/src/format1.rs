@@ -1,7 +1,7 @@
 //! What clients may not do while the cluster uses an old format, because its older nodes would not understand it.
 
 use base::{Db, Feature, Format};
-use commands::{Reply, Spec};
+use commands::{Categories, Reply, Spec};
 use coordinator::acl::Catalog;
 use keyspace::Policy;
 use runtime::Store;
@@ -84,6 +84,12 @@ pub(crate) fn check_setting(name: &str, value: &str, format: Format) -> Result<(
         "notify-keyspace-events" if has_new_class && format.lacks(Feature::EventClasses) => {
             "the classes 'o' and 'c' and subkey channels are not available while the cluster uses format 1"
         }
+        // The stored form writes all classes as `A`, which every release reads.
+        "notify-keyspace-events"
+            if value.contains('a') && format.lacks(Feature::ExtensionTypes) =>
+        {
+            "the class 'a' is not available until the cluster uses format 4"
+        }
         "client-output-buffer-limit" if format.lacks(Feature::OutputLimits) => {
             "redis.output_buffer_limit and redis.pubsub_buffer_limit hold until the cluster uses format 3"
         }
@@ -102,22 +108,22 @@ pub(crate) fn tracking_refusal(store: &Store) -> Option<Reply<'static>> {
     })
 }
 
-/// The refusal of ACL rules that name a command which an older node does not know: it would disable the user. Rules are stored
-/// by name, so a category stays valid on such a node, whatever commands it has gained.
+/// The refusal of ACL rules that name a command or category which an older node does not know: it would disable the user.
+/// Rules are stored by name, so an old category stays valid on such a node, whatever commands it has gained.
 pub(crate) fn rules_refusal(
     rules: &[&[u8]],
     catalog: &Catalog,
     format: Format,
 ) -> Option<Reply<'static>> {
     let is_new = |rule: &&[u8]| names_new_command(rule, catalog, format);
-    (format.lacks(Feature::SubcommandRules) && rules.iter().any(is_new)).then(|| {
+    rules.iter().any(is_new).then(|| {
         Reply::error(format_args!(
             "ERR ACL rules cannot name a newer command while the cluster uses format {format}; upgrade all nodes first"
         ))
     })
 }
 
-/// Whether a rule, or a selector of rules, names a command or subcommand that format 1 or 2 lacks.
+/// Whether a rule, or a selector of rules, names a command or subcommand that the format lacks, or a category of only such.
 fn names_new_command(rule: &[u8], catalog: &Catalog, format: Format) -> bool {
     let rule = String::from_utf8_lossy(rule);
     let words = rule
@@ -125,6 +131,13 @@ fn names_new_command(rule: &[u8], catalog: &Catalog, format: Format) -> bool {
         .map(|word| word.trim_matches(['(', ')']));
     let mut names = words.filter_map(|word| word.strip_prefix(['+', '-']));
     names.any(|name| {
+        if let Some(category) = name.strip_prefix('@') {
+            return Categories::by_name(category.as_bytes()).is_some_and(|category| {
+                let names = catalog.in_category(category);
+                let mut specs = names.filter_map(|name| catalog.by_name(name.as_bytes()));
+                specs.all(|spec| is_new(spec, format))
+            });
+        }
         // The part after `|` is a subcommand or a first argument.
         let command = name.split('|').next().unwrap_or(name);
         let spec = [name, command]
@@ -141,6 +154,9 @@ fn is_new(spec: &Spec, format: Format) -> bool {
     if let Some(command) = commands::by_name(name.as_bytes()) {
         return command.in_format(format).is_none()
             || is_first && commands::format1::lacks_subcommand(spec);
+    }
+    if format.has(Feature::SubcommandRules) {
+        return false;
     }
     let lists = |list: &str, name: &str| list.split(' ').any(|known| known == name);
     let containers = if is_first {

@@ -15,6 +15,7 @@ mod info;
 mod latency;
 mod memory;
 mod migrate;
+mod modules;
 mod node;
 mod operation;
 mod persistence;

@@ -119,7 +119,8 @@ mod tests {
         for (letters, printed) in [
             ("", ""),
             ("KEA", "AKE"),
-            ("Kg$lshzxetd", "AK"),
+            ("Kg$lshzxetda", "AK"),
+            ("Kg$lshzxetd", "g$lshzxetdK"),
             ("Elg", "glE"),
             ("KEAmn", "AnKEm"),
             ("cEo", "ocE"),

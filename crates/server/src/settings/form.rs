@@ -83,7 +83,7 @@ impl Form {
             Form::Events => Wanted::parse(value)
                 .map(|wanted| wanted.to_string())
                 .ok_or_else(|| {
-                    "Invalid event class character. Use 'Ag$lshzxeKEtmdnocSTIV'.".into()
+                    "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.".into()
                 }),
             Form::OutputLimits => Ok(OutputLimits::parse(text)?.to_string()),
             Form::Pairs => {

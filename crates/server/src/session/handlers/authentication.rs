@@ -7,7 +7,7 @@ use resp::Protocol;
 use super::argument::{SYNTAX, is, map, parse_integer, refusal, shown, word};
 use super::client::name_refusal;
 use super::connection::{CONNECTION, UNGUARDED};
-use super::{SessionCommand, redis_version};
+use super::{SessionCommand, modules, redis_version};
 use crate::session::Session;
 
 const WRONG_PASSWORD: Reply<'static> =
@@ -107,6 +107,10 @@ fn hello(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         None if session.is_on_sentinel_port() => ("sentinel", "sentinel"),
         None => ("standalone", "master"),
     };
+    let modules = match session.is_on_sentinel_port() {
+        true => Reply::Array(Vec::new()),
+        false => modules::list(session.shared.store().format()),
+    };
     map(vec![
         ("server", word("redis")),
         ("version", word(redis_version(&session.shared))),
@@ -114,7 +118,7 @@ fn hello(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         ("id", Reply::Integer(id)),
         ("mode", word(mode)),
         ("role", word(role)),
-        ("modules", Reply::Array(Vec::new())),
+        ("modules", modules),
     ])
 }
 

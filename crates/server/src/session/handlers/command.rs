@@ -5,7 +5,7 @@ mod describe;
 use commands::{Categories, Flags, Reply, Spec, Traits, getkeys, glob};
 
 use super::argument::{SYNTAX, bulk, is};
-use super::{CATALOG, SessionCommand, all, connection_help, run_subcommand, specs_with};
+use super::{CATALOG, SessionCommand, all, connection_help, modules, run_subcommand, specs_with};
 use crate::session::Session;
 
 const SUBCOMMAND: Spec = Spec {
@@ -137,25 +137,30 @@ fn info(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     })
 }
 
-fn docs(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
-    let names = &args[2..];
+fn docs(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
+    let (names, format) = (&args[2..], session.shared.store().format());
     if names.is_empty() {
-        return describe::docs(top_level());
+        return describe::docs(top_level(), format);
     }
-    describe::docs(names.iter().filter_map(|name| CATALOG.by_name(name)))
+    describe::docs(
+        names.iter().filter_map(|name| CATALOG.by_name(name)),
+        format,
+    )
 }
 
-fn list(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
+fn list(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let name = |spec: &Spec| bulk(spec.name);
     let (kind, wanted) = match args[2..] {
         [] => return Reply::Array(every().map(name).collect()),
         [word, kind, wanted] if is(word, "filterby") => (kind, wanted),
         _ => return SYNTAX,
     };
-    let names = every();
+    let (names, format) = (every(), session.shared.store().format());
     Reply::Array(match kind {
-        // There are none.
-        _ if is(kind, "module") => Vec::new(),
+        _ if is(kind, "module") => names
+            .filter(|spec| modules::of_command(spec, format).is_some_and(|it| is(wanted, it)))
+            .map(name)
+            .collect(),
         _ if is(kind, "aclcat") => match Categories::by_name(wanted) {
             Some(category) => names
                 .filter(|spec| spec.acl_categories().contains(category))

@@ -91,7 +91,7 @@ const SECTIONS: &[Section] = &[
     section("Stats", sections::stats),
     section("Replication", sections::replication),
     section("CPU", sections::cpu),
-    section("Modules", |_, _| {}),
+    section("Modules", sections::modules),
     section("Commandstats", sections::command_stats).on_request(),
     section("Errorstats", sections::error_stats),
     section("Latencystats", sections::latency_stats).on_request(),

@@ -3,7 +3,7 @@
 use commands::{Categories, Flags, Reply, Spec, Traits};
 
 use super::argument::{is, refusal, verbatim};
-use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, run_subcommand, specs};
+use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, modules, run_subcommand, specs};
 use crate::session::Session;
 
 pub(super) const COMMANDS: &[SessionCommand] = &[
@@ -68,7 +68,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "module",
             since: "4.0.0",
-            summary: "Reports that no modules are loaded; modules are not supported.",
+            summary: "Lists the built-in modules; no others can be loaded.",
             subcommands: &specs::<{ MODULE.len() }>(MODULE),
             ..CONTAINER
         },
@@ -84,12 +84,12 @@ const MODULE: &[SessionCommand] = &[
             arity: 2,
             flags: Flags::ADMIN.with(Flags::NOSCRIPT),
             since: "4.0.0",
-            summary: "Returns an empty list.",
+            summary: "Lists the Redis modules whose types are built in.",
             tips: &["nondeterministic_output_order"],
             traits: Traits::REPORTS,
             ..ADMINISTRATION
         },
-        run: |_, _| Reply::Array(Vec::new()),
+        run: |session, _| modules::list(session.shared.store().format()),
     },
     SessionCommand {
         spec: Spec {

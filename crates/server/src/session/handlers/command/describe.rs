@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use base::Format;
 use commands::{Argument, ArgumentKind, Begin, Find, KeySpec, Reply, Spec};
 
 use super::every;
 use crate::session::handlers::argument::{bulk, map, statuses, word};
+use crate::session::handlers::modules;
 
 /// Name, arity, flags, first and last key and the step between them, ACL categories, tips, key
 /// specifications, subcommands.
@@ -88,17 +90,22 @@ fn typed(name: &'static str, fields: Vec<(&'static str, Reply<'static>)>) -> Rep
 }
 
 /// What each command does, by name.
-pub(super) fn docs(specs: impl Iterator<Item = &'static Spec>) -> Reply<'static> {
-    Reply::Map(specs.map(|spec| (word(spec.name), doc(spec))).collect())
+pub(super) fn docs(specs: impl Iterator<Item = &'static Spec>, format: Format) -> Reply<'static> {
+    Reply::Map(
+        specs
+            .map(|spec| (word(spec.name), doc(spec, format)))
+            .collect(),
+    )
 }
 
-fn doc(spec: &'static Spec) -> Reply<'static> {
+fn doc(spec: &'static Spec, format: Format) -> Reply<'static> {
     let mut fields = vec![
         ("summary", word(spec.summary)),
         ("since", word(spec.since)),
         ("group", word(spec.group)),
         ("complexity", word(spec.complexity)),
     ];
+    fields.extend(modules::of_command(spec, format).map(|name| ("module", word(name))));
     if let Some((since, instead)) = spec.deprecated {
         fields.push(("doc_flags", statuses(["deprecated"].into_iter())));
         fields.push(("deprecated_since", word(since)));
@@ -109,7 +116,7 @@ fn doc(spec: &'static Spec) -> Reply<'static> {
         fields.push(("arguments", all(arguments)));
     }
     if !spec.subcommands.is_empty() {
-        fields.push(("subcommands", docs(spec.subcommands.iter())));
+        fields.push(("subcommands", docs(spec.subcommands.iter(), format)));
     }
     map(fields)
 }

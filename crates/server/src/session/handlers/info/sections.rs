@@ -4,7 +4,7 @@ use base::lock;
 use coordinator::key_counts::{self, KeyCounts};
 use platform::Process;
 
-use super::super::redis_version;
+use super::super::{modules, redis_version};
 use super::Fields;
 use crate::messaging::pubsub::Kind;
 use crate::ports::placement::LOOK_EVERY;
@@ -354,6 +354,13 @@ pub(super) fn keyspace(counts: KeyCounts, fields: &mut Fields) {
                 it.keys, it.expiring, it.average_ttl_millis, it.hashes_with_expiry
             ),
         );
+    }
+}
+
+pub(super) fn modules(shared: &Shared, fields: &mut Fields) {
+    for (name, version) in modules::all(shared.store().format()) {
+        let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
+        fields.put("module", format_args!("name={name},ver={version},{rest}"));
     }
 }
 
