@@ -20,6 +20,14 @@ def test_formatting_json_changes_no_token_and_no_stored_byte(browse, nodes):
     browse("values", nodes)
 
 
+def test_json_documents_are_edited_exactly_and_large_ones_by_path(browse, nodes):
+    browse("documents", nodes)
+
+
+def test_arrays_bloom_filters_and_types_without_a_viewer(browse, nodes):
+    browse("otherTypes", nodes)
+
+
 def test_consumer_groups_show_lag_consumers_and_pending_entries(browse, nodes):
     browse("groups", nodes)
 

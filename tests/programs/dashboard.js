@@ -4,4 +4,5 @@ require('./dashboard/harness').run({
   ...require('./dashboard/data'),
   ...require('./dashboard/keys'),
   ...require('./dashboard/operations'),
+  ...require('./dashboard/types'),
 });

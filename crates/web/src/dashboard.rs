@@ -37,6 +37,7 @@ const FILES: &[(&str, &str)] = embed![
     "views/completion.js",
     "views/console.js",
     "views/consumer-groups.js",
+    "views/document.js",
     "views/events.js",
     "views/families.js",
     "views/faults.js",

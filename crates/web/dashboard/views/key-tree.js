@@ -1,10 +1,11 @@
 // The tree of keys, with its sortable columns. Only the rows in view are in the DOM.
 
-import { badge, button, h, patch, svg } from '../dom.js';
+import { button, h, patch, svg } from '../dom.js';
 import { bytes, duration, integer } from '../format.js';
 import { secondsLeft } from '../key-scan.js';
 import { treeRows } from '../prefixes.js';
 import { fromByteString, showName, truncate } from '../text.js';
+import { typeBadge } from './key-types.js';
 
 /** @import { Entry } from '../key-scan.js' */
 /** @import { Order, Row } from '../prefixes.js' */
@@ -113,7 +114,7 @@ export class KeyTree {
       'aria-selected': Boolean(entry) && String(entry === this.selected),
     };
     const mark = entry
-      ? badge(entry.type ?? '?', `type ${entry.type ?? ''}`)
+      ? typeBadge(entry.type)
       : svg('svg', { class: 'icon', viewBox: '0 0 20 20', 'aria-hidden': 'true' }, svg('path', { d: 'm7 4 6 6-6 6' }));
     const element = h('div', attributes,
       h('div', 'row', ...Array.from({ length: depth }, () => h('span', 'indent')), mark,

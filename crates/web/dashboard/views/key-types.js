@@ -1,6 +1,7 @@
 // The commands that read and edit each type of value. A write keeps TTLs, and returns 0 or null if it changed nothing.
 
 import { call, isDenied, pairs } from '../api.js';
+import { badge } from '../dom.js';
 import { decode, encode } from '../text.js';
 import { PAGE, byId, byOffset } from './pager.js';
 import { fieldsCell } from './value.js';
@@ -10,11 +11,14 @@ import { fieldsCell } from './value.js';
 /** @typedef {Bytes[]} Row */
 /**
  * @typedef {object} KeyType
- * @property {string} length The command that returns its length.
+ * @property {string} [label] Shown instead of the reply of TYPE.
+ * @property {string} [length] The command that returns its length.
  * @property {string} unit What the length counts.
  * @property {string[]} inputs What a new element consists of.
  * @property {(key: Bytes, inputs: Row) => Command} add
- * @property {Elements} [elements] Absent for a string.
+ * @property {(key: Bytes, inputs: Row) => Command} [insert] For an existing key, where `add` would overwrite an element.
+ * @property {Elements} [elements]
+ * @property {string} [info] The command that returns its properties, if its elements cannot be listed.
  */
 /**
  * @typedef {object} Elements
@@ -35,6 +39,11 @@ redis.call('LSET', KEYS[1], ARGV[1], ARGV[3])`;
 const LIST_EDIT = `${LIST_SET} return 1`;
 const LIST_REMOVE = `${LIST_SET} return redis.call('LREM', KEYS[1], 1, ARGV[3])`;
 const tombstone = () => crypto.getRandomValues(new Uint8Array(16));
+
+const ARRAY_INDEX_MAX = String(2n ** 64n - 2n);
+const ARRAY_INSERT = `if redis.call('EXISTS', KEYS[1]) == 0 then return end
+return redis.call('ARGET', KEYS[1], ARGV[1]) and 0 or redis.call('ARSET', KEYS[1], ARGV[1], ARGV[2])`;
+const ARRAY_EDIT = "return redis.call('ARGET', KEYS[1], ARGV[1]) and redis.call('ARSET', KEYS[1], ARGV[1], ARGV[2]) and 1";
 
 const CALL_IF = "if redis.call('EXISTS', KEYS[1]) == tonumber(ARGV[1]) then return redis.pcall(ARGV[2], KEYS[1], unpack(ARGV, 3)) end";
 
@@ -119,4 +128,32 @@ export const KEY_TYPES = {
       remove: (key, [id]) => ['XDEL', key, id],
     },
   },
+  array: {
+    length: 'ARCOUNT',
+    unit: 'element',
+    inputs: ['Index', 'Value'],
+    add: (key, inputs) => ['ARSET', key, ...inputs],
+    insert: (key, inputs) => ['EVAL', ARRAY_INSERT, 1, key, ...inputs],
+    elements: {
+      columns: ['Index', 'Value'],
+      read: (key, cursor) => ['ARSCAN', key, cursor, ARRAY_INDEX_MAX, 'LIMIT', PAGE + 1],
+      page: (/** @type {[bigint | string | Bytes, Bytes][]} */ items) =>
+        byId(items.map(([index, value]) => [index instanceof Uint8Array ? index : encode(String(index)), value])),
+      edit: (key, [index], value) => ['EVAL', ARRAY_EDIT, 1, key, index, value],
+      remove: (key, [index]) => ['ARDEL', key, index],
+    },
+  },
+  'ReJSON-RL': { label: 'json', unit: 'document', inputs: ['Value'], add: (key, [value]) => ['JSON.SET', key, '$', value, 'NX'] },
+  'MBbloom--': {
+    label: 'bloom',
+    length: 'BF.CARD',
+    unit: 'item',
+    inputs: ['Item'],
+    add: (key, inputs) => ['BF.ADD', key, ...inputs],
+    info: 'BF.INFO',
+  },
 };
+
+/** @param {string} name The reply of TYPE. */
+export const typeLabel = (name) => KEY_TYPES[name]?.label ?? name;
+export const typeBadge = (name = '?') => badge(typeLabel(name), `type ${typeLabel(name)}`);

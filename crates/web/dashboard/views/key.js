@@ -1,13 +1,14 @@
 // One key: its value, its TTL, and their editing.
 
-import { call } from '../api.js';
+import { call, pairs } from '../api.js';
 import { ask, bytesField } from '../dialog.js';
 import { badge, button, form, h, notice, patch, table } from '../dom.js';
 import { bytes, duration, plural } from '../format.js';
 import { secondsLeft } from '../key-scan.js';
 import { fromByteString, showName, truncate } from '../text.js';
 import { consumerGroups } from './consumer-groups.js';
-import { KEY_TYPES, callIf } from './key-types.js';
+import { documentView } from './document.js';
+import { KEY_TYPES, callIf, typeBadge } from './key-types.js';
 import { pager } from './pager.js';
 import { VALUE_BYTES_MAX, jsonView, valueCell } from './value.js';
 
@@ -26,6 +27,7 @@ export class KeyPanel {
   // The tab and the page outlast a reload or an edit.
   #tab = 0;
   #cursors = ['0'];
+  #document = { path: '$' };
   /** @type {import('./consumer-groups.js').Selection} */
   #selection = {};
 
@@ -66,20 +68,20 @@ export class KeyPanel {
         this.element.replaceChildren(h('p', 'empty', 'The key no longer exists.'));
         return;
       }
-      const type = KEY_TYPES[name];
-      const length = await call([type.length, key], db).catch(() => null);
+      const type = /** @type {KeyType | undefined} */ (KEY_TYPES[name]);
+      const length = type?.length ? await call([type.length, key], db).catch(() => null) : null;
       this.tick();
       this.element.replaceChildren(
         h('header', '', title, h('div', 'row',
-          type.elements && button('Add', () => this.#add(type), 'small'),
+          (type?.elements || type?.info) && button('Add', () => this.#add(type), 'small'),
           button('Set TTL', () => this.#expire(), 'small'),
           reload,
           button('Delete key', () => this.#remove('Delete', key, ['DEL', key]), 'small danger'))),
-        h('div', 'row facts', badge(name, `type ${name}`),
-          length !== null && h('span', '', plural(Number(length), type.unit)),
+        h('div', 'row facts', typeBadge(name),
+          type && length !== null && h('span', '', plural(Number(length), type.unit)),
           entry.size !== undefined && h('span', '', `${bytes(entry.size)} in memory`),
           this.#expiry, outcome),
-        await this.#value(type).catch(notice));
+        type ? await this.#value(type).catch(notice) : h('p', 'empty', 'This type has no viewer. Read it in the console.'));
     } catch (error) {
       this.element.replaceChildren(h('header', '', title, reload), notice(error));
     }
@@ -87,7 +89,12 @@ export class KeyPanel {
 
   /** @param {KeyType} type */
   #value(type) {
-    const { elements } = type;
+    const { elements, info } = type;
+    if (info) return this.#properties(info);
+    if (type === KEY_TYPES['ReJSON-RL']) {
+      return documentView(this.key, this.db, this.#document,
+        (value, path) => this.#editor(value, (text) => ['JSON.SET', this.key, path, text, 'XX'], 'it no longer exists'));
+    }
     if (!elements) return this.#string();
     if (type !== KEY_TYPES.stream) return this.#elements(elements);
     return this.#tabs({
@@ -125,8 +132,21 @@ export class KeyPanel {
     await this.#load(badge('Saved', 'good'));
   }
 
+  /** @param {string} command */
+  async #properties(command) {
+    return table(pairs(await call([command, this.key], this.db)), 'No properties.', [
+      ['Property', ([name]) => name],
+      ['Value', ([, value]) => value?.toLocaleString('en-US') ?? '–', 'right'],
+    ]);
+  }
+
   async #string() {
     const value = await call(['GETRANGE', this.key, 0, VALUE_BYTES_MAX], this.db);
+    return this.#editor(value, (text) => ['SET', this.key, text, 'XX', 'KEEPTTL'], KEY_GONE);
+  }
+
+  /** @type {(value: Uint8Array, write: (value: Uint8Array) => Command, reason: string) => Promise<HTMLElement>} */
+  async #editor(value, write, reason) {
     const field = bytesField('Value', truncate(value, VALUE_BYTES_MAX), 16);
     if (value.length > VALUE_BYTES_MAX) {
       field.input.readOnly = true;
@@ -134,8 +154,8 @@ export class KeyPanel {
       return h('div', 'stack padded', field.element, warning);
     }
     const outcome = h('div');
-    const save = () => call(['SET', this.key, field.read(), 'XX', 'KEEPTTL'], this.db)
-      .then((reply) => this.#saved(reply, KEY_GONE)).catch((error) => patch(outcome, notice(error)));
+    const save = () => call(write(field.read()), this.db)
+      .then((reply) => this.#saved(reply, reason)).catch((error) => patch(outcome, notice(error)));
     const editor = form('stack padded', save, field.element, outcome, h('footer', '', h('button', 'primary', 'Save')));
     // The editor holds the stored bytes. Formatted text is never written back.
     const json = jsonView(value);
@@ -169,7 +189,10 @@ export class KeyPanel {
   #add(type) {
     const fields = type.inputs.map((label) => elementField(label));
     ask({ title: `Add ${type.unit}`, body: fields.map((field) => field.element), verb: 'Save' }, async () => {
-      const reply = await callIf({ exists: true }, type.add(this.key, fields.map((field) => field.read())), this.db);
+      const inputs = fields.map((field) => field.read());
+      const reply = type.insert
+        ? await call(type.insert(this.key, inputs), this.db)
+        : await callIf({ exists: true }, type.add(this.key, inputs), this.db);
       await this.#saved(reply, reply === null ? KEY_GONE : `this ${type.unit} already exists`);
     });
   }

@@ -7,12 +7,12 @@ import { KeyScan } from '../key-scan.js';
 import { decode, encode, fromByteString, toByteString, unescapeBytes } from '../text.js';
 import { KeyPanel, elementField } from './key.js';
 import { KeyList } from './key-list.js';
-import { KEY_TYPES, callIf } from './key-types.js';
+import { KEY_TYPES, callIf, typeLabel } from './key-types.js';
 
 /** The range of the setting `databases`. */
 const [DATABASES_MIN, DATABASES_MAX] = [16, 256];
 /** @type {[string, string][]} */
-const TYPES = Object.keys(KEY_TYPES).map((name) => [name, name]);
+const TYPES = Object.keys(KEY_TYPES).map((name) => [name, typeLabel(name)]);
 /** @type {[string, string][]} */
 const DELIMITERS = [...':/.|_-', ''].map((each) => [each, each ? `Group by ${each}` : 'Flat list']);
 

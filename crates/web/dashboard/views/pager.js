@@ -8,7 +8,7 @@ import { decode } from '../text.js';
 export const PAGE = 100;
 
 /**
- * A page of rows that begin with a stream ID, and the next cursor. Takes up to one row more than a page.
+ * A page of rows that begin with a stream ID or an array index, and the next cursor. Takes up to one row more than a page.
  * @type {(rows: Reply[][]) => [Reply[][], string]}
  */
 export const byId = (rows) => [rows.slice(0, PAGE), rows.length > PAGE ? decode(rows[PAGE][0]) : '0'];
