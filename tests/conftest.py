@@ -149,11 +149,11 @@ def shared_cluster(module_clusters):
 
 @pytest.fixture
 def make_redis(tool, tmp_path):
-    """Starts real ones; `version` is a key of `REFERENCE_SERVERS`."""
+    """Starts real ones; `version` is a key of `REFERENCE_SERVERS`, or `modules` for Redis 8.8 with those."""
     servers = []
 
     def make(*options, version="redis-7.0"):
-        program = tool(REFERENCE_SERVERS[version])
+        program = tool("PICCOLO_ORACLE_MODULES" if version == "modules" else REFERENCE_SERVERS[version])
         servers.append(RedisServer(program, tmp_path / f"redis{len(servers) + 1}", *options))
         return servers[-1]
 

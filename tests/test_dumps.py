@@ -145,6 +145,7 @@ def content(server, version=None):
             ],
             b"hash": lambda call, key: describe_hash(call, key, version != "redis-7.0"),
             b"stream": describe_stream,
+            b"array": lambda call, key: (call("ARSCAN", key, 0, 2**64 - 2), call("ARNEXT", key)),
         }
         for key in call("KEYS *"):
             if (kind := call("TYPE", key)) in read:
@@ -201,7 +202,7 @@ def test_a_dump_imports_equal(source, way, node, tmp_path):
             caller(server)(f"ARSET array:{number} {1000**number % 99991} short 7 3.5", "long " * 20)
             caller(server)(f"ARINSERT array:{number} inserted")
             caller(server)(f"VADD vectors:{number} VALUES 2 1 2 element")
-        foreign = [("values of the module type vectorset", 10), ("values of the type array", 10)]
+        foreign = [("values of the module type vectorset", 10)]
     origin = server.save() if way == "file" else f"redis://127.0.0.1:{server.port}"
     done = run("import", origin, "--json", "--address", address(node), cwd=tmp_path)
     assert done.returncode == (3 if foreign else 0), done

@@ -137,22 +137,21 @@ def test_an_import_that_was_killed_goes_on_where_it_stopped(make_redis, node, tm
 
 
 def test_what_cannot_be_taken_is_listed(make_redis, node, tmp_path):
-    # A value of the module type ReJSON-RL, an array of Redis 8.8, and a key of database 99; without a checksum.
-    module = b"\x07\x05doc:1\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00"
+    # A value of the unknown module type ReJSON-RM, an array, and a key of database 99; without a checksum.
+    module = b"\x07\x05doc:1\x81\x45\xe2\x52\x38\xdf\x91\x30\x03\x05\x02{}\x00"
     array = b"\x1c\x05array\x01\x00\x00\x03\x01v"
     file = tmp_path / "some.rdb"
     file.write_bytes(b"REDIS0012" + module + array + b"\x00\x01k\x01v\xfe\x40\x63\x00\x03far\x01v\xff" + bytes(8))
     done = run("import", file, "--address", address(node), cwd=tmp_path)
     assert done.returncode == 3, done.stderr
     lines = done.stdout.splitlines()
-    assert lines[0].startswith("imported 1 key")
+    assert lines[0].startswith("imported 2 keys")
     assert lines[1:] == [
         "not imported:",
         "  keys of databases that the target does not have: 1 (far)",
-        "  values of the module type ReJSON-RL: 1 (doc:1)",
-        "  values of the type array: 1 (array)",
+        "  values of the module type ReJSON-RM: 1 (doc:1)",
     ]
-    assert node.client().keys() == ["k"]
+    assert sorted(node.client().keys()) == ["array", "k"]
 
 
 def test_of_a_file_that_is_damaged_nothing_is_taken(node, tmp_path):

@@ -85,8 +85,8 @@ def test_single_file_aofs(node):
     assert target.mget("s", "n", "gone") == ["2", "2", None]
     wait_until(lambda: target.dbsize() == 2, "the expired key is removed")
 
-    output = imports("-", node, "--replace", stdin=aof("INCR n", "JSON.SET doc $ 1"), code=3)
-    assert "JSON.SET commands (not supported): 1 (doc)" in output
+    output = imports("-", node, "--replace", stdin=aof("INCR n", "TS.ADD series 1 1"), code=3)
+    assert "TS.ADD commands (not supported): 1 (series)" in output
     assert target.mget("s", "n") == ["2", "1"]
     imports("-", node, "--flush", stdin=aof("INCR n"))
     assert target.keys() == ["n"]

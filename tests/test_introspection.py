@@ -11,8 +11,8 @@ from support.waiting import wait_until
 
 REFERENCES = ["redis-8.8", "valkey-9.1"]
 COMPATIBILITY = Path(__file__).parent.parent / "docs" / "compatibility.md"
-# Arrays, vector sets and other modules.
-OTHER_TYPES = {b"array", b"module"}
+# Of the modules, the references have only vector sets.
+OTHER_TYPES = {b"module"}
 
 
 @pytest.fixture

@@ -1,0 +1,211 @@
+"""JSON documents, arrays and Bloom filters in imports, exports, introspection and clusters of two versions."""
+
+import json
+import os
+
+import pytest
+
+from support.importing import Follower, imports, url
+from support.node import run
+from support.resp import ReplyError, command
+from support.value_types import ARRAYS, MODULES, RECORDED, connect, content, start_aof, write
+from support.waiting import wait_until
+from support.web import metrics, result
+from test_dumps import address
+from test_upgrade import NEW, switch, wait_for_current_format
+from test_verify import verify
+
+EXPECTED = json.loads((RECORDED / "content.json").read_text())
+ONLY_CLASSIC = {"plain": EXPECTED["plain"]}
+COUNTS = {
+    "values of the module type MBbloom--": 2,
+    "values of the module type ReJSON-RL": 5,
+    "values of the type array": 3,
+}
+# CI has no modules, and relies on the recorded files.
+SERVERS = ["redis-8.8", *(["modules"] if os.environ.get("PICCOLO_ORACLE_MODULES") else [])]
+
+
+@pytest.fixture
+def target(make_node):
+    return make_node(cluster__shards=4).start()
+
+
+@pytest.fixture
+def follow(request, tmp_path):
+    def start(source, node, *options):
+        follower = Follower(tmp_path / "follow.log", url(source), [node], *options)
+        request.addfinalizer(follower.kill)
+        return follower.wait_for("caught up")
+
+    return start
+
+
+def export(node, path, *options, code=0):
+    done = run("export", path, "--replace", "--json", "--address", address(node), *options, cwd=path.parent)
+    assert done.returncode == code, done
+    return json.loads(done.stdout)
+
+
+def losses(report):
+    return {each["reason"]: each["count"] for each in report["not_taken"]}
+
+
+def not_imported(source, node, *options, **more):
+    return losses(json.loads(imports(source, node, "--json", *options, code=3, **more).splitlines()[0]))
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("name", ["dump.rdb", "appendonlydir"])
+def test_files_of_a_redis_with_modules_import_equal(target, name):
+    imports(RECORDED / name, target)
+    assert content(target) == EXPECTED
+    assert "are equal" in imports(RECORDED / "dump.rdb", target, "--verify")
+    write(target, ["JSON.SET doc $.id 9007199254740992", "ARSEEK ring 0", "BF.ADD fixed other"])
+    assert "different values: 3" in imports(RECORDED / "dump.rdb", target, "--verify", code=3)
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("options", [[], ["--no-snapshot"]], ids=["snapshot", "scan"])
+def test_an_export_keeps_the_types_or_lists_their_keys(target, tmp_path, options):
+    path = tmp_path / "export.rdb"
+    for flavor, keeps in {"piccolo": True, "redis-8": True, "redis-7": False, "valkey-9": False}.items():
+        imports(RECORDED / "dump.rdb", target)
+        report = export(target, path, "--flavor", flavor, *options, code=0 if keeps else 3)
+        dropped = {f"{reason} (the keys are left out)": count for reason, count in COUNTS.items() if not keeps}
+        assert (losses(report), report["keys"]) == (dropped, len(EXPECTED) if keeps else 1)
+        target.client().flushall()
+        imports(path, target)
+        assert content(target) == (EXPECTED if keeps else ONLY_CLASSIC)
+
+
+@pytest.mark.quick
+def test_a_rescue_and_a_stopped_node_yield_the_types(target, node):
+    imports(RECORDED / "appendonlydir", target)
+    imports(address(target), node, "--rescue")
+    assert content(node) == EXPECTED
+    node.client().flushall()
+    target.kill()
+    imports(target.data, node)
+    assert content(node) == EXPECTED
+
+
+@pytest.mark.parametrize("way", ["file", "live", "aof", "follow"])
+@pytest.mark.parametrize("version", SERVERS)
+def test_data_moves_from_redis_and_back_unchanged(make_redis, target, follow, tmp_path, version, way):
+    source = make_redis("--repl-diskless-sync-delay", "0", version=version)
+    before, after = MODULES if version == "modules" else ARRAYS
+    write(source, before)
+    follower = way == "follow" and follow(source, target)
+    aof = way == "aof" and start_aof(source)
+    write(source, after)
+    if follower:
+        follower.stop()
+    else:
+        imports({"file": source.save(), "live": url(source), "aof": aof}[way], target)
+    assert content(target) == content(source)
+    assert "are equal" in imports(url(source), target, "--verify")
+    for flavor in "piccolo", "redis-8":
+        export(target, tmp_path / "dump.rdb", "--flavor", flavor)
+        assert content(make_redis("--dir", tmp_path, version=version)) == content(source)
+
+
+def test_large_values_are_restored_in_pieces(node, target, tmp_path):
+    """Each exceeds 16 MiB. A command after the RDB data makes the file an AOF, which is loaded in another way."""
+    path, element = tmp_path / "export.rdb", "x" * (64 << 10)
+    with connect(node) as connection:
+        connection.call("ARINSERT", "array", *[element] * 270)
+        connection.call("JSON.SET", "doc", "$", json.dumps([element] * 270))
+    write(node, ["BF.RESERVE filter 0.001 10000000", "BF.MADD filter item1 item7", "EXPIRE filter 9000"])
+    expected = content(node)
+    export(node, path)
+    assert "warning" not in imports(path, target)
+    assert content(target) == expected
+    assert {"cmdstat_armset", "cmdstat_bf.loadchunk"} <= target.client().info("commandstats").keys()
+    target.client().flushall()
+    imports("-", target, stdin=path.read_bytes() + command("DEL", "none"))
+    assert content(target) == expected
+
+
+@pytest.mark.quick
+def test_clients_find_the_modules_and_their_commands(node):
+    with connect(node) as connection:
+        call = connection.call
+        modules = call("HELLO", 3)["modules"]
+        assert modules == call("MODULE", "LIST")
+        assert modules == [{"name": name, "ver": 80800, "path": b"", "args": []} for name in (b"ReJSON", b"bf")]
+        assert [each["name"] for each in node.client().info("modules")["modules"]] == ["ReJSON", "bf"]
+        for module, pattern in ("rejson", "json.*"), ("bf", "bf.*"):
+            names = call("COMMAND", "LIST", "FILTERBY", "MODULE", module)
+            assert len(names) > 10
+            assert names == call("COMMAND", "LIST", "FILTERBY", "PATTERN", pattern)
+        docs = call("COMMAND", "DOCS", "json.get", "bf.add", "arget")
+        assert [doc.get("module") for doc in docs.values()] == [b"ReJSON", b"bf", None]
+
+
+@pytest.mark.quick
+def test_http_returns_a_deep_document_and_counts_its_commands(node):
+    assert result(node, "/json.set/doc/$", b"[" * 127 + b"]" * 127) == "OK"
+    assert json.dumps(result(node, "/json.resp/doc")).count('["["') == 127
+    assert metrics(node)['redis_commands_total{cmd="json.resp"}'] == 1
+
+
+@pytest.fixture
+def mixed(make_cluster, released):
+    """A cluster in format 3. Its first node runs that release."""
+    cluster = make_cluster(2, cluster__shards=4)
+    cluster.nodes[0].program = released(3)
+    cluster.start()
+    cluster.wait_for(lambda status: status["cluster"]["format"] == 3, "format 3 is in use", node=cluster.nodes[1])
+    return cluster
+
+
+def upgrade(cluster):
+    switch(cluster, cluster.nodes[0], NEW)
+    wait_for_current_format(cluster)
+
+
+def test_an_old_node_gets_no_rule_or_setting_that_it_cannot_read(mixed):
+    def rules(connection):
+        categories = [b"@" + name for name in connection.call("ACL", "CAT")]
+        return {b"+" + name for name in categories + connection.call("COMMAND", "LIST")}
+
+    events = "notify-keyspace-events"
+    with connect(mixed.nodes[0]) as old, connect(mixed.nodes[1]) as new:
+        newer = rules(new) - rules(old)
+        assert newer > {b"+@json", b"+@array", b"+@bloom", b"+json.set", b"+arset"}
+        new.call("ACL", "SETUSER", "app", *rules(old))
+        refused = [("ACL", "SETUSER", "app", rule) for rule in [*newer, "(~a -@JSON)", "+arget|key"]]
+        refused.append(("CONFIG", "SET", events, "Ka"))
+        for words in refused:
+            with pytest.raises(ReplyError, match="upgrade all nodes first"):
+                new.call(*words)
+        for letters in b"AK", b"g$lshzxetdK":
+            new.call("CONFIG", "SET", events, letters)
+            assert new.call("CONFIG", "GET", events)[1] == letters
+        assert new.call("MODULE", "LIST") == new.call("HELLO")[-1] == []
+        assert new.call("COMMAND", "LIST", "FILTERBY", "MODULE", "ReJSON") == []
+        assert b"module:" not in new.call("INFO", "modules")
+        upgrade(mixed)
+        wait_until(lambda: new.call("MODULE", "LIST"), "the modules are listed")
+        for words in refused:
+            assert new.call(*words) == "OK"
+
+
+def test_imports_skip_the_types_until_all_nodes_have_them(mixed, make_redis, follow):
+    old, new = mixed.nodes
+    source = make_redis("--repl-diskless-sync-delay", "0", version="redis-8.8")
+    write(source, ARRAYS[0])
+    reports = []
+    for node in old, new:
+        assert not_imported(RECORDED / "dump.rdb", node) == COUNTS
+        assert not_imported(url(source), node) == {"values of the type array": 2}
+        reports.append(not_imported(RECORDED / "appendonlydir", node, "--flush"))
+        assert content(node) == ONLY_CLASSIC
+    assert reports[0] == reports[1]
+    assert reports[0]["JSON.MSET commands (not supported)"] == 1
+    assert verify(new) == (0, ["consistent"] * 4)
+    assert "values of the type array: 2" in follow(source, new, "--flush").stop(code=3)
+    upgrade(mixed)
+    assert "more value types" in follow(source, new).stop()
+    assert content(new) == content(source)
