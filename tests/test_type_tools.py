@@ -204,6 +204,11 @@ def test_imports_skip_the_types_until_all_nodes_have_them(mixed, make_redis, fol
         assert content(node) == ONLY_CLASSIC
     assert reports[0] == reports[1]
     assert reports[0]["JSON.MSET commands (not supported)"] == 1
+    # To an old node the command is unknown, so no node may refuse its batch for lack of memory.
+    new.client().config_set("maxmemory", 1)
+    unknown = command("ARSET", "plain", 0, "x")
+    assert not_imported("-", new, "--replace", stdin=unknown) == {"ARSET commands (not supported)": 1}
+    new.client().config_set("maxmemory", 0)
     assert verify(new) == (0, ["consistent"] * 4)
     assert "values of the type array: 2" in follow(source, new, "--flush").stop(code=3)
     upgrade(mixed)

@@ -3,7 +3,7 @@
 //! The coordinator speculates such a batch, which turns it into commands of single shards, and commits those as one transaction. No shard may
 //! refuse its part then, so each makes the checks when it votes.
 
-use base::{Db, SlotMap, Timestamp, varint};
+use base::{Db, Format, SlotMap, Timestamp, varint};
 use command::argument::is;
 use command::routing::only_owner;
 use command::spec::runs_script;
@@ -38,7 +38,8 @@ pub static OLDER: Command = Command {
     handler: Handler::Read(|state, args, _| {
         let (import, mut words, mut keys) = (as_of_batch(state, args), Vec::new(), Vec::new());
         for encoded in commands(args) {
-            let call = decode(encoded, &mut words).and_then(|db| Some((db, known(&words)?)));
+            let call = decode(encoded, &mut words)
+                .and_then(|db| Some((db, known(&words, state.format())?)));
             let older = call.map(|(db, it)| older_keys(state, &import, it, &words, db));
             for (position, db, _) in older.into_iter().flatten() {
                 keys.push(Reply::Bulk(
@@ -63,10 +64,10 @@ pub static APPLY: Command = Command {
 };
 
 /// Whether it is a batch that cannot be applied shard by shard.
-pub fn has_flows(args: &[&[u8]], slots: &SlotMap) -> bool {
+pub fn has_flows(args: &[&[u8]], slots: &SlotMap, format: Format) -> bool {
     let (mut words, mut has_flows) = (Vec::new(), false);
     for encoded in commands(args) {
-        let command = decode(encoded, &mut words).and_then(|_| known(&words));
+        let command = decode(encoded, &mut words).and_then(|_| known(&words, format));
         // It must keep its place in the batch. Only a Redis Cluster causes it, whose commands each use one slot.
         if words.first().is_some_and(|name| is(name, "flushslots")) {
             return false;
@@ -82,11 +83,11 @@ pub fn has_flows(args: &[&[u8]], slots: &SlotMap) -> bool {
 }
 
 /// The commands that affect keys, in their log encoding; and the call without them.
-pub fn divide<'a>(args: &[&'a [u8]]) -> (Vec<u8>, Vec<&'a [u8]>) {
+pub fn divide<'a>(args: &[&'a [u8]], format: Format) -> (Vec<u8>, Vec<&'a [u8]>) {
     let (mut on_keys, mut rest, mut words) =
         (Vec::new(), args[..FIRST_COMMAND].to_vec(), Vec::new());
     for &encoded in commands(args) {
-        let call = decode(encoded, &mut words).and_then(|db| Some((db, known(&words)?)));
+        let call = decode(encoded, &mut words).and_then(|db| Some((db, known(&words, format)?)));
         let affects_keys = |(_, it): &(Db, &'static Command)| {
             it.spec.key_positions(&words).next().is_some()
                 || runs_script(&it.spec)
@@ -111,7 +112,7 @@ pub fn writes_of(mut ops: &[u8]) -> Vec<Vec<u8>> {
 
 /// The command of a batch that counts a call which has failed in speculation.
 pub fn refusal(words: &[&[u8]], why: &str) -> Vec<u8> {
-    let (reason, key) = crate::internal::import::refusal(words, why);
+    let (reason, key) = crate::internal::import::refusal(words, why, Format::LATEST);
     encode(Db::default(), &[b"refuse", reason.as_bytes(), key])
 }
 

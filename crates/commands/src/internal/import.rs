@@ -15,7 +15,7 @@
 //! Two commands exist only here: `FLUSHSLOTS bitmap`, and `REFUSE reason key`, which counts what the importer left out.
 //! Format 4 adds `SETTLE time`, for a batch of its own; see [`keyspace::Import::settle`].
 
-use base::{Db, DbSet, Feature, ShardId, Slot, SlotMap, Timestamp, varint};
+use base::{Db, DbSet, Feature, Format, ShardId, Slot, SlotMap, Timestamp, varint};
 use command::apply::{self, apply_if_full};
 use command::argument::{SYNTAX, is, parse_integer};
 use command::estimate::cost;
@@ -111,8 +111,11 @@ pub fn exceeds_db_count(args: &[&[u8]], count: usize) -> bool {
     dbs.any(|db| usize::from(*db) >= count)
 }
 
-pub(crate) fn known(words: &[&[u8]]) -> Option<&'static Command> {
-    crate::table::by_name(words[0]).filter(|command| command.spec.check(words).is_ok())
+/// The command of a valid call. One that the format lacks is unknown, as it is to the nodes of that release.
+pub(crate) fn known(words: &[&[u8]], format: Format) -> Option<&'static Command> {
+    INDEX
+        .by_name_in(format, words[0])
+        .filter(|command| command.spec.check(words).is_ok())
 }
 
 /// The internal command of a staged batch.
@@ -138,7 +141,7 @@ pub fn parts<'a>(args: &[&'a [u8]], slots: &SlotMap) -> Vec<Part<'a>> {
     let (mut words, mut owners) = (Vec::new(), Vec::new());
     for &encoded in commands(args) {
         owners.clear();
-        match decode(encoded, &mut words).map(|_| known(&words)) {
+        match decode(encoded, &mut words).map(|_| known(&words, Format::LATEST)) {
             None => owners.extend(0..shards),
             Some(None) if scans_shard(words[0]) => owners.extend(0..shards),
             Some(None) => {}
@@ -173,7 +176,7 @@ pub(crate) fn key_groups(command: &Command) -> Option<usize> {
 /// See [`cost::of`].
 fn cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
     let mut words = Vec::new();
-    let find = |words: &[&[u8]]| known(words).or_else(|| staged(words));
+    let find = |words: &[&[u8]]| known(words, state.format()).or_else(|| staged(words));
     let cost = |encoded| match decode(encoded, &mut words).map(|db| (db, find(&words))) {
         Some((_, Some(command))) if cost::is_script(command) => usize::MAX,
         Some((db, Some(command))) => cost::of(command, &words, state, db),
@@ -309,7 +312,8 @@ pub(crate) fn admit(
             let dbs = words[1..].iter().filter_map(|word| number(word));
             wiped.extend(dbs.filter_map(|db| Db::among(state.db_count(), db)));
         } else if kind == Kind::Plain
-            && known(&words).is_some_and(|command| apply::is_refused(state, command))
+            && known(&words, state.format())
+                .is_some_and(|command| apply::is_refused(state, command))
         {
             return Err(apply::refusal(state));
         }
@@ -351,7 +355,7 @@ fn run_all(
                     (all, more) => *all = all.take().or(more),
                 },
                 Err(why) => {
-                    let (reason, key) = refusal(&words, &why);
+                    let (reason, key) = refusal(&words, &why, state.format());
                     import.refuse(reason.as_bytes(), key);
                 }
             },
@@ -365,9 +369,9 @@ fn run_all(
 }
 
 /// The reason and the key under which a command that has failed is counted.
-pub(crate) fn refusal<'w>(words: &[&'w [u8]], why: &str) -> (String, &'w [u8]) {
+pub(crate) fn refusal<'w>(words: &[&'w [u8]], why: &str, format: Format) -> (String, &'w [u8]) {
     let name = String::from_utf8_lossy(&words[0][..words[0].len().min(32)]);
-    let key = known(words).and_then(|known| known.spec.key_positions(words).next());
+    let key = known(words, format).and_then(|known| known.spec.key_positions(words).next());
     let key = words.get(key.unwrap_or(1)).copied().unwrap_or_default();
     (format!("{} commands ({why})", name.to_uppercase()), key)
 }

@@ -51,10 +51,12 @@ pub(super) async fn run<H: Host>(
         return Ok(crate::refusals::text("ERR syntax error"));
     }
     let (is_write, mut has_written) = (call.command.handler.is_write(), false);
-    let is_atomic_import = call.command.id == IMPORT.id
-        && (context.client().format).is_some_and(|it| it.has(Feature::AtomicImport));
+    let import_format = (context.client().format)
+        .filter(|it| call.command.id == IMPORT.id && it.has(Feature::AtomicImport));
     for _ in 0..if is_write { HALTS_MAX } else { READ_HALTS_MAX } {
-        if is_atomic_import && atomic::has_flows(&call.args, &context.slots) {
+        if let Some(format) = import_format
+            && atomic::has_flows(&call.args, &context.slots, format)
+        {
             let reply = Box::pin(super::transaction::run(context, call, (false, false))).await?;
             if let Some(reply) = super::plan::import_reply(&call.args, reply) {
                 return Ok(reply);

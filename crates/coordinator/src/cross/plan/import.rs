@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use base::{Db, ShardId};
+use base::{Db, Feature, ShardId};
 use commands::import::atomic::{self, APPLIED, APPLY, OLDER, SPLIT};
 use commands::split::Gather;
 use commands::{Reply, by_name, cross};
@@ -32,7 +32,8 @@ impl Plan {
         context: &Context<'_, H>,
         call: &Call<'_>,
     ) -> Result<(), Failure> {
-        let (on_keys, mut rest) = atomic::divide(&call.args);
+        let format = (context.client().format).unwrap_or(Feature::AtomicImport.first_format());
+        let (on_keys, mut rest) = atomic::divide(&call.args, format);
         let calls = Vec::from_iter(Call::all(&on_keys));
         let mut speculated = Plan::new(self.seed, &[], &self.slots, None);
         speculated.time = Some(atomic::TIME);
