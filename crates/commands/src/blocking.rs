@@ -13,8 +13,7 @@ use std::time::Duration;
 use base::{Db, Timestamp};
 use command::estimate::cost;
 use command::{
-    Categories, Command, CommandId, Cost, Flags, Handler, KeyFlags, KeySpec, Reply, Spec,
-    WriteContext, reads,
+    Categories, Command, Cost, Flags, Handler, KeyFlags, KeySpec, Reply, Spec, WriteContext, reads,
 };
 use datatypes::streams;
 use datatypes::streams::blocking::ends;
@@ -27,55 +26,49 @@ pub use self::probe::{Probe, READY, READY_IN_GROUP};
 
 /// Runs a call that has waited, of one key alone: its arguments are those of the call. If the key no longer holds what
 /// the call waits for, be it something else, there is nothing. Clients never call it.
-pub static TAKE: Command = Command {
-    id: CommandId(258),
-    spec: Spec {
-        name: "take",
-        arity: -2,
-        flags: Flags::WRITE,
-        // It may move an element to another list.
-        categories: Categories::LIST,
-        cost: Cost::Of(|args, state, db| {
-            let taken = by_name(args[1]).filter(|taken| taken.spec.arity_matches(args.len() - 1));
-            taken.map_or(0, |taken| cost::of_data(taken, &args[1..], state, db))
-        }),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Write(take),
-};
+pub static TAKE: Command = Spec {
+    name: "take",
+    arity: -2,
+    flags: Flags::WRITE,
+    // It may move an element to another list.
+    categories: Categories::LIST,
+    cost: Cost::Of(|args, state, db| {
+        let taken = by_name(args[1]).filter(|taken| taken.spec.arity_matches(args.len() - 1));
+        taken.map_or(0, |taken| cost::of_data(taken, &args[1..], state, db))
+    }),
+    ..Spec::EMPTY
+}
+.command(258, Handler::Write(take));
 
 /// Halts unless the blocking call in its arguments would return at once. It precedes that call in a pipeline, so that the commands
 /// behind it do not run while it must wait. Clients never call it.
-pub static FINDS: Command = Command {
-    id: CommandId(801),
-    spec: Spec {
-        name: "finds",
-        arity: -2,
-        flags: Flags::WRITE.with(Flags::FAST),
-        // The leader looks for it where it looks for writes that may serve blocked clients.
-        categories: Categories::LIST,
-        ..Spec::EMPTY
-    },
-    handler: Handler::Write(
+pub static FINDS: Command = Spec {
+    name: "finds",
+    arity: -2,
+    flags: Flags::WRITE.with(Flags::FAST),
+    // The leader looks for it where it looks for writes that may serve blocked clients.
+    categories: Categories::LIST,
+    ..Spec::EMPTY
+}
+.command(
+    801,
+    Handler::Write(
         |state, args, context| match finds(state, &args[1..], context) {
             true => Reply::Ok,
             false => Halt::Again.reply(),
         },
     ),
-};
+);
 
 /// Reads the last ids of streams. Clients never call it.
-pub static ENDS: Command = Command {
-    id: CommandId(259),
-    spec: Spec {
-        name: "ends",
-        arity: -2,
-        flags: Flags::READONLY.with(Flags::FAST),
-        keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
-        ..Spec::EMPTY
-    },
-    handler: reads!(ends),
-};
+pub static ENDS: Command = Spec {
+    name: "ends",
+    arity: -2,
+    flags: Flags::READONLY.with(Flags::FAST),
+    keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
+    ..Spec::EMPTY
+}
+.command(259, reads!(ends));
 
 fn finds(keyspace: &Keyspace, call: &[&[u8]], context: WriteContext) -> bool {
     let has_something = |wait: &Wait, key: &[u8]| match wait.kind {

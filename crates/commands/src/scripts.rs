@@ -29,8 +29,8 @@ use command::estimate::cost;
 use command::index::Index;
 use command::split::{Gather, Split};
 use command::{
-    Applied, Categories, Command, CommandId, Cost, Flags, Handler, KeyFlags, KeySpec, ReadContext,
-    Reply, Role, Spec, WriteContext, help, reads, writes,
+    Applied, Categories, Command, Cost, Flags, Handler, KeyFlags, KeySpec, ReadContext, Reply,
+    Role, Spec, WriteContext, help, reads, writes,
 };
 use keyspace::{Digest, Discarded, ShardState};
 use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
@@ -104,120 +104,108 @@ pub(crate) static INDEX: Index = Index::EMPTY
     .with(functions::COMMANDS);
 
 pub(crate) static COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(230),
-        spec: Spec {
-            cost: Cost::Of(|args, _, _| args[1].len() * cost::COMPILED),
-            ..EVAL
-        },
-        handler: Handler::Flush(|state, args, context| eval(state, args, context, Caller::UNBOUND)),
-    },
-    Command {
-        id: CommandId(231),
-        spec: Spec {
-            name: "evalsha",
-            summary: "Runs a cached Lua script by its SHA-1 digest.",
-            syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]",
-            role: Role::EvalSha,
-            ..EVAL
-        },
-        handler: Handler::Flush(|state, args, context| {
-            evalsha(state, args, context, Caller::UNBOUND)
-        }),
-    },
-    Command {
-        id: CommandId(232),
-        spec: EVAL_RO,
-        handler: reads!(eval_ro, Caller::UNBOUND),
-    },
-    Command {
-        id: CommandId(233),
-        spec: Spec {
-            name: "evalsha_ro",
-            summary: "Runs a cached read-only Lua script by its SHA-1 digest.",
-            syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]",
-            role: Role::EvalSha,
-            ..EVAL_RO
-        },
-        handler: reads!(evalsha_ro, Caller::UNBOUND),
-    },
-    Command {
-        id: CommandId(234),
-        spec: Spec {
-            name: "script",
-            flags: Flags::NONE,
-            categories: Categories::NONE,
-            summary: "Manages the script cache.",
-            complexity: "Depends on the subcommand",
-            split: Split::Everywhere(Gather::Common),
-            subcommands: &[
-                Spec {
-                    name: "script|debug",
-                    arity: 3,
-                    since: "3.2.0",
-                    summary: "Not supported: scripts run on every replica.",
-                    syntax: "<YES | SYNC | NO>",
-                    ..SUBCOMMAND
-                },
-                Spec {
-                    name: "script|exists",
-                    arity: -3,
-                    summary: "Checks which digests are in the script cache.",
-                    complexity: "O(N), N being the number of digests",
-                    syntax: "sha1 [sha1 ...]",
-                    tips: &[
-                        "request_policy:all_shards",
-                        "response_policy:agg_logical_and",
-                    ],
-                    role: Role::FindScripts,
-                    ..SUBCOMMAND
-                },
-                Spec {
-                    name: "script|flush",
-                    summary: "Empties the script cache.",
-                    complexity: "O(N), N being the number of scripts",
-                    syntax: "[ASYNC | SYNC]",
-                    tips: EVERYWHERE,
-                    role: Role::FlushScripts,
-                    ..SUBCOMMAND
-                },
-                help::record("script|help", "5.0.0", &SUBCOMMAND),
-                Spec {
-                    name: "script|kill",
-                    flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
-                    summary: "Ends a script that has run too long; with FORCE, also after writes.",
-                    syntax: "[FORCE]",
-                    tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-                    role: Role::KillScript,
-                    ..SUBCOMMAND
-                },
-                Spec {
-                    name: "script|load",
-                    arity: 3,
-                    flags: Flags::NOSCRIPT.with(Flags::STALE),
-                    summary: "Caches a script and returns its digest.",
-                    complexity: "O(N), N being the length of the script",
-                    syntax: "script",
-                    tips: EVERYWHERE,
-                    role: Role::LoadScript,
-                    ..SUBCOMMAND
-                },
-                Spec {
-                    name: "script|show",
-                    arity: 3,
-                    since: "8.0.0",
-                    summary: "Returns the source of a cached script.",
-                    syntax: "sha1",
-                    role: Role::ShowScript,
-                    ..SUBCOMMAND
-                },
-            ],
-            cost: Cost::Of(|args, _, _| args.get(2).map_or(0, |text| text.len() * cost::COMPILED)),
-            role: Role::ScriptCache,
-            ..SUBCOMMAND
-        },
-        handler: writes!(script),
-    },
+    Spec {
+        cost: Cost::Of(|args, _, _| args[1].len() * cost::COMPILED),
+        ..EVAL
+    }
+    .command(
+        230,
+        Handler::Flush(|state, args, context| eval(state, args, context, Caller::UNBOUND)),
+    ),
+    Spec {
+        name: "evalsha",
+        summary: "Runs a cached Lua script by its SHA-1 digest.",
+        syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]",
+        role: Role::EvalSha,
+        ..EVAL
+    }
+    .command(
+        231,
+        Handler::Flush(|state, args, context| evalsha(state, args, context, Caller::UNBOUND)),
+    ),
+    EVAL_RO.command(232, reads!(eval_ro, Caller::UNBOUND)),
+    Spec {
+        name: "evalsha_ro",
+        summary: "Runs a cached read-only Lua script by its SHA-1 digest.",
+        syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]",
+        role: Role::EvalSha,
+        ..EVAL_RO
+    }
+    .command(233, reads!(evalsha_ro, Caller::UNBOUND)),
+    Spec {
+        name: "script",
+        flags: Flags::NONE,
+        categories: Categories::NONE,
+        summary: "Manages the script cache.",
+        complexity: "Depends on the subcommand",
+        split: Split::Everywhere(Gather::Common),
+        subcommands: &[
+            Spec {
+                name: "script|debug",
+                arity: 3,
+                since: "3.2.0",
+                summary: "Not supported: scripts run on every replica.",
+                syntax: "<YES | SYNC | NO>",
+                ..SUBCOMMAND
+            },
+            Spec {
+                name: "script|exists",
+                arity: -3,
+                summary: "Checks which digests are in the script cache.",
+                complexity: "O(N), N being the number of digests",
+                syntax: "sha1 [sha1 ...]",
+                tips: &[
+                    "request_policy:all_shards",
+                    "response_policy:agg_logical_and",
+                ],
+                role: Role::FindScripts,
+                ..SUBCOMMAND
+            },
+            Spec {
+                name: "script|flush",
+                summary: "Empties the script cache.",
+                complexity: "O(N), N being the number of scripts",
+                syntax: "[ASYNC | SYNC]",
+                tips: EVERYWHERE,
+                role: Role::FlushScripts,
+                ..SUBCOMMAND
+            },
+            help::record("script|help", "5.0.0", &SUBCOMMAND),
+            Spec {
+                name: "script|kill",
+                flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
+                summary: "Ends a script that has run too long; with FORCE, also after writes.",
+                syntax: "[FORCE]",
+                tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
+                role: Role::KillScript,
+                ..SUBCOMMAND
+            },
+            Spec {
+                name: "script|load",
+                arity: 3,
+                flags: Flags::NOSCRIPT.with(Flags::STALE),
+                summary: "Caches a script and returns its digest.",
+                complexity: "O(N), N being the length of the script",
+                syntax: "script",
+                tips: EVERYWHERE,
+                role: Role::LoadScript,
+                ..SUBCOMMAND
+            },
+            Spec {
+                name: "script|show",
+                arity: 3,
+                since: "8.0.0",
+                summary: "Returns the source of a cached script.",
+                syntax: "sha1",
+                role: Role::ShowScript,
+                ..SUBCOMMAND
+            },
+        ],
+        cost: Cost::Of(|args, _, _| args.get(2).map_or(0, |text| text.len() * cost::COMPILED)),
+        role: Role::ScriptCache,
+        ..SUBCOMMAND
+    }
+    .command(234, writes!(script)),
 ];
 
 const NOSCRIPT: Reply<'static> = Reply::refusal("NOSCRIPT No matching script. Please use EVAL.");

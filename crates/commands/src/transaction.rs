@@ -21,8 +21,8 @@ use command::estimate::{cost, growth, transient};
 use command::reply::{LEAST_BYTES, NO_MEMORY};
 use command::spec::{Decode, runs_script};
 use command::{
-    Applied, Command, CommandId, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Reach,
-    ReadContext, Reply, Returns, Spec, Traits, WriteContext, reads,
+    Applied, Command, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Reach, ReadContext, Reply,
+    Returns, Spec, Traits, WriteContext, reads,
 };
 use keyspace::{Discarded, Keyspace, Lookups, ShardState, Version};
 
@@ -31,35 +31,29 @@ use crate::scripts;
 use crate::table;
 
 /// Reads how its keys stand: an array of what [`Watched::push`] takes.
-pub static WATCH: Command = Command {
-    id: CommandId(500),
-    spec: Spec {
-        name: "watch",
-        arity: -2,
-        flags: Flags::READONLY,
-        keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
-        reach: Reach::Small,
-        traits: Traits::SPLIT_IN_TRANSACTION,
-        ..Spec::EMPTY
-    },
-    handler: reads!(watch),
-};
+pub static WATCH: Command = Spec {
+    name: "watch",
+    arity: -2,
+    flags: Flags::READONLY,
+    keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
+    reach: Reach::Small,
+    traits: Traits::SPLIT_IN_TRANSACTION,
+    ..Spec::EMPTY
+}
+.command(500, reads!(watch));
 
 /// Runs a transaction: an array of its replies, or the null array if a watched key has changed.
-pub static EXEC: Command = Command {
-    id: CommandId(501),
-    spec: Spec {
-        name: "exec",
-        arity: 3,
-        flags: Flags::WRITE,
-        cost: Cost::Of(|args, state, _| cost::of_transaction(args[2], state, DECODE)),
-        growth: Growth::Of(|args, keyspace| growth::of_transaction(keyspace, args[2], DECODE)),
-        returns: Returns::Data,
-        queued: Some(DECODE),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Flush(exec),
-};
+pub static EXEC: Command = Spec {
+    name: "exec",
+    arity: 3,
+    flags: Flags::WRITE,
+    cost: Cost::Of(|args, state, _| cost::of_transaction(args[2], state, DECODE)),
+    growth: Growth::Of(|args, keyspace| growth::of_transaction(keyspace, args[2], DECODE)),
+    returns: Returns::Data,
+    queued: Some(DECODE),
+    ..Spec::EMPTY
+}
+.command(501, Handler::Flush(exec));
 
 const DECODE: Decode = |bytes, args| table::decode_listed(bytes, args).ok();
 

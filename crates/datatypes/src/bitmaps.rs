@@ -10,8 +10,8 @@ use base::{Feature, Format};
 use command::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
 use command::estimate::{growth, work};
 use command::{
-    Categories, Command, CommandId, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext,
-    Reply, Shortcut, Spec, Steps, Traits, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply,
+    Shortcut, Spec, Steps, Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Expiry, Keyspace};
 
@@ -26,9 +26,7 @@ const BITMAP: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(190),
-        spec: Spec {
+    Spec {
             name: "setbit",
             arity: 4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
@@ -40,12 +38,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             growth: Growth::Extend(|args, _| Some(growth::number(args[2])? / 8 + 1)),
             shortcut: Shortcut::SetBit,
             ..BITMAP
-        },
-        handler: writes!(setbit),
-    },
-    Command {
-        id: CommandId(191),
-        spec: Spec {
+        }.command(190, writes!(setbit)),
+    Spec {
             name: "getbit",
             arity: 3,
             flags: Flags::READONLY.with(Flags::FAST),
@@ -54,12 +48,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key bit-offset",
             shortcut: Shortcut::GetBit,
             ..BITMAP
-        },
-        handler: reads!(getbit),
-    },
-    Command {
-        id: CommandId(192),
-        spec: Spec {
+        }.command(191, reads!(getbit)),
+    Spec {
             name: "bitcount",
             arity: -2,
             flags: Flags::READONLY,
@@ -70,12 +60,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key [start [end [BYTE | BIT]]]",
             reach: Reach::Span,
             ..BITMAP
-        },
-        handler: reads!(bitcount),
-    },
-    Command {
-        id: CommandId(193),
-        spec: Spec {
+        }.command(192, reads!(bitcount)),
+    Spec {
             name: "bitpos",
             arity: -3,
             flags: Flags::READONLY,
@@ -85,12 +71,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N), N being the length of the range",
             syntax: "key bit [start [end [BYTE | BIT]]]",
             ..BITMAP
-        },
-        handler: reads!(bitpos),
-    },
-    Command {
-        id: CommandId(194),
-        spec: Spec {
+        }.command(193, reads!(bitpos)),
+    Spec {
             name: "bitop",
             arity: -4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
@@ -105,9 +87,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             traits: Traits::COMPOUNDS,
             growth: Growth::Largest,
             ..BITMAP
-        },
-        handler: writes!(bitop),
-    },
+        }.command(194, writes!(bitop)),
 ];
 
 const BITS_MAX: u64 = STRING_BYTES_MAX as u64 * 8;

@@ -9,8 +9,8 @@ use command::argument::{Outcome, SYNTAX, has_any, integer, is, owned};
 use command::estimate::{cost, transient};
 use command::reply::NO_MEMORY;
 use command::{
-    Categories, Command, CommandId, Cost, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply,
-    Spec, Steps, Traits, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply, Spec, Steps,
+    Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Keyspace, ShardState};
 
@@ -36,9 +36,7 @@ const RESTORE: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(270),
-        spec: Spec {
+    Spec {
             name: "dump",
             arity: 2,
             flags: Flags::READONLY,
@@ -52,30 +50,20 @@ pub(crate) const COMMANDS: &[Command] = &[
             tips: &["nondeterministic_output"],
             steps: Steps::Copying,
             ..Spec::EMPTY
-        },
-        handler: reads!(dump),
-    },
-    Command {
-        id: CommandId(271),
-        spec: Spec {
+        }.command(270, reads!(dump)),
+    Spec {
             traits: RESTORE.traits.with(Traits::COMPOUNDS),
             steps: Steps::Restoring,
             ..RESTORE
-        },
-        handler: writes!(restore),
-    },
-    Command {
-        id: CommandId(272),
-        spec: Spec {
+        }.command(271, writes!(restore)),
+    Spec {
             name: "restore-asking",
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::ASKING),
             group: "server",
             since: "3.0.0",
             summary: "The variant of RESTORE that a Redis Cluster node sends when it migrates keys.",
             ..RESTORE
-        },
-        handler: writes!(restore),
-    },
+        }.command(272, writes!(restore)),
 ];
 
 const BUSY_KEY: Reply<'static> = Reply::refusal("BUSYKEY Target key name already exists.");

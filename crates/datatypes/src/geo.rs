@@ -7,8 +7,8 @@ pub(crate) mod search;
 
 use command::argument::{Outcome, SYNTAX, is, owned};
 use command::{
-    Begin, Categories, Command, CommandId, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext,
-    Reply, Spec, WriteContext, reads, writes,
+    Begin, Categories, Command, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec,
+    WriteContext, reads, writes,
 };
 use keyspace::{Keyspace, SortedSet};
 
@@ -27,56 +27,44 @@ const GEO: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(205),
-        spec: Spec {
-            name: "geoadd",
-            arity: -5,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            summary: "Adds members to a geospatial index, or updates their coordinates.",
-            syntax: "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
-            cost: Cost::Arguments,
-            ..GEO
-        },
-        handler: writes!(geoadd),
-    },
-    Command {
-        id: CommandId(206),
-        spec: Spec {
-            name: "geodist",
-            arity: -4,
-            summary: "Measures the distance between two geospatial members.",
-            syntax: "key member1 member2 [M | KM | FT | MI]",
-            reach: Reach::Small,
-            ..GEO
-        },
-        handler: reads!(geodist),
-    },
-    Command {
-        id: CommandId(207),
-        spec: Spec {
-            name: "geohash",
-            arity: -2,
-            summary: "Returns the positions of members as geohashes.",
-            syntax: "key [member [member ...]]",
-            reach: Reach::Small,
-            ..GEO
-        },
-        handler: reads!(geohash),
-    },
-    Command {
-        id: CommandId(208),
-        spec: Spec {
-            name: "geopos",
-            arity: -2,
-            summary: "Returns the longitudes and latitudes of members.",
-            syntax: "key [member [member ...]]",
-            reach: Reach::Small,
-            ..GEO
-        },
-        handler: reads!(for_each, &Reply::NullArray, position_reply),
-    },
+    Spec {
+        name: "geoadd",
+        arity: -5,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+        summary: "Adds members to a geospatial index, or updates their coordinates.",
+        syntax: "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
+        cost: Cost::Arguments,
+        ..GEO
+    }
+    .command(205, writes!(geoadd)),
+    Spec {
+        name: "geodist",
+        arity: -4,
+        summary: "Measures the distance between two geospatial members.",
+        syntax: "key member1 member2 [M | KM | FT | MI]",
+        reach: Reach::Small,
+        ..GEO
+    }
+    .command(206, reads!(geodist)),
+    Spec {
+        name: "geohash",
+        arity: -2,
+        summary: "Returns the positions of members as geohashes.",
+        syntax: "key [member [member ...]]",
+        reach: Reach::Small,
+        ..GEO
+    }
+    .command(207, reads!(geohash)),
+    Spec {
+        name: "geopos",
+        arity: -2,
+        summary: "Returns the longitudes and latitudes of members.",
+        syntax: "key [member [member ...]]",
+        reach: Reach::Small,
+        ..GEO
+    }
+    .command(208, reads!(for_each, &Reply::NullArray, position_reply)),
 ];
 
 /// The place that two arguments name.

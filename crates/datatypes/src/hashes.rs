@@ -7,8 +7,8 @@ use base::Rng;
 use command::argument::{Outcome, integer, owned};
 use command::estimate::{transient, work};
 use command::{
-    Categories, Command, CommandId, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns,
-    Spec, Steps, Traits, WriteContext, reads, writes,
+    Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Spec, Steps,
+    Traits, WriteContext, reads, writes,
 };
 use keyspace::{Absent, Element, Expiry, Hash, Keyspace};
 
@@ -62,193 +62,145 @@ const COUNTING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(49),
-        spec: Spec {
-            name: "hset",
-            summary: "Sets fields of a hash.",
-            ..SETTING
-        },
-        handler: writes!(hset),
-    },
-    Command {
-        id: CommandId(50),
-        spec: Spec {
-            name: "hsetnx",
-            arity: 4,
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
-            summary: "Sets a field of a hash unless the field exists.",
-            complexity: "O(1)",
-            syntax: "key field value",
-            ..SETTING
-        },
-        handler: writes!(hsetnx),
-    },
-    Command {
-        id: CommandId(51),
-        spec: Spec {
-            name: "hmset",
-            summary: "Sets fields of a hash.",
-            deprecated: Some(("4.0.0", "`HSET` with multiple field-value pairs")),
-            ..SETTING
-        },
-        handler: writes!(hmset),
-    },
-    Command {
-        id: CommandId(52),
-        spec: Spec {
-            name: "hget",
-            arity: 3,
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            summary: "Returns a field of a hash.",
-            syntax: "key field",
-            traits: Traits::NAMED_FIELDS,
-            ..TELLING
-        },
-        handler: reads!(hget),
-    },
-    Command {
-        id: CommandId(53),
-        spec: Spec {
-            name: "hmget",
-            arity: -3,
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            summary: "Returns fields of a hash.",
-            complexity: "O(N), N being the number of fields requested",
-            syntax: "key field [field ...]",
-            traits: Traits::NAMED_FIELDS,
-            ..TELLING
-        },
-        handler: reads!(hmget),
-    },
-    Command {
-        id: CommandId(54),
-        spec: Spec {
-            name: "hgetall",
-            summary: "Returns all fields of a hash with their values.",
-            ..WHOLE
-        },
-        handler: reads!(hgetall),
-    },
-    Command {
-        id: CommandId(55),
-        spec: Spec {
-            name: "hkeys",
-            summary: "Returns all fields of a hash.",
-            ..WHOLE
-        },
-        handler: reads!(hkeys),
-    },
-    Command {
-        id: CommandId(56),
-        spec: Spec {
-            name: "hvals",
-            summary: "Returns all values of a hash.",
-            ..WHOLE
-        },
-        handler: reads!(hvals),
-    },
-    Command {
-        id: CommandId(57),
-        spec: Spec {
-            name: "hlen",
-            arity: 2,
-            summary: "Counts the fields of a hash.",
-            syntax: "key",
-            ..TELLING
-        },
-        handler: reads!(hlen),
-    },
-    Command {
-        id: CommandId(58),
-        spec: Spec {
-            name: "hstrlen",
-            arity: 3,
-            since: "3.2.0",
-            summary: "Returns the length of a hash field's value.",
-            syntax: "key field",
-            traits: Traits::NAMED_FIELDS,
-            ..TELLING
-        },
-        handler: reads!(hstrlen),
-    },
-    Command {
-        id: CommandId(59),
-        spec: Spec {
-            name: "hexists",
-            arity: 3,
-            summary: "Checks whether a hash has a field.",
-            syntax: "key field",
-            traits: Traits::NAMED_FIELDS,
-            ..TELLING
-        },
-        handler: reads!(hexists),
-    },
-    Command {
-        id: CommandId(60),
-        spec: Spec {
-            name: "hdel",
-            arity: -3,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
-            summary: "Removes fields of a hash.",
-            complexity: "O(N), N being the number of fields removed",
-            syntax: "key field [field ...]",
-            ..HASH
-        },
-        handler: writes!(hdel),
-    },
-    Command {
-        id: CommandId(61),
-        spec: Spec {
-            name: "hincrby",
-            summary: "Adds an amount to the integer in a hash field.",
-            returns: Returns::Number,
-            ..COUNTING
-        },
-        handler: writes!(hincrby),
-    },
-    Command {
-        id: CommandId(62),
-        spec: Spec {
-            name: "hincrbyfloat",
-            since: "2.6.0",
-            summary: "Adds an amount to the floating-point number in a hash field.",
-            steps: Steps::Float,
-            ..COUNTING
-        },
-        handler: writes!(hincrbyfloat),
-    },
-    Command {
-        id: CommandId(63),
-        spec: Spec {
-            name: "hscan",
-            arity: -3,
-            since: "2.8.0",
-            summary: "Scans the fields of a hash with a cursor.",
-            complexity: "O(1) per call, O(N) for a full scan, N being the number of fields",
-            syntax: "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
-            tips: &["nondeterministic_output"],
-            reach: Reach::Page,
-            ..WHOLE
-        },
-        handler: reads!(hscan),
-    },
-    Command {
-        id: CommandId(64),
-        spec: Spec {
-            name: "hrandfield",
-            arity: -2,
-            since: "6.2.0",
-            summary: "Returns fields of a hash, picked at random.",
-            complexity: "O(N), N being the number of fields returned",
-            syntax: "key [count [WITHVALUES]]",
-            tips: &["nondeterministic_output"],
-            reach: Reach::Sample,
-            ..WHOLE
-        },
-        handler: reads!(hrandfield),
-    },
+    Spec {
+        name: "hset",
+        summary: "Sets fields of a hash.",
+        ..SETTING
+    }
+    .command(49, writes!(hset)),
+    Spec {
+        name: "hsetnx",
+        arity: 4,
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
+        summary: "Sets a field of a hash unless the field exists.",
+        complexity: "O(1)",
+        syntax: "key field value",
+        ..SETTING
+    }
+    .command(50, writes!(hsetnx)),
+    Spec {
+        name: "hmset",
+        summary: "Sets fields of a hash.",
+        deprecated: Some(("4.0.0", "`HSET` with multiple field-value pairs")),
+        ..SETTING
+    }
+    .command(51, writes!(hmset)),
+    Spec {
+        name: "hget",
+        arity: 3,
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        summary: "Returns a field of a hash.",
+        syntax: "key field",
+        traits: Traits::NAMED_FIELDS,
+        ..TELLING
+    }
+    .command(52, reads!(hget)),
+    Spec {
+        name: "hmget",
+        arity: -3,
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        summary: "Returns fields of a hash.",
+        complexity: "O(N), N being the number of fields requested",
+        syntax: "key field [field ...]",
+        traits: Traits::NAMED_FIELDS,
+        ..TELLING
+    }
+    .command(53, reads!(hmget)),
+    Spec {
+        name: "hgetall",
+        summary: "Returns all fields of a hash with their values.",
+        ..WHOLE
+    }
+    .command(54, reads!(hgetall)),
+    Spec {
+        name: "hkeys",
+        summary: "Returns all fields of a hash.",
+        ..WHOLE
+    }
+    .command(55, reads!(hkeys)),
+    Spec {
+        name: "hvals",
+        summary: "Returns all values of a hash.",
+        ..WHOLE
+    }
+    .command(56, reads!(hvals)),
+    Spec {
+        name: "hlen",
+        arity: 2,
+        summary: "Counts the fields of a hash.",
+        syntax: "key",
+        ..TELLING
+    }
+    .command(57, reads!(hlen)),
+    Spec {
+        name: "hstrlen",
+        arity: 3,
+        since: "3.2.0",
+        summary: "Returns the length of a hash field's value.",
+        syntax: "key field",
+        traits: Traits::NAMED_FIELDS,
+        ..TELLING
+    }
+    .command(58, reads!(hstrlen)),
+    Spec {
+        name: "hexists",
+        arity: 3,
+        summary: "Checks whether a hash has a field.",
+        syntax: "key field",
+        traits: Traits::NAMED_FIELDS,
+        ..TELLING
+    }
+    .command(59, reads!(hexists)),
+    Spec {
+        name: "hdel",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
+        summary: "Removes fields of a hash.",
+        complexity: "O(N), N being the number of fields removed",
+        syntax: "key field [field ...]",
+        ..HASH
+    }
+    .command(60, writes!(hdel)),
+    Spec {
+        name: "hincrby",
+        summary: "Adds an amount to the integer in a hash field.",
+        returns: Returns::Number,
+        ..COUNTING
+    }
+    .command(61, writes!(hincrby)),
+    Spec {
+        name: "hincrbyfloat",
+        since: "2.6.0",
+        summary: "Adds an amount to the floating-point number in a hash field.",
+        steps: Steps::Float,
+        ..COUNTING
+    }
+    .command(62, writes!(hincrbyfloat)),
+    Spec {
+        name: "hscan",
+        arity: -3,
+        since: "2.8.0",
+        summary: "Scans the fields of a hash with a cursor.",
+        complexity: "O(1) per call, O(N) for a full scan, N being the number of fields",
+        syntax: "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
+        tips: &["nondeterministic_output"],
+        reach: Reach::Page,
+        ..WHOLE
+    }
+    .command(63, reads!(hscan)),
+    Spec {
+        name: "hrandfield",
+        arity: -2,
+        since: "6.2.0",
+        summary: "Returns fields of a hash, picked at random.",
+        complexity: "O(N), N being the number of fields returned",
+        syntax: "key [count [WITHVALUES]]",
+        tips: &["nondeterministic_output"],
+        reach: Reach::Sample,
+        ..WHOLE
+    }
+    .command(64, reads!(hrandfield)),
 ];
 
 /// The hash at the first argument, for a read.

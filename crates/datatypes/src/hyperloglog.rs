@@ -12,8 +12,8 @@ use base::Feature;
 use command::argument::{Outcome, is, owned, string_of};
 use command::estimate::work;
 use command::{
-    Categories, Command, CommandId, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, Steps,
-    Traits, WriteContext, reads, writes,
+    Categories, Command, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, Steps, Traits,
+    WriteContext, reads, writes,
 };
 use keyspace::{Class, Expiry, Keyspace};
 
@@ -27,87 +27,72 @@ const HYPERLOGLOG: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(220),
-        spec: Spec {
-            name: "pfadd",
-            arity: -2,
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
-            summary: "Adds elements to a HyperLogLog, creating it if needed.",
-            complexity: "O(1) for each element",
-            syntax: "key [element [element ...]]",
-            ..HYPERLOGLOG
-        },
-        handler: writes!(pfadd),
-    },
-    Command {
-        id: CommandId(221),
-        spec: Spec {
-            name: "pfcount",
-            arity: -2,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::range(
+    Spec {
+        name: "pfadd",
+        arity: -2,
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
+        summary: "Adds elements to a HyperLogLog, creating it if needed.",
+        complexity: "O(1) for each element",
+        syntax: "key [element [element ...]]",
+        ..HYPERLOGLOG
+    }
+    .command(220, writes!(pfadd)),
+    Spec {
+        name: "pfcount",
+        arity: -2,
+        flags: Flags::READONLY,
+        keys: &[KeySpec::range(
+            1,
+            -1,
+            1,
+            KeyFlags::RW.with(KeyFlags::ACCESS),
+        )],
+        summary: "Estimates the number of distinct elements in one or more HyperLogLogs.",
+        complexity: "O(N), N being the number of keys",
+        syntax: "key [key ...]",
+        traits: Traits::PAUSED_AS_WRITE,
+        ..HYPERLOGLOG
+    }
+    .command(221, reads!(pfcount)),
+    Spec {
+        name: "pfmerge",
+        arity: -2,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[
+            KeySpec::one(
                 1,
-                -1,
-                1,
-                KeyFlags::RW.with(KeyFlags::ACCESS),
-            )],
-            summary: "Estimates the number of distinct elements in one or more HyperLogLogs.",
-            complexity: "O(N), N being the number of keys",
-            syntax: "key [key ...]",
-            traits: Traits::PAUSED_AS_WRITE,
-            ..HYPERLOGLOG
-        },
-        handler: reads!(pfcount),
-    },
-    Command {
-        id: CommandId(222),
-        spec: Spec {
-            name: "pfmerge",
-            arity: -2,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[
-                KeySpec::one(
-                    1,
-                    KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::INSERT),
-                ),
-                KeySpec::range(2, -1, 1, KeyFlags::READ),
-            ],
-            summary: "Stores the union of several HyperLogLogs.",
-            complexity: "O(N), N being the number of keys",
-            syntax: "destkey [sourcekey [sourcekey ...]]",
-            ..HYPERLOGLOG
-        },
-        handler: writes!(pfmerge),
-    },
-    Command {
-        id: CommandId(223),
-        spec: Spec {
-            name: "pfdebug",
-            arity: 3,
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::ADMIN),
-            keys: &[KeySpec::one(2, KeyFlags::RW.with(KeyFlags::ACCESS))],
-            summary: "Inspects the encoding of a HyperLogLog, or converts it to dense.",
-            complexity: "O(1)",
-            syntax: "subcommand key",
-            ..HYPERLOGLOG
-        },
-        handler: writes!(pfdebug),
-    },
-    Command {
-        id: CommandId(224),
-        spec: Spec {
-            name: "pfselftest",
-            arity: 1,
-            flags: Flags::ADMIN,
-            summary: "Tests the HyperLogLog encodings and their accuracy.",
-            complexity: "O(1)",
-            steps: Steps::Fixed(2_000_000),
-            ..HYPERLOGLOG
-        },
-        handler: reads!(pfselftest),
-    },
+                KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::INSERT),
+            ),
+            KeySpec::range(2, -1, 1, KeyFlags::READ),
+        ],
+        summary: "Stores the union of several HyperLogLogs.",
+        complexity: "O(N), N being the number of keys",
+        syntax: "destkey [sourcekey [sourcekey ...]]",
+        ..HYPERLOGLOG
+    }
+    .command(222, writes!(pfmerge)),
+    Spec {
+        name: "pfdebug",
+        arity: 3,
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::ADMIN),
+        keys: &[KeySpec::one(2, KeyFlags::RW.with(KeyFlags::ACCESS))],
+        summary: "Inspects the encoding of a HyperLogLog, or converts it to dense.",
+        complexity: "O(1)",
+        syntax: "subcommand key",
+        ..HYPERLOGLOG
+    }
+    .command(223, writes!(pfdebug)),
+    Spec {
+        name: "pfselftest",
+        arity: 1,
+        flags: Flags::ADMIN,
+        summary: "Tests the HyperLogLog encodings and their accuracy.",
+        complexity: "O(1)",
+        steps: Steps::Fixed(2_000_000),
+        ..HYPERLOGLOG
+    }
+    .command(224, reads!(pfselftest)),
 ];
 
 impl From<Corrupt> for Reply<'static> {

@@ -12,8 +12,8 @@ use base::Db;
 use command::argument::{NO_SUCH_KEY, Outcome, SAME_OBJECT, SYNTAX, is, small_integer};
 use command::split::{Gather, Split};
 use command::{
-    Categories, Command, CommandId, Cost, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply,
-    Shortcut, Spec, Steps, Traits, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply, Shortcut,
+    Spec, Steps, Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Keyspace};
 
@@ -50,141 +50,114 @@ const DELETING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(23),
-        spec: Spec {
-            name: "del",
-            flags: Flags::WRITE,
-            summary: "Removes keys.",
-            ..DELETING
-        },
-        handler: writes!(del),
-    },
-    Command {
-        id: CommandId(24),
-        spec: Spec {
-            name: "unlink",
-            flags: Flags::WRITE.with(Flags::FAST),
-            since: "4.0.0",
-            summary: "Removes keys, like DEL.",
-            ..DELETING
-        },
-        handler: writes!(del),
-    },
-    Command {
-        id: CommandId(25),
-        spec: Spec {
-            name: "exists",
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
-            summary: "Counts how many of the keys exist.",
-            shortcut: Shortcut::IgnoresValue(|_| true),
-            ..COUNTING
-        },
-        handler: reads!(exists),
-    },
-    Command {
-        id: CommandId(26),
-        spec: Spec {
-            name: "touch",
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
-            since: "3.2.1",
-            summary: "Marks keys as accessed and counts how many exist.",
-            traits: Traits::TOUCHES,
-            ..COUNTING
-        },
-        handler: reads!(touch),
-    },
-    Command {
-        id: CommandId(27),
-        spec: Spec {
-            name: "type",
-            arity: 2,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO)],
-            summary: "Returns the type of a key's value.",
-            syntax: "key",
-            ..GENERIC
-        },
-        handler: reads!(kind),
-    },
-    Command {
-        id: CommandId(28),
-        spec: Spec {
-            name: "rename",
-            arity: 3,
-            flags: Flags::WRITE,
-            keys: &[
-                KeySpec::one(1, KeyFlags::TAKE),
-                KeySpec::one(2, KeyFlags::REPLACE),
-            ],
-            summary: "Renames a key, replacing any key with the new name.",
-            syntax: "key newkey",
-            cost: Cost::Renaming,
-            steps: Steps::Moving(0),
-            growth: Growth::Rename,
-            ..GENERIC
-        },
-        handler: writes!(rename),
-    },
-    Command {
-        id: CommandId(29),
-        spec: Spec {
-            name: "renamenx",
-            arity: 3,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[
-                KeySpec::one(1, KeyFlags::TAKE),
-                KeySpec::one(2, KeyFlags::OW.with(KeyFlags::INSERT)),
-            ],
-            summary: "Renames a key unless the new name exists.",
-            syntax: "key newkey",
-            cost: Cost::Renaming,
-            steps: Steps::Moving(0),
-            growth: Growth::Rename,
-            ..GENERIC
-        },
-        handler: writes!(renamenx),
-    },
-    Command {
-        id: CommandId(30),
-        spec: Spec {
-            name: "copy",
-            arity: -3,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[
-                KeySpec::one(1, KeyFlags::READ),
-                KeySpec::one(2, KeyFlags::REPLACE),
-            ],
-            since: "6.2.0",
-            summary: "Copies a key with its expiry.",
-            complexity: "O(N), N being the size of the value",
-            syntax: "source destination [DB destination-db] [REPLACE]",
-            traits: Traits::COMPOUNDS.with(Traits::OTHER_DB),
-            steps: Steps::Copying,
-            growth: Growth::Copy,
-            ..GENERIC
-        },
-        handler: writes!(copy),
-    },
-    Command {
-        id: CommandId(31),
-        spec: Spec {
-            name: "move",
-            arity: 3,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
-            summary: "Moves a key to another database unless it exists there.",
-            syntax: "key db",
-            cost: Cost::Renaming,
-            steps: Steps::Moving(1),
-            growth: Growth::Unknown,
-            traits: Traits::OTHER_DB,
-            ..GENERIC
-        },
-        handler: writes!(move_key),
-    },
+    Spec {
+        name: "del",
+        flags: Flags::WRITE,
+        summary: "Removes keys.",
+        ..DELETING
+    }
+    .command(23, writes!(del)),
+    Spec {
+        name: "unlink",
+        flags: Flags::WRITE.with(Flags::FAST),
+        since: "4.0.0",
+        summary: "Removes keys, like DEL.",
+        ..DELETING
+    }
+    .command(24, writes!(del)),
+    Spec {
+        name: "exists",
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
+        summary: "Counts how many of the keys exist.",
+        shortcut: Shortcut::IgnoresValue(|_| true),
+        ..COUNTING
+    }
+    .command(25, reads!(exists)),
+    Spec {
+        name: "touch",
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
+        since: "3.2.1",
+        summary: "Marks keys as accessed and counts how many exist.",
+        traits: Traits::TOUCHES,
+        ..COUNTING
+    }
+    .command(26, reads!(touch)),
+    Spec {
+        name: "type",
+        arity: 2,
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RO)],
+        summary: "Returns the type of a key's value.",
+        syntax: "key",
+        ..GENERIC
+    }
+    .command(27, reads!(kind)),
+    Spec {
+        name: "rename",
+        arity: 3,
+        flags: Flags::WRITE,
+        keys: &[
+            KeySpec::one(1, KeyFlags::TAKE),
+            KeySpec::one(2, KeyFlags::REPLACE),
+        ],
+        summary: "Renames a key, replacing any key with the new name.",
+        syntax: "key newkey",
+        cost: Cost::Renaming,
+        steps: Steps::Moving(0),
+        growth: Growth::Rename,
+        ..GENERIC
+    }
+    .command(28, writes!(rename)),
+    Spec {
+        name: "renamenx",
+        arity: 3,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[
+            KeySpec::one(1, KeyFlags::TAKE),
+            KeySpec::one(2, KeyFlags::OW.with(KeyFlags::INSERT)),
+        ],
+        summary: "Renames a key unless the new name exists.",
+        syntax: "key newkey",
+        cost: Cost::Renaming,
+        steps: Steps::Moving(0),
+        growth: Growth::Rename,
+        ..GENERIC
+    }
+    .command(29, writes!(renamenx)),
+    Spec {
+        name: "copy",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[
+            KeySpec::one(1, KeyFlags::READ),
+            KeySpec::one(2, KeyFlags::REPLACE),
+        ],
+        since: "6.2.0",
+        summary: "Copies a key with its expiry.",
+        complexity: "O(N), N being the size of the value",
+        syntax: "source destination [DB destination-db] [REPLACE]",
+        traits: Traits::COMPOUNDS.with(Traits::OTHER_DB),
+        steps: Steps::Copying,
+        growth: Growth::Copy,
+        ..GENERIC
+    }
+    .command(30, writes!(copy)),
+    Spec {
+        name: "move",
+        arity: 3,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
+        summary: "Moves a key to another database unless it exists there.",
+        syntax: "key db",
+        cost: Cost::Renaming,
+        steps: Steps::Moving(1),
+        growth: Growth::Unknown,
+        traits: Traits::OTHER_DB,
+        ..GENERIC
+    }
+    .command(31, writes!(move_key)),
 ];
 
 /// Removes a key and tells of it; whether it was there.

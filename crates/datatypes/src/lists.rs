@@ -12,8 +12,8 @@ use command::argument::{
 };
 use command::estimate::{cost, reach, transient, work};
 use command::{
-    Categories, Command, CommandId, Cost, Flags, KeyFlags, KeySpec, NoOp, Reach, ReadContext,
-    Reply, Returns, Shortcut, Spec, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, NoOp, Reach, ReadContext, Reply, Returns,
+    Shortcut, Spec, WriteContext, reads, writes,
 };
 use keyspace::{Absent, Class, End, Keyspace, List, NoTouch};
 
@@ -63,71 +63,45 @@ const REMOVING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(90),
-        spec: Spec {
+    Spec {
             name: "lpush",
             summary: "Pushes elements onto the head of a list.",
             shortcut: Shortcut::Push(End::Head),
             ..PUSHING
-        },
-        handler: writes!(push, End::Head, Absent::Make),
-    },
-    Command {
-        id: CommandId(91),
-        spec: Spec {
+        }.command(90, writes!(push, End::Head, Absent::Make)),
+    Spec {
             name: "rpush",
             summary: "Pushes elements onto the tail of a list.",
             shortcut: Shortcut::Push(End::Tail),
             ..PUSHING
-        },
-        handler: writes!(push, End::Tail, Absent::Make),
-    },
-    Command {
-        id: CommandId(92),
-        spec: Spec {
+        }.command(91, writes!(push, End::Tail, Absent::Make)),
+    Spec {
             name: "lpushx",
             since: "2.2.0",
             summary: "Pushes elements onto the head of an existing list.",
             shortcut: Shortcut::Push(End::Head),
             ..PUSHING
-        },
-        handler: writes!(push, End::Head, Absent::Leave),
-    },
-    Command {
-        id: CommandId(93),
-        spec: Spec {
+        }.command(92, writes!(push, End::Head, Absent::Leave)),
+    Spec {
             name: "rpushx",
             since: "2.2.0",
             summary: "Pushes elements onto the tail of an existing list.",
             shortcut: Shortcut::Push(End::Tail),
             ..PUSHING
-        },
-        handler: writes!(push, End::Tail, Absent::Leave),
-    },
-    Command {
-        id: CommandId(94),
-        spec: Spec {
+        }.command(93, writes!(push, End::Tail, Absent::Leave)),
+    Spec {
             name: "lpop",
             summary: "Pops elements from the head of a list.",
             shortcut: Shortcut::Pop(End::Head),
             ..POPPING
-        },
-        handler: writes!(pop, End::Head, "lpop"),
-    },
-    Command {
-        id: CommandId(95),
-        spec: Spec {
+        }.command(94, writes!(pop, End::Head, "lpop")),
+    Spec {
             name: "rpop",
             summary: "Pops elements from the tail of a list.",
             shortcut: Shortcut::Pop(End::Tail),
             ..POPPING
-        },
-        handler: writes!(pop, End::Tail, "rpop"),
-    },
-    Command {
-        id: CommandId(96),
-        spec: Spec {
+        }.command(95, writes!(pop, End::Tail, "rpop")),
+    Spec {
             name: "llen",
             arity: 2,
             flags: Flags::READONLY.with(Flags::FAST),
@@ -137,12 +111,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key",
             shortcut: Shortcut::ListLen,
             ..LIST
-        },
-        handler: reads!(llen),
-    },
-    Command {
-        id: CommandId(97),
-        spec: Spec {
+        }.command(96, reads!(llen)),
+    Spec {
             name: "lrange",
             arity: 4,
             summary: "Returns a range of a list.",
@@ -150,12 +120,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key start stop",
             reach: Reach::Span,
             ..GIVING
-        },
-        handler: reads!(lrange),
-    },
-    Command {
-        id: CommandId(98),
-        spec: Spec {
+        }.command(97, reads!(lrange)),
+    Spec {
             name: "lindex",
             arity: 3,
             summary: "Returns the element of a list at an index.",
@@ -163,12 +129,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key index",
             reach: Reach::Small,
             ..GIVING
-        },
-        handler: reads!(lindex),
-    },
-    Command {
-        id: CommandId(99),
-        spec: Spec {
+        }.command(98, reads!(lindex)),
+    Spec {
             name: "lset",
             arity: 4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
@@ -178,12 +140,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key index element",
             cost: Cost::Arguments,
             ..LIST
-        },
-        handler: writes!(lset),
-    },
-    Command {
-        id: CommandId(100),
-        spec: Spec {
+        }.command(99, writes!(lset)),
+    Spec {
             name: "linsert",
             arity: 5,
             since: "2.2.0",
@@ -194,24 +152,16 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key <BEFORE | AFTER> pivot element",
             cost: Cost::Freeing,
             ..LIST
-        },
-        handler: writes!(linsert),
-    },
-    Command {
-        id: CommandId(101),
-        spec: Spec {
+        }.command(100, writes!(linsert)),
+    Spec {
             name: "lrem",
             summary: "Removes occurrences of a value from a list.",
             complexity: "O(N), N being the length of the list",
             syntax: "key count element",
             cost: Cost::Freeing,
             ..REMOVING
-        },
-        handler: writes!(lrem),
-    },
-    Command {
-        id: CommandId(102),
-        spec: Spec {
+        }.command(101, writes!(lrem)),
+    Spec {
             name: "ltrim",
             summary: "Keeps only a range of a list.",
             complexity: "O(N), N being the number of elements removed",
@@ -220,12 +170,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                 trimmed(args, keyspace, db).unwrap_or(0) * cost::TRIMMED
             }),
             ..REMOVING
-        },
-        handler: writes!(ltrim),
-    },
-    Command {
-        id: CommandId(103),
-        spec: Spec {
+        }.command(102, writes!(ltrim)),
+    Spec {
             name: "lpos",
             arity: -3,
             since: "6.0.6",
@@ -236,9 +182,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 reach::value_of(args, 1, "maxlen").is_some_and(|at| reach::is_few(args, at))
             }),
             ..GIVING
-        },
-        handler: reads!(lpos),
-    },
+        }.command(103, reads!(lpos)),
 ];
 
 /// The list at the first argument, for a read.

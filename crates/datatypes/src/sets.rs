@@ -6,8 +6,8 @@ use base::Rng;
 use command::argument::{Outcome, SYNTAX, length};
 use command::estimate::transient;
 use command::{
-    Categories, Command, CommandId, Cost, Flags, KeyFlags, KeySpec, NoOp, Reach, ReadContext,
-    Reply, Returns, Role, Spec, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, NoOp, Reach, ReadContext, Reply, Returns,
+    Role, Spec, WriteContext, reads, writes,
 };
 use keyspace::{Absent, Class, Keyspace, Set};
 
@@ -37,147 +37,117 @@ const GIVING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(70),
-        spec: Spec {
-            name: "sadd",
-            arity: -3,
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
-            summary: "Adds members to a set.",
-            complexity: "O(N), N being the number of members added",
-            syntax: "key member [member ...]",
-            ..SET
-        },
-        handler: writes!(sadd),
-    },
-    Command {
-        id: CommandId(71),
-        spec: Spec {
-            name: "srem",
-            arity: -3,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
-            summary: "Removes members of a set.",
-            complexity: "O(N), N being the number of members removed",
-            syntax: "key member [member ...]",
-            ..SET
-        },
-        handler: writes!(srem),
-    },
-    Command {
-        id: CommandId(72),
-        spec: Spec {
-            name: "sismember",
-            arity: 3,
-            summary: "Checks whether a set contains a member.",
-            syntax: "key member",
-            ..TELLING
-        },
-        handler: reads!(sismember),
-    },
-    Command {
-        id: CommandId(73),
-        spec: Spec {
-            name: "smismember",
-            arity: -3,
-            keys: GIVING.keys,
-            since: "6.2.0",
-            summary: "Checks which of the given members a set contains.",
-            complexity: "O(N), N being the number of members requested",
-            syntax: "key member [member ...]",
-            ..TELLING
-        },
-        handler: reads!(smismember),
-    },
-    Command {
-        id: CommandId(74),
-        spec: Spec {
-            name: "smembers",
-            arity: 2,
-            summary: "Returns all members of a set.",
-            complexity: "O(N), N being the number of members",
-            syntax: "key",
-            tips: &["nondeterministic_output_order"],
-            ..GIVING
-        },
-        handler: reads!(smembers),
-    },
-    Command {
-        id: CommandId(75),
-        spec: Spec {
-            name: "scard",
-            arity: 2,
-            summary: "Counts the members of a set.",
-            syntax: "key",
-            ..TELLING
-        },
-        handler: reads!(scard),
-    },
-    Command {
-        id: CommandId(76),
-        spec: Spec {
-            name: "spop",
-            arity: -2,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::TAKE)],
-            summary: "Removes members of a set, picked at random, and returns them.",
-            complexity: "O(N), N being the number of members removed",
-            syntax: "key [count]",
-            tips: &["nondeterministic_output"],
-            cost: Cost::Popping,
-            returns: Returns::Popped,
-            no_op: |args| NoOp::of_pop(args, || Reply::Null, || Reply::Set(Vec::new())),
-            ..SET
-        },
-        handler: writes!(spop),
-    },
-    Command {
-        id: CommandId(77),
-        spec: Spec {
-            name: "srandmember",
-            arity: -2,
-            summary: "Returns members of a set, picked at random.",
-            complexity: "O(N), N being the number of members returned",
-            syntax: "key [count]",
-            tips: &["nondeterministic_output"],
-            reach: Reach::Sample,
-            ..GIVING
-        },
-        handler: reads!(srandmember),
-    },
-    Command {
-        id: CommandId(78),
-        spec: Spec {
-            name: "smove",
-            arity: 4,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[
-                KeySpec::one(1, KeyFlags::TAKE),
-                KeySpec::one(2, KeyFlags::RW.with(KeyFlags::INSERT)),
-            ],
-            summary: "Moves a member from one set to another.",
-            syntax: "source destination member",
-            role: Role::MoveMember,
-            ..SET
-        },
-        handler: writes!(smove),
-    },
-    Command {
-        id: CommandId(86),
-        spec: Spec {
-            name: "sscan",
-            arity: -3,
-            since: "2.8.0",
-            summary: "Scans the members of a set with a cursor.",
-            complexity: "O(1) per call, O(N) for a full scan, N being the number of members",
-            syntax: "key cursor [MATCH pattern] [COUNT count]",
-            tips: &["nondeterministic_output"],
-            reach: Reach::Page,
-            ..GIVING
-        },
-        handler: reads!(sscan),
-    },
+    Spec {
+        name: "sadd",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
+        summary: "Adds members to a set.",
+        complexity: "O(N), N being the number of members added",
+        syntax: "key member [member ...]",
+        ..SET
+    }
+    .command(70, writes!(sadd)),
+    Spec {
+        name: "srem",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
+        summary: "Removes members of a set.",
+        complexity: "O(N), N being the number of members removed",
+        syntax: "key member [member ...]",
+        ..SET
+    }
+    .command(71, writes!(srem)),
+    Spec {
+        name: "sismember",
+        arity: 3,
+        summary: "Checks whether a set contains a member.",
+        syntax: "key member",
+        ..TELLING
+    }
+    .command(72, reads!(sismember)),
+    Spec {
+        name: "smismember",
+        arity: -3,
+        keys: GIVING.keys,
+        since: "6.2.0",
+        summary: "Checks which of the given members a set contains.",
+        complexity: "O(N), N being the number of members requested",
+        syntax: "key member [member ...]",
+        ..TELLING
+    }
+    .command(73, reads!(smismember)),
+    Spec {
+        name: "smembers",
+        arity: 2,
+        summary: "Returns all members of a set.",
+        complexity: "O(N), N being the number of members",
+        syntax: "key",
+        tips: &["nondeterministic_output_order"],
+        ..GIVING
+    }
+    .command(74, reads!(smembers)),
+    Spec {
+        name: "scard",
+        arity: 2,
+        summary: "Counts the members of a set.",
+        syntax: "key",
+        ..TELLING
+    }
+    .command(75, reads!(scard)),
+    Spec {
+        name: "spop",
+        arity: -2,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::TAKE)],
+        summary: "Removes members of a set, picked at random, and returns them.",
+        complexity: "O(N), N being the number of members removed",
+        syntax: "key [count]",
+        tips: &["nondeterministic_output"],
+        cost: Cost::Popping,
+        returns: Returns::Popped,
+        no_op: |args| NoOp::of_pop(args, || Reply::Null, || Reply::Set(Vec::new())),
+        ..SET
+    }
+    .command(76, writes!(spop)),
+    Spec {
+        name: "srandmember",
+        arity: -2,
+        summary: "Returns members of a set, picked at random.",
+        complexity: "O(N), N being the number of members returned",
+        syntax: "key [count]",
+        tips: &["nondeterministic_output"],
+        reach: Reach::Sample,
+        ..GIVING
+    }
+    .command(77, reads!(srandmember)),
+    Spec {
+        name: "smove",
+        arity: 4,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[
+            KeySpec::one(1, KeyFlags::TAKE),
+            KeySpec::one(2, KeyFlags::RW.with(KeyFlags::INSERT)),
+        ],
+        summary: "Moves a member from one set to another.",
+        syntax: "source destination member",
+        role: Role::MoveMember,
+        ..SET
+    }
+    .command(78, writes!(smove)),
+    Spec {
+        name: "sscan",
+        arity: -3,
+        since: "2.8.0",
+        summary: "Scans the members of a set with a cursor.",
+        complexity: "O(1) per call, O(N) for a full scan, N being the number of members",
+        syntax: "key cursor [MATCH pattern] [COUNT count]",
+        tips: &["nondeterministic_output"],
+        reach: Reach::Page,
+        ..GIVING
+    }
+    .command(86, reads!(sscan)),
 ];
 
 /// The set at the first argument, for a read.

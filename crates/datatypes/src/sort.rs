@@ -13,8 +13,8 @@ use command::estimate::{transient, work};
 use command::reply::TOO_LONG;
 use command::split::Split;
 use command::{
-    Begin, Categories, Command, CommandId, Find, Flags, Growth, KeyFlags, KeySpec, Reach,
-    ReadContext, Reply, Spec, Traits, WriteContext, reads, writes,
+    Begin, Categories, Command, Find, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply,
+    Spec, Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Element, End, Keyspace, Kind};
 
@@ -49,9 +49,7 @@ const SORT_RO: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(200),
-        spec: Spec {
+    Spec {
             name: "sort",
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[
@@ -70,14 +68,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             traits: Traits::COMPOUNDS.with(Traits::UNRESERVED),
             growth: Growth::Selection(1),
             ..SORT_RO
-        },
-        handler: writes!(sort),
-    },
-    Command {
-        id: CommandId(201),
-        spec: SORT_RO,
-        handler: reads!(sort_ro),
-    },
+        }.command(200, writes!(sort)),
+    SORT_RO.command(201, reads!(sort_ro)),
 ];
 
 /// What a call asks for.

@@ -12,8 +12,8 @@ use base::{Db, DoubleText, Feature, Rng};
 use command::argument::{Outcome, SYNTAX, is, owned};
 use command::estimate::{transient, work};
 use command::{
-    Categories, Command, CommandId, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns,
-    Spec, WriteContext, reads, writes,
+    Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Spec,
+    WriteContext, reads, writes,
 };
 use keyspace::{Absent, Class, Element, Keyspace, SortedSet};
 
@@ -35,179 +35,143 @@ const READING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(120),
-        spec: Spec {
-            name: "zadd",
-            arity: -4,
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            since: "1.2.0",
-            summary: "Adds members with scores to a sorted set, or changes their scores.",
-            complexity: "O(log N) for each member, N being the number of members",
-            syntax: "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
-            ..SORTED_SET
-        },
-        handler: writes!(add, false),
-    },
-    Command {
-        id: CommandId(121),
-        spec: Spec {
-            name: "zincrby",
-            arity: 4,
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
-            since: "1.2.0",
-            summary: "Adds to the score of a member.",
-            complexity: "O(log N), N being the number of members",
-            syntax: "key increment member",
-            returns: Returns::Number,
-            ..SORTED_SET
-        },
-        handler: writes!(add, true),
-    },
-    Command {
-        id: CommandId(122),
-        spec: Spec {
-            name: "zrem",
-            arity: -3,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
-            since: "1.2.0",
-            summary: "Removes members of a sorted set.",
-            complexity: "O(M log N), M being the number of members removed and N the size of the set",
-            syntax: "key member [member ...]",
-            ..SORTED_SET
-        },
-        handler: writes!(zrem),
-    },
-    Command {
-        id: CommandId(123),
-        spec: Spec {
-            name: "zscore",
-            arity: 3,
-            since: "1.2.0",
-            summary: "Returns the score of a member.",
-            complexity: "O(1)",
-            syntax: "key member",
-            ..READING
-        },
-        handler: reads!(zscore),
-    },
-    Command {
-        id: CommandId(124),
-        spec: Spec {
-            name: "zmscore",
-            arity: -3,
-            since: "6.2.0",
-            summary: "Returns the scores of several members.",
-            complexity: "O(N), N being the number of members requested",
-            syntax: "key member [member ...]",
-            ..READING
-        },
-        handler: reads!(zmscore),
-    },
-    Command {
-        id: CommandId(125),
-        spec: Spec {
-            name: "zcard",
-            arity: 2,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO)],
-            since: "1.2.0",
-            summary: "Counts the members of a sorted set.",
-            complexity: "O(1)",
-            syntax: "key",
-            ..SORTED_SET
-        },
-        handler: reads!(zcard),
-    },
-    Command {
-        id: CommandId(126),
-        spec: Spec {
-            name: "zcount",
-            arity: 4,
-            since: "2.0.0",
-            summary: "Counts the members with scores in a range.",
-            complexity: "O(log N), N being the number of members",
-            syntax: "key min-score max-score",
-            ..READING
-        },
-        handler: reads!(zcount),
-    },
-    Command {
-        id: CommandId(127),
-        spec: Spec {
-            name: "zlexcount",
-            arity: 4,
-            since: "2.8.9",
-            summary: "Counts the members in a lexicographic range; all scores must be equal.",
-            complexity: "O(log N), N being the number of members",
-            syntax: "key min max",
-            ..READING
-        },
-        handler: reads!(zlexcount),
-    },
-    Command {
-        id: CommandId(128),
-        spec: Spec {
-            name: "zrank",
-            arity: -3,
-            since: "2.0.0",
-            summary: "Returns the rank of a member, counted from the lowest score.",
-            complexity: "O(log N), N being the number of members",
-            syntax: "key member [WITHSCORE]",
-            ..READING
-        },
-        handler: reads!(rank, false),
-    },
-    Command {
-        id: CommandId(129),
-        spec: Spec {
-            name: "zrevrank",
-            arity: -3,
-            since: "2.0.0",
-            summary: "Returns the rank of a member, counted from the highest score.",
-            complexity: "O(log N), N being the number of members",
-            syntax: "key member [WITHSCORE]",
-            ..READING
-        },
-        handler: reads!(rank, true),
-    },
-    Command {
-        id: CommandId(143),
-        spec: Spec {
-            name: "zrandmember",
-            arity: -2,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            since: "6.2.0",
-            summary: "Returns members of a sorted set, picked at random.",
-            complexity: "O(M log N), M being the number of members returned and N the size of the set",
-            syntax: "key [count [WITHSCORES]]",
-            tips: &["nondeterministic_output"],
-            reach: Reach::Sample,
-            ..SORTED_SET
-        },
-        handler: reads!(zrandmember),
-    },
-    Command {
-        id: CommandId(144),
-        spec: Spec {
-            name: "zscan",
-            arity: -3,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            since: "2.8.0",
-            summary: "Scans the members and scores of a sorted set with a cursor.",
-            complexity: "O(1) per call, O(N) for a full scan, N being the number of members",
-            syntax: "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
-            tips: &["nondeterministic_output"],
-            reach: Reach::Page,
-            ..SORTED_SET
-        },
-        handler: reads!(zscan),
-    },
+    Spec {
+        name: "zadd",
+        arity: -4,
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+        since: "1.2.0",
+        summary: "Adds members with scores to a sorted set, or changes their scores.",
+        complexity: "O(log N) for each member, N being the number of members",
+        syntax: "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
+        ..SORTED_SET
+    }
+    .command(120, writes!(add, false)),
+    Spec {
+        name: "zincrby",
+        arity: 4,
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
+        since: "1.2.0",
+        summary: "Adds to the score of a member.",
+        complexity: "O(log N), N being the number of members",
+        syntax: "key increment member",
+        returns: Returns::Number,
+        ..SORTED_SET
+    }
+    .command(121, writes!(add, true)),
+    Spec {
+        name: "zrem",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
+        since: "1.2.0",
+        summary: "Removes members of a sorted set.",
+        complexity: "O(M log N), M being the number of members removed and N the size of the set",
+        syntax: "key member [member ...]",
+        ..SORTED_SET
+    }
+    .command(122, writes!(zrem)),
+    Spec {
+        name: "zscore",
+        arity: 3,
+        since: "1.2.0",
+        summary: "Returns the score of a member.",
+        complexity: "O(1)",
+        syntax: "key member",
+        ..READING
+    }
+    .command(123, reads!(zscore)),
+    Spec {
+        name: "zmscore",
+        arity: -3,
+        since: "6.2.0",
+        summary: "Returns the scores of several members.",
+        complexity: "O(N), N being the number of members requested",
+        syntax: "key member [member ...]",
+        ..READING
+    }
+    .command(124, reads!(zmscore)),
+    Spec {
+        name: "zcard",
+        arity: 2,
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RO)],
+        since: "1.2.0",
+        summary: "Counts the members of a sorted set.",
+        complexity: "O(1)",
+        syntax: "key",
+        ..SORTED_SET
+    }
+    .command(125, reads!(zcard)),
+    Spec {
+        name: "zcount",
+        arity: 4,
+        since: "2.0.0",
+        summary: "Counts the members with scores in a range.",
+        complexity: "O(log N), N being the number of members",
+        syntax: "key min-score max-score",
+        ..READING
+    }
+    .command(126, reads!(zcount)),
+    Spec {
+        name: "zlexcount",
+        arity: 4,
+        since: "2.8.9",
+        summary: "Counts the members in a lexicographic range; all scores must be equal.",
+        complexity: "O(log N), N being the number of members",
+        syntax: "key min max",
+        ..READING
+    }
+    .command(127, reads!(zlexcount)),
+    Spec {
+        name: "zrank",
+        arity: -3,
+        since: "2.0.0",
+        summary: "Returns the rank of a member, counted from the lowest score.",
+        complexity: "O(log N), N being the number of members",
+        syntax: "key member [WITHSCORE]",
+        ..READING
+    }
+    .command(128, reads!(rank, false)),
+    Spec {
+        name: "zrevrank",
+        arity: -3,
+        since: "2.0.0",
+        summary: "Returns the rank of a member, counted from the highest score.",
+        complexity: "O(log N), N being the number of members",
+        syntax: "key member [WITHSCORE]",
+        ..READING
+    }
+    .command(129, reads!(rank, true)),
+    Spec {
+        name: "zrandmember",
+        arity: -2,
+        flags: Flags::READONLY,
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        since: "6.2.0",
+        summary: "Returns members of a sorted set, picked at random.",
+        complexity: "O(M log N), M being the number of members returned and N the size of the set",
+        syntax: "key [count [WITHSCORES]]",
+        tips: &["nondeterministic_output"],
+        reach: Reach::Sample,
+        ..SORTED_SET
+    }
+    .command(143, reads!(zrandmember)),
+    Spec {
+        name: "zscan",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        since: "2.8.0",
+        summary: "Scans the members and scores of a sorted set with a cursor.",
+        complexity: "O(1) per call, O(N) for a full scan, N being the number of members",
+        syntax: "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
+        tips: &["nondeterministic_output"],
+        reach: Reach::Page,
+        ..SORTED_SET
+    }
+    .command(144, reads!(zscan)),
 ];
 
 /// The set at the first key.

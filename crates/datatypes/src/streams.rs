@@ -22,8 +22,8 @@ use command::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is};
 use command::estimate::{reach, transient};
 use command::help::Pages;
 use command::{
-    Categories, Command, CommandId, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply,
-    Spec, Traits, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec, Traits,
+    WriteContext, reads, writes,
 };
 use idmp::IdmpOption;
 use ids::NewId;
@@ -40,9 +40,7 @@ const STREAM: Spec = Spec {
 static HELP: LazyLock<Pages> = LazyLock::new(|| Pages::new(&[groups::COMMANDS, info::COMMANDS]));
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(160),
-        spec: Spec {
+    Spec {
             name: "xadd",
             arity: -5,
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
@@ -54,12 +52,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
             traits: Traits::ADDS_ONE,
             ..STREAM
-        },
-        handler: writes!(add, Sender::Client),
-    },
-    Command {
-        id: CommandId(161),
-        spec: Spec {
+        }.command(160, writes!(add, Sender::Client)),
+    Spec {
             name: "xlen",
             arity: 2,
             flags: Flags::READONLY.with(Flags::FAST),
@@ -68,32 +62,20 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(1)",
             syntax: "key",
             ..STREAM
-        },
-        handler: reads!(xlen),
-    },
-    Command {
-        id: CommandId(162),
-        spec: Spec {
+        }.command(161, reads!(xlen)),
+    Spec {
             name: "xrange",
             summary: "Returns the stream entries in an ID range.",
             syntax: "key start-id end-id [COUNT count]",
             ..RANGE
-        },
-        handler: reads!(range, false),
-    },
-    Command {
-        id: CommandId(163),
-        spec: Spec {
+        }.command(162, reads!(range, false)),
+    Spec {
             name: "xrevrange",
             summary: "Returns the stream entries in an ID range, newest first.",
             syntax: "key end-id start-id [COUNT count]",
             ..RANGE
-        },
-        handler: reads!(range, true),
-    },
-    Command {
-        id: CommandId(164),
-        spec: Spec {
+        }.command(163, reads!(range, true)),
+    Spec {
             name: "xdel",
             arity: -3,
             flags: Flags::WRITE.with(Flags::FAST),
@@ -102,12 +84,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(log N) for each id, N being the number of entries",
             syntax: "key id [id ...]",
             ..STREAM
-        },
-        handler: writes!(xdel),
-    },
-    Command {
-        id: CommandId(165),
-        spec: Spec {
+        }.command(164, writes!(xdel)),
+    Spec {
             name: "xtrim",
             arity: -4,
             flags: Flags::WRITE,
@@ -118,12 +96,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             tips: &["nondeterministic_output"],
             cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
             ..STREAM
-        },
-        handler: writes!(trim, Sender::Client),
-    },
-    Command {
-        id: CommandId(174),
-        spec: Spec {
+        }.command(165, writes!(trim, Sender::Client)),
+    Spec {
             name: "xsetid",
             arity: -3,
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
@@ -132,9 +106,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(1)",
             syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
             ..STREAM
-        },
-        handler: writes!(set_id, Sender::Client),
-    },
+        }.command(174, writes!(set_id, Sender::Client)),
 ];
 
 /// What XRANGE and XREVRANGE have in common.

@@ -10,8 +10,8 @@ pub(crate) mod ranges;
 use base::Feature;
 use command::argument::{Outcome, has_any, owned, string_of};
 use command::{
-    Categories, Command, CommandId, Cost, Flags, KeyFlags, KeySpec, NoOp, ReadContext, Reply,
-    Returns, Shortcut, Spec, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, NoOp, ReadContext, Reply, Returns,
+    Shortcut, Spec, WriteContext, reads, writes,
 };
 use keyspace::{Class, Expiry, Keyspace};
 
@@ -29,9 +29,7 @@ const STRING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(1),
-        spec: Spec {
+    Spec {
             name: "get",
             arity: 2,
             flags: Flags::READONLY.with(Flags::FAST),
@@ -39,12 +37,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the string at a key.",
             syntax: "key",
             ..STRING
-        },
-        handler: reads!(get),
-    },
-    Command {
-        id: CommandId(2),
-        spec: Spec {
+        }.command(1, reads!(get)),
+    Spec {
             name: "set",
             arity: -3,
             flags: Flags::WRITE.with(Flags::DENYOOM),
@@ -65,12 +59,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             }),
             has_relative_ttl: |args| has_any(&args[3..], &["ex", "px"]),
             ..STRING
-        },
-        handler: writes!(set),
-    },
-    Command {
-        id: CommandId(3),
-        spec: Spec {
+        }.command(2, writes!(set)),
+    Spec {
             name: "setnx",
             deprecated: Some(("2.6.12", "`SET` with the `NX` argument")),
             arity: 3,
@@ -80,12 +70,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key value",
             no_op: |_| Some(NoOp::IfPresent(|| Reply::ZERO)),
             ..STRING
-        },
-        handler: writes!(setnx),
-    },
-    Command {
-        id: CommandId(4),
-        spec: Spec {
+        }.command(3, writes!(setnx)),
+    Spec {
             name: "setex",
             deprecated: Some(("2.6.12", "`SET` with the `EX` argument")),
             arity: 4,
@@ -97,12 +83,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Arguments,
             has_relative_ttl: |_| true,
             ..STRING
-        },
-        handler: writes!(setex),
-    },
-    Command {
-        id: CommandId(5),
-        spec: Spec {
+        }.command(4, writes!(setex)),
+    Spec {
             name: "psetex",
             deprecated: Some(("2.6.12", "`SET` with the `PX` argument")),
             arity: 4,
@@ -114,12 +96,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Arguments,
             has_relative_ttl: |_| true,
             ..STRING
-        },
-        handler: writes!(psetex),
-    },
-    Command {
-        id: CommandId(6),
-        spec: Spec {
+        }.command(5, writes!(psetex)),
+    Spec {
             name: "getex",
             arity: -2,
             flags: Flags::WRITE.with(Flags::FAST),
@@ -130,12 +108,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                      PXAT unix-time-milliseconds | PERSIST]",
             returns: Returns::String,
             ..STRING
-        },
-        handler: writes!(getex),
-    },
-    Command {
-        id: CommandId(7),
-        spec: Spec {
+        }.command(6, writes!(getex)),
+    Spec {
             name: "getdel",
             arity: 2,
             flags: Flags::WRITE.with(Flags::FAST),
@@ -146,12 +120,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Freeing,
             returns: Returns::String,
             ..STRING
-        },
-        handler: writes!(getdel),
-    },
-    Command {
-        id: CommandId(8),
-        spec: Spec {
+        }.command(7, writes!(getdel)),
+    Spec {
             name: "getset",
             arity: 3,
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
@@ -162,9 +132,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Freeing,
             returns: Returns::String,
             ..STRING
-        },
-        handler: writes!(getset),
-    },
+        }.command(8, writes!(getset)),
 ];
 
 fn get<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {

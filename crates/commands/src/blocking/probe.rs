@@ -4,7 +4,7 @@
 //! A probe carries a token of its client. The leader reserves an element for the token when the probe returns, so that one
 //! element wakes one client, until the client releases it or probes again.
 
-use command::{Command, CommandId, Cost, Flags, Handler, Reply, Spec, WriteContext};
+use command::{Command, Cost, Flags, Handler, Reply, Spec, WriteContext};
 use datatypes::streams::blocking as streams;
 use keyspace::{Keyspace, Kind};
 
@@ -14,40 +14,40 @@ const FLAGS: Flags = Flags::WRITE.with(Flags::BLOCKING).with(Flags::FAST);
 
 /// Blocks until one of its keys exists. Its first argument is the number of the [`Kind`] to wait for as a byte, the token, and for
 /// a release one more byte.
-pub static READY: Command = Command {
-    id: CommandId(437),
-    spec: Spec {
-        name: "ready",
-        arity: -3,
-        flags: FLAGS,
-        waits: |args| {
-            Some((
-                *Kind::ALL.get(usize::from(*args[1].first()?))?,
-                2..args.len(),
-                None,
-            ))
-        },
-        ..Spec::EMPTY
+pub static READY: Command = Spec {
+    name: "ready",
+    arity: -3,
+    flags: FLAGS,
+    waits: |args| {
+        Some((
+            *Kind::ALL.get(usize::from(*args[1].first()?))?,
+            2..args.len(),
+            None,
+        ))
     },
-    handler: Handler::Write(|keyspace, args, context| {
+    ..Spec::EMPTY
+}
+.command(
+    437,
+    Handler::Write(|keyspace, args, context| {
         let exists = |key: &&[u8]| keyspace.entry(context.db, key).is_some();
         answer(args[2..].iter().any(exists))
     }),
-};
+);
 
 /// Blocks as XREADGROUP does. It has that command's name and arguments, with the token as the consumer.
-pub static READY_IN_GROUP: Command = Command {
-    id: CommandId(440),
-    spec: Spec {
-        name: "xreadgroup",
-        arity: -7,
-        flags: FLAGS,
-        cost: Cost::CountedOrAll,
-        waits: |args| streams::wait(args, true),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Write(|state, args, context| ready_in_group(state, args, context)),
-};
+pub static READY_IN_GROUP: Command = Spec {
+    name: "xreadgroup",
+    arity: -7,
+    flags: FLAGS,
+    cost: Cost::CountedOrAll,
+    waits: |args| streams::wait(args, true),
+    ..Spec::EMPTY
+}
+.command(
+    440,
+    Handler::Write(|state, args, context| ready_in_group(state, args, context)),
+);
 
 fn ready_in_group(
     keyspace: &mut Keyspace,

@@ -7,7 +7,7 @@ use base::{Db, Format, SlotMap, Timestamp, varint};
 use command::argument::is;
 use command::routing::only_owner;
 use command::spec::runs_script;
-use command::{Command, CommandId, Flags, Handler, Reply, Role, Spec, WriteContext, codec};
+use command::{Command, Flags, Handler, Reply, Role, Spec, WriteContext, codec};
 use datatypes::sort::has_patterns;
 use keyspace::ShardState;
 
@@ -27,15 +27,15 @@ pub const SPLIT: Reply<'static> =
     Reply::refusal("SPLIT the batch moves too much data between shards");
 
 /// Takes a batch, and returns the keys of it that predate the import, each after a byte with its database.
-pub static OLDER: Command = Command {
-    id: CommandId(372),
-    spec: Spec {
-        name: "import-older",
-        arity: -9,
-        flags: Flags::READONLY,
-        ..Spec::EMPTY
-    },
-    handler: Handler::Read(|state, args, _| {
+pub static OLDER: Command = Spec {
+    name: "import-older",
+    arity: -9,
+    flags: Flags::READONLY,
+    ..Spec::EMPTY
+}
+.command(
+    372,
+    Handler::Read(|state, args, _| {
         let (import, mut words, mut keys) = (as_of_batch(state, args), Vec::new(), Vec::new());
         for encoded in commands(args) {
             let call = decode(encoded, &mut words)
@@ -49,19 +49,19 @@ pub static OLDER: Command = Command {
         }
         Reply::Array(keys)
     }),
-};
+);
 
 /// As [`IMPORT`], in a transaction that locks the whole shard. The batch may hold the internal commands that speculation stages.
-pub static APPLY: Command = Command {
-    id: CommandId(373),
-    spec: Spec {
-        name: "import-apply",
-        arity: -9,
-        flags: Flags::WRITE.with(Flags::DENYOOM),
-        ..IMPORT.spec
-    },
-    handler: Handler::Flush(|state, args, context| import(state, args, context, Kind::Staged)),
-};
+pub static APPLY: Command = Spec {
+    name: "import-apply",
+    arity: -9,
+    flags: Flags::WRITE.with(Flags::DENYOOM),
+    ..IMPORT.spec
+}
+.command(
+    373,
+    Handler::Flush(|state, args, context| import(state, args, context, Kind::Staged)),
+);
 
 /// Whether it is a batch that cannot be applied shard by shard.
 pub fn has_flows(args: &[&[u8]], slots: &SlotMap, format: Format) -> bool {

@@ -3,7 +3,7 @@
 use base::{Db, DbSet, Feature};
 use command::spec::spans_keyspace;
 use command::split::Split;
-use command::{Command, CommandId, Flags, Handler, Reply, Spec, Traits};
+use command::{Command, Flags, Handler, Reply, Spec, Traits};
 use keyspace::{Mode, ShardState, TransactionId};
 
 use super::{EXPECT, extra_dbs, logged, owner};
@@ -133,16 +133,16 @@ fn halt_of_reads(state: &ShardState, mut reads: &[u8]) -> Option<Reply<'static>>
 
 /// Starts a request of several commands, none of which may run after one of them halts. Its arguments are the number of
 /// writes that follow (4 bytes, little-endian), and the reads between them, which are not in the log themselves.
-pub static GUARD: Command = Command {
-    id: CommandId(420),
-    spec: Spec {
-        name: "guard",
-        arity: 3,
-        flags: Flags::WRITE.with(Flags::FAST),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Write(|state, args, _| halt_of_reads(state, args[2]).unwrap_or(Reply::Ok)),
-};
+pub static GUARD: Command = Spec {
+    name: "guard",
+    arity: 3,
+    flags: Flags::WRITE.with(Flags::FAST),
+    ..Spec::EMPTY
+}
+.command(
+    420,
+    Handler::Write(|state, args, _| halt_of_reads(state, args[2]).unwrap_or(Reply::Ok)),
+);
 
 /// Follows the [`GUARD`]s while an entry is applied.
 #[derive(Default)]

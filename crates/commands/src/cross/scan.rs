@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use base::{Format, ShardId, SlotMap, SlotRange};
-use command::{Command, CommandId, Handler, ReadContext, Reply, Spec};
+use command::{Command, Handler, ReadContext, Reply, Spec};
 use datatypes::keys::scan::{self, parse_cursor};
 use keyspace::{Keyspace, ShardState};
 
@@ -17,14 +17,11 @@ const SCAN: &Command = &scan::COMMANDS[0];
 
 /// SCAN of the keys that the shard has, whatever else is in their slots; format 3. It must follow an [`EXPECT`](super::EXPECT).
 /// Each key of the reply is a pair: its [cursor](Keyspace::cursor_of), and its name.
-pub static SCAN_PART: Command = Command {
-    id: CommandId(670),
-    spec: Spec {
-        name: "scan-part",
-        ..SCAN.spec
-    },
-    handler: Handler::Read(part),
-};
+pub static SCAN_PART: Command = Spec {
+    name: "scan-part",
+    ..SCAN.spec
+}
+.command(670, Handler::Read(part));
 
 fn part<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> Reply<'k> {
     let mut reply = scan::scan(state, args, context).unwrap_or_else(|refusal| refusal);

@@ -20,9 +20,7 @@ use command::estimate::transient;
 use command::estimate::work::Meter;
 use command::spec::{runs_script, spans_keyspace};
 use command::split::{Gather, Split};
-use command::{
-    Command, CommandId, Flags, Handler, Reach, ReadContext, Reply, Role, Spec, WriteContext,
-};
+use command::{Command, Flags, Handler, Reach, ReadContext, Reply, Role, Spec, WriteContext};
 use datatypes::geo;
 use keyspace::{Keyspace, ShardState};
 
@@ -53,21 +51,21 @@ fn carried_limit(keyspace: &Keyspace) -> usize {
 }
 
 /// Takes a [`Step`] and returns its [`Progress`].
-pub static STEP: Command = Command {
-    id: CommandId(430),
-    spec: Spec {
-        name: "step",
-        arity: 2,
-        flags: Flags::READONLY,
-        reach: Reach::Of(|args, state, _| effort(args[1], state).unwrap_or(0)),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Read(|state, args, context| {
+pub static STEP: Command = Spec {
+    name: "step",
+    arity: 2,
+    flags: Flags::READONLY,
+    reach: Reach::Of(|args, state, _| effort(args[1], state).unwrap_or(0)),
+    ..Spec::EMPTY
+}
+.command(
+    430,
+    Handler::Read(|state, args, context| {
         Step::decode(args[1])
             .and_then(|step| step.run(state, context))
             .unwrap_or(MALFORMED)
     }),
-};
+);
 
 impl Work {
     /// The commands, for [`Step::ops`].

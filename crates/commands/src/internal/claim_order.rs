@@ -5,7 +5,7 @@
 
 use base::{Db, varint};
 use command::estimate::work;
-use command::{Command, CommandId, Flags, Handler, KeyFlags, KeySpec, ReadContext, Reply, Spec};
+use command::{Command, Flags, Handler, KeyFlags, KeySpec, ReadContext, Reply, Spec};
 use keyspace::{Absent, Keyspace, StreamId};
 
 /// Takes a key. Returns an argument for [`PUT`](super::put::PUT), or null if a payload loses nothing.
@@ -13,17 +13,17 @@ use keyspace::{Absent, Keyspace, StreamId};
 /// # Layout
 /// [`PREFIX`]; then for each group that needs it, its name behind its length, a count, and both parts of that many ids. Numbers
 /// are varints.
-pub(crate) static CLAIM_ORDER: Command = Command {
-    id: CommandId(660),
-    spec: Spec {
-        name: "claim-order",
-        arity: 2,
-        flags: Flags::READONLY,
-        keys: &[KeySpec::one(1, KeyFlags::RO)],
-        ..Spec::EMPTY
-    },
-    handler: Handler::Read(|keyspace, args, context| encode(keyspace, args[1], context)),
-};
+pub(crate) static CLAIM_ORDER: Command = Spec {
+    name: "claim-order",
+    arity: 2,
+    flags: Flags::READONLY,
+    keys: &[KeySpec::one(1, KeyFlags::RO)],
+    ..Spec::EMPTY
+}
+.command(
+    660,
+    Handler::Read(|keyspace, args, context| encode(keyspace, args[1], context)),
+);
 
 /// No keyspace event begins with it.
 const PREFIX: &[u8] = b"claim-order:";

@@ -5,8 +5,7 @@
 //! says otherwise. Format 2 leaders do not set that flag: their entries carry a budget, which [`admit`] enforces.
 
 use command::{
-    Command, CommandId, Cost, Flags, Handler, KeyFlags, KeySpec, Reply, Spec, WriteContext,
-    internal,
+    Command, Cost, Flags, Handler, KeyFlags, KeySpec, Reply, Spec, WriteContext, internal,
 };
 use keyspace::ShardState;
 
@@ -14,18 +13,15 @@ pub use command::apply::admit;
 pub use command::reply::OOM;
 
 /// Removes keys, but for those that are safe by now.
-pub static EVICT: Command = Command {
-    id: CommandId(282),
-    spec: Spec {
-        name: "evict",
-        arity: -2,
-        flags: Flags::WRITE,
-        keys: &[KeySpec::range(1, -1, 1, KeyFlags::RM)],
-        cost: Cost::Freeing,
-        ..Spec::EMPTY
-    },
-    handler: Handler::Write(evict),
-};
+pub static EVICT: Command = Spec {
+    name: "evict",
+    arity: -2,
+    flags: Flags::WRITE,
+    keys: &[KeySpec::range(1, -1, 1, KeyFlags::RM)],
+    cost: Cost::Freeing,
+    ..Spec::EMPTY
+}
+.command(282, Handler::Write(evict));
 
 /// The shard is full, or is not: [`YES`] or [`NO`].
 pub static FULL: Command = internal(283, "full", 2, Handler::Write(full));

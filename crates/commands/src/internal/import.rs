@@ -22,8 +22,8 @@ use command::estimate::cost;
 use command::routing::Part;
 use command::split::{Gather, Split};
 use command::{
-    Applied, Categories, Command, CommandId, Cost, Flags, Growth, Handler, KeyFlags, Reply, Role,
-    Spec, Traits, WriteContext,
+    Applied, Categories, Command, Cost, Flags, Growth, Handler, KeyFlags, Reply, Role, Spec,
+    Traits, WriteContext,
 };
 use keyspace::{Discarded, Import, Keyspace, ShardState};
 
@@ -32,32 +32,32 @@ use crate::scripts::INDEX;
 use crate::scripts::speculation::{CACHE, PUBLISH};
 
 /// Claims an import, or applies a batch.
-pub static IMPORT: Command = Command {
-    id: CommandId(370),
-    spec: Spec {
-        name: "piccolo|import",
-        arity: -5,
-        flags: Flags::WRITE,
-        split: Split::ByCommand,
-        cost: Cost::Of(cost),
-        growth: Growth::Of(|args, _| commands(args).iter().map(|command| command.len()).sum()),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Flush(|state, args, context| import(state, args, context, Kind::Plain)),
-};
+pub static IMPORT: Command = Spec {
+    name: "piccolo|import",
+    arity: -5,
+    flags: Flags::WRITE,
+    split: Split::ByCommand,
+    cost: Cost::Of(cost),
+    growth: Growth::Of(|args, _| commands(args).iter().map(|command| command.len()).sum()),
+    ..Spec::EMPTY
+}
+.command(
+    370,
+    Handler::Flush(|state, args, context| import(state, args, context, Kind::Plain)),
+);
 
 /// Reads the state of an import.
-pub static IMPORTED: Command = Command {
-    id: CommandId(371),
-    spec: Spec {
-        name: "piccolo|imported",
-        arity: 3,
-        flags: Flags::READONLY.with(Flags::FAST),
-        split: Split::Everywhere(Gather::Append),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Read(|state, args, _| progress(state, args[2], evictions(state))),
-};
+pub static IMPORTED: Command = Spec {
+    name: "piccolo|imported",
+    arity: 3,
+    flags: Flags::READONLY.with(Flags::FAST),
+    split: Split::Everywhere(Gather::Append),
+    ..Spec::EMPTY
+}
+.command(
+    371,
+    Handler::Read(|state, args, _| progress(state, args[2], evictions(state))),
+);
 
 /// Option: the import starts over; see [`Import::restart`].
 const RESTART: u8 = b'r';

@@ -4,8 +4,7 @@ use base::{Feature, Timestamp};
 use command::argument::parse_integer;
 use command::estimate::cost;
 use command::{
-    Command, CommandId, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Reply, Shortcut, Spec,
-    WriteContext,
+    Command, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Reply, Shortcut, Spec, WriteContext,
 };
 use datatypes::dump;
 use keyspace::{Class, Keyspace};
@@ -16,20 +15,20 @@ use crate::table::by_name;
 /// Replaces a key. Its arguments are the key, its expiry in Unix ms or -1, a DUMP payload or nothing to remove the key, and
 /// the names of the keyspace events to publish. [`RAW`] among these keeps the encoding of a short string, and a reply of
 /// [`CLAIM_ORDER`](claim_order::CLAIM_ORDER) the claim order of a stream.
-pub(crate) static PUT: Command = Command {
-    id: CommandId(433),
-    spec: Spec {
-        name: "put",
-        arity: -4,
-        flags: Flags::WRITE.with(Flags::DENYOOM),
-        keys: &[KeySpec::one(1, KeyFlags::OW)],
-        cost: Cost::Of(|args, _, _| args[3].len() * cost::LOADED),
-        growth: Growth::Unknown,
-        shortcut: Shortcut::IgnoresValue(|_| true),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Write(|state, args, context| put(state, args, context)),
-};
+pub(crate) static PUT: Command = Spec {
+    name: "put",
+    arity: -4,
+    flags: Flags::WRITE.with(Flags::DENYOOM),
+    keys: &[KeySpec::one(1, KeyFlags::OW)],
+    cost: Cost::Of(|args, _, _| args[3].len() * cost::LOADED),
+    growth: Growth::Unknown,
+    shortcut: Shortcut::IgnoresValue(|_| true),
+    ..Spec::EMPTY
+}
+.command(
+    433,
+    Handler::Write(|state, args, context| put(state, args, context)),
+);
 
 /// The one encoding that does not follow from a string's content.
 pub(crate) const RAW: &[u8] = b"raw";

@@ -13,8 +13,8 @@ use base::{Feature, Format};
 use command::argument::{Outcome, is, owned, parse_integer};
 use command::split::{Gather, Split};
 use command::{
-    Applied, Command, CommandId, Cost, Flags, Handler, ReadContext, Reply, Role, Spec,
-    WriteContext, apply, glob, help, reads, writes,
+    Applied, Command, Cost, Flags, Handler, ReadContext, Reply, Role, Spec, WriteContext, apply,
+    glob, help, reads, writes,
 };
 use keyspace::{Discarded, FunctionIndex, ShardState};
 use script::{FLAGS, Failure, Function, Limits, Run, sha1};
@@ -50,114 +50,105 @@ const CHANGE: Spec = Spec {
 };
 
 pub(crate) static COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(235),
-        spec: Spec {
-            name: "function",
-            flags: Flags::NONE,
-            categories: command::Categories::NONE,
-            summary: "Manages function libraries.",
-            complexity: "Depends on the subcommand",
-            split: Split::Everywhere(Gather::AnyOne),
-            subcommands: &[
-                Spec {
-                    name: "function|delete",
-                    arity: 3,
-                    summary: "Removes a library.",
-                    syntax: "library-name",
-                    ..CHANGE
-                },
-                Spec {
-                    name: "function|dump",
-                    arity: 2,
-                    summary: "Serializes all libraries for FUNCTION RESTORE.",
-                    complexity: "O(N), N being the number of libraries",
-                    role: Role::ReadLibraries,
-                    ..LIBRARIES
-                },
-                Spec {
-                    name: "function|flush",
-                    summary: "Removes all libraries.",
-                    complexity: "O(N), N being the number of libraries",
-                    syntax: "[ASYNC | SYNC]",
-                    ..CHANGE
-                },
-                help::record("function|help", "7.0.0", &LIBRARIES),
-                Spec {
-                    name: "function|kill",
-                    flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
-                    summary: "Ends a function that has run too long; with FORCE, also after writes.",
-                    syntax: "[FORCE]",
-                    tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-                    role: Role::KillFunction,
-                    ..LIBRARIES
-                },
-                Spec {
-                    name: "function|list",
-                    summary: "Lists the libraries and their functions.",
-                    complexity: "O(N), N being the number of functions",
-                    syntax: "[LIBRARYNAME library-name-pattern] [WITHCODE]",
-                    tips: &["nondeterministic_output_order"],
-                    role: Role::ReadLibraries,
-                    ..LIBRARIES
-                },
-                Spec {
-                    name: "function|load",
-                    arity: -3,
-                    flags: Flags::NOSCRIPT.with(Flags::WRITE).with(Flags::DENYOOM),
-                    summary: "Loads a library.",
-                    syntax: "[REPLACE] function-code",
-                    ..CHANGE
-                },
-                Spec {
-                    name: "function|restore",
-                    arity: -3,
-                    flags: Flags::NOSCRIPT.with(Flags::WRITE).with(Flags::DENYOOM),
-                    summary: "Loads libraries from a FUNCTION DUMP payload of Piccolo or Redis.",
-                    complexity: "O(N), N being the number of functions",
-                    syntax: "serialized-value [FLUSH | APPEND | REPLACE]",
-                    ..CHANGE
-                },
-                Spec {
-                    name: "function|stats",
-                    arity: 2,
-                    flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
-                    summary: "Returns the running function, and the number of libraries and functions.",
-                    tips: &[
-                        "nondeterministic_output",
-                        "request_policy:all_shards",
-                        "response_policy:special",
-                    ],
-                    role: Role::FunctionStats,
-                    ..LIBRARIES
-                },
-            ],
-            cost: Cost::Of(|_, _, _| usize::MAX),
-            role: Role::Libraries,
-            ..LIBRARIES
-        },
-        handler: writes!(function),
-    },
-    Command {
-        id: CommandId(236),
-        spec: FCALL,
-        handler: Handler::Flush(|state, args, context| {
-            fcall(state, args, context, Caller::UNBOUND)
-        }),
-    },
-    Command {
-        id: CommandId(237),
-        spec: Spec {
-            name: "fcall_ro",
-            since: "7.0.0",
-            summary: "Calls a read-only function.",
-            complexity: "Depends on the function",
-            syntax: "function numkeys [key [key ...]] [arg [arg ...]]",
-            role: Role::Fcall,
-            ..EVAL_RO
-        },
-        handler: reads!(fcall_ro, Caller::UNBOUND),
-    },
+    Spec {
+        name: "function",
+        flags: Flags::NONE,
+        categories: command::Categories::NONE,
+        summary: "Manages function libraries.",
+        complexity: "Depends on the subcommand",
+        split: Split::Everywhere(Gather::AnyOne),
+        subcommands: &[
+            Spec {
+                name: "function|delete",
+                arity: 3,
+                summary: "Removes a library.",
+                syntax: "library-name",
+                ..CHANGE
+            },
+            Spec {
+                name: "function|dump",
+                arity: 2,
+                summary: "Serializes all libraries for FUNCTION RESTORE.",
+                complexity: "O(N), N being the number of libraries",
+                role: Role::ReadLibraries,
+                ..LIBRARIES
+            },
+            Spec {
+                name: "function|flush",
+                summary: "Removes all libraries.",
+                complexity: "O(N), N being the number of libraries",
+                syntax: "[ASYNC | SYNC]",
+                ..CHANGE
+            },
+            help::record("function|help", "7.0.0", &LIBRARIES),
+            Spec {
+                name: "function|kill",
+                flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
+                summary: "Ends a function that has run too long; with FORCE, also after writes.",
+                syntax: "[FORCE]",
+                tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
+                role: Role::KillFunction,
+                ..LIBRARIES
+            },
+            Spec {
+                name: "function|list",
+                summary: "Lists the libraries and their functions.",
+                complexity: "O(N), N being the number of functions",
+                syntax: "[LIBRARYNAME library-name-pattern] [WITHCODE]",
+                tips: &["nondeterministic_output_order"],
+                role: Role::ReadLibraries,
+                ..LIBRARIES
+            },
+            Spec {
+                name: "function|load",
+                arity: -3,
+                flags: Flags::NOSCRIPT.with(Flags::WRITE).with(Flags::DENYOOM),
+                summary: "Loads a library.",
+                syntax: "[REPLACE] function-code",
+                ..CHANGE
+            },
+            Spec {
+                name: "function|restore",
+                arity: -3,
+                flags: Flags::NOSCRIPT.with(Flags::WRITE).with(Flags::DENYOOM),
+                summary: "Loads libraries from a FUNCTION DUMP payload of Piccolo or Redis.",
+                complexity: "O(N), N being the number of functions",
+                syntax: "serialized-value [FLUSH | APPEND | REPLACE]",
+                ..CHANGE
+            },
+            Spec {
+                name: "function|stats",
+                arity: 2,
+                flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
+                summary: "Returns the running function, and the number of libraries and functions.",
+                tips: &[
+                    "nondeterministic_output",
+                    "request_policy:all_shards",
+                    "response_policy:special",
+                ],
+                role: Role::FunctionStats,
+                ..LIBRARIES
+            },
+        ],
+        cost: Cost::Of(|_, _, _| usize::MAX),
+        role: Role::Libraries,
+        ..LIBRARIES
+    }
+    .command(235, writes!(function)),
+    FCALL.command(
+        236,
+        Handler::Flush(|state, args, context| fcall(state, args, context, Caller::UNBOUND)),
+    ),
+    Spec {
+        name: "fcall_ro",
+        since: "7.0.0",
+        summary: "Calls a read-only function.",
+        complexity: "Depends on the function",
+        syntax: "function numkeys [key [key ...]] [arg [arg ...]]",
+        role: Role::Fcall,
+        ..EVAL_RO
+    }
+    .command(237, reads!(fcall_ro, Caller::UNBOUND)),
 ];
 
 type Libraries = BTreeMap<Vec<u8>, Arc<[u8]>>;

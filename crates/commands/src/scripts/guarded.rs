@@ -18,46 +18,43 @@ use crate::permission::Permission;
 const BEFORE: usize = 2;
 
 /// Runs a script as a write.
-static GUARDED: Command = Command {
-    id: CommandId(238),
-    spec: Spec {
-        name: "guarded",
-        arity: EVAL.arity - BEFORE as i16,
-        keys: &[KeySpec::counted(2 + BEFORE as u16, 1, EVAL.keys[0].flags)],
-        role: Role::Guarded,
-        ..EVAL
-    },
-    handler: Handler::Flush(|state, args, context| write(&GUARDED, state, args, context)),
-};
+static GUARDED: Command = Spec {
+    name: "guarded",
+    arity: EVAL.arity - BEFORE as i16,
+    keys: &[const { KeySpec::counted(2 + BEFORE as u16, 1, EVAL.keys[0].flags) }],
+    role: Role::Guarded,
+    ..EVAL
+}
+.command(
+    238,
+    Handler::Flush(|state, args, context| write(&GUARDED, state, args, context)),
+);
 
 /// Runs a script as a read.
-static GUARDED_RO: Command = Command {
-    id: CommandId(239),
-    spec: Spec {
-        name: "guarded_ro",
-        arity: EVAL_RO.arity - BEFORE as i16,
-        keys: &[KeySpec::counted(
-            2 + BEFORE as u16,
-            1,
-            EVAL_RO.keys[0].flags,
-        )],
-        role: Role::Guarded,
-        ..EVAL_RO
-    },
-    handler: Handler::Read(read),
-};
+static GUARDED_RO: Command = Spec {
+    name: "guarded_ro",
+    arity: EVAL_RO.arity - BEFORE as i16,
+    keys: &[const { KeySpec::counted(
+        2 + BEFORE as u16,
+        1,
+        EVAL_RO.keys[0].flags,
+    ) }],
+    role: Role::Guarded,
+    ..EVAL_RO
+}
+.command(239, Handler::Read(read));
 
 /// Runs a call of a read-only variant as a write. It then has a [slice](super::watch::with_slice), and so can stand between the writes
 /// of a pipeline. Empty permissions allow everything.
-static LOGGED_RO: Command = Command {
-    id: CommandId(800),
-    spec: Spec {
-        name: "logged_ro",
-        cost: Cost::Of(|args, _, _| args[BEFORE + 1].len() * cost::COMPILED),
-        ..GUARDED.spec
-    },
-    handler: Handler::Flush(|state, args, context| write(&LOGGED_RO, state, args, context)),
-};
+static LOGGED_RO: Command = Spec {
+    name: "logged_ro",
+    cost: Cost::Of(|args, _, _| args[BEFORE + 1].len() * cost::COMPILED),
+    ..GUARDED.spec
+}
+.command(
+    800,
+    Handler::Flush(|state, args, context| write(&LOGGED_RO, state, args, context)),
+);
 
 /// A call of a read-only script, guarded or not, as a write with the same reply. Needs format 4.
 pub fn logged<'a>(command: &Command, args: &[&'a [u8]]) -> (&'static Command, Vec<&'a [u8]>) {

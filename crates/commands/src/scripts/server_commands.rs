@@ -6,7 +6,7 @@
 use std::fmt::Write;
 
 use command::argument::{Outcome, integer, is};
-use command::{Command, CommandId, Flags, Handler, ReadContext, Reply, Spec, getkeys, reads};
+use command::{Command, Flags, Handler, ReadContext, Reply, Spec, getkeys, reads};
 use datatypes::keys::memory;
 use keyspace::{Keyspace, ShardState};
 use script::redis_version;
@@ -16,16 +16,13 @@ use super::running::NOT_ALLOWED;
 
 /// These commands are never in the log by themselves, so they share one id that nothing looks up.
 const fn command(name: &'static str, arity: i16, handler: Handler) -> Command {
-    Command {
-        id: CommandId(381),
-        spec: Spec {
-            name,
-            arity,
-            flags: Flags::FAST,
-            ..Spec::EMPTY
-        },
-        handler,
+    Spec {
+        name,
+        arity,
+        flags: Flags::FAST,
+        ..Spec::EMPTY
     }
+    .command(381, handler)
 }
 
 /// Subcommands stand before their container, which answers for the others.

@@ -2,55 +2,49 @@
 
 use command::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
 use command::{
-    Command, CommandId, Cost, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply, Spec, Steps,
-    WriteContext, reads, writes,
+    Command, Cost, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply, Spec, Steps, WriteContext,
+    reads, writes,
 };
 use keyspace::{Class, Keyspace};
 
 use super::{BITMAP, BITS_MAX, NO_OFFSET};
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(195),
-        spec: Spec {
-            name: "bitfield",
-            arity: -2,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(
-                1,
-                KeyFlags::CHANGE.with(KeyFlags::VARIABLE_FLAGS),
-            )],
-            since: "3.2.0",
-            summary: "Reads and updates integer fields of up to 64 bits in a string.",
-            complexity: "O(1) for each operation",
-            syntax: "key [<GET encoding bit-offset | [OVERFLOW <WRAP | SAT | FAIL>] \
+    Spec {
+        name: "bitfield",
+        arity: -2,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::one(
+            1,
+            KeyFlags::CHANGE.with(KeyFlags::VARIABLE_FLAGS),
+        )],
+        since: "3.2.0",
+        summary: "Reads and updates integer fields of up to 64 bits in a string.",
+        complexity: "O(1) for each operation",
+        syntax: "key [<GET encoding bit-offset | [OVERFLOW <WRAP | SAT | FAIL>] \
                      <SET encoding bit-offset number | INCRBY encoding bit-offset increment>> ...]",
-            cost: Cost::Padding,
-            steps: Steps::Padding,
-            growth: Growth::Extend(|args, _| written_len(&args[2..])),
-            key_flags: Some(|args| match args {
-                [_, _, operations @ ..] if only_get(operations) => KeyFlags::READ,
-                _ => KeyFlags::CHANGE,
-            }),
-            ..BITMAP
-        },
-        handler: writes!(bitfield),
-    },
-    Command {
-        id: CommandId(196),
-        spec: Spec {
-            name: "bitfield_ro",
-            arity: -2,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            since: "6.0.0",
-            summary: "Reads integer fields of up to 64 bits in a string.",
-            complexity: "O(1) for each operation",
-            syntax: "key [GET encoding bit-offset [GET encoding bit-offset ...]]",
-            ..BITMAP
-        },
-        handler: reads!(bitfield_ro),
-    },
+        cost: Cost::Padding,
+        steps: Steps::Padding,
+        growth: Growth::Extend(|args, _| written_len(&args[2..])),
+        key_flags: Some(|args| match args {
+            [_, _, operations @ ..] if only_get(operations) => KeyFlags::READ,
+            _ => KeyFlags::CHANGE,
+        }),
+        ..BITMAP
+    }
+    .command(195, writes!(bitfield)),
+    Spec {
+        name: "bitfield_ro",
+        arity: -2,
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        since: "6.0.0",
+        summary: "Reads integer fields of up to 64 bits in a string.",
+        complexity: "O(1) for each operation",
+        syntax: "key [GET encoding bit-offset [GET encoding bit-offset ...]]",
+        ..BITMAP
+    }
+    .command(196, reads!(bitfield_ro)),
 ];
 
 /// A number in a string.

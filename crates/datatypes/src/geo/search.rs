@@ -4,8 +4,8 @@ use base::{Db, Feature, Format, Timestamp};
 use command::argument::{Outcome, SYNTAX, integer, is, small_integer};
 use command::estimate::{transient, work};
 use command::{
-    Begin, Command, CommandId, Find, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply, Spec,
-    Traits, WriteContext, estimates, reads, writes,
+    Begin, Command, Find, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply, Spec, Traits,
+    WriteContext, estimates, reads, writes,
 };
 use keyspace::{Element, Keyspace, SortedSet, View};
 
@@ -53,9 +53,7 @@ const RADIUS: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(209),
-        spec: Spec {
+    Spec {
             name: "geosearch",
             arity: -7,
             summary: "Returns the members in a circle, rectangle or polygon.",
@@ -65,12 +63,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                      [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
             members: estimates!(candidates, Form::Options { stores: false }),
             ..SEARCH
-        },
-        handler: reads!(read, Form::Options { stores: false }),
-    },
-    Command {
-        id: CommandId(210),
-        spec: Spec {
+        }.command(209, reads!(read, Form::Options { stores: false })),
+    Spec {
             name: "geosearchstore",
             arity: -8,
             flags: Flags::WRITE.with(Flags::DENYOOM),
@@ -87,12 +81,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             members: estimates!(candidates, Form::Options { stores: true }),
             growth: Growth::Selection(2),
             ..SEARCH
-        },
-        handler: writes!(write, Form::Options { stores: true }, "geosearchstore"),
-    },
-    Command {
-        id: CommandId(211),
-        spec: Spec {
+        }.command(210, writes!(write, Form::Options { stores: true }, "geosearchstore")),
+    Spec {
             name: "georadius",
             summary: "Returns or stores the members within a radius of a point.",
             syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
@@ -100,12 +90,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             members: estimates!(candidates, Form::Around { stores: true }),
             growth: Growth::Selection(1),
             ..RADIUS
-        },
-        handler: writes!(write, Form::Around { stores: true }, "georadiusstore"),
-    },
-    Command {
-        id: CommandId(212),
-        spec: Spec {
+        }.command(211, writes!(write, Form::Around { stores: true }, "georadiusstore")),
+    Spec {
             name: "georadius_ro",
             flags: Flags::READONLY,
             keys: &[KeySpec::one(1, KeyFlags::READ)],
@@ -116,12 +102,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")),
             members: estimates!(candidates, Form::Around { stores: false }),
             ..RADIUS
-        },
-        handler: reads!(read, Form::Around { stores: false }),
-    },
-    Command {
-        id: CommandId(213),
-        spec: Spec {
+        }.command(212, reads!(read, Form::Around { stores: false })),
+    Spec {
             name: "georadiusbymember",
             arity: -5,
             keys: &[
@@ -139,12 +121,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             members: estimates!(candidates, Form::AroundMember { stores: true }),
             growth: Growth::Selection(1),
             ..RADIUS
-        },
-        handler: writes!(write, Form::AroundMember { stores: true }, "georadiusstore"),
-    },
-    Command {
-        id: CommandId(214),
-        spec: Spec {
+        }.command(213, writes!(write, Form::AroundMember { stores: true }, "georadiusstore")),
+    Spec {
             name: "georadiusbymember_ro",
             arity: -5,
             flags: Flags::READONLY,
@@ -159,9 +137,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             )),
             members: estimates!(candidates, Form::AroundMember { stores: false }),
             ..RADIUS
-        },
-        handler: reads!(read, Form::AroundMember { stores: false }),
-    },
+        }.command(214, reads!(read, Form::AroundMember { stores: false })),
 ];
 
 /// How a command names the area and the destination.

@@ -5,8 +5,8 @@ use command::argument::Outcome;
 use command::estimate::{transient, work};
 use command::reply::TOO_LONG;
 use command::{
-    Command, CommandId, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, Traits, WriteContext,
-    reads, writes,
+    Command, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, Traits, WriteContext, reads,
+    writes,
 };
 use keyspace::{Absent, Element, Expiry, Hash, Keyspace};
 
@@ -38,100 +38,62 @@ const EXPIRING: Spec = Spec {
 const RETURNS: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS);
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(320),
-        spec: Spec {
+    Spec {
             name: "hexpire",
             summary: "Sets the TTL of hash fields in seconds.",
             syntax: "key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             ..EXPIRING
-        },
-        handler: writes!(expire, Unit::Seconds, "hexpire"),
-    },
-    Command {
-        id: CommandId(321),
-        spec: Spec {
+        }.command(320, writes!(expire, Unit::Seconds, "hexpire")),
+    Spec {
             name: "hpexpire",
             summary: "Sets the TTL of hash fields in milliseconds.",
             syntax: "key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             ..EXPIRING
-        },
-        handler: writes!(expire, Unit::Millis, "hpexpire"),
-    },
-    Command {
-        id: CommandId(322),
-        spec: Spec {
+        }.command(321, writes!(expire, Unit::Millis, "hpexpire")),
+    Spec {
             name: "hexpireat",
             summary: "Sets hash fields to expire at a Unix time in seconds.",
             syntax: "key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             ..EXPIRING
-        },
-        handler: writes!(expire, Unit::UnixSeconds, "hexpireat"),
-    },
-    Command {
-        id: CommandId(323),
-        spec: Spec {
+        }.command(322, writes!(expire, Unit::UnixSeconds, "hexpireat")),
+    Spec {
             name: "hpexpireat",
             summary: "Sets hash fields to expire at a Unix time in milliseconds.",
             syntax: "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             ..EXPIRING
-        },
-        handler: writes!(expire, Unit::UnixMillis, "hpexpireat"),
-    },
-    Command {
-        id: CommandId(324),
-        spec: Spec {
+        }.command(323, writes!(expire, Unit::UnixMillis, "hpexpireat")),
+    Spec {
             name: "httl",
             tips: &["nondeterministic_output"],
             summary: "Returns the remaining TTL of hash fields in seconds.",
             traits: Traits::NAMED_FIELDS.with(Traits::SHOWS_TIME),
             ..READING
-        },
-        handler: reads!(httl),
-    },
-    Command {
-        id: CommandId(325),
-        spec: Spec {
+        }.command(324, reads!(httl)),
+    Spec {
             name: "hpttl",
             tips: &["nondeterministic_output"],
             summary: "Returns the remaining TTL of hash fields in milliseconds.",
             traits: Traits::NAMED_FIELDS.with(Traits::SHOWS_TIME),
             ..READING
-        },
-        handler: reads!(hpttl),
-    },
-    Command {
-        id: CommandId(326),
-        spec: Spec {
+        }.command(325, reads!(hpttl)),
+    Spec {
             name: "hexpiretime",
             summary: "Returns the Unix times in seconds at which hash fields expire.",
             traits: Traits::NAMED_FIELDS,
             ..READING
-        },
-        handler: reads!(expiries, Timestamp::ZERO, 1000),
-    },
-    Command {
-        id: CommandId(327),
-        spec: Spec {
+        }.command(326, reads!(expiries, Timestamp::ZERO, 1000)),
+    Spec {
             name: "hpexpiretime",
             summary: "Returns the Unix times in milliseconds at which hash fields expire.",
             traits: Traits::NAMED_FIELDS,
             ..READING
-        },
-        handler: reads!(expiries, Timestamp::ZERO, 1),
-    },
-    Command {
-        id: CommandId(328),
-        spec: Spec {
+        }.command(327, reads!(expiries, Timestamp::ZERO, 1)),
+    Spec {
             name: "hpersist",
             summary: "Clears the TTL of hash fields.",
             ..WRITING
-        },
-        handler: writes!(hpersist),
-    },
-    Command {
-        id: CommandId(329),
-        spec: Spec {
+        }.command(328, writes!(hpersist)),
+    Spec {
             name: "hgetex",
             since: "8.0.0",
             keys: &[KeySpec::one(1, RETURNS.with(KeyFlags::UPDATE))],
@@ -140,12 +102,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                      FIELDS numfields field [field ...]",
             traits: Traits::UNRESERVED,
             ..WRITING
-        },
-        handler: writes!(hgetex),
-    },
-    Command {
-        id: CommandId(330),
-        spec: Spec {
+        }.command(329, writes!(hgetex)),
+    Spec {
             name: "hsetex",
             since: "8.0.0",
             flags: WRITING.flags.with(Flags::DENYOOM),
@@ -153,21 +111,15 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
                      PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]",
             ..EXPIRING
-        },
-        handler: writes!(hsetex),
-    },
-    Command {
-        id: CommandId(331),
-        spec: Spec {
+        }.command(330, writes!(hsetex)),
+    Spec {
             name: "hgetdel",
             since: "8.0.0",
             keys: &[KeySpec::one(1, RETURNS.with(KeyFlags::DELETE))],
             summary: "Returns fields of a hash and removes them.",
             traits: Traits::UNRESERVED,
             ..WRITING
-        },
-        handler: writes!(hgetdel),
-    },
+        }.command(331, writes!(hgetdel)),
 ];
 
 // The replies for one field.

@@ -4,8 +4,8 @@ use command::argument::{Outcome, SYNTAX, is, small_integer};
 use command::estimate::cost;
 use command::split::{Gather, Split};
 use command::{
-    Applied, Categories, Command, CommandId, Cost, Flags, Handler, ReadContext, Reply, Role, Spec,
-    Steps, WriteContext, reads, writes,
+    Applied, Categories, Command, Cost, Flags, Handler, ReadContext, Reply, Role, Spec, Steps,
+    WriteContext, reads, writes,
 };
 use keyspace::{Discarded, Keyspace};
 
@@ -32,52 +32,46 @@ const FLUSH: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(45),
-        spec: Spec {
-            name: "dbsize",
-            arity: 1,
-            flags: Flags::READONLY.with(Flags::FAST),
-            summary: "Counts the keys of the database.",
-            complexity: "O(1)",
-            tips: &["request_policy:all_shards", "response_policy:agg_sum"],
-            split: Split::Everywhere(Gather::Sum),
-            role: Role::CountKeys,
-            ..SERVER
-        },
-        handler: reads!(dbsize),
-    },
-    Command {
-        id: CommandId(46),
-        spec: Spec {
-            name: "flushdb",
-            summary: "Removes all keys of the database.",
-            complexity: "O(N), N being the number of keys in the database",
-            role: Role::FlushDb,
-            ..FLUSH
-        },
-        handler: Handler::Flush(|state, args, context| flushdb(state, args, context)),
-    },
-    Command {
-        id: CommandId(47),
-        spec: Spec {
-            name: "flushall",
-            summary: "Removes all keys of all databases.",
-            complexity: "O(N), N being the number of keys in all databases",
-            role: Role::FlushAll,
-            ..FLUSH
-        },
-        handler: Handler::Flush(|state, args, context| flushall(state, args, context)),
-    },
-    Command {
-        id: CommandId(332),
-        spec: Spec {
-            split: Split::Everywhere(Gather::AllOk),
-            replaces: Some(&SWAPDB_FORMAT1),
-            ..SWAPDB
-        },
-        handler: writes!(swapdb),
-    },
+    Spec {
+        name: "dbsize",
+        arity: 1,
+        flags: Flags::READONLY.with(Flags::FAST),
+        summary: "Counts the keys of the database.",
+        complexity: "O(1)",
+        tips: &["request_policy:all_shards", "response_policy:agg_sum"],
+        split: Split::Everywhere(Gather::Sum),
+        role: Role::CountKeys,
+        ..SERVER
+    }
+    .command(45, reads!(dbsize)),
+    Spec {
+        name: "flushdb",
+        summary: "Removes all keys of the database.",
+        complexity: "O(N), N being the number of keys in the database",
+        role: Role::FlushDb,
+        ..FLUSH
+    }
+    .command(
+        46,
+        Handler::Flush(|state, args, context| flushdb(state, args, context)),
+    ),
+    Spec {
+        name: "flushall",
+        summary: "Removes all keys of all databases.",
+        complexity: "O(N), N being the number of keys in all databases",
+        role: Role::FlushAll,
+        ..FLUSH
+    }
+    .command(
+        47,
+        Handler::Flush(|state, args, context| flushall(state, args, context)),
+    ),
+    Spec {
+        split: Split::Everywhere(Gather::AllOk),
+        replaces: Some(&SWAPDB_FORMAT1),
+        ..SWAPDB
+    }
+    .command(332, writes!(swapdb)),
 ];
 
 const SWAPDB: Spec = Spec {
@@ -95,11 +89,7 @@ const SWAPDB: Spec = Spec {
 };
 
 /// SWAPDB as format 1 has it: a read that always fails. Transactions in the log may hold its id.
-pub static SWAPDB_FORMAT1: Command = Command {
-    id: CommandId(48),
-    spec: SWAPDB,
-    handler: reads!(refuse_swapdb),
-};
+pub static SWAPDB_FORMAT1: Command = SWAPDB.command(48, reads!(refuse_swapdb));
 
 fn dbsize<'k>(keyspace: &'k Keyspace, _args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     Ok(keyspace.len(context.db).into())

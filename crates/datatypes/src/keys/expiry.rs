@@ -4,8 +4,8 @@ use base::Timestamp;
 use command::argument::{Outcome, integer, is};
 use command::spec::lossy;
 use command::{
-    Categories, Command, CommandId, Flags, KeyFlags, KeySpec, ReadContext, Reply, Shortcut, Spec,
-    Traits, WriteContext, reads, writes,
+    Categories, Command, Flags, KeyFlags, KeySpec, ReadContext, Reply, Shortcut, Spec, Traits,
+    WriteContext, reads, writes,
 };
 use keyspace::{Class, Keyspace};
 
@@ -35,108 +35,81 @@ const TELLING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(32),
-        spec: Spec {
-            name: "expire",
-            since: "1.0.0",
-            summary: "Sets a key's TTL in seconds.",
-            syntax: "key seconds [NX | XX | GT | LT]",
-            has_relative_ttl: |_| true,
-            ..SETTING
-        },
-        handler: writes!(set_expiry, Unit::Seconds, "expire"),
-    },
-    Command {
-        id: CommandId(33),
-        spec: Spec {
-            name: "pexpire",
-            since: "2.6.0",
-            summary: "Sets a key's TTL in milliseconds.",
-            syntax: "key milliseconds [NX | XX | GT | LT]",
-            has_relative_ttl: |_| true,
-            ..SETTING
-        },
-        handler: writes!(set_expiry, Unit::Millis, "pexpire"),
-    },
-    Command {
-        id: CommandId(34),
-        spec: Spec {
-            name: "expireat",
-            since: "1.2.0",
-            summary: "Sets a key to expire at a Unix time in seconds.",
-            syntax: "key unix-time-seconds [NX | XX | GT | LT]",
-            ..SETTING
-        },
-        handler: writes!(set_expiry, Unit::UnixSeconds, "expireat"),
-    },
-    Command {
-        id: CommandId(35),
-        spec: Spec {
-            name: "pexpireat",
-            since: "2.6.0",
-            summary: "Sets a key to expire at a Unix time in milliseconds.",
-            syntax: "key unix-time-milliseconds [NX | XX | GT | LT]",
-            ..SETTING
-        },
-        handler: writes!(set_expiry, Unit::UnixMillis, "pexpireat"),
-    },
-    Command {
-        id: CommandId(36),
-        spec: Spec {
-            name: "ttl",
-            since: "1.0.0",
-            summary: "Returns a key's remaining TTL in seconds.",
-            tips: &["nondeterministic_output"],
-            traits: Traits::SHOWS_TIME,
-            ..TELLING
-        },
-        handler: reads!(ttl),
-    },
-    Command {
-        id: CommandId(37),
-        spec: Spec {
-            name: "pttl",
-            since: "2.6.0",
-            summary: "Returns a key's remaining TTL in milliseconds.",
-            tips: &["nondeterministic_output"],
-            traits: Traits::SHOWS_TIME,
-            ..TELLING
-        },
-        handler: reads!(pttl),
-    },
-    Command {
-        id: CommandId(38),
-        spec: Spec {
-            name: "expiretime",
-            since: "7.0.0",
-            summary: "Returns the Unix time in seconds at which a key expires.",
-            ..TELLING
-        },
-        handler: reads!(expiretime),
-    },
-    Command {
-        id: CommandId(39),
-        spec: Spec {
-            name: "pexpiretime",
-            since: "7.0.0",
-            summary: "Returns the Unix time in milliseconds at which a key expires.",
-            ..TELLING
-        },
-        handler: reads!(pexpiretime),
-    },
-    Command {
-        id: CommandId(40),
-        spec: Spec {
-            name: "persist",
-            arity: 2,
-            since: "2.2.0",
-            summary: "Clears a key's TTL, so that it never expires.",
-            syntax: "key",
-            ..SETTING
-        },
-        handler: writes!(persist),
-    },
+    Spec {
+        name: "expire",
+        since: "1.0.0",
+        summary: "Sets a key's TTL in seconds.",
+        syntax: "key seconds [NX | XX | GT | LT]",
+        has_relative_ttl: |_| true,
+        ..SETTING
+    }
+    .command(32, writes!(set_expiry, Unit::Seconds, "expire")),
+    Spec {
+        name: "pexpire",
+        since: "2.6.0",
+        summary: "Sets a key's TTL in milliseconds.",
+        syntax: "key milliseconds [NX | XX | GT | LT]",
+        has_relative_ttl: |_| true,
+        ..SETTING
+    }
+    .command(33, writes!(set_expiry, Unit::Millis, "pexpire")),
+    Spec {
+        name: "expireat",
+        since: "1.2.0",
+        summary: "Sets a key to expire at a Unix time in seconds.",
+        syntax: "key unix-time-seconds [NX | XX | GT | LT]",
+        ..SETTING
+    }
+    .command(34, writes!(set_expiry, Unit::UnixSeconds, "expireat")),
+    Spec {
+        name: "pexpireat",
+        since: "2.6.0",
+        summary: "Sets a key to expire at a Unix time in milliseconds.",
+        syntax: "key unix-time-milliseconds [NX | XX | GT | LT]",
+        ..SETTING
+    }
+    .command(35, writes!(set_expiry, Unit::UnixMillis, "pexpireat")),
+    Spec {
+        name: "ttl",
+        since: "1.0.0",
+        summary: "Returns a key's remaining TTL in seconds.",
+        tips: &["nondeterministic_output"],
+        traits: Traits::SHOWS_TIME,
+        ..TELLING
+    }
+    .command(36, reads!(ttl)),
+    Spec {
+        name: "pttl",
+        since: "2.6.0",
+        summary: "Returns a key's remaining TTL in milliseconds.",
+        tips: &["nondeterministic_output"],
+        traits: Traits::SHOWS_TIME,
+        ..TELLING
+    }
+    .command(37, reads!(pttl)),
+    Spec {
+        name: "expiretime",
+        since: "7.0.0",
+        summary: "Returns the Unix time in seconds at which a key expires.",
+        ..TELLING
+    }
+    .command(38, reads!(expiretime)),
+    Spec {
+        name: "pexpiretime",
+        since: "7.0.0",
+        summary: "Returns the Unix time in milliseconds at which a key expires.",
+        ..TELLING
+    }
+    .command(39, reads!(pexpiretime)),
+    Spec {
+        name: "persist",
+        arity: 2,
+        since: "2.2.0",
+        summary: "Clears a key's TTL, so that it never expires.",
+        syntax: "key",
+        ..SETTING
+    }
+    .command(40, writes!(persist)),
 ];
 
 /// Under which present expiry a new one is set.

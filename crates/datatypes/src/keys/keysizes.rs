@@ -4,21 +4,21 @@
 
 use command::split::histograms::{BINS, Histograms, render};
 use command::split::{Gather, Split};
-use command::{Command, CommandId, Flags, Handler, ReadContext, Reply, Spec};
+use command::{Command, Flags, Handler, ReadContext, Reply, Spec};
 use keyspace::{Keyspace, View};
 
 /// Clients call it as a section of INFO, which the session has.
-pub static KEYSIZES: Command = Command {
-    id: CommandId(380),
-    spec: Spec {
-        name: "info keysizes",
-        arity: 2,
-        flags: Flags::READONLY,
-        split: Split::Everywhere(Gather::KeySizes),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Read(|state, args, context| count(state, args, context)),
-};
+pub static KEYSIZES: Command = Spec {
+    name: "info keysizes",
+    arity: 2,
+    flags: Flags::READONLY,
+    split: Split::Everywhere(Gather::KeySizes),
+    ..Spec::EMPTY
+}
+.command(
+    380,
+    Handler::Read(|state, args, context| count(state, args, context)),
+);
 
 fn count<'k>(keyspace: &'k Keyspace, _: &[&[u8]], context: ReadContext) -> Reply<'k> {
     let mut histograms = Histograms::new();

@@ -1,23 +1,18 @@
 //! MEMORY USAGE: what a key takes. The rest of MEMORY is about a node, not about data.
 
 use command::argument::{Outcome, SYNTAX, is, parse_integer};
-use command::{
-    Command, CommandId, Flags, Handler, KeyFlags, KeySpec, ReadContext, Reply, Spec, reads,
-};
+use command::{Command, Flags, Handler, KeyFlags, KeySpec, ReadContext, Reply, Spec, reads};
 use keyspace::{Entry, Keyspace};
 
 /// Tells the bytes that a key and its value take. Clients call it as a subcommand of MEMORY, which the session has.
-pub static USAGE: Command = Command {
-    id: CommandId(502),
-    spec: Spec {
-        name: "memory|usage",
-        arity: -3,
-        flags: Flags::READONLY,
-        keys: &[KeySpec::one(2, KeyFlags::RO)],
-        ..Spec::EMPTY
-    },
-    handler: reads!(usage),
-};
+pub static USAGE: Command = Spec {
+    name: "memory|usage",
+    arity: -3,
+    flags: Flags::READONLY,
+    keys: &[KeySpec::one(2, KeyFlags::RO)],
+    ..Spec::EMPTY
+}
+.command(502, reads!(usage));
 
 /// MEMORY USAGE in a script. Replicas allocate differently, so it returns the size that memory budgets count, which is a
 /// function of the content.

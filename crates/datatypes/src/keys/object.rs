@@ -3,8 +3,8 @@
 use base::Feature;
 use command::argument::{Outcome, is, parse_integer};
 use command::{
-    Categories, Command, CommandId, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role,
-    Spec, Traits, help, reads,
+    Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec, Traits,
+    help, reads,
 };
 use keyspace::{Encoding, Entry, Eviction, Keyspace, Kind, Policy};
 
@@ -21,48 +21,45 @@ const SUBCOMMAND: Spec = Spec {
     ..Spec::EMPTY
 };
 
-pub(crate) const COMMANDS: &[Command] = &[Command {
-    id: CommandId(44),
-    spec: Spec {
-        name: "object",
-        arity: -2,
-        group: "generic",
-        since: "2.2.3",
-        summary: "Inspects how values are stored.",
-        complexity: "Depends on the subcommand",
-        subcommands: &[
-            Spec {
-                name: "object|encoding",
-                summary: "Returns the encoding of the value at a key.",
-                ..SUBCOMMAND
-            },
-            Spec {
-                name: "object|freq",
-                since: "4.0.0",
-                summary: "Returns a key's LFU counter.",
-                traits: Traits::OF_ONE_REPLICA,
-                role: Role::Frequency,
-                ..SUBCOMMAND
-            },
-            help::record("object|help", "6.2.0", &SUBCOMMAND),
-            Spec {
-                name: "object|idletime",
-                summary: "Returns the seconds since a key was last accessed.",
-                traits: Traits::OF_ONE_REPLICA,
-                role: Role::IdleTime,
-                ..SUBCOMMAND
-            },
-            Spec {
-                name: "object|refcount",
-                summary: "Returns the number of references to the value at a key.",
-                ..SUBCOMMAND
-            },
-        ],
-        reach: Reach::Small,
-        ..Spec::EMPTY
-    },
-    handler: reads!(object),
-}];
+pub(crate) const COMMANDS: &[Command] = &[Spec {
+    name: "object",
+    arity: -2,
+    group: "generic",
+    since: "2.2.3",
+    summary: "Inspects how values are stored.",
+    complexity: "Depends on the subcommand",
+    subcommands: &[
+        Spec {
+            name: "object|encoding",
+            summary: "Returns the encoding of the value at a key.",
+            ..SUBCOMMAND
+        },
+        Spec {
+            name: "object|freq",
+            since: "4.0.0",
+            summary: "Returns a key's LFU counter.",
+            traits: Traits::OF_ONE_REPLICA,
+            role: Role::Frequency,
+            ..SUBCOMMAND
+        },
+        help::record("object|help", "6.2.0", &SUBCOMMAND),
+        Spec {
+            name: "object|idletime",
+            summary: "Returns the seconds since a key was last accessed.",
+            traits: Traits::OF_ONE_REPLICA,
+            role: Role::IdleTime,
+            ..SUBCOMMAND
+        },
+        Spec {
+            name: "object|refcount",
+            summary: "Returns the number of references to the value at a key.",
+            ..SUBCOMMAND
+        },
+    ],
+    reach: Reach::Small,
+    ..Spec::EMPTY
+}
+.command(44, reads!(object))];
 
 /// The reply to `OBJECT HELP`.
 pub const HELP: [&str; 15] = [

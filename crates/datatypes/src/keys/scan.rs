@@ -4,9 +4,7 @@ use base::{Feature, Format};
 use command::argument::{Outcome, SYNTAX, integer, is, owned};
 use command::estimate::{transient, work};
 use command::split::{Gather, Split};
-use command::{
-    Categories, Command, CommandId, Flags, Reach, ReadContext, Reply, Role, Spec, glob, reads,
-};
+use command::{Categories, Command, Flags, Reach, ReadContext, Reply, Role, Spec, glob, reads};
 use keyspace::{Keyspace, Kind, ShardState};
 
 const GENERIC: Spec = Spec {
@@ -19,62 +17,53 @@ const GENERIC: Spec = Spec {
 
 /// The records; the first is that of SCAN.
 pub const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(41),
-        spec: Spec {
-            name: "scan",
-            arity: -2,
-            since: "2.8.0",
-            summary: "Scans the keys of the database with a cursor.",
-            complexity: "O(1) per call, O(N) for a full scan, N being the number of keys",
-            syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-            tips: &[
-                "nondeterministic_output",
-                "request_policy:special",
-                "response_policy:special",
-            ],
-            split: Split::ByCursor,
-            reach: Reach::Page,
-            role: Role::ScanKeys,
-            ..GENERIC
-        },
-        handler: reads!(scan),
-    },
-    Command {
-        id: CommandId(42),
-        spec: Spec {
-            name: "keys",
-            arity: 2,
-            categories: Categories::KEYSPACE.with(Categories::DANGEROUS),
-            summary: "Lists all keys that match a pattern.",
-            complexity: "O(N), N being the number of keys in the database",
-            syntax: "pattern",
-            tips: &["request_policy:all_shards", "nondeterministic_output_order"],
-            split: Split::Everywhere(Gather::Append),
-            role: Role::ListKeys,
-            ..GENERIC
-        },
-        handler: reads!(keys),
-    },
-    Command {
-        id: CommandId(43),
-        spec: Spec {
-            name: "randomkey",
-            arity: 1,
-            summary: "Returns a key picked at random.",
-            complexity: "O(1)",
-            tips: &[
-                "request_policy:all_shards",
-                "response_policy:special",
-                "nondeterministic_output",
-            ],
-            split: Split::Everywhere(Gather::AnyOne),
-            reach: Reach::Small,
-            role: Role::PickKey,
-            ..GENERIC
-        },
-        handler: reads!(randomkey),
-    },
+    Spec {
+        name: "scan",
+        arity: -2,
+        since: "2.8.0",
+        summary: "Scans the keys of the database with a cursor.",
+        complexity: "O(1) per call, O(N) for a full scan, N being the number of keys",
+        syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+        tips: &[
+            "nondeterministic_output",
+            "request_policy:special",
+            "response_policy:special",
+        ],
+        split: Split::ByCursor,
+        reach: Reach::Page,
+        role: Role::ScanKeys,
+        ..GENERIC
+    }
+    .command(41, reads!(scan)),
+    Spec {
+        name: "keys",
+        arity: 2,
+        categories: Categories::KEYSPACE.with(Categories::DANGEROUS),
+        summary: "Lists all keys that match a pattern.",
+        complexity: "O(N), N being the number of keys in the database",
+        syntax: "pattern",
+        tips: &["request_policy:all_shards", "nondeterministic_output_order"],
+        split: Split::Everywhere(Gather::Append),
+        role: Role::ListKeys,
+        ..GENERIC
+    }
+    .command(42, reads!(keys)),
+    Spec {
+        name: "randomkey",
+        arity: 1,
+        summary: "Returns a key picked at random.",
+        complexity: "O(1)",
+        tips: &[
+            "request_policy:all_shards",
+            "response_policy:special",
+            "nondeterministic_output",
+        ],
+        split: Split::Everywhere(Gather::AnyOne),
+        reach: Reach::Small,
+        role: Role::PickKey,
+        ..GENERIC
+    }
+    .command(43, reads!(randomkey)),
 ];
 
 /// What `strtoul` of C reads to the end of a C string: a sign, even a minus, is accepted, and so is

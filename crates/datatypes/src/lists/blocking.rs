@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use command::argument::{Outcome, owned};
 use command::{
-    Command, CommandId, Cost, Flags, KeyFlags, KeySpec, Reply, Returns, Role, Spec, WriteContext,
-    writes,
+    Command, Cost, Flags, KeyFlags, KeySpec, Reply, Returns, Role, Spec, WriteContext, writes,
 };
 use keyspace::{Class, End, Keyspace, Kind};
 
@@ -41,39 +40,25 @@ const MOVING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(250),
-        spec: Spec {
+    Spec {
             name: "blpop",
             summary: "Pops the head of the first non-empty list, blocking while all are empty.",
             ..POPPING
-        },
-        handler: writes!(pop_first, End::Head),
-    },
-    Command {
-        id: CommandId(251),
-        spec: Spec {
+        }.command(250, writes!(pop_first, End::Head)),
+    Spec {
             name: "brpop",
             summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
             ..POPPING
-        },
-        handler: writes!(pop_first, End::Tail),
-    },
-    Command {
-        id: CommandId(252),
-        spec: Spec {
+        }.command(251, writes!(pop_first, End::Tail)),
+    Spec {
             name: "blmove",
             arity: 6,
             since: "6.2.0",
             summary: "Moves an element from one list to another, blocking while the source is empty.",
             syntax: "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
             ..MOVING
-        },
-        handler: writes!(blmove),
-    },
-    Command {
-        id: CommandId(253),
-        spec: Spec {
+        }.command(252, writes!(blmove)),
+    Spec {
             name: "brpoplpush",
             arity: 4,
             since: "2.2.0",
@@ -81,12 +66,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "source destination timeout",
             deprecated: Some(("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")),
             ..MOVING
-        },
-        handler: writes!(brpoplpush),
-    },
-    Command {
-        id: CommandId(254),
-        spec: Spec {
+        }.command(253, writes!(brpoplpush)),
+    Spec {
             name: "blmpop",
             arity: -5,
             since: "7.0.0",
@@ -102,9 +83,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 after_timeout(args, Kind::List, Taking::parse(&args[2..]).ok()?.keys.len())
             },
             ..LIST
-        },
-        handler: writes!(blmpop),
-    },
+        }.command(254, writes!(blmpop)),
 ];
 
 fn pop_first(

@@ -2,8 +2,7 @@
 
 use command::argument::{Outcome, SYNTAX, integer, is, owned};
 use command::{
-    Command, CommandId, Cost, Flags, KeyFlags, KeySpec, NoOp, Reply, Returns, Role, Spec,
-    WriteContext, writes,
+    Command, Cost, Flags, KeyFlags, KeySpec, NoOp, Reply, Returns, Role, Spec, WriteContext, writes,
 };
 use keyspace::{Absent, Class, End, Keyspace};
 
@@ -27,49 +26,40 @@ const MOVING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(104),
-        spec: Spec {
-            name: "lmove",
-            arity: 5,
-            since: "6.2.0",
-            summary: "Moves an element from one list to another.",
-            syntax: "source destination <LEFT | RIGHT> <LEFT | RIGHT>",
-            ..MOVING
-        },
-        handler: writes!(lmove),
-    },
-    Command {
-        id: CommandId(105),
-        spec: Spec {
-            name: "rpoplpush",
-            arity: 3,
-            since: "1.2.0",
-            summary: "Moves the tail of one list to the head of another.",
-            syntax: "source destination",
-            deprecated: Some(("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")),
-            ..MOVING
-        },
-        handler: writes!(rpoplpush),
-    },
-    Command {
-        id: CommandId(106),
-        spec: Spec {
-            name: "lmpop",
-            arity: -4,
-            since: "7.0.0",
-            flags: Flags::WRITE,
-            keys: &[KeySpec::counted(1, 1, KeyFlags::TAKE)],
-            summary: "Pops elements from the first non-empty list.",
-            complexity: "O(N+M), N being the number of keys and M the number of elements popped",
-            syntax: "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
-            cost: Cost::Counted,
-            returns: Returns::Counted,
-            role: Role::PopFirst,
-            ..LIST
-        },
-        handler: writes!(lmpop),
-    },
+    Spec {
+        name: "lmove",
+        arity: 5,
+        since: "6.2.0",
+        summary: "Moves an element from one list to another.",
+        syntax: "source destination <LEFT | RIGHT> <LEFT | RIGHT>",
+        ..MOVING
+    }
+    .command(104, writes!(lmove)),
+    Spec {
+        name: "rpoplpush",
+        arity: 3,
+        since: "1.2.0",
+        summary: "Moves the tail of one list to the head of another.",
+        syntax: "source destination",
+        deprecated: Some(("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")),
+        ..MOVING
+    }
+    .command(105, writes!(rpoplpush)),
+    Spec {
+        name: "lmpop",
+        arity: -4,
+        since: "7.0.0",
+        flags: Flags::WRITE,
+        keys: &[KeySpec::counted(1, 1, KeyFlags::TAKE)],
+        summary: "Pops elements from the first non-empty list.",
+        complexity: "O(N+M), N being the number of keys and M the number of elements popped",
+        syntax: "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
+        cost: Cost::Counted,
+        returns: Returns::Counted,
+        role: Role::PopFirst,
+        ..LIST
+    }
+    .command(106, writes!(lmpop)),
 ];
 
 pub(super) fn end(arg: &[u8]) -> Result<End, Reply<'static>> {

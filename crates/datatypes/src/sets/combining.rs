@@ -7,8 +7,8 @@ use base::{Db, Feature, Timestamp};
 use command::argument::{Outcome, SYNTAX, integer, is, non_negative};
 use command::estimate::{transient, work};
 use command::{
-    Command, CommandId, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec,
-    Traits, WriteContext, reads, writes,
+    Command, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec, Traits,
+    WriteContext, reads, writes,
 };
 use keyspace::{Class, Distinct, Element, Keyspace, Set};
 
@@ -41,90 +41,69 @@ const ALL_MEMBERS: &str = "O(N log N), N being the number of members of all sets
 const EACH_SET: &str = "O(N*M), N being the size of the smallest set and M the number of sets";
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(79),
-        spec: Spec {
-            name: "sinter",
-            summary: "Returns the intersection of the given sets.",
-            complexity: EACH_SET,
-            role: Role::Intersect,
-            ..GIVING
-        },
-        handler: reads!(give, intersection),
-    },
-    Command {
-        id: CommandId(80),
-        spec: Spec {
-            name: "sintercard",
-            arity: -3,
-            keys: &[KeySpec::counted(1, 1, KeyFlags::READ)],
-            since: "7.0.0",
-            summary: "Returns the size of the intersection of the given sets.",
-            complexity: EACH_SET,
-            syntax: "numkeys key [key ...] [LIMIT limit]",
-            tips: &[],
-            reach: Reach::All,
-            role: Role::Intersect,
-            ..GIVING
-        },
-        handler: reads!(sintercard),
-    },
-    Command {
-        id: CommandId(81),
-        spec: Spec {
-            name: "sinterstore",
-            summary: "Stores the intersection of the given sets.",
-            complexity: EACH_SET,
-            growth: Growth::Intersection,
-            role: Role::Intersect,
-            ..STORING
-        },
-        handler: writes!(store, "sinterstore", intersection),
-    },
-    Command {
-        id: CommandId(82),
-        spec: Spec {
-            name: "sunion",
-            summary: "Returns the union of the given sets.",
-            complexity: ALL_MEMBERS,
-            ..GIVING
-        },
-        handler: reads!(give, union),
-    },
-    Command {
-        id: CommandId(83),
-        spec: Spec {
-            name: "sunionstore",
-            summary: "Stores the union of the given sets.",
-            complexity: ALL_MEMBERS,
-            growth: Growth::Union,
-            ..STORING
-        },
-        handler: writes!(store, "sunionstore", union),
-    },
-    Command {
-        id: CommandId(84),
-        spec: Spec {
-            name: "sdiff",
-            summary: "Returns the members of the first set that are in none of the others.",
-            complexity: ALL_MEMBERS,
-            role: Role::Subtract,
-            ..GIVING
-        },
-        handler: reads!(give, difference),
-    },
-    Command {
-        id: CommandId(85),
-        spec: Spec {
-            name: "sdiffstore",
-            summary: "Stores the members of the first set that are in none of the others.",
-            complexity: ALL_MEMBERS,
-            growth: Growth::Difference,
-            role: Role::Subtract,
-            ..STORING
-        },
-        handler: writes!(store, "sdiffstore", difference),
-    },
+    Spec {
+        name: "sinter",
+        summary: "Returns the intersection of the given sets.",
+        complexity: EACH_SET,
+        role: Role::Intersect,
+        ..GIVING
+    }
+    .command(79, reads!(give, intersection)),
+    Spec {
+        name: "sintercard",
+        arity: -3,
+        keys: &[KeySpec::counted(1, 1, KeyFlags::READ)],
+        since: "7.0.0",
+        summary: "Returns the size of the intersection of the given sets.",
+        complexity: EACH_SET,
+        syntax: "numkeys key [key ...] [LIMIT limit]",
+        tips: &[],
+        reach: Reach::All,
+        role: Role::Intersect,
+        ..GIVING
+    }
+    .command(80, reads!(sintercard)),
+    Spec {
+        name: "sinterstore",
+        summary: "Stores the intersection of the given sets.",
+        complexity: EACH_SET,
+        growth: Growth::Intersection,
+        role: Role::Intersect,
+        ..STORING
+    }
+    .command(81, writes!(store, "sinterstore", intersection)),
+    Spec {
+        name: "sunion",
+        summary: "Returns the union of the given sets.",
+        complexity: ALL_MEMBERS,
+        ..GIVING
+    }
+    .command(82, reads!(give, union)),
+    Spec {
+        name: "sunionstore",
+        summary: "Stores the union of the given sets.",
+        complexity: ALL_MEMBERS,
+        growth: Growth::Union,
+        ..STORING
+    }
+    .command(83, writes!(store, "sunionstore", union)),
+    Spec {
+        name: "sdiff",
+        summary: "Returns the members of the first set that are in none of the others.",
+        complexity: ALL_MEMBERS,
+        role: Role::Subtract,
+        ..GIVING
+    }
+    .command(84, reads!(give, difference)),
+    Spec {
+        name: "sdiffstore",
+        summary: "Stores the members of the first set that are in none of the others.",
+        complexity: ALL_MEMBERS,
+        growth: Growth::Difference,
+        role: Role::Subtract,
+        ..STORING
+    }
+    .command(85, writes!(store, "sdiffstore", difference)),
 ];
 
 /// The sets at keys, absent ones as none. After the first each comes once, however often it is named: more would change nothing

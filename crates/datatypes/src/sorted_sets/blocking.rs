@@ -3,8 +3,7 @@
 
 use command::argument::{Outcome, owned};
 use command::{
-    Command, CommandId, Cost, Flags, KeyFlags, KeySpec, Reply, Returns, Role, Spec, WriteContext,
-    writes,
+    Command, Cost, Flags, KeyFlags, KeySpec, Reply, Returns, Role, Spec, WriteContext, writes,
 };
 use keyspace::{Keyspace, Kind};
 
@@ -25,27 +24,17 @@ const POPPING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(255),
-        spec: Spec {
+    Spec {
             name: "bzpopmin",
             summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while all are empty.",
             ..POPPING
-        },
-        handler: writes!(pop_first, End::Min),
-    },
-    Command {
-        id: CommandId(256),
-        spec: Spec {
+        }.command(255, writes!(pop_first, End::Min)),
+    Spec {
             name: "bzpopmax",
             summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while all are empty.",
             ..POPPING
-        },
-        handler: writes!(pop_first, End::Max),
-    },
-    Command {
-        id: CommandId(257),
-        spec: Spec {
+        }.command(256, writes!(pop_first, End::Max)),
+    Spec {
             name: "bzmpop",
             arity: -5,
             since: "7.0.0",
@@ -65,9 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 )
             },
             ..SORTED_SET
-        },
-        handler: writes!(bzmpop),
-    },
+        }.command(257, writes!(bzmpop)),
 ];
 
 fn pop_first(

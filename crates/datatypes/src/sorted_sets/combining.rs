@@ -5,8 +5,8 @@ use base::{Db, Feature, Timestamp};
 use command::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
 use command::estimate::{transient, work};
 use command::{
-    Command, CommandId, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec,
-    Traits, WriteContext, reads, writes,
+    Command, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec, Traits,
+    WriteContext, reads, writes,
 };
 use keyspace::{Distinct, Element, Keyspace, Kind, Set, SortedSet};
 
@@ -37,21 +37,15 @@ const STORING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(145),
-        spec: Spec {
+    Spec {
             name: "zunion",
             since: "6.2.0",
             summary: "Returns the union of sorted sets, combining their scores.",
             complexity: UNION,
             syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
             ..READING
-        },
-        handler: reads!(zunion),
-    },
-    Command {
-        id: CommandId(146),
-        spec: Spec {
+        }.command(145, reads!(zunion)),
+    Spec {
             name: "zunionstore",
             since: "2.0.0",
             summary: "Stores the union of sorted sets, combining their scores.",
@@ -59,12 +53,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
             growth: Growth::Union,
             ..STORING
-        },
-        handler: writes!(zunionstore),
-    },
-    Command {
-        id: CommandId(147),
-        spec: Spec {
+        }.command(146, writes!(zunionstore)),
+    Spec {
             name: "zinter",
             since: "6.2.0",
             summary: "Returns the intersection of sorted sets, combining their scores.",
@@ -72,12 +62,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
             role: Role::Intersect,
             ..READING
-        },
-        handler: reads!(zinter),
-    },
-    Command {
-        id: CommandId(148),
-        spec: Spec {
+        }.command(147, reads!(zinter)),
+    Spec {
             name: "zinterstore",
             since: "2.0.0",
             summary: "Stores the intersection of sorted sets, combining their scores.",
@@ -86,12 +72,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             growth: Growth::Intersection,
             role: Role::Intersect,
             ..STORING
-        },
-        handler: writes!(zinterstore),
-    },
-    Command {
-        id: CommandId(149),
-        spec: Spec {
+        }.command(148, writes!(zinterstore)),
+    Spec {
             name: "zintercard",
             since: "7.0.0",
             summary: "Returns the size of the intersection of the given sets.",
@@ -100,12 +82,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             reach: Reach::All,
             role: Role::Intersect,
             ..READING
-        },
-        handler: reads!(zintercard),
-    },
-    Command {
-        id: CommandId(150),
-        spec: Spec {
+        }.command(149, reads!(zintercard)),
+    Spec {
             name: "zdiff",
             since: "6.2.0",
             summary: "Returns the members of the first set that are in none of the others.",
@@ -113,12 +91,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "numkeys key [key ...] [WITHSCORES]",
             role: Role::Subtract,
             ..READING
-        },
-        handler: reads!(zdiff),
-    },
-    Command {
-        id: CommandId(151),
-        spec: Spec {
+        }.command(150, reads!(zdiff)),
+    Spec {
             name: "zdiffstore",
             since: "6.2.0",
             summary: "Stores the members of the first set that are in none of the others.",
@@ -127,9 +101,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             growth: Growth::Difference,
             role: Role::Subtract,
             ..STORING
-        },
-        handler: writes!(zdiffstore),
-    },
+        }.command(151, writes!(zdiffstore)),
 ];
 
 /// A set that is combined with others.

@@ -4,8 +4,7 @@ use base::Db;
 use command::argument::{Outcome, SYNTAX, integer, is, owned};
 use command::estimate::transient;
 use command::{
-    Command, CommandId, Cost, Flags, KeyFlags, KeySpec, NoOp, Reply, Returns, Role, Spec,
-    WriteContext, writes,
+    Command, Cost, Flags, KeyFlags, KeySpec, NoOp, Reply, Returns, Role, Spec, WriteContext, writes,
 };
 use keyspace::{Absent, Class, Keyspace, SortedSet};
 
@@ -31,27 +30,17 @@ const POPPING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(140),
-        spec: Spec {
+    Spec {
             name: "zpopmin",
             summary: "Removes and returns members with the lowest scores.",
             ..POPPING
-        },
-        handler: writes!(pop_one, End::Min),
-    },
-    Command {
-        id: CommandId(141),
-        spec: Spec {
+        }.command(140, writes!(pop_one, End::Min)),
+    Spec {
             name: "zpopmax",
             summary: "Removes and returns members with the highest scores.",
             ..POPPING
-        },
-        handler: writes!(pop_one, End::Max),
-    },
-    Command {
-        id: CommandId(142),
-        spec: Spec {
+        }.command(141, writes!(pop_one, End::Max)),
+    Spec {
             name: "zmpop",
             arity: -4,
             flags: Flags::WRITE,
@@ -64,9 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             returns: Returns::Counted,
             role: Role::PopFirst,
             ..SORTED_SET
-        },
-        handler: writes!(zmpop),
-    },
+        }.command(142, writes!(zmpop)),
 ];
 
 /// An end of a sorted set.

@@ -6,8 +6,8 @@ use base::{Db, Feature, Format};
 use command::argument::{Outcome, SYNTAX, integer, is};
 use command::estimate::{reach, transient};
 use command::{
-    Command, CommandId, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec,
-    Traits, WriteContext, estimates, reads, writes,
+    Command, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec, Traits,
+    WriteContext, estimates, reads, writes,
 };
 use keyspace::{Absent, Class, Element, Keyspace, SortedSet, View};
 
@@ -35,150 +35,119 @@ const REMOVING: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(130),
-        spec: Spec {
-            name: "zrange",
-            since: "1.2.0",
-            summary: "Returns a range of members by rank, score or lexicographic order.",
-            syntax: "key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
-            reach: Reach::SmallIf(|args| {
-                let by_rank = || {
-                    !args
-                        .iter()
-                        .any(|arg| is(arg, "byscore") || is(arg, "bylex"))
-                };
-                reach::is_limited(args, 1)
-                    .unwrap_or_else(|| by_rank() && reach::is_short_span(args))
-            }),
-            members: estimates!(asked_for, None, None),
-            ..READING
-        },
-        handler: reads!(range, None, None),
-    },
-    Command {
-        id: CommandId(131),
-        spec: Spec {
-            name: "zrangestore",
-            arity: -5,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[
-                KeySpec::one(1, KeyFlags::REPLACE),
-                KeySpec::one(2, KeyFlags::READ),
-            ],
-            since: "6.2.0",
-            summary: "Stores a range of members by rank, score or lexicographic order.",
-            complexity: RANGE,
-            syntax: "destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
-            traits: Traits::COMPOUNDS,
-            members: |args, keyspace, db| asked_for(&args[1..], keyspace, db, None, None),
-            growth: Growth::Selection(2),
-            ..SORTED_SET
-        },
-        handler: writes!(zrangestore),
-    },
-    Command {
-        id: CommandId(132),
-        spec: Spec {
-            name: "zrangebyscore",
-            since: "1.0.5",
-            summary: "Returns the members with scores in a range.",
-            syntax: "key min-score max-score [WITHSCORES] [LIMIT offset count]",
-            deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
-            members: estimates!(asked_for, Some(By::Score), Some(false)),
-            ..READING
-        },
-        handler: reads!(range, Some(By::Score), Some(false)),
-    },
-    Command {
-        id: CommandId(133),
-        spec: Spec {
-            name: "zrevrangebyscore",
-            since: "2.2.0",
-            summary: "Returns the members with scores in a range, the highest first.",
-            syntax: "key max-score min-score [WITHSCORES] [LIMIT offset count]",
-            deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
-            members: estimates!(asked_for, Some(By::Score), Some(true)),
-            ..READING
-        },
-        handler: reads!(range, Some(By::Score), Some(true)),
-    },
-    Command {
-        id: CommandId(134),
-        spec: Spec {
-            name: "zrangebylex",
-            since: "2.8.9",
-            summary: "Returns the members in a lexicographic range; all scores must be equal.",
-            syntax: "key min max [LIMIT offset count]",
-            deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
-            members: estimates!(asked_for, Some(By::Name), Some(false)),
-            ..READING
-        },
-        handler: reads!(range, Some(By::Name), Some(false)),
-    },
-    Command {
-        id: CommandId(135),
-        spec: Spec {
-            name: "zrevrangebylex",
-            since: "2.8.9",
-            summary: "Returns the members in a lexicographic range, in descending order.",
-            syntax: "key max min [LIMIT offset count]",
-            deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
-            members: estimates!(asked_for, Some(By::Name), Some(true)),
-            ..READING
-        },
-        handler: reads!(range, Some(By::Name), Some(true)),
-    },
-    Command {
-        id: CommandId(136),
-        spec: Spec {
-            name: "zrevrange",
-            since: "1.2.0",
-            summary: "Returns a range of members by rank, the highest score first.",
-            syntax: "key start stop [WITHSCORES]",
-            deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` argument")),
-            reach: Reach::Span,
-            members: estimates!(asked_for, Some(By::Rank), Some(true)),
-            ..READING
-        },
-        handler: reads!(range, Some(By::Rank), Some(true)),
-    },
-    Command {
-        id: CommandId(137),
-        spec: Spec {
-            name: "zremrangebyrank",
-            since: "2.0.0",
-            summary: "Removes a range of members by rank.",
-            syntax: "key start stop",
-            members: estimates!(asked_for, Some(By::Rank), Some(false)),
-            ..REMOVING
-        },
-        handler: writes!(zremrangebyrank),
-    },
-    Command {
-        id: CommandId(138),
-        spec: Spec {
-            name: "zremrangebyscore",
-            since: "1.2.0",
-            summary: "Removes the members with scores in a range.",
-            syntax: "key min-score max-score",
-            members: estimates!(asked_for, Some(By::Score), Some(false)),
-            ..REMOVING
-        },
-        handler: writes!(zremrangebyscore),
-    },
-    Command {
-        id: CommandId(139),
-        spec: Spec {
-            name: "zremrangebylex",
-            since: "2.8.9",
-            summary: "Removes the members in a lexicographic range; all scores must be equal.",
-            syntax: "key min max",
-            members: estimates!(asked_for, Some(By::Name), Some(false)),
-            ..REMOVING
-        },
-        handler: writes!(zremrangebylex),
-    },
+    Spec {
+        name: "zrange",
+        since: "1.2.0",
+        summary: "Returns a range of members by rank, score or lexicographic order.",
+        syntax: "key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+        reach: Reach::SmallIf(|args| {
+            let by_rank = || {
+                !args
+                    .iter()
+                    .any(|arg| is(arg, "byscore") || is(arg, "bylex"))
+            };
+            reach::is_limited(args, 1).unwrap_or_else(|| by_rank() && reach::is_short_span(args))
+        }),
+        members: estimates!(asked_for, None, None),
+        ..READING
+    }
+    .command(130, reads!(range, None, None)),
+    Spec {
+        name: "zrangestore",
+        arity: -5,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[
+            KeySpec::one(1, KeyFlags::REPLACE),
+            KeySpec::one(2, KeyFlags::READ),
+        ],
+        since: "6.2.0",
+        summary: "Stores a range of members by rank, score or lexicographic order.",
+        complexity: RANGE,
+        syntax: "destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
+        traits: Traits::COMPOUNDS,
+        members: |args, keyspace, db| asked_for(&args[1..], keyspace, db, None, None),
+        growth: Growth::Selection(2),
+        ..SORTED_SET
+    }
+    .command(131, writes!(zrangestore)),
+    Spec {
+        name: "zrangebyscore",
+        since: "1.0.5",
+        summary: "Returns the members with scores in a range.",
+        syntax: "key min-score max-score [WITHSCORES] [LIMIT offset count]",
+        deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
+        members: estimates!(asked_for, Some(By::Score), Some(false)),
+        ..READING
+    }
+    .command(132, reads!(range, Some(By::Score), Some(false))),
+    Spec {
+        name: "zrevrangebyscore",
+        since: "2.2.0",
+        summary: "Returns the members with scores in a range, the highest first.",
+        syntax: "key max-score min-score [WITHSCORES] [LIMIT offset count]",
+        deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
+        members: estimates!(asked_for, Some(By::Score), Some(true)),
+        ..READING
+    }
+    .command(133, reads!(range, Some(By::Score), Some(true))),
+    Spec {
+        name: "zrangebylex",
+        since: "2.8.9",
+        summary: "Returns the members in a lexicographic range; all scores must be equal.",
+        syntax: "key min max [LIMIT offset count]",
+        deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
+        members: estimates!(asked_for, Some(By::Name), Some(false)),
+        ..READING
+    }
+    .command(134, reads!(range, Some(By::Name), Some(false))),
+    Spec {
+        name: "zrevrangebylex",
+        since: "2.8.9",
+        summary: "Returns the members in a lexicographic range, in descending order.",
+        syntax: "key max min [LIMIT offset count]",
+        deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
+        members: estimates!(asked_for, Some(By::Name), Some(true)),
+        ..READING
+    }
+    .command(135, reads!(range, Some(By::Name), Some(true))),
+    Spec {
+        name: "zrevrange",
+        since: "1.2.0",
+        summary: "Returns a range of members by rank, the highest score first.",
+        syntax: "key start stop [WITHSCORES]",
+        deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` argument")),
+        reach: Reach::Span,
+        members: estimates!(asked_for, Some(By::Rank), Some(true)),
+        ..READING
+    }
+    .command(136, reads!(range, Some(By::Rank), Some(true))),
+    Spec {
+        name: "zremrangebyrank",
+        since: "2.0.0",
+        summary: "Removes a range of members by rank.",
+        syntax: "key start stop",
+        members: estimates!(asked_for, Some(By::Rank), Some(false)),
+        ..REMOVING
+    }
+    .command(137, writes!(zremrangebyrank)),
+    Spec {
+        name: "zremrangebyscore",
+        since: "1.2.0",
+        summary: "Removes the members with scores in a range.",
+        syntax: "key min-score max-score",
+        members: estimates!(asked_for, Some(By::Score), Some(false)),
+        ..REMOVING
+    }
+    .command(138, writes!(zremrangebyscore)),
+    Spec {
+        name: "zremrangebylex",
+        since: "2.8.9",
+        summary: "Removes the members in a lexicographic range; all scores must be equal.",
+        syntax: "key min max",
+        members: estimates!(asked_for, Some(By::Name), Some(false)),
+        ..REMOVING
+    }
+    .command(139, writes!(zremrangebylex)),
 ];
 
 /// The ranks of the members with these scores.

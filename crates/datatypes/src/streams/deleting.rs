@@ -2,15 +2,13 @@
 
 use command::argument::{Outcome, SYNTAX, is, parse_integer};
 use command::estimate::work;
-use command::{Command, CommandId, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes};
+use command::{Command, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes};
 use keyspace::{Absent, Class, Keyspace, Stream, StreamId, StreamMut};
 
 use super::{STREAM, ids};
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(340),
-        spec: Spec {
+    Spec {
             name: "xdelex",
             arity: -5,
             since: "8.2.0",
@@ -20,12 +18,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(log N) for each id; with DELREF or ACKED, for each id and group",
             syntax: "key [KEEPREF | DELREF | ACKED] <IDS numids id [id ...]>",
             ..STREAM
-        },
-        handler: writes!(xdelex),
-    },
-    Command {
-        id: CommandId(341),
-        spec: Spec {
+        }.command(340, writes!(xdelex)),
+    Spec {
             name: "xackdel",
             arity: -6,
             since: "8.2.0",
@@ -38,9 +32,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(log N) for each id; with DELREF or ACKED, for each id and group",
             syntax: "key group [KEEPREF | DELREF | ACKED] <IDS numids id [id ...]>",
             ..STREAM
-        },
-        handler: writes!(xackdel),
-    },
+        }.command(341, writes!(xackdel)),
 ];
 
 /// The replies for one id.

@@ -3,9 +3,7 @@
 use base::Feature;
 use command::argument::{Outcome, integer, is};
 use command::spec::lossy;
-use command::{
-    Command, CommandId, Cost, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, help, writes,
-};
+use command::{Command, Cost, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, help, writes};
 use keyspace::{Absent, Class, Keyspace, StreamId, StreamMut};
 
 use super::{STREAM, ids};
@@ -16,87 +14,81 @@ const fn key(flags: KeyFlags) -> KeySpec {
 }
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(168),
-        spec: Spec {
-            name: "xgroup",
-            arity: -2,
-            summary: "Manages consumer groups.",
-            complexity: "Depends on the subcommand",
-            categories: command::Categories::NONE,
-            subcommands: &[
-                Spec {
-                    name: "xgroup|create",
-                    arity: -5,
-                    flags: Flags::WRITE.with(Flags::DENYOOM),
-                    keys: &[key(KeyFlags::RW.with(KeyFlags::INSERT))],
-                    summary: "Creates a consumer group that starts reading after an ID.",
-                    complexity: "O(1)",
-                    syntax: "key groupname <id | $> [MKSTREAM] [ENTRIESREAD entries-read]",
-                    ..STREAM
-                },
-                Spec {
-                    name: "xgroup|createconsumer",
-                    arity: 5,
-                    since: "6.2.0",
-                    flags: Flags::WRITE.with(Flags::DENYOOM),
-                    keys: &[key(KeyFlags::RW.with(KeyFlags::INSERT))],
-                    summary: "Adds a consumer to a group.",
-                    complexity: "O(1)",
-                    syntax: "key groupname consumername",
-                    ..STREAM
-                },
-                Spec {
-                    name: "xgroup|delconsumer",
-                    arity: 5,
-                    flags: Flags::WRITE,
-                    keys: &[key(KeyFlags::RW.with(KeyFlags::DELETE))],
-                    summary: "Removes a consumer and its pending entries from a group.",
-                    complexity: "O(1)",
-                    syntax: "key groupname consumername",
-                    ..STREAM
-                },
-                Spec {
-                    name: "xgroup|destroy",
-                    arity: 4,
-                    flags: Flags::WRITE,
-                    keys: &[key(KeyFlags::RW.with(KeyFlags::DELETE))],
-                    summary: "Removes a consumer group.",
-                    complexity: "O(N), N being the number of entries pending in the group",
-                    syntax: "key groupname",
-                    ..STREAM
-                },
-                help::record("xgroup|help", "5.0.0", &STREAM),
-                Spec {
-                    name: "xgroup|setid",
-                    arity: -5,
-                    flags: Flags::WRITE,
-                    keys: &[key(KeyFlags::RW.with(KeyFlags::UPDATE))],
-                    summary: "Sets the id up to which a group has read.",
-                    complexity: "O(1)",
-                    syntax: "key groupname <id | $> [ENTRIESREAD entries-read]",
-                    ..STREAM
-                },
-            ],
-            cost: Cost::Freeing,
-            ..STREAM
-        },
-        handler: writes!(xgroup),
-    },
-    Command {
-        id: CommandId(169),
-        spec: Spec {
-            name: "xack",
-            arity: -4,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            summary: "Acknowledges entries that were delivered to a consumer of a group.",
-            complexity: "O(log N) for each id, N being the number of entries pending",
-            syntax: "key group id [id ...]",
-            ..STREAM
-        },
-        handler: writes!(xack),
-    },
+    Spec {
+        name: "xgroup",
+        arity: -2,
+        summary: "Manages consumer groups.",
+        complexity: "Depends on the subcommand",
+        categories: command::Categories::NONE,
+        subcommands: &[
+            Spec {
+                name: "xgroup|create",
+                arity: -5,
+                flags: Flags::WRITE.with(Flags::DENYOOM),
+                keys: &[key(KeyFlags::RW.with(KeyFlags::INSERT))],
+                summary: "Creates a consumer group that starts reading after an ID.",
+                complexity: "O(1)",
+                syntax: "key groupname <id | $> [MKSTREAM] [ENTRIESREAD entries-read]",
+                ..STREAM
+            },
+            Spec {
+                name: "xgroup|createconsumer",
+                arity: 5,
+                since: "6.2.0",
+                flags: Flags::WRITE.with(Flags::DENYOOM),
+                keys: &[key(KeyFlags::RW.with(KeyFlags::INSERT))],
+                summary: "Adds a consumer to a group.",
+                complexity: "O(1)",
+                syntax: "key groupname consumername",
+                ..STREAM
+            },
+            Spec {
+                name: "xgroup|delconsumer",
+                arity: 5,
+                flags: Flags::WRITE,
+                keys: &[key(KeyFlags::RW.with(KeyFlags::DELETE))],
+                summary: "Removes a consumer and its pending entries from a group.",
+                complexity: "O(1)",
+                syntax: "key groupname consumername",
+                ..STREAM
+            },
+            Spec {
+                name: "xgroup|destroy",
+                arity: 4,
+                flags: Flags::WRITE,
+                keys: &[key(KeyFlags::RW.with(KeyFlags::DELETE))],
+                summary: "Removes a consumer group.",
+                complexity: "O(N), N being the number of entries pending in the group",
+                syntax: "key groupname",
+                ..STREAM
+            },
+            help::record("xgroup|help", "5.0.0", &STREAM),
+            Spec {
+                name: "xgroup|setid",
+                arity: -5,
+                flags: Flags::WRITE,
+                keys: &[key(KeyFlags::RW.with(KeyFlags::UPDATE))],
+                summary: "Sets the id up to which a group has read.",
+                complexity: "O(1)",
+                syntax: "key groupname <id | $> [ENTRIESREAD entries-read]",
+                ..STREAM
+            },
+        ],
+        cost: Cost::Freeing,
+        ..STREAM
+    }
+    .command(168, writes!(xgroup)),
+    Spec {
+        name: "xack",
+        arity: -4,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+        summary: "Acknowledges entries that were delivered to a consumer of a group.",
+        complexity: "O(log N) for each id, N being the number of entries pending",
+        syntax: "key group id [id ...]",
+        ..STREAM
+    }
+    .command(169, writes!(xack)),
 ];
 
 /// The refusal of a subcommand whose options cannot be read.

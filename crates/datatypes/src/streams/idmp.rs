@@ -6,46 +6,38 @@ use std::ops::RangeInclusive;
 use base::Timestamp;
 use command::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is};
 use command::estimate::work;
-use command::{
-    Command, CommandId, Cost, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes,
-};
+use command::{Command, Cost, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes};
 use keyspace::{Idmp, Keyspace, StreamId, StreamMut};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{STREAM, ids};
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(343),
-        spec: Spec {
-            name: "xcfgset",
-            arity: -2,
-            since: "8.6.0",
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            summary: "Sets how long and how many idempotent IDs a stream remembers for each producer.",
-            complexity: "O(N), N being the number of idempotent IDs dropped",
-            syntax: "key [IDMP-DURATION idmp-duration] [IDMP-MAXSIZE idmp-maxsize]",
-            cost: Cost::Freeing,
-            ..STREAM
-        },
-        handler: writes!(xcfgset),
-    },
-    Command {
-        id: CommandId(344),
-        spec: Spec {
-            name: "xidmprecord",
-            arity: 5,
-            since: "8.6.2",
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            summary: "Records the idempotent ID of an existing entry; used by tools that copy streams.",
-            complexity: "O(log N), N being the number of entries",
-            syntax: "key pid iid stream-id",
-            ..STREAM
-        },
-        handler: writes!(xidmprecord),
-    },
+    Spec {
+        name: "xcfgset",
+        arity: -2,
+        since: "8.6.0",
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+        summary: "Sets how long and how many idempotent IDs a stream remembers for each producer.",
+        complexity: "O(N), N being the number of idempotent IDs dropped",
+        syntax: "key [IDMP-DURATION idmp-duration] [IDMP-MAXSIZE idmp-maxsize]",
+        cost: Cost::Freeing,
+        ..STREAM
+    }
+    .command(343, writes!(xcfgset)),
+    Spec {
+        name: "xidmprecord",
+        arity: 5,
+        since: "8.6.2",
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+        summary: "Records the idempotent ID of an existing entry; used by tools that copy streams.",
+        complexity: "O(log N), N being the number of entries",
+        syntax: "key pid iid stream-id",
+        ..STREAM
+    }
+    .command(344, writes!(xidmprecord)),
 ];
 
 /// The option `IDMP` or `IDMPAUTO` of XADD.

@@ -4,8 +4,8 @@ use base::{Feature, Format, Timestamp};
 use command::argument::{NO_SUCH_KEY, Outcome, integer, is};
 use command::estimate::{reach, transient, work};
 use command::{
-    Categories, Command, CommandId, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec,
-    Traits, help, reads,
+    Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec, Traits, help,
+    reads,
 };
 use keyspace::{Consumer, Group, Keyspace, Stream, StreamId};
 
@@ -19,45 +19,42 @@ const SUBCOMMAND: Spec = Spec {
     ..STREAM
 };
 
-pub(crate) const COMMANDS: &[Command] = &[Command {
-    id: CommandId(173),
-    spec: Spec {
-        name: "xinfo",
-        arity: -2,
-        summary: "Inspects streams, consumer groups and consumers.",
-        complexity: "Depends on the subcommand",
-        categories: Categories::NONE,
-        subcommands: &[
-            Spec {
-                name: "xinfo|consumers",
-                arity: 4,
-                summary: "Lists the consumers of a group.",
-                syntax: "key groupname",
-                tips: &["nondeterministic_output"],
-                ..SUBCOMMAND
-            },
-            Spec {
-                name: "xinfo|groups",
-                arity: 3,
-                summary: "Lists the consumer groups of a stream.",
-                syntax: "key",
-                ..SUBCOMMAND
-            },
-            help::record("xinfo|help", "5.0.0", &SUBCOMMAND),
-            Spec {
-                name: "xinfo|stream",
-                arity: -3,
-                summary: "Returns a stream's metadata, and with FULL its contents.",
-                syntax: "key [FULL [COUNT count]]",
-                ..SUBCOMMAND
-            },
-        ],
-        reach: Reach::SmallIf(|args| args.len() < 6 || reach::is_few(args, 5)),
-        traits: Traits::SHOWS_TIME,
-        ..STREAM
-    },
-    handler: reads!(xinfo),
-}];
+pub(crate) const COMMANDS: &[Command] = &[Spec {
+    name: "xinfo",
+    arity: -2,
+    summary: "Inspects streams, consumer groups and consumers.",
+    complexity: "Depends on the subcommand",
+    categories: Categories::NONE,
+    subcommands: &[
+        Spec {
+            name: "xinfo|consumers",
+            arity: 4,
+            summary: "Lists the consumers of a group.",
+            syntax: "key groupname",
+            tips: &["nondeterministic_output"],
+            ..SUBCOMMAND
+        },
+        Spec {
+            name: "xinfo|groups",
+            arity: 3,
+            summary: "Lists the consumer groups of a stream.",
+            syntax: "key",
+            ..SUBCOMMAND
+        },
+        help::record("xinfo|help", "5.0.0", &SUBCOMMAND),
+        Spec {
+            name: "xinfo|stream",
+            arity: -3,
+            summary: "Returns a stream's metadata, and with FULL its contents.",
+            syntax: "key [FULL [COUNT count]]",
+            ..SUBCOMMAND
+        },
+    ],
+    reach: Reach::SmallIf(|args| args.len() < 6 || reach::is_few(args, 5)),
+    traits: Traits::SHOWS_TIME,
+    ..STREAM
+}
+.command(173, reads!(xinfo))];
 
 /// So many entries of each kind FULL shows if it is not told otherwise.
 const FEW: usize = 10;

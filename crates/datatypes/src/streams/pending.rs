@@ -6,17 +6,15 @@ use command::estimate::transient::{self, Elements};
 use command::estimate::{reach, work};
 use command::spec::lossy;
 use command::{
-    Command, CommandId, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Spec,
-    Traits, WriteContext, reads, writes,
+    Command, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Spec, Traits,
+    WriteContext, reads, writes,
 };
 use keyspace::{Class, Group, Keyspace, Pending, StreamId, StreamMut};
 
 use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(170),
-        spec: Spec {
+    Spec {
             name: "xpending",
             arity: -3,
             flags: Flags::READONLY,
@@ -30,12 +28,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             }),
             traits: Traits::SHOWS_TIME,
             ..STREAM
-        },
-        handler: reads!(xpending),
-    },
-    Command {
-        id: CommandId(171),
-        spec: Spec {
+        }.command(170, reads!(xpending)),
+    Spec {
             name: "xclaim",
             arity: -6,
             flags: Flags::WRITE.with(Flags::FAST),
@@ -47,12 +41,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             returns: Returns::Data,
             traits: Traits::TRUNCATES,
             ..STREAM
-        },
-        handler: writes!(xclaim),
-    },
-    Command {
-        id: CommandId(172),
-        spec: Spec {
+        }.command(171, writes!(xclaim)),
+    Spec {
             name: "xautoclaim",
             arity: -6,
             since: "6.2.0",
@@ -66,9 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             returns: Returns::Data,
             traits: Traits::TRUNCATES,
             ..STREAM
-        },
-        handler: writes!(xautoclaim),
-    },
+        }.command(172, writes!(xautoclaim)),
 ];
 
 /// How many entries XAUTOCLAIM looks at for each that it may claim.

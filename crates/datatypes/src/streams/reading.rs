@@ -13,8 +13,8 @@ use command::estimate::transient::{self, Elements};
 use command::estimate::{reach, work};
 use command::spec::lossy;
 use command::{
-    Begin, Command, CommandId, Cost, Find, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply,
-    Role, Spec, Traits, WriteContext, reads, writes,
+    Begin, Command, Cost, Find, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec,
+    Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Group, Keyspace, Pending, Stream, StreamEntry, StreamId};
 
@@ -35,9 +35,7 @@ const fn keys(from: i16) -> KeySpec {
 }
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(166),
-        spec: Spec {
+    Spec {
             name: "xread",
             arity: -4,
             flags: Flags::READONLY.with(Flags::BLOCKING),
@@ -53,12 +51,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             role: Role::ReadStreams,
             waits: |args| super::blocking::wait(args, false),
             ..STREAM
-        },
-        handler: reads!(xread),
-    },
-    Command {
-        id: CommandId(167),
-        spec: Spec {
+        }.command(166, reads!(xread)),
+    Spec {
             name: "xreadgroup",
             arity: -7,
             flags: Flags::WRITE.with(Flags::BLOCKING),
@@ -71,9 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             role: Role::ReadStreams,
             waits: |args| super::blocking::wait(args, true),
             ..STREAM
-        },
-        handler: writes!(xreadgroup),
-    },
+        }.command(167, writes!(xreadgroup)),
 ];
 
 /// What XREAD or XREADGROUP is asked for.

@@ -3,16 +3,14 @@
 use command::argument::{Outcome, integer, is};
 use command::estimate::work;
 use command::spec::lossy;
-use command::{Command, CommandId, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes};
+use command::{Command, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes};
 use keyspace::Keyspace;
 
 use super::deleting::id_count;
 use super::pending::no_group;
 use super::{DELIVERIES_MAX, STREAM, ids};
 
-pub(crate) const COMMANDS: &[Command] = &[Command {
-    id: CommandId(342),
-    spec: Spec {
+pub(crate) const COMMANDS: &[Command] = &[Spec {
         name: "xnack",
         arity: -7,
         since: "8.8.0",
@@ -22,9 +20,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         complexity: "O(log N) for each id, N being the number of entries pending",
         syntax: "key group <SILENT | FAIL | FATAL> <IDS numids id [id ...]> [RETRYCOUNT count] [FORCE]",
         ..STREAM
-    },
-    handler: writes!(xnack),
-}];
+    }.command(342, writes!(xnack))];
 
 fn xnack(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let (db, key, name) = (context.db, args[1], args[2]);

@@ -3,8 +3,8 @@
 use command::argument::{Outcome, is, owned, string_of};
 use command::estimate::work;
 use command::{
-    Categories, Command, CommandId, Cost, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec,
-    WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, WriteContext,
+    reads, writes,
 };
 use keyspace::Keyspace;
 use xxhash_rust::xxh3::xxh3_64;
@@ -40,37 +40,27 @@ const DELEX: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(350),
-        spec: Spec {
-            name: "digest",
-            arity: 2,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            summary: "Returns the XXH3 hash of the string at a key, for IFDEQ and IFDNE.",
-            syntax: "key",
-            ..COMPARED
-        },
-        handler: reads!(digest),
-    },
-    Command {
-        id: CommandId(351),
-        spec: DELEX,
-        handler: writes!(delex),
-    },
-    Command {
-        id: CommandId(352),
-        spec: Spec {
-            name: "delifeq",
-            arity: 3,
-            keys: &[KeySpec::one(1, KeyFlags::RM.with(KeyFlags::DELETE))],
-            since: "9.0.0",
-            summary: "Removes a key if it holds the given string; from Valkey.",
-            syntax: "key compared-value",
-            ..COMPARED
-        },
-        handler: writes!(delifeq),
-    },
+    Spec {
+        name: "digest",
+        arity: 2,
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        summary: "Returns the XXH3 hash of the string at a key, for IFDEQ and IFDNE.",
+        syntax: "key",
+        ..COMPARED
+    }
+    .command(350, reads!(digest)),
+    DELEX.command(351, writes!(delex)),
+    Spec {
+        name: "delifeq",
+        arity: 3,
+        keys: &[KeySpec::one(1, KeyFlags::RM.with(KeyFlags::DELETE))],
+        since: "9.0.0",
+        summary: "Removes a key if it holds the given string; from Valkey.",
+        syntax: "key compared-value",
+        ..COMPARED
+    }
+    .command(352, writes!(delifeq)),
 ];
 
 /// How a string is compared with an argument.

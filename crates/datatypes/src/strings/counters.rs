@@ -4,8 +4,8 @@ pub(crate) mod bounded;
 
 use command::argument::{Outcome, integer, owned, string_of};
 use command::{
-    Categories, Command, CommandId, Flags, KeyFlags, KeySpec, Reply, Returns, Spec, Steps,
-    WriteContext, writes,
+    Categories, Command, Flags, KeyFlags, KeySpec, Reply, Returns, Spec, Steps, WriteContext,
+    writes,
 };
 use keyspace::{Class, Expiry, Keyspace};
 
@@ -22,67 +22,52 @@ const COUNTER: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(17),
-        spec: Spec {
-            name: "incr",
-            arity: 2,
-            summary: "Adds one to the integer at a key.",
-            syntax: "key",
-            returns: Returns::Number,
-            ..COUNTER
-        },
-        handler: writes!(incr),
-    },
-    Command {
-        id: CommandId(18),
-        spec: Spec {
-            name: "decr",
-            arity: 2,
-            summary: "Subtracts one from the integer at a key.",
-            syntax: "key",
-            returns: Returns::Number,
-            ..COUNTER
-        },
-        handler: writes!(decr),
-    },
-    Command {
-        id: CommandId(19),
-        spec: Spec {
-            name: "incrby",
-            arity: 3,
-            summary: "Adds an amount to the integer at a key.",
-            syntax: "key increment",
-            returns: Returns::Number,
-            ..COUNTER
-        },
-        handler: writes!(incrby),
-    },
-    Command {
-        id: CommandId(20),
-        spec: Spec {
-            name: "decrby",
-            arity: 3,
-            summary: "Subtracts an amount from the integer at a key.",
-            syntax: "key decrement",
-            returns: Returns::Number,
-            ..COUNTER
-        },
-        handler: writes!(decrby),
-    },
-    Command {
-        id: CommandId(21),
-        spec: Spec {
-            name: "incrbyfloat",
-            arity: 3,
-            since: "2.6.0",
-            summary: "Adds an amount to the floating-point number at a key.",
-            syntax: "key increment",
-            steps: Steps::Float,
-            ..COUNTER
-        },
-        handler: writes!(incrbyfloat),
-    },
+    Spec {
+        name: "incr",
+        arity: 2,
+        summary: "Adds one to the integer at a key.",
+        syntax: "key",
+        returns: Returns::Number,
+        ..COUNTER
+    }
+    .command(17, writes!(incr)),
+    Spec {
+        name: "decr",
+        arity: 2,
+        summary: "Subtracts one from the integer at a key.",
+        syntax: "key",
+        returns: Returns::Number,
+        ..COUNTER
+    }
+    .command(18, writes!(decr)),
+    Spec {
+        name: "incrby",
+        arity: 3,
+        summary: "Adds an amount to the integer at a key.",
+        syntax: "key increment",
+        returns: Returns::Number,
+        ..COUNTER
+    }
+    .command(19, writes!(incrby)),
+    Spec {
+        name: "decrby",
+        arity: 3,
+        summary: "Subtracts an amount from the integer at a key.",
+        syntax: "key decrement",
+        returns: Returns::Number,
+        ..COUNTER
+    }
+    .command(20, writes!(decrby)),
+    Spec {
+        name: "incrbyfloat",
+        arity: 3,
+        since: "2.6.0",
+        summary: "Adds an amount to the floating-point number at a key.",
+        syntax: "key increment",
+        steps: Steps::Float,
+        ..COUNTER
+    }
+    .command(21, writes!(incrbyfloat)),
 ];
 
 fn incr(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {

@@ -3,30 +3,26 @@
 use command::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, owned, string_of};
 use command::estimate::work;
 use command::{
-    Categories, Command, CommandId, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec,
-    Traits, reads,
+    Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec, Traits, reads,
 };
 use keyspace::Keyspace;
 
-pub(crate) const COMMANDS: &[Command] = &[Command {
-    id: CommandId(22),
-    spec: Spec {
-        name: "lcs",
-        arity: -3,
-        flags: Flags::READONLY,
-        keys: &[KeySpec::range(1, 1, 1, KeyFlags::READ)],
-        categories: Categories::STRING,
-        group: "string",
-        since: "7.0.0",
-        summary: "Finds the longest common subsequence of two strings.",
-        complexity: "O(N*M), N and M being the lengths of the strings",
-        syntax: "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
-        traits: Traits::COMPOUNDS,
-        reach: Reach::Product,
-        ..Spec::EMPTY
-    },
-    handler: reads!(lcs),
-}];
+pub(crate) const COMMANDS: &[Command] = &[Spec {
+    name: "lcs",
+    arity: -3,
+    flags: Flags::READONLY,
+    keys: &[KeySpec::range(1, 1, 1, KeyFlags::READ)],
+    categories: Categories::STRING,
+    group: "string",
+    since: "7.0.0",
+    summary: "Finds the longest common subsequence of two strings.",
+    complexity: "O(N*M), N and M being the lengths of the strings",
+    syntax: "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
+    traits: Traits::COMPOUNDS,
+    reach: Reach::Product,
+    ..Spec::EMPTY
+}
+.command(22, reads!(lcs))];
 
 #[derive(Default)]
 struct Options {

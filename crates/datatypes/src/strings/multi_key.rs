@@ -3,8 +3,8 @@
 use command::argument::{Outcome, SYNTAX, parse_integer, string_of};
 use command::split::{Gather, Split};
 use command::{
-    Categories, Command, CommandId, Cost, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec,
-    Traits, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, Traits,
+    WriteContext, reads, writes,
 };
 use keyspace::{Class, Expiry, Keyspace};
 
@@ -17,9 +17,7 @@ const MANY: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(9),
-        spec: Spec {
+    Spec {
             name: "mget",
             arity: -2,
             flags: Flags::READONLY.with(Flags::FAST),
@@ -31,12 +29,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             tips: &["request_policy:multi_shard"],
             split: Split::ByKey(Gather::InOrder),
             ..MANY
-        },
-        handler: reads!(mget),
-    },
-    Command {
-        id: CommandId(10),
-        spec: Spec {
+        }.command(9, reads!(mget)),
+    Spec {
             name: "mset",
             arity: -3,
             flags: Flags::WRITE.with(Flags::DENYOOM),
@@ -52,12 +46,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Arguments,
             traits: Traits::SPLIT_IN_TRANSACTION.with(Traits::DIVISIBLE),
             ..MANY
-        },
-        handler: writes!(mset),
-    },
-    Command {
-        id: CommandId(11),
-        spec: Spec {
+        }.command(10, writes!(mset)),
+    Spec {
             name: "msetnx",
             arity: -3,
             flags: Flags::WRITE.with(Flags::DENYOOM),
@@ -74,12 +64,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Arguments,
             traits: Traits::DIVISIBLE,
             ..MANY
-        },
-        handler: writes!(msetnx),
-    },
-    Command {
-        id: CommandId(353),
-        spec: Spec {
+        }.command(11, writes!(msetnx)),
+    Spec {
             name: "msetex",
             arity: -4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
@@ -96,9 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Arguments,
             traits: Traits::DIVISIBLE,
             ..MANY
-        },
-        handler: writes!(msetex),
-    },
+        }.command(353, writes!(msetex)),
 ];
 
 /// Keys that hold something else than a string count as absent.

@@ -3,8 +3,8 @@
 use command::argument::{Outcome, STRING_BYTES_MAX, TOO_LONG, integer, string_of};
 use command::estimate::growth;
 use command::{
-    Categories, Command, CommandId, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext,
-    Reply, Shortcut, Spec, Steps, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply,
+    Shortcut, Spec, Steps, WriteContext, reads, writes,
 };
 use keyspace::{Class, Expiry, Keyspace};
 
@@ -28,76 +28,60 @@ const GETRANGE: Spec = Spec {
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command {
-        id: CommandId(12),
-        spec: Spec {
-            name: "append",
-            arity: 3,
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
-            since: "2.0.0",
-            summary: "Appends to the string at a key, creating it if needed.",
-            complexity: "O(1) amortized, if the appended value is small",
-            syntax: "key value",
-            growth: Growth::Extend(|args, len| len.checked_add(args[2].len())),
-            shortcut: Shortcut::Append,
-            ..STRING
-        },
-        handler: writes!(append),
-    },
-    Command {
-        id: CommandId(13),
-        spec: Spec {
-            name: "strlen",
-            arity: 2,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO)],
-            since: "2.2.0",
-            summary: "Returns the length of the string at a key.",
-            complexity: "O(1)",
-            syntax: "key",
-            shortcut: Shortcut::StringLen,
-            ..STRING
-        },
-        handler: reads!(strlen),
-    },
-    Command {
-        id: CommandId(14),
-        spec: GETRANGE,
-        handler: reads!(getrange),
-    },
-    Command {
-        id: CommandId(15),
-        spec: Spec {
-            name: "substr",
-            since: "1.0.0",
-            deprecated: Some(("2.0.0", "`GETRANGE`")),
-            ..GETRANGE
-        },
-        handler: reads!(getrange),
-    },
-    Command {
-        id: CommandId(16),
-        spec: Spec {
-            name: "setrange",
-            arity: 4,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            since: "2.2.0",
-            summary: "Overwrites a byte range of a string, padding with zero bytes.",
-            complexity: "O(N), N being the length of the value",
-            syntax: "key offset value",
-            cost: Cost::Padding,
-            steps: Steps::Padding,
-            growth: Growth::Extend(|args, _| match args[3].len() {
-                0 => None,
-                len => growth::number(args[2])?.checked_add(len),
-            }),
-            shortcut: Shortcut::SetRange,
-            ..STRING
-        },
-        handler: writes!(setrange),
-    },
+    Spec {
+        name: "append",
+        arity: 3,
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
+        since: "2.0.0",
+        summary: "Appends to the string at a key, creating it if needed.",
+        complexity: "O(1) amortized, if the appended value is small",
+        syntax: "key value",
+        growth: Growth::Extend(|args, len| len.checked_add(args[2].len())),
+        shortcut: Shortcut::Append,
+        ..STRING
+    }
+    .command(12, writes!(append)),
+    Spec {
+        name: "strlen",
+        arity: 2,
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RO)],
+        since: "2.2.0",
+        summary: "Returns the length of the string at a key.",
+        complexity: "O(1)",
+        syntax: "key",
+        shortcut: Shortcut::StringLen,
+        ..STRING
+    }
+    .command(13, reads!(strlen)),
+    GETRANGE.command(14, reads!(getrange)),
+    Spec {
+        name: "substr",
+        since: "1.0.0",
+        deprecated: Some(("2.0.0", "`GETRANGE`")),
+        ..GETRANGE
+    }
+    .command(15, reads!(getrange)),
+    Spec {
+        name: "setrange",
+        arity: 4,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+        since: "2.2.0",
+        summary: "Overwrites a byte range of a string, padding with zero bytes.",
+        complexity: "O(N), N being the length of the value",
+        syntax: "key offset value",
+        cost: Cost::Padding,
+        steps: Steps::Padding,
+        growth: Growth::Extend(|args, _| match args[3].len() {
+            0 => None,
+            len => growth::number(args[2])?.checked_add(len),
+        }),
+        shortcut: Shortcut::SetRange,
+        ..STRING
+    }
+    .command(16, writes!(setrange)),
 ];
 
 fn append(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {

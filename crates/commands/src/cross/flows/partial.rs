@@ -11,7 +11,7 @@ use command::apply::run_handler;
 use command::argument::{is, owned, parse_integer};
 use command::estimate::transient;
 use command::{
-    Command, CommandId, Flags, Growth, Handler, KeyFlags, KeySpec, ReadContext, Reply, Role, Spec,
+    Command, Flags, Growth, Handler, KeyFlags, KeySpec, ReadContext, Reply, Role, Spec,
     WriteContext, codec,
 };
 use datatypes::sort::has_patterns;
@@ -29,17 +29,14 @@ const PROBED_FACTOR: i64 = 4;
 
 /// Runs a command that stores a selection, without storing it. Its arguments are the source, the destination and the encoded
 /// command. Returns an error, or the command's reply and, unless the result is empty, its DUMP payload and the names of its events.
-pub(in crate::cross) static SELECTED: Command = Command {
-    id: CommandId(680),
-    spec: Spec {
-        name: "selected",
-        arity: 4,
-        flags: Flags::READONLY,
-        keys: &[KeySpec::one(1, KeyFlags::RO)],
-        ..Spec::EMPTY
-    },
-    handler: Handler::Read(selected),
-};
+pub(in crate::cross) static SELECTED: Command = Spec {
+    name: "selected",
+    arity: 4,
+    flags: Flags::READONLY,
+    keys: &[KeySpec::one(1, KeyFlags::RO)],
+    ..Spec::EMPTY
+}
+.command(680, Handler::Read(selected));
 
 fn selected(state: &ShardState, args: &[&[u8]], context: ReadContext) -> Reply<'static> {
     let (db, destination, mut call) = (context.db, args[2], Vec::new());

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use command::argument::{Outcome, SYNTAX, integer, is, parse_integer, string_of};
 use command::estimate::work;
-use command::{Command, CommandId, Reply, Spec, WriteContext, writes};
+use command::{Command, Reply, Spec, WriteContext, writes};
 use keyspace::{Class, Expiry, Keyspace};
 
 use super::COUNTER;
@@ -13,9 +13,7 @@ use crate::keys::{delete, expiry};
 use crate::numbers::float80::Extended;
 use crate::strings::options::Lifetime;
 
-pub(crate) const COMMANDS: &[Command] = &[Command {
-    id: CommandId(354),
-    spec: Spec {
+pub(crate) const COMMANDS: &[Command] = &[Spec {
         name: "increx",
         arity: -2,
         since: "8.8.0",
@@ -23,9 +21,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         syntax: "key [BYFLOAT increment | BYINT increment] [SATURATE] [LBOUND bound] [UBOUND bound] \
                  [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
         ..COUNTER
-    },
-    handler: writes!(increx),
-}];
+    }.command(354, writes!(increx))];
 
 /// The arithmetic of `BYINT` or `BYFLOAT`.
 trait Number: Copy {
