@@ -94,6 +94,21 @@ pub fn non_negative(bytes: &[u8], refusal: &'static str) -> Result<usize, Reply<
     number.ok_or_else(|| Reply::refusal(refusal))
 }
 
+/// An integer above 0, or that refusal.
+pub fn positive(bytes: &[u8], refusal: &'static str) -> Result<usize, Reply<'static>> {
+    match non_negative(bytes, refusal)? {
+        0 => Err(Reply::refusal(refusal)),
+        number => Ok(number),
+    }
+}
+
+/// The refusal of a call of that command with the wrong number of arguments.
+pub fn wrong_arity(name: &str) -> Reply<'static> {
+    Reply::error(format_args!(
+        "ERR wrong number of arguments for '{name}' command"
+    ))
+}
+
 /// [`non_negative`] with the refusal that most commands have.
 pub fn length(bytes: &[u8]) -> Result<usize, Reply<'static>> {
     non_negative(bytes, "ERR value is out of range, must be positive")

@@ -11,6 +11,7 @@ mod record;
 use std::borrow::Cow;
 use std::fmt::Write;
 
+use crate::argument::wrong_arity;
 use crate::reply::Reply;
 use crate::split::Split;
 
@@ -188,10 +189,7 @@ impl Spec {
 
     /// The refusal of a call with the wrong number of arguments.
     pub fn arity_error(&self) -> Reply<'static> {
-        Reply::error(format_args!(
-            "ERR wrong number of arguments for '{}' command",
-            self.name
-        ))
+        wrong_arity(self.name)
     }
 
     /// The indices of the keys among the arguments of a call that [`Spec::check`] accepted, in the

@@ -83,13 +83,16 @@ fn finds(keyspace: &Keyspace, call: &[&[u8]], context: WriteContext) -> bool {
     })
 }
 
+/// The command of the call that a [`TAKE`] holds, if that is valid.
+pub(crate) fn taken(call: &[&[u8]]) -> Option<&'static Command> {
+    let ready = (call[0] == READY.spec.name.as_bytes()).then_some(&READY);
+    let command = by_name(call[0]).or(ready);
+    command.filter(|command| command.spec.check(call).is_ok())
+}
+
 fn take(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Reply<'static> {
     let call = &args[1..];
-    let ready = (call[0] == READY.spec.name.as_bytes()).then_some(&READY);
-    let Some(command) = by_name(call[0])
-        .or(ready)
-        .filter(|command| command.spec.check(call).is_ok())
-    else {
+    let Some(command) = taken(call) else {
         return Reply::Null;
     };
     let Some(wait) = Wait::of(command, call) else {

@@ -6,7 +6,6 @@
 
 use base::{Db, Timestamp};
 use command::estimate::transient::{SHORT_OF_MEMORY, limit};
-use command::split::Split;
 use command::{Categories, Command, Reply, Traits};
 use datatypes::sort;
 use keyspace::Keyspace;
@@ -46,7 +45,7 @@ fn looks_at_unsettled(
     // What names no key may look at all of them, and a script or a pattern of SORT may whatever it names.
     let may_look_at_all = keys.peek().is_none()
         || spec.categories.contains(Categories::SCRIPTING)
-        || spec.split == Split::ByPattern && sort::patterns(args).next().is_some();
+        || sort::has_patterns(spec, args);
     may_look_at_all || keys.any(|key| !keyspace.is_key_settled(db, args[key], now))
 }
 

@@ -29,8 +29,8 @@ use command::estimate::cost;
 use command::index::Index;
 use command::split::{Gather, Split};
 use command::{
-    Applied, Categories, Command, Cost, Flags, Handler, KeyFlags, KeySpec, ReadContext, Reply,
-    Role, Spec, WriteContext, help, reads, writes,
+    Applied, Categories, Command, Cost, Flags, KeyFlags, KeySpec, ReadContext, Reply, Role, Spec,
+    WriteContext, flushes, help, reads, writes,
 };
 use keyspace::{Digest, Discarded, ShardState};
 use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
@@ -108,10 +108,7 @@ pub(crate) static COMMANDS: &[Command] = &[
         cost: Cost::Of(|args, _, _| args[1].len() * cost::COMPILED),
         ..EVAL
     }
-    .command(
-        230,
-        Handler::Flush(|state, args, context| eval(state, args, context, Caller::UNBOUND)),
-    ),
+    .command(230, flushes!(eval, Caller::UNBOUND)),
     Spec {
         name: "evalsha",
         summary: "Runs a cached Lua script by its SHA-1 digest.",
@@ -119,10 +116,7 @@ pub(crate) static COMMANDS: &[Command] = &[
         role: Role::EvalSha,
         ..EVAL
     }
-    .command(
-        231,
-        Handler::Flush(|state, args, context| evalsha(state, args, context, Caller::UNBOUND)),
-    ),
+    .command(231, flushes!(evalsha, Caller::UNBOUND)),
     EVAL_RO.command(232, reads!(eval_ro, Caller::UNBOUND)),
     Spec {
         name: "evalsha_ro",
@@ -491,30 +485,28 @@ fn ended(failure: &Failure, name: &str, limits: Limits) -> Reply<'static> {
     }
 }
 
-/// Runs a script as a read.
-fn read(
+/// Runs a script outside the log, on the host that `running` makes for its flags.
+pub(crate) fn evaluate<'r>(
     state: &ShardState,
     (digest, text): (Digest, &[u8]),
     args: &[&[u8]],
-    context: ReadContext,
-    caller: Caller<'_>,
+    is_read: bool,
+    seed: u64,
+    running: impl FnOnce(ScriptFlags) -> Running<'r>,
 ) -> Outcome<'static> {
     let (keys, args) = split_args(args)?;
-    let flags = check(digest, text, state.scripts.get(&digest).is_none())?.for_read()?;
-    let write_context = WriteContext {
-        db: context.db,
-        stamp: context.now,
-        seed: context.random,
-    };
-    let mut running = Running::new(Access::Read(state), write_context, flags, caller);
+    let flags = check(digest, text, state.scripts.get(&digest).is_none())?;
+    if is_read {
+        flags.for_read()?;
+    }
     let run = Run {
         digest,
         text,
         keys,
         args,
-        seed: context.random,
+        seed,
     };
-    Ok(run_script(run, &mut running))
+    Ok(run_script(run, &mut running(flags)))
 }
 
 fn eval_ro(
@@ -524,7 +516,8 @@ fn eval_ro(
     caller: Caller<'_>,
 ) -> Outcome<'static> {
     let script = (sha1(args[1]), args[1]);
-    read(state, script, args, context, caller)
+    let running = |_| Running::of_read(state, context, ScriptFlags::NO_WRITES, caller);
+    evaluate(state, script, args, true, context.random, running)
 }
 
 fn evalsha_ro(
@@ -535,7 +528,8 @@ fn evalsha_ro(
 ) -> Outcome<'static> {
     let digest = digest(args[1]).ok_or(NOSCRIPT)?;
     let text = state.scripts.get(&digest).ok_or(NOSCRIPT)?;
-    read(state, (digest, text), args, context, caller)
+    let running = |_| Running::of_read(state, context, ScriptFlags::NO_WRITES, caller);
+    evaluate(state, (digest, text), args, true, context.random, running)
 }
 
 fn script(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
@@ -551,10 +545,7 @@ fn script(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'s
             false => Err(NO_ROOM),
         }
     } else if is(subcommand, "EXISTS") {
-        let is_there = |text: &&[u8]| {
-            let script = digest(text).and_then(|digest| state.scripts.get(&digest));
-            Reply::from(script.is_some())
-        };
+        let is_there = |digits: &&[u8]| Reply::from(cached(state, digits).is_some());
         Ok(Reply::Array(args[2..].iter().map(is_there).collect()))
     } else if is(subcommand, "FLUSH") {
         match args[2..] {
@@ -580,8 +571,7 @@ fn script(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'s
             _ => Err(Reply::refusal("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
         }
     } else if is(subcommand, "SHOW") {
-        let text = digest(args[2]).and_then(|digest| state.scripts.get(&digest));
-        let text = text.ok_or(Reply::refusal("NOSCRIPT No matching script."))?;
+        let text = cached(state, args[2]).ok_or(Reply::refusal("NOSCRIPT No matching script."))?;
         Ok(owned(text.to_vec()))
     } else {
         let mut help = help_text::in_format(args[0], state.format());

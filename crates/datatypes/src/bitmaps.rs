@@ -15,7 +15,7 @@ use command::{
 };
 use keyspace::{Class, Expiry, Keyspace};
 
-use crate::keys::delete;
+use crate::keys::{delete, read_string};
 
 const BITMAP: Spec = Spec {
     categories: Categories::BITMAP,
@@ -134,11 +134,8 @@ fn setbit(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
 
 fn getbit<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let offset = offset(args[2])?;
-    let Some(entry) = keyspace.get(context.db, args[1], context.now) else {
-        return Ok(Reply::ZERO);
-    };
-    entry.touch(context.now);
-    let (_, byte, bit) = byte_with(string_of(&entry)?, offset);
+    let string = read_string(keyspace, args[1], context)?.unwrap_or_default();
+    let (_, byte, bit) = byte_with(string, offset);
     Ok((byte & bit != 0).into())
 }
 
@@ -254,11 +251,8 @@ fn string_and_range<'k>(
         true => range,
         false => Ok(range?),
     };
-    let Some(entry) = keyspace.get(context.db, key, context.now) else {
-        return Ok(None);
-    };
-    entry.touch(context.now);
-    Ok(Some((string_of(&entry)?, range?)))
+    let string = read_string(keyspace, key, context)?;
+    string.map(|string| Ok((string, range?))).transpose()
 }
 
 fn count(string: &[u8], span: Span) -> usize {

@@ -1,7 +1,8 @@
-//! The timeout and the keys among the arguments of a blocking pop.
+//! The arguments that the pops of lists and sorted sets share: timeouts, and several keys.
 
 use std::time::Duration;
 
+use command::argument::{SYNTAX, is, positive};
 use command::{Awaited, Reply};
 use keyspace::Kind;
 
@@ -29,7 +30,37 @@ pub(crate) fn before_timeout(args: &[&[u8]], kind: Kind) -> Option<Awaited> {
     Some((kind, 1..last, timeout(args[last]).ok()?))
 }
 
-/// A wait for `count` keys that follow the timeout and their number.
-pub(crate) fn after_timeout(args: &[&[u8]], kind: Kind, count: usize) -> Option<Awaited> {
-    Some((kind, 3..3 + count, timeout(args[1]).ok()?))
+/// The arguments of LMPOP, ZMPOP and their blocking variants. `E` is an end of the collection.
+pub(crate) struct MultiPop<'a, E> {
+    pub(crate) keys: &'a [&'a [u8]],
+    pub(crate) end: E,
+    pub(crate) count: usize,
+}
+
+impl<'a, E> MultiPop<'a, E> {
+    /// Reads them from the number of keys on.
+    pub(crate) fn parse(
+        args: &'a [&'a [u8]],
+        parse_end: fn(&[u8]) -> Result<E, Reply<'static>>,
+    ) -> Result<Self, Reply<'static>> {
+        let count = positive(args[0], "ERR numkeys should be greater than 0")?;
+        let Some((keys, [end, options @ ..])) = args[1..].split_at_checked(count) else {
+            return Err(SYNTAX);
+        };
+        let end = parse_end(end)?;
+        let count = match options {
+            [] => 1,
+            [option, count, rest @ ..] if is(option, "COUNT") => {
+                let count = positive(count, "ERR count should be greater than 0")?;
+                rest.is_empty().then_some(count).ok_or(SYNTAX)?
+            }
+            _ => return Err(SYNTAX),
+        };
+        Ok(MultiPop { keys, end, count })
+    }
+
+    /// What the blocking call with these arguments waits for.
+    pub(crate) fn awaited(&self, call: &[&[u8]], kind: Kind) -> Option<Awaited> {
+        Some((kind, 3..3 + self.keys.len(), timeout(call[1]).ok()?))
+    }
 }

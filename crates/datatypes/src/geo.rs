@@ -10,11 +10,11 @@ use command::{
     Begin, Categories, Command, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec,
     WriteContext, reads, writes,
 };
-use keyspace::{Keyspace, SortedSet};
+use keyspace::Keyspace;
 
 use self::cell::Position;
 use crate::numbers::score;
-use crate::sorted_sets::Adding;
+use crate::sorted_sets::{Adding, set};
 
 const GEO: Spec = Spec {
     flags: Flags::READONLY,
@@ -116,14 +116,6 @@ fn geoadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     adding.add(keyspace, args[1], &scored, context)
 }
 
-fn set<'k>(
-    keyspace: &'k Keyspace,
-    args: &[&[u8]],
-    context: ReadContext,
-) -> Result<Option<SortedSet<'k>>, Reply<'static>> {
-    Ok(keyspace.sorted_set(context.db, args[1], context.now)?)
-}
-
 fn geodist<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let unit = match args[4..] {
         [] => 1.0,
@@ -178,8 +170,7 @@ pub fn with_one_destination<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<Vec<&'
     let (start, mut options) = args.split_at(*from as usize);
     let (mut call, mut destinations) = (start.to_vec(), Vec::new());
     while let [option, rest @ ..] = options {
-        let is_store =
-            command::argument::is(option, "STORE") || command::argument::is(option, "STOREDIST");
+        let is_store = is(option, "STORE") || is(option, "STOREDIST");
         options = match rest {
             [key, rest @ ..] if is_store => {
                 destinations.push((call.len(), [*option, *key]));

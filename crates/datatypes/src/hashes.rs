@@ -4,7 +4,7 @@ pub(crate) mod expiry;
 mod options;
 
 use base::Rng;
-use command::argument::{Outcome, integer, owned};
+use command::argument::{Outcome, integer, owned, wrong_arity};
 use command::estimate::{transient, work};
 use command::{
     Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Spec, Steps,
@@ -244,9 +244,7 @@ fn set_all(
     name: &str,
 ) -> Result<usize, Reply<'static>> {
     let (pairs, []) = args[2..].as_chunks::<2>() else {
-        return Err(Reply::error(format_args!(
-            "ERR wrong number of arguments for '{name}' command"
-        )));
+        return Err(wrong_arity(name));
     };
     let new = keyspace.change_hash(context.db, args[1], Absent::Make, |hash| {
         let new = |&&[field, value]: &&[&[u8]; 2]| hash.set(field, value);

@@ -9,7 +9,7 @@ pub mod scan;
 pub(crate) mod ttl;
 
 use base::Db;
-use command::argument::{NO_SUCH_KEY, Outcome, SAME_OBJECT, SYNTAX, is, small_integer};
+use command::argument::{NO_SUCH_KEY, Outcome, SAME_OBJECT, SYNTAX, is, small_integer, string_of};
 use command::split::{Gather, Split};
 use command::{
     Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply, Shortcut,
@@ -167,6 +167,17 @@ pub fn delete(keyspace: &mut Keyspace, db: Db, key: &[u8]) -> bool {
         keyspace.notify(Class::Generic, "del", db, key);
     }
     removed
+}
+
+/// The string at a key, for a read that counts as a use of it.
+pub(crate) fn read_string<'k>(
+    keyspace: &'k Keyspace,
+    key: &[u8],
+    context: ReadContext,
+) -> Result<Option<&'k [u8]>, Reply<'static>> {
+    let entry = keyspace.get(context.db, key, context.now);
+    let entry = entry.inspect(|entry| entry.touch(context.now));
+    entry.as_ref().map(string_of).transpose()
 }
 
 fn del(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {

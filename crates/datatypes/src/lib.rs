@@ -11,7 +11,7 @@
 //! | `*` | each other data type, `sort` and `dump`; none imports another |
 //! | `sorted_sets` | sorted sets, on which `geo` builds |
 //! | `keys` | commands for keys of any type, and for databases |
-//! | `blocking` | the arguments of blocking pops |
+//! | `blocking` | the arguments of blocking and multi-key pops |
 //! | `select` | random picks and partial sorting |
 //! | `numbers` | floating-point numbers |
 

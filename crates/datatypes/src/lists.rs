@@ -8,7 +8,7 @@ use std::ops::{ControlFlow, Range};
 use base::{Db, Feature};
 use command::argument::{
     NO_SUCH_KEY, Outcome, SYNTAX, integer, is, length, negatable, non_negative, owned,
-    parse_integer,
+    parse_integer, wrong_arity,
 };
 use command::estimate::{cost, reach, transient, work};
 use command::{
@@ -305,9 +305,7 @@ fn pop(
             let popped = pop_several(keyspace, key, context, end, length(count)?)?;
             Ok(popped.map_or(Reply::NullArray, Reply::Array))
         }
-        _ => Err(Reply::error(format_args!(
-            "ERR wrong number of arguments for '{name}' command"
-        ))),
+        _ => Err(wrong_arity(name)),
     }
 }
 

@@ -9,7 +9,7 @@ pub(crate) mod ranges;
 use std::convert::Infallible;
 
 use base::{Db, DoubleText, Feature, Rng};
-use command::argument::{Outcome, SYNTAX, is, owned};
+use command::argument::{Outcome, SYNTAX, is, owned, wrong_arity};
 use command::estimate::{transient, work};
 use command::{
     Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Spec,
@@ -175,7 +175,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// The set at the first key.
-fn set<'k>(
+pub(crate) fn set<'k>(
     keyspace: &'k Keyspace,
     args: &[&[u8]],
     context: ReadContext,
@@ -439,9 +439,7 @@ fn rank<'k>(
         [_] => return Err(SYNTAX),
         _ => {
             let name = if reversed { "zrevrank" } else { "zrank" };
-            return Err(Reply::error(format_args!(
-                "ERR wrong number of arguments for '{name}' command"
-            )));
+            return Err(wrong_arity(name));
         }
     };
     let set = set(keyspace, args, context)?;

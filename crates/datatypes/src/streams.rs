@@ -18,7 +18,7 @@ pub(crate) mod trimming;
 use std::sync::LazyLock;
 
 use base::{Feature, Format, Timestamp};
-use command::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is};
+use command::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is, wrong_arity};
 use command::estimate::{reach, transient};
 use command::help::Pages;
 use command::{
@@ -206,9 +206,7 @@ fn add(
     }
     let trimming = trimming.finish(keyspace.limits(), false, sender)?;
     if rest.is_empty() || rest.len() % 2 == 1 {
-        return Err(Reply::refusal(
-            "ERR wrong number of arguments for 'xadd' command",
-        ));
+        return Err(wrong_arity("xadd"));
     }
     if new_id == NewId::Given(StreamId::MIN) {
         return Err(Reply::refusal(

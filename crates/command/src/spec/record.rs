@@ -73,16 +73,13 @@ pub const fn internal(id: u16, name: &'static str, arity: i16, handler: Handler)
         Handler::Read(_) => Flags::READONLY.with(Flags::FAST),
         _ => Flags::WRITE,
     };
-    Command {
-        id: CommandId(id),
-        spec: Spec {
-            name,
-            arity,
-            flags,
-            ..Spec::EMPTY
-        },
-        handler,
+    Spec {
+        name,
+        arity,
+        flags,
+        ..Spec::EMPTY
     }
+    .command(id, handler)
 }
 
 /// What runs a command. `args[0]` is the name, and [`Spec::check`] has accepted the call.
@@ -122,6 +119,14 @@ macro_rules! writes {
         $crate::spec::Handler::Write(|state, args, context| {
             $run(state, args, context $(, $more)*).unwrap_or_else(|refusal| refusal)
         })
+    };
+}
+
+/// Makes a [`Handler::Flush`] of a function that takes the `Keyspace`, or further arguments.
+#[macro_export]
+macro_rules! flushes {
+    ($run:ident $(, $more:expr)*) => {
+        $crate::spec::Handler::Flush(|state, args, context| $run(state, args, context $(, $more)*))
     };
 }
 

@@ -7,7 +7,7 @@ use base::{Db, Format, SlotMap, Timestamp, varint};
 use command::argument::is;
 use command::routing::only_owner;
 use command::spec::runs_script;
-use command::{Command, Flags, Handler, Reply, Role, Spec, WriteContext, codec};
+use command::{Command, Flags, Handler, Reply, Role, Spec, WriteContext, codec, flushes};
 use datatypes::sort::has_patterns;
 use keyspace::ShardState;
 
@@ -58,10 +58,7 @@ pub static APPLY: Command = Spec {
     flags: Flags::WRITE.with(Flags::DENYOOM),
     ..IMPORT.spec
 }
-.command(
-    373,
-    Handler::Flush(|state, args, context| import(state, args, context, Kind::Staged)),
-);
+.command(373, flushes!(import, Kind::Staged));
 
 /// Whether it is a batch that cannot be applied shard by shard.
 pub fn has_flows(args: &[&[u8]], slots: &SlotMap, format: Format) -> bool {

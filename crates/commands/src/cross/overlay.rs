@@ -8,6 +8,7 @@ use command::argument::parse_integer;
 use command::estimate::{growth, transient};
 use command::reply::{ELEMENT_BYTES, NO_MEMORY};
 use command::spec::spans_keyspace;
+use command::split::elements;
 use command::{Command, Handler, Reply, Role, Shortcut, WriteContext};
 use datatypes::keys::scan::parse_cursor;
 use keyspace::{Budget, Expiry, Keyspace, ShardState};
@@ -368,11 +369,4 @@ fn read(
         unreachable!("the caller has looked")
     };
     run(state, args, context.for_read()).into_owned_within(|| transient::limit(state))
-}
-
-pub(super) fn elements(reply: Reply<'static>) -> Vec<Reply<'static>> {
-    match reply {
-        Reply::Array(replies) => replies,
-        _ => Vec::new(),
-    }
 }

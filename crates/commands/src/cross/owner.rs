@@ -13,11 +13,11 @@ use keyspace::{Keyspace, ShardState, TransactionId};
 use super::handover;
 use super::protocol::number;
 use super::scan::SCAN_PART;
-use crate::blocking::{FINDS, READY, READY_IN_GROUP, TAKE, Wait};
+use crate::blocking::{FINDS, READY, READY_IN_GROUP, TAKE, Wait, taken};
 use crate::internal::eviction;
 use crate::internal::import::IMPORT;
 use crate::locks::Halt;
-use crate::table::{self, by_name};
+use crate::table::{self};
 use crate::transaction::{self, EXEC};
 
 /// Takes a [`belief`], and halts unless that is true.
@@ -106,10 +106,7 @@ fn names(command: &Command, args: &[&[u8]], test: &mut dyn FnMut(Named<'_>) -> b
         }
         transaction::watched(args[1]).any(|(_, _, key)| test(Named::Key(key)))
     } else if command.id == TAKE.id {
-        let ready = (args[1] == READY.spec.name.as_bytes()).then_some(&READY);
-        let taken = by_name(args[1]).or(ready);
-        let taken = taken.filter(|taken| taken.spec.check(&args[1..]).is_ok());
-        taken.is_some_and(|taken| names(taken, &args[1..], test))
+        taken(&args[1..]).is_some_and(|taken| names(taken, &args[1..], test))
     } else if [READY.id, READY_IN_GROUP.id].contains(&command.id) {
         let keys = Wait::of(command, args).map_or(0..0, |wait| wait.keys);
         args[keys].iter().any(|key| test(Named::Key(key)))

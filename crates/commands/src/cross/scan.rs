@@ -7,11 +7,10 @@
 use std::collections::BTreeSet;
 
 use base::{Format, ShardId, SlotMap, SlotRange};
+use command::split::elements;
 use command::{Command, Handler, ReadContext, Reply, Spec};
 use datatypes::keys::scan::{self, parse_cursor};
 use keyspace::{Keyspace, ShardState};
-
-use super::overlay::elements;
 
 const SCAN: &Command = &scan::COMMANDS[0];
 

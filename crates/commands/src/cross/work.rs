@@ -12,6 +12,7 @@ use super::atomic_import::APPLY;
 use super::decode;
 use super::handover::DROP;
 use crate::internal::libraries::ADVANCE;
+use crate::locks;
 use crate::transaction::{self, EXEC};
 
 /// What a key that was read takes beside its name.
@@ -133,10 +134,7 @@ impl Work {
     pub fn claim_with(&self, of_reads: Mode) -> Claim {
         let mut claim = Claim::default();
         for_each(&self.ops, |command, _, args| {
-            let mode = match command.handler.is_write() {
-                true => Mode::Exclusive,
-                false => Mode::Shared,
-            };
+            let mode = locks::mode(command);
             // Function libraries have no lock of their own.
             if spans_keyspace(&command.spec) || [ADVANCE.id, APPLY.id].contains(&command.id) {
                 claim.add(None, mode);

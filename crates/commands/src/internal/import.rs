@@ -23,7 +23,7 @@ use command::routing::Part;
 use command::split::{Gather, Split};
 use command::{
     Applied, Categories, Command, Cost, Flags, Growth, Handler, KeyFlags, Reply, Role, Spec,
-    Traits, WriteContext,
+    Traits, WriteContext, flushes,
 };
 use keyspace::{Discarded, Import, Keyspace, ShardState};
 
@@ -41,10 +41,7 @@ pub static IMPORT: Command = Spec {
     growth: Growth::Of(|args, _| commands(args).iter().map(|command| command.len()).sum()),
     ..Spec::EMPTY
 }
-.command(
-    370,
-    Handler::Flush(|state, args, context| import(state, args, context, Kind::Plain)),
-);
+.command(370, flushes!(import, Kind::Plain));
 
 /// Reads the state of an import.
 pub static IMPORTED: Command = Spec {

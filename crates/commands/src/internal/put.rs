@@ -1,10 +1,10 @@
 //! Replaces a key with a value that a transaction across shards has computed.
 
 use base::{Feature, Timestamp};
-use command::argument::parse_integer;
+use command::argument::{Outcome, parse_integer};
 use command::estimate::cost;
 use command::{
-    Command, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Reply, Shortcut, Spec, WriteContext,
+    Command, Cost, Flags, Growth, KeyFlags, KeySpec, Reply, Shortcut, Spec, WriteContext, writes,
 };
 use datatypes::dump;
 use keyspace::{Class, Keyspace};
@@ -25,27 +25,19 @@ pub(crate) static PUT: Command = Spec {
     shortcut: Shortcut::IgnoresValue(|_| true),
     ..Spec::EMPTY
 }
-.command(
-    433,
-    Handler::Write(|state, args, context| put(state, args, context)),
-);
+.command(433, writes!(put));
 
 /// The one encoding that does not follow from a string's content.
 pub(crate) const RAW: &[u8] = b"raw";
 
-fn put(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply<'static> {
+fn put(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let (db, key, payload) = (context.db, args[1], args[3]);
     let expires_at = parse_integer(args[2]).and_then(|millis| millis.try_into().ok());
     if payload.is_empty() {
         keyspace.remove(db, key);
-    } else if let Err(refusal) = dump::load(
-        keyspace,
-        db,
-        key,
-        expires_at.map(Timestamp::from_millis),
-        payload,
-    ) {
-        return refusal;
+    } else {
+        let expires_at = expires_at.map(Timestamp::from_millis);
+        dump::load(keyspace, db, key, expires_at, payload)?;
     }
     if args[4..].contains(&RAW) && keyspace.entry(db, key).is_some() {
         keyspace.append(db, key, b"").ok();
@@ -58,7 +50,7 @@ fn put(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply<
     for (class, event) in args[4..].iter().filter_map(|name| event(name)) {
         keyspace.notify(class, event, db, key);
     }
-    Reply::Ok
+    Ok(Reply::Ok)
 }
 
 /// The events of multi-key commands.

@@ -13,7 +13,7 @@ use base::{Feature, Format};
 use command::argument::{Outcome, is, owned, parse_integer};
 use command::split::{Gather, Split};
 use command::{
-    Applied, Command, Cost, Flags, Handler, ReadContext, Reply, Role, Spec, WriteContext, apply,
+    Applied, Command, Cost, Flags, ReadContext, Reply, Role, Spec, WriteContext, apply, flushes,
     glob, help, reads, writes,
 };
 use keyspace::{Discarded, FunctionIndex, ShardState};
@@ -135,10 +135,7 @@ pub(crate) static COMMANDS: &[Command] = &[
         ..LIBRARIES
     }
     .command(235, writes!(function)),
-    FCALL.command(
-        236,
-        Handler::Flush(|state, args, context| fcall(state, args, context, Caller::UNBOUND)),
-    ),
+    FCALL.command(236, flushes!(fcall, Caller::UNBOUND)),
     Spec {
         name: "fcall_ro",
         since: "7.0.0",
@@ -680,21 +677,12 @@ pub(super) fn fcall_ro(
     context: ReadContext,
     caller: Caller<'_>,
 ) -> Outcome<'static> {
-    let call = prepare(state, args)?;
-    if !call.flags.no_writes {
-        return Err(NOT_FOR_READS);
-    }
-    let write_context = WriteContext {
-        db: context.db,
-        stamp: context.now,
-        seed: context.random,
-    };
-    let mut running = Running::new(Access::Read(state), write_context, call.flags, caller);
-    Ok(run(&call, args, context.random, &mut running))
+    let running = |flags| Running::of_read(state, context, flags, caller);
+    evaluate(state, args, true, context.random, running)
 }
 
-/// Calls a function in a speculation, whose host `running` makes.
-pub(crate) fn speculate<'r>(
+/// Calls a function outside the log, on the host that `running` makes for its flags.
+pub(crate) fn evaluate<'r>(
     state: &ShardState,
     args: &[&[u8]],
     is_read: bool,

@@ -7,7 +7,7 @@
 use command::estimate::cost;
 use command::{
     Applied, Command, CommandId, Cost, Handler, KeySpec, ReadContext, Reply, Role, Spec,
-    WriteContext,
+    WriteContext, flushes,
 };
 
 use super::running::Caller;
@@ -25,20 +25,13 @@ static GUARDED: Command = Spec {
     role: Role::Guarded,
     ..EVAL
 }
-.command(
-    238,
-    Handler::Flush(|state, args, context| write(&GUARDED, state, args, context)),
-);
+.command(238, flushes!(write, &GUARDED));
 
 /// Runs a script as a read.
 static GUARDED_RO: Command = Spec {
     name: "guarded_ro",
     arity: EVAL_RO.arity - BEFORE as i16,
-    keys: &[const { KeySpec::counted(
-        2 + BEFORE as u16,
-        1,
-        EVAL_RO.keys[0].flags,
-    ) }],
+    keys: &[const { KeySpec::counted(2 + BEFORE as u16, 1, EVAL_RO.keys[0].flags) }],
     role: Role::Guarded,
     ..EVAL_RO
 }
@@ -51,10 +44,7 @@ static LOGGED_RO: Command = Spec {
     cost: Cost::Of(|args, _, _| args[BEFORE + 1].len() * cost::COMPILED),
     ..GUARDED.spec
 }
-.command(
-    800,
-    Handler::Flush(|state, args, context| write(&LOGGED_RO, state, args, context)),
-);
+.command(800, flushes!(write, &LOGGED_RO));
 
 /// A call of a read-only script, guarded or not, as a write with the same reply. Needs format 4.
 pub fn logged<'a>(command: &Command, args: &[&'a [u8]]) -> (&'static Command, Vec<&'a [u8]>) {
@@ -142,10 +132,10 @@ pub(crate) fn opened<'c, 'a>(args: &'c [&'a [u8]], guard: &Command) -> Option<Gu
 }
 
 fn write(
-    guard: &Command,
     state: &mut keyspace::ShardState,
     args: &[&[u8]],
     context: WriteContext,
+    guard: &Command,
 ) -> Applied {
     let Some(guarded) = opened(args, guard) else {
         return MALFORMED.into();

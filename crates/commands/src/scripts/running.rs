@@ -8,7 +8,9 @@ use command::reply::NO_MEMORY;
 use command::routing::has_fixed_tag;
 use command::spec::spans_keyspace;
 use command::split::Split;
-use command::{Applied, Command, Flags, Handler, Reply, Role, Spec, Traits, WriteContext};
+use command::{
+    Applied, Command, Flags, Handler, ReadContext, Reply, Role, Spec, Traits, WriteContext,
+};
 use datatypes::streams::blocking::is_refused_in_script;
 use datatypes::{geo, sort};
 use keyspace::{Discarded, ShardState};
@@ -259,6 +261,18 @@ impl<'k> Running<'k> {
             watched: None,
             counts: Counts::default(),
         }
+    }
+
+    /// For a script that runs as a read.
+    pub(super) fn of_read(
+        state: &'k ShardState,
+        context: ReadContext,
+        flags: ScriptFlags,
+        caller: Caller<'k>,
+    ) -> Running<'k> {
+        let (db, stamp, seed) = (context.db, context.now, context.random);
+        let context = WriteContext { db, stamp, seed };
+        Running::new(Access::Read(state), context, flags, caller)
     }
 
     /// To be called before each attempt.
@@ -537,7 +551,7 @@ impl<'k> Running<'k> {
         if may_halt {
             let is_local = !spans_keyspace(spec)
                 && geo::with_one_destination(spec, args).is_none()
-                && (spec.split != Split::ByPattern || sort::patterns(args).next().is_none())
+                && !sort::has_patterns(spec, args)
                 && spec
                     .key_positions(args)
                     .all(|key| state.slots.is_for(args[key]));

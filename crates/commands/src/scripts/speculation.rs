@@ -3,14 +3,12 @@
 use std::cell::Cell;
 
 use command::{Command, Handler, Reply, internal};
-use keyspace::ShardState;
 use script::{Failure, Host, Interpreter, Limits, Value};
 
-use super::flags::ScriptFlags;
 use super::functions::RunningFunction;
+use super::interpret_on;
 use super::running::{Progress, Running};
 use super::trace::Trace;
-use super::{NOT_FOR_READS, Run, check, interpret_on, run_script, sha1, split_args};
 use crate::messages::{Published, SHARDED};
 
 /// How a step runs a script.
@@ -93,32 +91,6 @@ impl Resumable {
         }
         reply
     }
-}
-
-pub(crate) fn evaluate<'r>(
-    base: &ShardState,
-    text: &[u8],
-    args: &[&[u8]],
-    is_read: bool,
-    seed: u64,
-    running: impl FnOnce(ScriptFlags) -> Running<'r>,
-) -> Result<Reply<'static>, Reply<'static>> {
-    let (keys, args) = split_args(args)?;
-    let digest = sha1(text);
-    let flags = check(digest, text, base.scripts.get(&digest).is_none())?;
-    if is_read && flags.has_flags && !flags.no_writes {
-        return Err(NOT_FOR_READS);
-    }
-    Ok(run_script(
-        Run {
-            digest,
-            text,
-            keys,
-            args,
-            seed,
-        },
-        &mut running(flags),
-    ))
 }
 
 /// Caches a script as EVAL does.

@@ -8,6 +8,7 @@ use command::{
 use keyspace::{Class, Keyspace};
 
 use super::{BITMAP, BITS_MAX, NO_OFFSET};
+use crate::keys::read_string;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
@@ -297,13 +298,7 @@ fn bitfield_ro<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext)
             "ERR BITFIELD_RO only supports the GET subcommand",
         ));
     }
-    let string = match keyspace.get(context.db, args[1], context.now) {
-        Some(entry) => {
-            entry.touch(context.now);
-            string_of(&entry)?
-        }
-        None => b"",
-    };
+    let string = read_string(keyspace, args[1], context)?.unwrap_or_default();
     let get = |operation: Operation| Reply::Integer(operation.field.get(string));
     Ok(Reply::Array(operations.into_iter().map(get).collect()))
 }

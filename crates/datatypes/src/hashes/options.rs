@@ -2,7 +2,7 @@
 
 use base::Timestamp;
 use command::Reply;
-use command::argument::{SYNTAX, integer, is, parse_integer};
+use command::argument::{SYNTAX, integer, is, parse_integer, wrong_arity};
 use command::spec::lossy;
 use keyspace::{Expiry, FIELD_EXPIRY_MAX};
 
@@ -156,11 +156,7 @@ impl<'a> Options<'a> {
                 if !options.fields.is_empty() {
                     return Err(FIELDS_REPEATED);
                 }
-                let count = rest.split_off_first().ok_or_else(|| {
-                    Reply::error(format_args!(
-                        "ERR wrong number of arguments for '{command}' command"
-                    ))
-                })?;
+                let count = rest.split_off_first().ok_or_else(|| wrong_arity(command))?;
                 let bad_count = "ERR invalid number of fields";
                 options.fields = take_fields(&mut rest, count, width, bad_count)?;
             } else if unit.is_some() || is(arg, own_word) {

@@ -4,8 +4,8 @@ use command::argument::{Outcome, SYNTAX, is, small_integer};
 use command::estimate::cost;
 use command::split::{Gather, Split};
 use command::{
-    Applied, Categories, Command, Cost, Flags, Handler, ReadContext, Reply, Role, Spec, Steps,
-    WriteContext, reads, writes,
+    Applied, Categories, Command, Cost, Flags, ReadContext, Reply, Role, Spec, Steps, WriteContext,
+    flushes, reads, writes,
 };
 use keyspace::{Discarded, Keyspace};
 
@@ -51,10 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         role: Role::FlushDb,
         ..FLUSH
     }
-    .command(
-        46,
-        Handler::Flush(|state, args, context| flushdb(state, args, context)),
-    ),
+    .command(46, flushes!(flushdb)),
     Spec {
         name: "flushall",
         summary: "Removes all keys of all databases.",
@@ -62,10 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         role: Role::FlushAll,
         ..FLUSH
     }
-    .command(
-        47,
-        Handler::Flush(|state, args, context| flushall(state, args, context)),
-    ),
+    .command(47, flushes!(flushall)),
     Spec {
         split: Split::Everywhere(Gather::AllOk),
         replaces: Some(&SWAPDB_FORMAT1),

@@ -77,7 +77,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         traits: Traits::SHOWS_TIME,
         ..TELLING
     }
-    .command(36, reads!(ttl)),
+    .command(36, reads!(ttl, Unit::Seconds)),
     Spec {
         name: "pttl",
         since: "2.6.0",
@@ -86,21 +86,21 @@ pub(crate) const COMMANDS: &[Command] = &[
         traits: Traits::SHOWS_TIME,
         ..TELLING
     }
-    .command(37, reads!(pttl)),
+    .command(37, reads!(ttl, Unit::Millis)),
     Spec {
         name: "expiretime",
         since: "7.0.0",
         summary: "Returns the Unix time in seconds at which a key expires.",
         ..TELLING
     }
-    .command(38, reads!(expiretime)),
+    .command(38, reads!(ttl, Unit::UnixSeconds)),
     Spec {
         name: "pexpiretime",
         since: "7.0.0",
         summary: "Returns the Unix time in milliseconds at which a key expires.",
         ..TELLING
     }
-    .command(39, reads!(pexpiretime)),
+    .command(39, reads!(ttl, Unit::UnixMillis)),
     Spec {
         name: "persist",
         arity: 2,
@@ -215,44 +215,18 @@ fn persist(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     Ok(lift(keyspace, args[1], context).into())
 }
 
-/// -2 without the key, -1 without an expiry, else what `answer` makes of it.
-fn tell(
-    keyspace: &Keyspace,
-    key: &[u8],
-    context: ReadContext,
-    answer: impl Fn(u64) -> u64,
-) -> Outcome<'static> {
-    let number = match keyspace.get(context.db, key, context.now) {
-        None => -2,
-        Some(entry) => match entry.expires_at() {
-            None => -1,
-            Some(at) => {
-                i64::try_from(answer(at.millis())).expect("an expiry was given as a signed number")
-            }
-        },
+/// The expiry in that unit, to the nearest second if it has seconds; -2 without the key, and -1 without an expiry.
+fn ttl(keyspace: &Keyspace, args: &[&[u8]], context: ReadContext, unit: Unit) -> Outcome<'static> {
+    let entry = keyspace.get(context.db, args[1], context.now);
+    let mut time = match entry.map(|entry| entry.expires_at()) {
+        None => return Ok(Reply::Integer(-2)),
+        Some(None) => return Ok(Reply::Integer(-1)),
+        Some(Some(at)) if unit.is_relative() => at.millis() - context.now.millis(),
+        Some(Some(at)) => at.millis(),
     };
-    Ok(Reply::Integer(number))
-}
-
-/// To the nearest second, halves upwards.
-fn in_seconds(millis: u64) -> u64 {
-    (millis + 500) / 1000
-}
-
-fn ttl<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    tell(keyspace, args[1], context, |at| {
-        in_seconds(at - context.now.millis())
-    })
-}
-
-fn pttl<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    tell(keyspace, args[1], context, |at| at - context.now.millis())
-}
-
-fn expiretime<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    tell(keyspace, args[1], context, in_seconds)
-}
-
-fn pexpiretime<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    tell(keyspace, args[1], context, |at| at)
+    if unit.in_seconds() {
+        time = (time + 500) / 1000;
+    }
+    let time = i64::try_from(time).expect("an expiry was given as a signed number");
+    Ok(Reply::Integer(time))
 }

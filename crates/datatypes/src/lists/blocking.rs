@@ -1,5 +1,5 @@
 //! Commands that wait for a list: BLPOP, BRPOP, BLMOVE, BRPOPLPUSH, BLMPOP. What runs here is what they do at
-//! once; how they wait is told in [`commands::blocking`].
+//! once; how they wait is told in `commands::blocking`.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use command::{
 };
 use keyspace::{Class, End, Keyspace, Kind};
 
-use super::moving::{Taking, end, move_one};
+use super::moving::{end, lmove};
 use super::{LIST, pop_one, popped_from};
-use crate::blocking::{after_timeout, before_timeout, timeout};
+use crate::blocking::{MultiPop, before_timeout, timeout};
 
 const POPPING: Spec = Spec {
     arity: -3,
@@ -66,7 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "source destination timeout",
             deprecated: Some(("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")),
             ..MOVING
-        }.command(253, writes!(brpoplpush)),
+        }.command(253, writes!(blmove)),
     Spec {
             name: "blmpop",
             arity: -5,
@@ -80,7 +80,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             returns: Returns::Counted,
             role: Role::PopFirst,
             waits: |args| {
-                after_timeout(args, Kind::List, Taking::parse(&args[2..]).ok()?.keys.len())
+                let pop = MultiPop::parse(&args[2..], end).ok()?;
+pop.awaited(args, Kind::List)
             },
             ..LIST
         }.command(254, writes!(blmpop)),
@@ -114,19 +115,14 @@ fn check_move(args: &[&[u8]]) -> Result<Option<Duration>, Reply<'static>> {
     timeout(args[args.len() - 1])
 }
 
+/// Also BRPOPLPUSH.
 fn blmove(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     check_move(args)?;
-    let (from, to) = (end(args[3])?, end(args[4])?);
-    move_one(keyspace, [args[1], args[2]], context, from, to)
-}
-
-fn brpoplpush(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    check_move(args)?;
-    move_one(keyspace, [args[1], args[2]], context, End::Tail, End::Head)
+    lmove(keyspace, &args[..args.len() - 1], context)
 }
 
 fn blmpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    let taking = Taking::parse(&args[2..])?;
+    let taking = MultiPop::parse(&args[2..], end)?;
     timeout(args[1])?;
     taking.run(keyspace, context)
 }

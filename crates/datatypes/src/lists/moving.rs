@@ -1,12 +1,13 @@
 //! Commands over several lists: LMOVE, RPOPLPUSH, LMPOP.
 
-use command::argument::{Outcome, SYNTAX, integer, is, owned};
+use command::argument::{Outcome, SYNTAX, is, owned};
 use command::{
     Command, Cost, Flags, KeyFlags, KeySpec, NoOp, Reply, Returns, Role, Spec, WriteContext, writes,
 };
 use keyspace::{Absent, Class, End, Keyspace};
 
 use super::{LIST, pop_one, pop_several, popped_from, pushed};
+use crate::blocking::MultiPop;
 
 /// What takes an element from one list and puts it into another one.
 const MOVING: Spec = Spec {
@@ -44,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         deprecated: Some(("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")),
         ..MOVING
     }
-    .command(105, writes!(rpoplpush)),
+    .command(105, writes!(lmove)),
     Spec {
         name: "lmpop",
         arity: -4,
@@ -72,13 +73,17 @@ pub(super) fn end(arg: &[u8]) -> Result<End, Reply<'static>> {
     }
 }
 
-pub(super) fn move_one(
+/// Also RPOPLPUSH, which names no ends.
+pub(super) fn lmove(
     keyspace: &mut Keyspace,
-    [source, destination]: [&[u8]; 2],
+    args: &[&[u8]],
     context: WriteContext,
-    from: End,
-    to: End,
 ) -> Outcome<'static> {
+    let (source, destination) = (args[1], args[2]);
+    let (from, to) = match args[3..] {
+        [from, to] => (end(from)?, end(to)?),
+        _ => (End::Tail, End::Head),
+    };
     let WriteContext { db, stamp, .. } = context;
     if keyspace.list(db, source, stamp)?.is_none() {
         return Ok(Reply::Null);
@@ -108,56 +113,11 @@ pub(super) fn move_one(
     Ok(moved.map_or(Reply::Null, owned))
 }
 
-fn lmove(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    let (from, to) = (end(args[3])?, end(args[4])?);
-    move_one(keyspace, [args[1], args[2]], context, from, to)
-}
-
-fn rpoplpush(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    move_one(keyspace, [args[1], args[2]], context, End::Tail, End::Head)
-}
-
-/// A whole number above 0.
-fn positive(arg: &[u8], refusal: &'static str) -> Result<usize, Reply<'static>> {
-    match integer(arg) {
-        Ok(number @ 1..) => Ok(usize::try_from(number).unwrap_or(usize::MAX)),
-        _ => Err(Reply::refusal(refusal)),
-    }
-}
-
-/// What LMPOP and BLMPOP take: from which keys, at which end and how many elements.
-pub(super) struct Taking<'a> {
-    pub(super) keys: &'a [&'a [u8]],
-    from: End,
-    count: usize,
-}
-
-impl<'a> Taking<'a> {
-    /// Reads the arguments from the number of keys on.
-    pub(super) fn parse(args: &'a [&'a [u8]]) -> Result<Taking<'a>, Reply<'static>> {
-        let count = positive(args[0], "ERR numkeys should be greater than 0")?;
-        let Some((keys, [from, options @ ..])) = args[1..].split_at_checked(count) else {
-            return Err(SYNTAX);
-        };
-        let from = end(from)?;
-        let count = match options {
-            [] => 1,
-            [option, count] if is(option, "COUNT") => {
-                positive(count, "ERR count should be greater than 0")?
-            }
-            [option, count, ..] if is(option, "COUNT") => {
-                positive(count, "ERR count should be greater than 0")?;
-                return Err(SYNTAX);
-            }
-            _ => return Err(SYNTAX),
-        };
-        Ok(Taking { keys, from, count })
-    }
-
-    /// Takes them from the first key that is there.
+impl MultiPop<'_, End> {
+    /// Pops from the first key that exists.
     pub(super) fn run(self, keyspace: &mut Keyspace, context: WriteContext) -> Outcome<'static> {
         for key in self.keys {
-            if let Some(popped) = pop_several(keyspace, key, context, self.from, self.count)? {
+            if let Some(popped) = pop_several(keyspace, key, context, self.end, self.count)? {
                 return Ok(Reply::Array(vec![owned(*key), Reply::Array(popped)]));
             }
         }
@@ -166,5 +126,5 @@ impl<'a> Taking<'a> {
 }
 
 fn lmpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    Taking::parse(&args[1..])?.run(keyspace, context)
+    MultiPop::parse(&args[1..], end)?.run(keyspace, context)
 }

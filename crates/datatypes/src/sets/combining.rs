@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 use base::{Db, Feature, Timestamp};
-use command::argument::{Outcome, SYNTAX, integer, is, non_negative};
+use command::argument::{Outcome, SYNTAX, is, non_negative, positive};
 use command::estimate::{transient, work};
 use command::{
     Command, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec, Traits,
@@ -264,11 +264,7 @@ fn store(
 }
 
 fn sintercard<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    let none = Reply::refusal("ERR numkeys should be greater than 0");
-    let count = match integer(args[1]) {
-        Ok(count @ 1..) => usize::try_from(count).unwrap_or(usize::MAX),
-        _ => return Err(none),
-    };
+    let count = positive(args[1], "ERR numkeys should be greater than 0")?;
     let Some((keys, mut options)) = args[2..].split_at_checked(count) else {
         return Err(Reply::refusal(
             "ERR Number of keys can't be greater than number of args",

@@ -1,5 +1,5 @@
 //! Commands that wait for a sorted set: BZPOPMIN, BZPOPMAX, BZMPOP. What runs here is what they do at once; how they
-//! wait is told in [`commands::blocking`].
+//! wait is told in `commands::blocking`.
 
 use command::argument::{Outcome, owned};
 use command::{
@@ -8,8 +8,8 @@ use command::{
 use keyspace::{Keyspace, Kind};
 
 use super::SORTED_SET;
-use super::popping::{End, Taking, pop};
-use crate::blocking::{after_timeout, before_timeout, timeout};
+use super::popping::{End, end, pop};
+use crate::blocking::{MultiPop, before_timeout, timeout};
 
 const POPPING: Spec = Spec {
     arity: -3,
@@ -47,11 +47,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             returns: Returns::Counted,
             role: Role::PopFirst,
             waits: |args| {
-                after_timeout(
-                    args,
-                    Kind::SortedSet,
-                    Taking::parse(&args[2..]).ok()?.keys.len(),
-                )
+                let pop = MultiPop::parse(&args[2..], end).ok()?;
+pop.awaited(args, Kind::SortedSet)
             },
             ..SORTED_SET
         }.command(257, writes!(bzmpop)),
@@ -77,7 +74,7 @@ fn pop_first(
 }
 
 fn bzmpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    let taking = Taking::parse(&args[2..])?;
+    let taking = MultiPop::parse(&args[2..], end)?;
     timeout(args[1])?;
     taking.run(keyspace, context)
 }

@@ -2,7 +2,7 @@
 //! the score 1.
 
 use base::{Db, Feature, Timestamp};
-use command::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
+use command::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is, non_negative};
 use command::estimate::{transient, work};
 use command::{
     Command, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec, Traits,
@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: UNION,
             syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
             ..READING
-        }.command(145, reads!(zunion)),
+        }.command(145, reads!(give, "zunion", Combination::Union)),
     Spec {
             name: "zunionstore",
             since: "2.0.0",
@@ -53,7 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
             growth: Growth::Union,
             ..STORING
-        }.command(146, writes!(zunionstore)),
+        }.command(146, writes!(keep, "zunionstore", Combination::Union)),
     Spec {
             name: "zinter",
             since: "6.2.0",
@@ -62,7 +62,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
             role: Role::Intersect,
             ..READING
-        }.command(147, reads!(zinter)),
+        }.command(147, reads!(give, "zinter", Combination::Inter)),
     Spec {
             name: "zinterstore",
             since: "2.0.0",
@@ -72,7 +72,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             growth: Growth::Intersection,
             role: Role::Intersect,
             ..STORING
-        }.command(148, writes!(zinterstore)),
+        }.command(148, writes!(keep, "zinterstore", Combination::Inter)),
     Spec {
             name: "zintercard",
             since: "7.0.0",
@@ -91,7 +91,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "numkeys key [key ...] [WITHSCORES]",
             role: Role::Subtract,
             ..READING
-        }.command(150, reads!(zdiff)),
+        }.command(150, reads!(give, "zdiff", Combination::Difference)),
     Spec {
             name: "zdiffstore",
             since: "6.2.0",
@@ -101,7 +101,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             growth: Growth::Difference,
             role: Role::Subtract,
             ..STORING
-        }.command(151, writes!(zdiffstore)),
+        }.command(151, writes!(keep, "zdiffstore", Combination::Difference)),
 ];
 
 /// A set that is combined with others.
@@ -274,9 +274,7 @@ impl<'k> Call<'k> {
                 && is(option, "LIMIT")
                 && let [limit, rest @ ..] = rest
             {
-                let limit = integer(limit).ok();
-                let limit = limit.and_then(|limit| usize::try_from(limit).ok());
-                call.limit = match limit.ok_or(Reply::refusal("ERR LIMIT can't be negative"))? {
+                call.limit = match non_negative(limit, "ERR LIMIT can't be negative")? {
                     0 => usize::MAX,
                     limit => limit,
                 };
@@ -408,9 +406,9 @@ impl<'k> Call<'k> {
 
 fn give<'k>(
     keyspace: &'k Keyspace,
-    name: &str,
     args: &[&[u8]],
     context: ReadContext,
+    name: &str,
     combination: Combination,
 ) -> Outcome<'k> {
     let what = (combination, Purpose::Give);
@@ -420,9 +418,9 @@ fn give<'k>(
 
 fn keep(
     keyspace: &mut Keyspace,
-    name: &'static str,
     args: &[&[u8]],
     context: WriteContext,
+    name: &'static str,
     combination: Combination,
 ) -> Outcome<'static> {
     let what = (combination, Purpose::Store);
@@ -437,36 +435,6 @@ fn keep(
     transient::check_copy(keyspace, members.iter().map(|(member, _)| *member))?;
     let members = into_owned(members);
     Ok(store(keyspace, context.db, args[1], &members, name))
-}
-
-fn zunion<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    give(keyspace, "zunion", args, context, Combination::Union)
-}
-
-fn zinter<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    give(keyspace, "zinter", args, context, Combination::Inter)
-}
-
-fn zdiff<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    give(keyspace, "zdiff", args, context, Combination::Difference)
-}
-
-fn zunionstore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    keep(keyspace, "zunionstore", args, context, Combination::Union)
-}
-
-fn zinterstore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    keep(keyspace, "zinterstore", args, context, Combination::Inter)
-}
-
-fn zdiffstore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    keep(
-        keyspace,
-        "zdiffstore",
-        args,
-        context,
-        Combination::Difference,
-    )
 }
 
 fn zintercard<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {

@@ -1,7 +1,7 @@
 //! What removes the ends of sorted sets and returns them: ZPOPMIN, ZPOPMAX, ZMPOP.
 
 use base::Db;
-use command::argument::{Outcome, SYNTAX, integer, is, owned};
+use command::argument::{Outcome, SYNTAX, is, length, owned};
 use command::estimate::transient;
 use command::{
     Command, Cost, Flags, KeyFlags, KeySpec, NoOp, Reply, Returns, Role, Spec, WriteContext, writes,
@@ -9,6 +9,7 @@ use command::{
 use keyspace::{Absent, Class, Keyspace, SortedSet};
 
 use super::{SORTED_SET, into_owned};
+use crate::blocking::MultiPop;
 
 const POPPING: Spec = Spec {
     arity: -2,
@@ -113,11 +114,7 @@ fn pop_one(
 ) -> Outcome<'static> {
     let count = match args[2..] {
         [] => None,
-        [count] => Some(positive(
-            count,
-            0,
-            "ERR value is out of range, must be positive",
-        )?),
+        [count] => Some(length(count)?),
         _ => return Err(SYNTAX),
     };
     let members = pop(keyspace, context.db, args[1], end, count.unwrap_or(1))?;
@@ -131,49 +128,16 @@ fn pop_one(
     })
 }
 
-/// A whole number of at least that.
-fn positive(arg: &[u8], least: i64, refusal: &'static str) -> Result<usize, Reply<'static>> {
-    let number = integer(arg).ok().filter(|number| *number >= least);
-    let number = number.ok_or(Reply::refusal(refusal))?;
-    Ok(usize::try_from(number).unwrap_or(usize::MAX))
-}
-
-/// What ZMPOP and BZMPOP take: from which keys, at which end and how many members.
-pub(super) struct Taking<'a> {
-    pub(super) keys: &'a [&'a [u8]],
-    end: End,
-    count: usize,
-}
-
-impl<'a> Taking<'a> {
-    /// Reads the arguments from the number of keys on.
-    pub(super) fn parse(args: &'a [&'a [u8]]) -> Result<Taking<'a>, Reply<'static>> {
-        let number = positive(args[0], 1, "ERR numkeys should be greater than 0")?;
-        let Some((keys, [end, options @ ..])) = args[1..].split_at_checked(number) else {
-            return Err(SYNTAX);
-        };
-        let end = if is(end, "MIN") {
-            End::Min
-        } else if is(end, "MAX") {
-            End::Max
-        } else {
-            return Err(SYNTAX);
-        };
-        let count = match options {
-            [] => 1,
-            [option, count] if is(option, "COUNT") => {
-                positive(count, 1, "ERR count should be greater than 0")?
-            }
-            [option, count, _, ..] if is(option, "COUNT") => {
-                positive(count, 1, "ERR count should be greater than 0")?;
-                return Err(SYNTAX);
-            }
-            _ => return Err(SYNTAX),
-        };
-        Ok(Taking { keys, end, count })
+pub(super) fn end(arg: &[u8]) -> Result<End, Reply<'static>> {
+    match arg {
+        _ if is(arg, "MIN") => Ok(End::Min),
+        _ if is(arg, "MAX") => Ok(End::Max),
+        _ => Err(SYNTAX),
     }
+}
 
-    /// Takes them from the first key that is there.
+impl MultiPop<'_, End> {
+    /// Pops from the first key that exists.
     pub(super) fn run(self, keyspace: &mut Keyspace, context: WriteContext) -> Outcome<'static> {
         for key in self.keys {
             let set: Option<SortedSet<'_>> = keyspace.sorted_set(context.db, key, context.stamp)?;
@@ -190,5 +154,5 @@ impl<'a> Taking<'a> {
 }
 
 fn zmpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    Taking::parse(&args[1..])?.run(keyspace, context)
+    MultiPop::parse(&args[1..], end)?.run(keyspace, context)
 }

@@ -129,7 +129,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         members: estimates!(asked_for, Some(By::Rank), Some(false)),
         ..REMOVING
     }
-    .command(137, writes!(zremrangebyrank)),
+    .command(137, writes!(remove, "zremrangebyrank", By::Rank)),
     Spec {
         name: "zremrangebyscore",
         since: "1.2.0",
@@ -138,7 +138,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         members: estimates!(asked_for, Some(By::Score), Some(false)),
         ..REMOVING
     }
-    .command(138, writes!(zremrangebyscore)),
+    .command(138, writes!(remove, "zremrangebyscore", By::Score)),
     Spec {
         name: "zremrangebylex",
         since: "2.8.9",
@@ -147,7 +147,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         members: estimates!(asked_for, Some(By::Name), Some(false)),
         ..REMOVING
     }
-    .command(139, writes!(zremrangebylex)),
+    .command(139, writes!(remove, "zremrangebylex", By::Name)),
 ];
 
 /// The ranks of the members with these scores.
@@ -375,18 +375,19 @@ fn zrangestore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -
     ))
 }
 
-/// Removes the members of the ranks that `ranks` tells.
+/// Removes the members in a range.
 fn remove(
     keyspace: &mut Keyspace,
     args: &[&[u8]],
     context: WriteContext,
     event: &'static str,
-    ranks: impl FnOnce(SortedSet<'_>) -> Range<usize>,
+    by: By,
 ) -> Outcome<'static> {
+    let query = Query::parse(&args[2..], Some(by), Some(false), false)?;
     let Some(set) = keyspace.sorted_set(context.db, args[1], context.stamp)? else {
         return Ok(Reply::ZERO);
     };
-    let ranks = ranks(set);
+    let ranks = query.ranks(set, keyspace.format());
     let count = ranks.len();
     if count > 0 {
         keyspace.change_sorted_set(context.db, args[1], Absent::Leave, |set| {
@@ -395,38 +396,4 @@ fn remove(
         keyspace.notify_change(Class::SortedSet, event, context.db, args[1]);
     }
     Ok(count.into())
-}
-
-fn zremrangebyrank(
-    keyspace: &mut Keyspace,
-    args: &[&[u8]],
-    context: WriteContext,
-) -> Outcome<'static> {
-    let (start, stop) = (integer(args[2])?, integer(args[3])?);
-    remove(keyspace, args, context, "zremrangebyrank", |set| {
-        of_ranks(set.len(), start, stop)
-    })
-}
-
-fn zremrangebyscore(
-    keyspace: &mut Keyspace,
-    args: &[&[u8]],
-    context: WriteContext,
-) -> Outcome<'static> {
-    let range = ScoreRange::parse(args[2], args[3])?;
-    remove(keyspace, args, context, "zremrangebyscore", |set| {
-        of_scores(set, &range)
-    })
-}
-
-fn zremrangebylex(
-    keyspace: &mut Keyspace,
-    args: &[&[u8]],
-    context: WriteContext,
-) -> Outcome<'static> {
-    let range = LexRange::parse(args[2], args[3])?;
-    let format = keyspace.format();
-    remove(keyspace, args, context, "zremrangebylex", |set| {
-        of_members(set, &range, format)
-    })
 }

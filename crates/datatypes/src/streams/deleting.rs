@@ -1,6 +1,6 @@
 //! XDELEX and XACKDEL: deleting entries with control over the consumer groups' references to them.
 
-use command::argument::{Outcome, SYNTAX, is, parse_integer};
+use command::argument::{Outcome, SYNTAX, is, positive};
 use command::estimate::work;
 use command::{Command, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes};
 use keyspace::{Absent, Class, Keyspace, Stream, StreamId, StreamMut};
@@ -97,9 +97,7 @@ fn options<'a>(mut rest: &'a [&'a [u8]]) -> Result<(References, &'a [&'a [u8]]),
                 tail
             }
             (_, [count, tail @ ..]) if is(option, "IDS") => {
-                let count = id_count(count).ok_or(Reply::refusal(
-                    "ERR Number of IDs must be a positive integer",
-                ))?;
+                let count = positive(count, "ERR Number of IDs must be a positive integer")?;
                 let (listed, tail) = tail.split_at_checked(count).ok_or(Reply::refusal(
                     "ERR The `numids` parameter must match the number of arguments",
                 ))?;
@@ -111,12 +109,6 @@ fn options<'a>(mut rest: &'a [&'a [u8]]) -> Result<(References, &'a [&'a [u8]]),
     }
     let ids = ids.ok_or(Reply::refusal("ERR IDS option is required"))?;
     Ok((references.unwrap_or_default(), ids))
-}
-
-/// The number after `IDS`, if it is positive.
-pub(super) fn id_count(arg: &[u8]) -> Option<usize> {
-    let count = usize::try_from(parse_integer(arg)?).ok();
-    count.filter(|count| *count > 0)
 }
 
 fn xdelex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {

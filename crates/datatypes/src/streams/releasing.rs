@@ -1,12 +1,11 @@
 //! XNACK: returning pending entries to their group without acknowledging them.
 
-use command::argument::{Outcome, integer, is};
+use command::argument::{Outcome, integer, is, positive};
 use command::estimate::work;
 use command::spec::lossy;
 use command::{Command, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes};
 use keyspace::Keyspace;
 
-use super::deleting::id_count;
 use super::pending::no_group;
 use super::{DELIVERIES_MAX, STREAM, ids};
 
@@ -38,8 +37,7 @@ fn xnack(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
     while let [option, tail @ ..] = rest {
         rest = match tail {
             [count, tail @ ..] if is(option, "IDS") => {
-                let count = id_count(count)
-                    .ok_or(Reply::refusal("ERR numids must be a positive integer"))?;
+                let count = positive(count, "ERR numids must be a positive integer")?;
                 let (listed, tail) = tail
                     .split_at_checked(count)
                     .ok_or(Reply::refusal("ERR number of IDs doesn't match numids"))?;

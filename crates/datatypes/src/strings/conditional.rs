@@ -9,7 +9,7 @@ use command::{
 use keyspace::Keyspace;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::keys::delete;
+use crate::keys::{delete, read_string};
 
 const COMPARED: Spec = Spec {
     flags: Flags::WRITE.with(Flags::FAST),
@@ -118,11 +118,8 @@ fn digest_of(string: &[u8]) -> String {
 }
 
 fn digest<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    let Some(entry) = keyspace.get(context.db, args[1], context.now) else {
-        return Ok(Reply::Null);
-    };
-    entry.touch(context.now);
-    Ok(owned(digest_of(string_of(&entry)?)))
+    let string = read_string(keyspace, args[1], context)?;
+    Ok(string.map(digest_of).map_or(Reply::Null, owned))
 }
 
 fn delex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {

@@ -1,6 +1,6 @@
 //! Several strings at once: MGET, MSET, MSETNX, MSETEX.
 
-use command::argument::{Outcome, SYNTAX, parse_integer, string_of};
+use command::argument::{Outcome, SYNTAX, parse_integer, string_of, wrong_arity};
 use command::split::{Gather, Split};
 use command::{
     Categories, Command, Cost, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, Traits,
@@ -104,9 +104,7 @@ fn mget<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
 fn pairs<'a>(args: &'a [&'a [u8]], name: &str) -> Result<&'a [[&'a [u8]; 2]], Reply<'static>> {
     match args[1..].as_chunks() {
         (pairs, []) => Ok(pairs),
-        _ => Err(Reply::error(format_args!(
-            "ERR wrong number of arguments for '{name}' command"
-        ))),
+        _ => Err(wrong_arity(name)),
     }
 }
 

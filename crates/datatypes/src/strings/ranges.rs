@@ -1,5 +1,6 @@
 //! Parts of strings: APPEND, STRLEN, GETRANGE, SETRANGE.
 
+use crate::keys::read_string;
 use command::argument::{Outcome, STRING_BYTES_MAX, TOO_LONG, integer, string_of};
 use command::estimate::growth;
 use command::{
@@ -100,20 +101,14 @@ fn append(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
 }
 
 fn strlen<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    let Some(entry) = keyspace.get(context.db, args[1], context.now) else {
-        return Ok(Reply::ZERO);
-    };
-    entry.touch(context.now);
-    Ok(string_of(&entry)?.len().into())
+    let string = read_string(keyspace, args[1], context)?.unwrap_or_default();
+    Ok(string.len().into())
 }
 
 fn getrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let (start, end) = (integer(args[2])?, integer(args[3])?);
-    let Some(entry) = keyspace.get(context.db, args[1], context.now) else {
-        return Ok(Reply::EMPTY_BULK);
-    };
-    entry.touch(context.now);
-    Ok(Reply::bulk(part(string_of(&entry)?, start, end)))
+    let string = read_string(keyspace, args[1], context)?.unwrap_or_default();
+    Ok(Reply::bulk(part(string, start, end)))
 }
 
 /// The bytes from `start` to `end`, both included; negative ones count from the last byte, -1.

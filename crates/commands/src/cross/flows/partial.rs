@@ -10,6 +10,7 @@ use base::DoubleText;
 use command::apply::run_handler;
 use command::argument::{is, owned, parse_integer};
 use command::estimate::transient;
+use command::split::elements;
 use command::{
     Command, Flags, Growth, Handler, KeyFlags, KeySpec, ReadContext, Reply, Role, Spec,
     WriteContext, codec,
@@ -18,7 +19,6 @@ use datatypes::sort::has_patterns;
 use keyspace::{Class, Classes, ShardState};
 
 use super::{Call, Flow, Keys, named};
-use crate::cross::overlay::elements;
 use crate::cross::{decode, step};
 use crate::internal::put::PUT;
 

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use command::Reply;
 use command::estimate::transient;
 use command::reply::{ELEMENT_BYTES, NO_MEMORY};
+use command::split::elements;
 use datatypes::sort;
 
 use super::{Call, Flow, Keys, named};
-use crate::cross::overlay::elements;
 use crate::cross::step::Stop;
 
 impl Call<'_, '_> {

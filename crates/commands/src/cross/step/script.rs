@@ -12,9 +12,9 @@ use crate::cross;
 use crate::permission::Permission;
 use crate::scripts::flags::ScriptFlags;
 use crate::scripts::running::{Access, Caller, Running};
-use crate::scripts::speculation::{CACHE, Manner, PUBLISH, Resumable, Speculated, evaluate};
+use crate::scripts::speculation::{CACHE, Manner, PUBLISH, Resumable, Speculated};
 use crate::scripts::trace::Trace;
-use crate::scripts::{cached, check, functions, guarded};
+use crate::scripts::{cached, check, evaluate, functions, guarded};
 
 /// A call of a script, between its steps.
 pub(super) struct Stopped {
@@ -108,8 +108,8 @@ pub(super) fn speculate(
     drive(run, script, |host| {
         let running = |flags| host.running(flags);
         let reply = match is_function {
-            true => functions::speculate(base, args, is_read, seed, running),
-            false => evaluate(base, &text, args, is_read, seed, running),
+            true => functions::evaluate(base, args, is_read, seed, running),
+            false => evaluate(base, (sha1(&text), &text), args, is_read, seed, running),
         };
         reply.unwrap_or_else(|refusal| refusal)
     })
