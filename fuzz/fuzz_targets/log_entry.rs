@@ -3,7 +3,7 @@
 #![no_main]
 
 use commands::log::{BatchHeader, decode, encode};
-use commands::{WriteContext, apply};
+use commands::{Growth, WriteContext, apply, growth};
 use keyspace::ShardState;
 use libfuzzer_sys::fuzz_target;
 
@@ -21,7 +21,10 @@ fuzz_target!(|bytes: &[u8]| {
         encode(&mut again, command.id, db, &args[1..]);
         assert_eq!(again, bytes[..bytes.len() - rest.len()]);
         // Half a gigabyte of zeros is a valid wish, but takes long.
-        if command.spec.name == "setrange" && args[2].len() > 5 {
+        if command.spec.name == "setrange" && args[2].len() > 5
+            || matches!(command.spec.growth, Growth::Adds(_))
+                && growth::predict(&keyspace, command, db, &args) > 16 << 20
+        {
             continue;
         }
         let context = WriteContext {

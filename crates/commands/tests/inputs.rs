@@ -1,7 +1,13 @@
-//! Short, repeatable runs of what the fuzz targets `commands`, `restore` and `dump_file` look for.
+//! Short, repeatable runs of what the fuzz targets `commands`, `restore`, `dump_file` and `value_codecs` look for.
 
+use std::collections::BTreeMap;
 use std::fs;
 
+use base::{Db, Timestamp};
+use values::{TYPES, Value};
+
+use crate::codecs;
+use crate::in_process::InProcess;
 use crate::random_calls::Random;
 
 /// The calls of all golden scripts, as they stand there.
@@ -53,6 +59,9 @@ const EDGES: &[&str] = &[
 #[test]
 fn any_arguments_are_taken_or_refused() {
     let calls = calls();
+    for (number, calls) in calls.chunks(12).enumerate() {
+        save_seed("commands", number, calls.join("\n").as_bytes());
+    }
     let mut random = Random::new(1);
     for _ in 0..3000 {
         // Calls that stand together are about the same keys.
@@ -114,6 +123,64 @@ fn damaged_values_are_taken_or_refused() {
                 let mut damaged = value.clone();
                 damaged[at] = byte;
                 crate::payloads::check(&damaged);
+            }
+        }
+    }
+}
+
+/// The small values of extension types that the golden scripts build, one for each type and length.
+fn extension_values() -> Vec<Box<dyn Value>> {
+    let mut process = InProcess::new(Timestamp::ZERO);
+    let mut found = BTreeMap::new();
+    for call in calls() {
+        let args = golden::split_words(&call).unwrap();
+        let is_of_type = |command: &commands::Command| {
+            let mut categories = command.spec.categories.names();
+            categories.any(|name| TYPES.iter().any(|it| it.category == name))
+        };
+        if !commands::by_name(&args[0]).is_some_and(|it| is_of_type(it) || it.spec.name == "del") {
+            continue;
+        }
+        process.call(&args);
+        let entry = args
+            .get(1)
+            .and_then(|key| process.keyspace.entry(Db::default(), key));
+        if let Some(value) = entry
+            .and_then(|it| it.extension())
+            .filter(|it| it.data_bytes() < 10_000)
+        {
+            found.insert(
+                (value.value_type().id, codecs::as_rdb(value).len()),
+                value.share(),
+            );
+        }
+    }
+    for it in TYPES {
+        assert!(
+            found.keys().any(|(id, _)| *id == it.id),
+            "no script builds a {}",
+            it.name
+        );
+    }
+    found.into_values().collect()
+}
+
+#[test]
+fn damaged_extension_values_are_decoded_or_refused() {
+    let mut random = Random::new(1);
+    for (number, value) in extension_values().iter().enumerate() {
+        let inputs = [codecs::as_rdb(&**value), codecs::as_pieces(&**value, 0)];
+        save_seed("restore", 1000 + number, &inputs[0][1..]);
+        crate::payloads::check(&inputs[0][1..]);
+        for (form, input) in inputs.iter().enumerate() {
+            save_seed("value_codecs", 2 * number + form, input);
+            assert!(codecs::check(input), "{input:x?}");
+            for _ in 0..300 {
+                let (mut damaged, any) = (input.clone(), random.next() as u8);
+                let at = random.below(input.len().min(300));
+                damaged[at] = random.pick(&[0, 1, 0x7f, 0x81, 0xff, any, any]);
+                codecs::check(&damaged);
+                codecs::check(&input[..at]);
             }
         }
     }

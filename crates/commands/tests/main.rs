@@ -4,6 +4,7 @@
 
 mod arrays;
 mod budgets;
+mod codecs;
 mod cost;
 mod determinism;
 mod dumps;

@@ -3,7 +3,7 @@
 //! Shared by the tests and by the fuzz target `commands`.
 
 use base::{Db, Timestamp};
-use commands::{by_name, effort, split, wire};
+use commands::{Growth, by_name, cost, effort, growth, split, wire};
 use golden::split_words;
 use keyspace::{ShardState, SnapshotLoader};
 
@@ -50,6 +50,12 @@ pub(crate) fn check(lines: &[u8]) {
                 }
                 split::route(&command.spec, &args, &base::SlotMap::even(3));
                 effort(&command.spec, &args, &process.keyspace, Db::default());
+                cost::of(command, &args, &process.keyspace, Db::default());
+                let bytes = growth::predict(&process.keyspace, command, Db::default(), &args);
+                // A few digits can ask for a value of half a gigabyte.
+                if matches!(command.spec.growth, Growth::Adds(_)) && bytes > 16 << 20 {
+                    continue;
+                }
             }
             let (mut bytes, mut again) = (Vec::new(), Vec::new());
             wire::encode(&process.reply(&args), &mut bytes);
