@@ -24,11 +24,10 @@ use anyhow::{Context, Result, ensure};
 use self::cluster::Topology;
 use crate::run::{Cargo, output, program};
 use crate::servers::{Fsync, Recipe, Server};
-use crate::tools::{Tools, suites};
+use crate::tools::{MODULES_ORACLE, Tools, suites};
 use crate::workspace::Workspace;
 
-/// The share of Redis's passes that Piccolo must pass in Redis's suite. That of redis-py has no target: a tenth of its tests
-/// are for arrays, which Piccolo lacks.
+/// The share of Redis's passes that Piccolo must pass in Redis's suite. Those of redis-py have no target.
 const TARGET: f64 = 0.985;
 /// How long a server may take for an answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -46,7 +45,7 @@ const ATTEMPTS: usize = 8;
 pub(crate) struct Options {
     /// Files whose name has that in it; all without.
     only: Option<String>,
-    /// The name of a suite; both without.
+    /// The name of a suite; all without.
     suite: Option<String>,
     /// Files that run at a time; one per core without.
     jobs: Option<usize>,
@@ -73,8 +72,14 @@ impl Options {
             match *name {
                 "--only" => options.only = Some(value()?.to_owned()),
                 "--suite" => match value()? {
-                    name @ ("redis" | "redis-py") => options.suite = Some(name.to_owned()),
-                    other => return Err(format!("--suite is redis or redis-py, not `{other}`")),
+                    name @ ("redis" | "redis-py" | "modules") => {
+                        options.suite = Some(name.to_owned());
+                    }
+                    other => {
+                        return Err(format!(
+                            "--suite is redis, redis-py or modules, not `{other}`"
+                        ));
+                    }
                 },
                 "--jobs" => match value()?.parse() {
                     Ok(jobs @ 1..=64) => options.jobs = Some(jobs),
@@ -135,13 +140,14 @@ struct Suite {
     target: Option<f64>,
     files: Vec<String>,
     run: Run,
+    /// The program of the reference server.
+    redis: PathBuf,
     /// The cache of the tests that Redis passes.
     baseline: PathBuf,
 }
 
-/// The two servers, and the directory for their files.
+/// How to run Piccolo, and the directory for the files of both servers.
 struct Servers {
-    redis: PathBuf,
     piccolo: PathBuf,
     topology: Topology,
     /// The files and names of the tests that Piccolo does not run.
@@ -168,8 +174,8 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         listed += &fs::read_to_string(workspace.root.join(CLUSTER_REASONS))?;
     }
     let (reasons, disruptive) = (reasons(&listed)?, disruptive(&listed));
+    let redis = Tools::redis_server_8(&workspace)?;
     let servers = Servers {
-        redis: Tools::redis_server_8(&workspace)?,
         piccolo: match &options.binary {
             Some(path) => fs::canonicalize(path)
                 .with_context(|| format!("there is no binary {}", path.display()))?,
@@ -179,7 +185,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         disruptive,
         scratch: workspace.target.clone(),
     };
-    let version = output(program(&servers.redis).arg("--version"))?;
+    let version = output(program(&redis).arg("--version"))?;
     let baseline = |suite: &Path, arguments: &[&str]| {
         let mut hasher = DefaultHasher::new();
         (&version, arguments).hash(&mut hasher);
@@ -195,20 +201,51 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
             // A target is a share of the whole suite, whose tests expect a single server.
             target: (options.only.is_none() && options.topology == Topology::default())
                 .then_some(TARGET),
-            files: tcl::prepare(&home, &servers.redis)?,
+            files: tcl::prepare(&home, &redis)?,
+            redis: redis.clone(),
             baseline: baseline(&home, tcl::ARGUMENTS),
             run: Box::new(move |file, port, skipped| tcl::run(&home, file, port, skipped)),
         });
     }
-    if is_wanted("redis-py") {
+    let modules = std::env::var_os(MODULES_ORACLE)
+        .map(std::path::absolute)
+        .transpose()?;
+    for (name, title, redis, files, arguments) in [
+        (
+            "redis-py",
+            "The suite",
+            Some(redis),
+            pytest::FILES,
+            pytest::ARGUMENTS,
+        ),
+        (
+            "modules",
+            "The module tests",
+            modules,
+            pytest::MODULE_FILES,
+            pytest::MODULE_ARGUMENTS,
+        ),
+    ] {
+        if !is_wanted(name) {
+            continue;
+        }
+        let Some(redis) = redis else {
+            ensure!(
+                options.suite.is_none(),
+                "--suite {name} needs {MODULES_ORACLE}; see CONTRIBUTING.md"
+            );
+            println!("SKIPPED the suite `{name}`: {MODULES_ORACLE} is not set");
+            continue;
+        };
         let (python, home) = suites::of_redis_py(&workspace)?;
         let home = options.topology.adapt(home)?;
         suites.push(Suite {
-            title: format!("The suite of redis-py {}", suites::REDIS_PY),
+            title: format!("{title} of redis-py {}", suites::REDIS_PY),
             target: None,
-            files: pytest::FILES.iter().map(|&file| file.to_owned()).collect(),
-            baseline: baseline(&home, pytest::ARGUMENTS),
-            run: Box::new(move |file, port, _| pytest::run(&python, &home, file, port)),
+            files: files.iter().map(|&file| file.to_owned()).collect(),
+            baseline: baseline(&home, &[arguments, &[&redis.to_string_lossy()]].concat()),
+            redis,
+            run: Box::new(move |file, port, _| pytest::run(&python, &home, arguments, file, port)),
         });
     }
     let jobs = options
@@ -374,7 +411,7 @@ impl Suite {
         }
         let results = self.run_to_the_end(file, &[], &servers.scratch, |folder| {
             Ok(vec![
-                Recipe::redis(&servers.redis, folder, Fsync::Never).start(0)?,
+                Recipe::redis(&self.redis, folder, Fsync::Never).start(0)?,
             ])
         })?;
         if results.interruption.is_none() {

@@ -59,7 +59,7 @@ cargo xtask COMMAND
            runs the test suites of Redis and redis-py; reports the pass rate relative to Redis 8.8 and the
            reason for each failure; fails on a failure without a reason, or below 98.5 % of Redis's suite;
            downloads the suites to target/ and needs tclsh
-             --suite NAME     runs only redis or redis-py
+             --suite NAME     runs only redis, redis-py or modules, which needs PICCOLO_ORACLE_MODULES
              --jobs N         files that run at a time [default: the number of cores]
              --only WORD      selects the files whose names contain WORD
              --binary PATH    uses this binary instead of building a release

@@ -31,10 +31,28 @@ pub(super) const FILES: &[&str] = &[
 
 /// The options that decide which tests run.
 pub(super) const ARGUMENTS: &[&str] = &["-m", "not redismod and not ssl and not onlycluster"];
+
+/// The files for RedisJSON and RedisBloom.
+pub(super) const MODULE_FILES: &[&str] = &[
+    "tests/test_bloom.py",
+    "tests/test_json.py",
+    "tests/test_asyncio/test_bloom.py",
+    "tests/test_asyncio/test_json.py",
+];
+
+/// The options for those.
+pub(super) const MODULE_ARGUMENTS: &[&str] = &["-m", "not onlycluster"];
+
 /// How long a file may take.
 const PATIENCE_SECONDS: &str = "600";
 
-pub(super) fn run(python: &Path, suite: &Path, file: &str, port: u16) -> Result<Results> {
+pub(super) fn run(
+    python: &Path,
+    suite: &Path,
+    arguments: &[&str],
+    file: &str,
+    port: u16,
+) -> Result<Results> {
     let mut pytest = program("timeout");
     pytest
         .current_dir(suite)
@@ -46,8 +64,9 @@ pub(super) fn run(python: &Path, suite: &Path, file: &str, port: u16) -> Result<
         .args(["-m", "pytest", "-p", "no:cacheprovider", "--color=no", "-v"])
         .args(["--timeout=30", "--tb=line", "-rfE"])
         .args(["-o", "console_output_style=classic"])
-        .args(ARGUMENTS)
+        .args(arguments)
         .arg(format!("--redis-url=redis://127.0.0.1:{port}/0"))
+        .arg(format!("--redis-mod-url=redis://127.0.0.1:{port}/0"))
         .arg(file);
     let mut results = Results::default();
     let status = streamed_quietly(&mut pytest, |line| read(file, line, &mut results))?;
