@@ -339,7 +339,7 @@ mod tests {
     use keyspace::ShardState;
 
     use super::*;
-    use crate::testing::by_name;
+    use crate::tests::by_name;
 
     fn call(keyspace: &mut ShardState, args: &[&[u8]]) -> Reply<'static> {
         let context = WriteContext {

@@ -32,7 +32,7 @@ mod sorted_sets;
 pub mod streams;
 mod strings;
 #[cfg(test)]
-mod testing;
+mod tests;
 
 use command::{Command, index};
 

@@ -101,7 +101,7 @@ impl Handler {
 }
 
 /// Makes a [`Handler::Read`] of a function whose [`Outcome`](crate::argument::Outcome) may be a refusal.
-/// It takes the [`Keyspace`], or the [`ShardState`] if it needs more than keys and values.
+/// It takes the `Keyspace`, or the [`ShardState`] if it needs more than keys and values.
 /// Further arguments are passed after the context, so that a family of commands shares one function.
 #[macro_export]
 macro_rules! reads {

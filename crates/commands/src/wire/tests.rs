@@ -73,7 +73,7 @@ fn what_encoding_does_not_write_is_refused() {
     for length in 0..whole.len() {
         assert_eq!(decoded(&whole[..length]), Err(WireError::Truncated));
     }
-    for kind in [0, 22, 255] {
+    for kind in [0, 23, 255] {
         assert_eq!(decoded(&[kind, 0, 0]), Err(WireError::Kind(kind)));
     }
     // Counts and lengths that no memory could hold.

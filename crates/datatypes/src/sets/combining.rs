@@ -322,7 +322,7 @@ mod tests {
                 let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
                 command::apply::apply(
                     &mut keyspace,
-                    crate::testing::by_name(args[0]).unwrap(),
+                    crate::tests::by_name(args[0]).unwrap(),
                     &args,
                     context,
                 )

@@ -7,7 +7,7 @@ use keyspace::ShardState;
 
 use super::blocking;
 use super::replay::replayed;
-use crate::testing::by_name;
+use crate::tests::by_name;
 
 /// Runs a call at that moment, in ms.
 fn run(keyspace: &mut ShardState, now: u64, call: &str) -> String {

@@ -9,7 +9,7 @@ use rdb::{File, Part};
 
 use super::*;
 use crate::dump::reading::put;
-use crate::testing::by_name;
+use crate::tests::by_name;
 
 /// Each key's expiry and DUMP payload.
 type Content = BTreeMap<Vec<u8>, (Option<u64>, Vec<u8>)>;
