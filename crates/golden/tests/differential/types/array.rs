@@ -92,7 +92,7 @@ fn value(random: &mut Random) -> String {
 
 fn regex(random: &mut Random, depth: usize) -> String {
     let mut text = one_of(random, r"^ ^ \< \b      ");
-    for _ in 0..=random.below(3) {
+    for position in 0..=random.below(3) {
         text += &match random.below(6) {
             0 if depth > 0 => {
                 let open = one_of(random, "( ( (?: (?i: (?-i:");
@@ -115,7 +115,8 @@ fn regex(random: &mut Random, depth: usize) -> String {
                 r"a a b A B 1 . . é \. \d \D \w \W \s \S \n \t \x31 \x{2d} \Q.\E1 a\Bb",
             ),
         };
-        if random.one_in(3) {
+        // Redis misses matches if a branch with an anchor can be empty inside a group, as in `(^a?)*b`.
+        if random.one_in(3) && (position > 0 || depth > 0) {
             text += &one_of(random, "* + ? *? +? {2} {1,2} {2,} {0,1}");
         }
     }
