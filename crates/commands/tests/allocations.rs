@@ -27,6 +27,7 @@ const FILL: &str = "
     local big = string.rep('x', 2^20)
     redis.call('set', 'string', big) redis.call('set', 'doc:1', big) redis.call('hset', 'hash', 1, big)
     redis.call('sadd', 'set', big) redis.call('zadd', 'sorted-set', 1, big) redis.call('geoadd', 'geo', 1, 1, big, 1, 1, 1)
+    redis.pcall('arset', 'array', 1, big) -- Earlier formats lack it.
     for i = 1, 600 do redis.call('rpush', 'list', 1) end
     redis.call('rpush', 'generic', big) redis.call('xadd', 'stream', 1, 1, big)
     redis.call('xgroup', 'create', 'stream', 1, 0) redis.call('xreadgroup', 'group', 1, 1, 'streams', 'stream', '>')";
@@ -150,13 +151,15 @@ fn inflating_payloads() -> [Vec<u8>; 2] {
 
 #[test]
 fn commands_stay_within_the_budget() {
-    let (mut rng, mut refused) = (Rng::new(1), BTreeSet::new());
+    let mut refused = BTreeSet::new();
     for command in COMMANDS.iter().filter(|it| it.spec.group != "scripting") {
         let own = std::slice::from_ref(&command.spec);
         let specs = Some(command.spec.subcommands).filter(|it| !it.is_empty());
         for spec in specs.unwrap_or(own).iter().filter(|it| !it.keys.is_empty()) {
             let mut keyspace = filled(Format::LATEST, "");
             let key = spec.group.replace("bitmap", "string");
+            // Each has its own RNG, so that a new command leaves the calls of the others as they are.
+            let mut rng = Rng::of(1, command.id.0.into());
             for round in 0..8 {
                 let mut call: Vec<String> = spec.name.split('|').map(str::to_owned).collect();
                 for argument in spec.arguments() {
@@ -172,6 +175,7 @@ fn commands_stay_within_the_budget() {
     }
     for name in [
         "mget",
+        "armget",
         "hmget",
         "hgetex",
         "hrandfield",
