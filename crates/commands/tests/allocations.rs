@@ -198,6 +198,7 @@ fn commands_stay_within_the_budget() {
             "geosearchstore copy z fromlonlat 0 0 byradius 30000 km",
             true,
         ),
+        ("hexpire hash 9 fields 600 1**", false),
         ("hgetdel hash fields 600 1**", true),
         ("xclaim stream 1 1 0 1**", false),
         ("xreadgroup group 1 1 streams stream** 0**", false),

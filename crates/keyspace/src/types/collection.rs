@@ -16,6 +16,7 @@ use crate::tables::hasher::Hasher;
 use crate::types::extension::Extension;
 use crate::types::limits::Limits;
 use crate::types::list::{List, ListMut};
+use crate::types::member::Member;
 use crate::types::object::Object;
 use crate::types::packed::{self, COUNT_BYTES, Packed};
 use crate::types::set::{Set, SetMut};
@@ -108,13 +109,19 @@ impl<'a> ValueMut<'a> {
     /// Saves an element of a hash or set that is about to change.
     #[inline]
     pub(crate) fn save_member(&mut self, key: &[u8]) {
+        self.save_member_if(key, |_| true);
+    }
+
+    /// The same, without a copy unless the element `changes`. One call may name a large field many times.
+    pub(crate) fn save_member_if(&mut self, key: &[u8], changes: impl FnOnce(&Member) -> bool) {
         let hasher = self.hasher;
         self.save(|object| {
             let Object::Members(members) = object else {
                 unreachable!("a large hash or set is a table")
             };
             match members.get(hasher, key) {
-                Some(member) => Edit::Member(member.clone()),
+                Some(member) if changes(member) => Edit::Member(member.clone()),
+                Some(member) => Edit::Unchanged(key.len() + member.value().len()),
                 None => Edit::NoMember(key.into()),
             }
         });

@@ -27,6 +27,8 @@ pub(crate) enum Edit {
     },
     /// A hash or set had this element.
     Member(Member),
+    /// An element of this size was written as it was. Budgets count it like a saved one, which is part of the format.
+    Unchanged(usize),
     /// It lacked this one.
     NoMember(Box<[u8]>),
     /// The score that a member of a sorted set had, if any.
@@ -50,6 +52,7 @@ impl Edit {
                 | Edit::Score(bytes, _)
                 | Edit::Popped(_, bytes, _) => bytes.len(),
                 Edit::Member(member) => member.key().len() + member.value().len(),
+                Edit::Unchanged(bytes) => *bytes,
                 Edit::Parts(window) => window.size_bytes(),
                 Edit::Pushed(..) | Edit::Appended(_) => 0,
             }
@@ -64,6 +67,7 @@ impl Edit {
             (Edit::Member(old), Object::Members(members)) => {
                 members.set(hasher, old.key(), old.value(), |_| old.expires_at());
             }
+            (Edit::Unchanged(_), _) => {}
             (Edit::NoMember(key), Object::Members(members)) => drop(members.remove(hasher, &key)),
             (Edit::Score(member, old), Object::SortedSet(ranking)) => {
                 // Setting alone would not replace 0 with -0.

@@ -109,7 +109,8 @@ impl<'a> HashMut<'a> {
             self.scheduled += 1;
         }
         let hasher = self.value.hasher;
-        self.value.save_member(field);
+        self.value
+            .save_member_if(field, |old| old.expires_at() != expires_at);
         if let Some(Object::Members(members)) = self.value.object_mut() {
             members.set_expiry(hasher, field, expires_at);
         } else if self.value.entry().may_have_field_expiry() {
