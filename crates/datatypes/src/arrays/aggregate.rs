@@ -3,13 +3,13 @@
 use std::cmp::Ordering;
 
 use base::Db;
-use command::argument::{Outcome, is, owned};
+use command::argument::{Outcome, is, owned, wrong_arity};
 use command::estimate::work;
 use command::{ReadContext, Reply};
 use keyspace::{Keyspace, ShardState};
 use values::array::as_double;
 
-use super::indexes::{SEEK, array, between, bounds, effort, range_size, wrong_arity};
+use super::indexes::{SEEK, array, between, bounds, effort, range_size};
 use crate::numbers::float80::{Extended, TEXT_BYTES_MAX};
 
 enum Operation<'a> {
@@ -36,7 +36,7 @@ fn operation<'a>(args: &[&'a [u8]]) -> Result<Operation<'a>, Reply<'static>> {
     };
     match args.len() {
         5 => Ok(operation),
-        _ => Err(wrong_arity(args)),
+        _ => Err(wrong_arity("arop")),
     }
 }
 

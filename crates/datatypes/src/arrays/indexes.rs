@@ -88,14 +88,6 @@ pub(super) fn pair_reply((index, value): Element<'_>) -> Reply<'_> {
     Reply::Array(vec![index_reply(index), Reply::bulk(value)])
 }
 
-pub(super) fn wrong_arity(args: &[&[u8]]) -> Reply<'static> {
-    let name = args[0].to_ascii_lowercase();
-    Reply::error(format_args!(
-        "ERR wrong number of arguments for '{}' command",
-        name.escape_ascii()
-    ))
-}
-
 /// The effort of reading elements of that size.
 pub(super) fn effort(size: Size) -> usize {
     size.count * ELEMENT_EFFORT + size.bytes

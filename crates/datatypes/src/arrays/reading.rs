@@ -1,7 +1,7 @@
 //! Reads of elements and ranges.
 
 use base::Db;
-use command::argument::{Outcome, SYNTAX, is, parse_integer};
+use command::argument::{Outcome, SYNTAX, is, parse_integer, wrong_arity};
 use command::estimate::transient::{self, Elements};
 use command::estimate::work;
 use command::{ReadContext, Reply};
@@ -10,7 +10,7 @@ use values::array::{Array, INDEX_MAX};
 
 use super::indexes::{
     ELEMENT_EFFORT, SEEK, array, between, bounds, effort, index, index_reply, limit, pair_reply,
-    peek, range_size, wrong_arity,
+    peek, range_size,
 };
 
 /// The most indexes in a range of ARGETRANGE, as in Redis.
@@ -121,7 +121,7 @@ pub(super) fn arscan<'k>(
         [] => usize::MAX,
         [option, count] if is(option, "limit") => limit(count)?,
         [_, _] => return Err(SYNTAX),
-        _ => return Err(wrong_arity(args)),
+        _ => return Err(wrong_arity("arscan")),
     };
     work::add(2, SEEK);
     let elements = array(keyspace, args, context)?.scan(from, to).take(limit);
@@ -161,7 +161,7 @@ pub(super) fn arlastitems<'k>(
         [] => false,
         [option] if is(option, "rev") => true,
         [_] => return Err(SYNTAX),
-        _ => return Err(wrong_arity(args)),
+        _ => return Err(wrong_arity("arlastitems")),
     };
     let array = array(keyspace, args, context)?;
     let mut values = values(keyspace, array, &last_ranges(array, count))?;

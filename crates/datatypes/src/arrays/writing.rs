@@ -3,15 +3,13 @@
 use std::ops::RangeInclusive;
 
 use base::Db;
-use command::argument::{Outcome, parse_integer};
+use command::argument::{Outcome, parse_integer, wrong_arity};
 use command::estimate::{cost, work};
 use command::{Reply, WriteContext};
 use keyspace::{Class, Keyspace, ShardState, WrongKind};
 use values::array::{Array, INDEX_MAX};
 
-use super::indexes::{
-    INVALID, SEEK, between, current, effort, index, index_reply, peek, unsigned, wrong_arity,
-};
+use super::indexes::{INVALID, SEEK, between, current, effort, index, index_reply, peek, unsigned};
 
 /// The cost of rewriting a leaf of the tree, and its steps.
 pub(super) const CHANGE_COST: usize = 512;
@@ -64,7 +62,7 @@ pub(super) fn armset(
     context: WriteContext,
 ) -> Outcome<'static> {
     let (pairs, []) = args[2..].as_chunks() else {
-        return Err(wrong_arity(args));
+        return Err(wrong_arity("armset"));
     };
     let elements = pairs
         .iter()
@@ -177,7 +175,7 @@ pub(super) fn ring_cost(args: &[&[u8]], state: &ShardState, db: Db) -> usize {
 /// The ranges after the key, each of `width` arguments.
 fn ranges(args: &[&[u8]], width: usize) -> Result<Vec<RangeInclusive<u64>>, Reply<'static>> {
     if !args[2..].len().is_multiple_of(width) {
-        return Err(wrong_arity(args));
+        return Err(wrong_arity("ardelrange"));
     }
     let range = |ends: &[&[u8]]| Ok(between((index(ends[0])?, index(ends[width - 1])?)));
     args[2..].chunks(width).map(range).collect()
