@@ -4,6 +4,7 @@
 //! digests, rollback, slot moves, eviction, DUMP and backups from the trait. This crate knows neither keys nor commands.
 
 pub mod array;
+pub mod json;
 
 use std::any::Any;
 
@@ -11,7 +12,7 @@ use base::Feature;
 use rdb::{Corrupt, Reader, TypeTag, Writer};
 
 /// Every extension type.
-pub static TYPES: &[&ValueType] = &[&array::TYPE];
+pub static TYPES: &[&ValueType] = &[&json::TYPE, &array::TYPE];
 
 /// The facts about a type that do not depend on a value.
 pub struct ValueType {

@@ -1,0 +1,106 @@
+//! Paths in Redis's dialect of JSONPath, and legacy paths, which lack the leading `$`.
+
+mod parse;
+mod pattern;
+mod select;
+
+use self::select::Search;
+use crate::document::{Name, Node, Step, View};
+use crate::limits::{Error, Work};
+
+/// The steps from the root to a value.
+pub type Location = Vec<Step>;
+
+/// A parsed path.
+pub struct Path(Vec<Segment>);
+
+enum Segment {
+    Member(Name),
+    /// A negative index counts from the end, and stops at the first element.
+    Element(i64),
+    /// The start, the end and the stride.
+    Slice(i64, i64, usize),
+    Wildcard,
+    Filter(Box<Filter>),
+    Union(Vec<Segment>),
+    /// The value and all arrays and objects in it, parents first. Another segment follows.
+    Descendants,
+}
+
+enum Filter {
+    Any(Vec<Filter>),
+    All(Vec<Filter>),
+    Exists(Operand),
+    /// It holds if it does for any pair of the operands' values; but `!=` is the opposite of `==`.
+    Compare(Operand, Comparison, Operand),
+}
+
+enum Operand {
+    Literal(Node),
+    Current(Vec<Segment>),
+    Root(Vec<Segment>),
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Comparison {
+    Equal,
+    Unequal,
+    Less,
+    AtMost,
+    Greater,
+    AtLeast,
+    Matches,
+}
+
+impl Path {
+    /// Parses a path of either syntax.
+    #[inline]
+    pub fn parse(text: &str) -> Result<Path, Error> {
+        match Path::is_root(text.as_bytes()) {
+            true => Ok(Path(Vec::new())),
+            false => parse::path(text).map(Path),
+        }
+    }
+
+    /// Whether a text is the path of the whole document.
+    #[inline]
+    pub fn is_root(text: &[u8]) -> bool {
+        matches!(text, b"$" | b".")
+    }
+
+    /// Whether a text, valid or not, has the legacy syntax.
+    #[inline]
+    pub fn is_legacy(text: &[u8]) -> bool {
+        !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..])
+    }
+
+    /// Whether it names one location, by single names and indexes.
+    pub fn is_definite(&self) -> bool {
+        self.0
+            .iter()
+            .all(|it| matches!(it, Segment::Member(_) | Segment::Element(_)))
+    }
+
+    /// The path of the parent and the name, if it ends with a single name.
+    pub fn into_parent(mut self) -> Option<(Path, Name)> {
+        match self.0.pop()? {
+            Segment::Member(name) => Some((self, name)),
+            _ => None,
+        }
+    }
+
+    /// The values that it matches.
+    pub fn select<'a>(&self, root: View<'a>, work: &mut Work) -> Result<Vec<View<'a>>, Error> {
+        Search::run(&self.0, root, false, work).map(|(_, values)| values)
+    }
+
+    /// The same with their locations.
+    pub fn locate<'a>(
+        &self,
+        root: View<'a>,
+        work: &mut Work,
+    ) -> Result<Vec<(Location, View<'a>)>, Error> {
+        let (locations, values) = Search::run(&self.0, root, true, work)?;
+        Ok(locations.into_iter().zip(values).collect())
+    }
+}
