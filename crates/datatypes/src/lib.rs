@@ -22,6 +22,7 @@ pub mod dump;
 pub mod geo;
 mod hashes;
 mod hyperloglog;
+pub mod json;
 pub mod keys;
 mod lists;
 pub mod numbers;
@@ -77,6 +78,7 @@ const SUBJECTS: &[&[Command]] = &[
     geo::COMMANDS,
     geo::search::COMMANDS,
     hyperloglog::COMMANDS,
+    json::COMMANDS,
 ];
 
 /// The records of this crate that clients call by name.

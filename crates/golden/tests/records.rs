@@ -300,7 +300,7 @@ fn is_of_module(spec: &Spec) -> bool {
 }
 
 /// The modules declare no exact arity or keys for these, and Piccolo needs both to route a call.
-const UNDECLARED: &[&str] = &["json.debug", "bf.debug"];
+const UNDECLARED: &[&str] = &["json.debug", "json.mget", "bf.debug"];
 
 /// Removes the flags from which ACLs derive a key's permissions. The modules omit them, so that `%R~*` would allow writes.
 fn without_permissions(value: &mut Value) {

@@ -318,7 +318,7 @@ fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
 /// Whether the growth or the reply of a call is predicted.
 #[inline]
 fn may_amplify(command: &Command, args: &[&[u8]]) -> bool {
-    growth::is_predicted(command) || returned::is_predicted(command, args)
+    growth::is_predicted(command, args) || returned::is_predicted(command, args)
 }
 
 impl Commands {

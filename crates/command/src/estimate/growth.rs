@@ -13,24 +13,24 @@ use crate::spec::{Command, Decode, Flags, Growth};
 
 /// Whether the size of the destination follows from the arguments and the sizes of keys.
 #[inline]
-fn has_rule(command: &Command) -> bool {
+fn has_rule(command: &Command, args: &[&[u8]]) -> bool {
     use Growth::{Adds, Copy, Difference, Extend, Intersection, Largest, Union};
     matches!(
-        command.spec.growth,
+        command.spec.growth.of(args),
         Adds(_) | Extend(_) | Largest | Copy | Union | Intersection | Difference
     )
 }
 
-/// Whether [`predict`] can be other than 0 for this command.
+/// Whether [`predict`] can be other than 0 for this call.
 #[inline]
-pub fn is_predicted(command: &Command) -> bool {
-    has_rule(command) || matches!(command.spec.growth, Growth::Of(_))
+pub fn is_predicted(command: &Command, args: &[&[u8]]) -> bool {
+    has_rule(command, args) || matches!(command.spec.growth, Growth::Of(_))
 }
 
 /// The bytes that a call is expected to add; `usize::MAX` if it would make a longer string than the budget allows.
 #[inline]
 pub fn predict(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -> usize {
-    match is_predicted(command) {
+    match is_predicted(command, args) {
         true => of_predicted(keyspace, command, db, args),
         false => 0,
     }
@@ -80,7 +80,8 @@ pub fn of_staged(keyspace: &Keyspace, commands: &[u8], decode: Decode) -> usize 
     let (mut rest, mut args, mut plain, mut amplifies) = (commands, Vec::new(), 0, false);
     while let Some((command, _)) = decode(&mut rest, &mut args) {
         plain += of_arguments(command, &args);
-        amplifies |= has_rule(command) || matches!(command.spec.growth, Growth::Selection(_));
+        amplifies |=
+            has_rule(command, &args) || matches!(command.spec.growth, Growth::Selection(_));
     }
     if !amplifies {
         return plain;
@@ -104,7 +105,7 @@ pub fn of_staged(keyspace: &Keyspace, commands: &[u8], decode: Decode) -> usize 
                 sizes.insert((db, args[2]), moved);
                 continue;
             }
-            _ if has_rule(command) => match of_call(keyspace, &sizes, command, db, &args) {
+            _ if has_rule(command, &args) => match of_call(keyspace, &sizes, command, db, &args) {
                 Some(growth) => growth,
                 None => continue,
             },
@@ -136,7 +137,7 @@ pub fn of_transaction(keyspace: &Keyspace, mut commands: &[u8], decode: Decode) 
     let (mut args, mut plain, mut by_key) = (Vec::new(), 0, BTreeMap::new());
     while let Some((command, db)) = decode(&mut commands, &mut args) {
         plain += of_arguments(command, &args);
-        if has_rule(command)
+        if has_rule(command, &args)
             && let Some((key, bytes)) = of_call(keyspace, &Sizes::new(), command, db, &args)
         {
             let most = by_key.entry((db, key)).or_insert(0);
@@ -174,7 +175,9 @@ fn of_call<'a>(
     };
     let replace = |key: &'a [u8], bytes: usize| Some((key, bytes.saturating_sub(size(key))));
     match command.spec.growth {
-        Growth::Adds(bytes) => Some((args[1], bytes(args, keyspace, db))),
+        Growth::Adds(bytes) | Growth::AddsIf(_, bytes) => {
+            Some((args[1], bytes(args, keyspace, db)))
+        }
         Growth::Extend(end) => extend(end),
         Growth::Largest => replace(args[2], args[3..].iter().map(|key| size(key)).max()?),
         Growth::Copy if args[3..].iter().any(|arg| is(arg, "DB")) => Some((args[2], size(args[1]))),

@@ -108,6 +108,8 @@ pub enum Growth {
     Extend(fn(&[&[u8]], usize) -> Option<usize>),
     /// The first key grows by at most that many bytes.
     Adds(fn(&[&[u8]], &Keyspace, Db) -> usize),
+    /// As `Adds` if this holds for the arguments, and otherwise as `Arguments`, which a batch across shards admits.
+    AddsIf(ByCall<bool>, fn(&[&[u8]], &Keyspace, Db) -> usize),
     /// The key at position 2 gets the size of the largest key after it.
     Largest,
     /// The key at position 2 gets the size of the first, in the database of a `DB` option.
@@ -120,6 +122,18 @@ pub enum Growth {
     Difference,
     /// That many bytes, for a command that holds other commands.
     Of(fn(&[&[u8]], &Keyspace) -> usize),
+}
+
+impl Growth {
+    /// The rule for one call, which is never `AddsIf`.
+    #[inline]
+    pub fn of(self, args: &[&[u8]]) -> Growth {
+        match self {
+            Growth::AddsIf(holds, bytes) if holds(args) => Growth::Adds(bytes),
+            Growth::AddsIf(..) => Growth::Arguments,
+            other => other,
+        }
+    }
 }
 
 /// What the reply to a write holds; see [`crate::estimate::returned`]. It is part of the format.
@@ -158,6 +172,10 @@ pub enum Role {
     Intersect,
     /// Its result has only members of the first of its sources.
     Subtract,
+    /// It reads a path in several JSON documents.
+    GetDocuments,
+    /// It sets paths in several JSON documents.
+    SetDocuments,
     /// It counts the keys of a database.
     CountKeys,
     /// It lists them.

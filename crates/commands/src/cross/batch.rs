@@ -51,12 +51,12 @@ pub static STAGE: Command = {
 
 pub(super) const COMMANDS: [&Command; 2] = [&STAGE, &READ];
 
-/// Whether a command can be part of a unit: it uses only the keys that it names, and what it adds does not depend on other keys.
+/// Whether a call can be part of a unit: it uses only the keys that it names, and what it adds does not depend on other keys.
 #[inline]
-pub fn admits(command: &Command) -> bool {
+pub fn admits(command: &Command, args: &[&[u8]]) -> bool {
     let spec = &command.spec;
     matches!(
-        spec.growth,
+        spec.growth.of(args),
         Growth::Arguments | Growth::Delete | Growth::Extend(_)
     ) && matches!(spec.split, Split::Never | Split::ByKey(_))
         && (!spec.keys.is_empty() || command.id == crate::messages::QUEUED.id)
@@ -319,7 +319,7 @@ impl Staging<'_> {
     fn add(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) -> Result<(), Verdict> {
         let (spec, is_write) = (&command.spec, command.handler.is_write());
         let is_watch = command.id == transaction::WATCH.id;
-        if !(admits(command) || is_watch && self.state.format().has(Feature::SharedCommits)) {
+        if !(admits(command, args) || is_watch && self.state.format().has(Feature::SharedCommits)) {
             return Err(Verdict::Alone);
         }
         let first = self.marks.len();

@@ -1,6 +1,7 @@
 //! Multi-key commands in which data flows between shards, in terms of single-shard calls.
 //!
-//! Commands that move or pop an element touch only that element. All others copy their sources to a scratch keyspace, run their
+//! Commands that move or pop an element touch only that element, and those in `documents` only their paths.
+//! All others copy their sources to a scratch keyspace, run their
 //! usual handler there, and write back the keys that changed. Those in `partial` and `patterns` copy only the part of a source that matters.
 
 use std::collections::BTreeMap;
@@ -8,11 +9,11 @@ use std::collections::BTreeMap;
 use base::{Db, ShardId};
 use command::apply::run_handler;
 use command::argument::{has_any, is, parse_integer};
-use command::estimate::{growth, transient};
+use command::estimate::{cost, growth, transient};
 use command::spec::runs_script;
 use command::split::Split;
 use command::{Command, KeyFlags, Reach, Reply, Role, Traits, WriteContext};
-use keyspace::{Class, Classes, Keyspace, ShardState};
+use keyspace::{Class, Classes, ShardState};
 
 use super::step::{Speculation, Stop};
 use crate::internal::claim_order::CLAIM_ORDER;
@@ -55,6 +56,8 @@ pub(super) fn run(
         Role::MoveMember => call.move_member(),
         Role::PopFirst => call.pop_first(),
         Role::ReadStreams => call.read_streams(),
+        Role::GetDocuments => call.get_documents(),
+        Role::SetDocuments => call.set_documents(),
         _ => match call.selection() {
             Some((source, destination)) => call.store_selection(source, destination),
             None => call.on_copies(),
@@ -63,13 +66,16 @@ pub(super) fn run(
 }
 
 /// How much of this shard's data a step of the call may look at.
-pub(super) fn effort(command: &Command, db: Db, args: &[&[u8]], keyspace: &Keyspace) -> usize {
+pub(super) fn effort(command: &Command, db: Db, args: &[&[u8]], state: &ShardState) -> usize {
     let spec = &command.spec;
     if runs_script(spec)
         || matches!(spec.split, Split::ByPattern | Split::ByCursor)
         || matches!(spec.reach, Reach::Product)
     {
         return usize::MAX;
+    }
+    if matches!(spec.role, Role::GetDocuments | Role::SetDocuments) {
+        return cost::of(command, args, state, db);
     }
     let takes_one = matches!(
         spec.role,
@@ -80,7 +86,7 @@ pub(super) fn effort(command: &Command, db: Db, args: &[&[u8]], keyspace: &Keysp
     }
     let entries = spec
         .key_positions(args)
-        .filter_map(|key| keyspace.entry(db, args[key]));
+        .filter_map(|key| state.entry(db, args[key]));
     entries.map(|entry| entry.memory_bytes() * 8).sum()
 }
 
@@ -99,6 +105,7 @@ macro_rules! checked {
 }
 
 // After the macro, which they use.
+mod documents;
 mod partial;
 mod patterns;
 

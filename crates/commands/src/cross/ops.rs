@@ -35,11 +35,12 @@ pub fn decode_appending<'a>(
     bytes: &mut &'a [u8],
     args: &mut Vec<&'a [u8]>,
 ) -> Option<(&'static Command, Db)> {
-    static OWN: [&Command; 12] = [
+    static OWN: [&Command; 13] = [
         &PUT,
         &CACHE,
         &PUBLISH,
         &super::flows::SELECTED,
+        &datatypes::json::CHECK_MSET,
         &super::STRETCH,
         &crate::internal::libraries::ADVANCE,
         &transaction::WATCH,

@@ -138,7 +138,7 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
             }
         }
         if command.handler.is_write() {
-            let stores_arguments = !growth::is_predicted(command)
+            let stores_arguments = !growth::is_predicted(command, &args)
                 && !matches!(spec.growth, Growth::Unknown)
                 && (matches!(spec.split, Split::ByKey(_)) || spec.key_positions(&args).count() < 2);
             let bytes = match stores_arguments {

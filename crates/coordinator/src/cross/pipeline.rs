@@ -67,7 +67,7 @@ impl Scope {
             return Scope::of_transaction(args, slots);
         }
         // The usual commands need no route, which would list their parts.
-        if batch::admits(command) && !growth::is_predicted(command) {
+        if batch::admits(command, args) && !growth::is_predicted(command, args) {
             match split::only_owner(spec, args, slots) {
                 Some(shard) => return Scope::Shard(shard),
                 None if cross::splits_by_key(spec, args) => return Scope::Split,
@@ -81,7 +81,9 @@ impl Scope {
             {
                 Scope::Libraries
             }
-            Some(Route::One(shard)) if command.id == WATCH.id || growth::is_predicted(command) => {
+            Some(Route::One(shard))
+                if command.id == WATCH.id || growth::is_predicted(command, args) =>
+            {
                 Scope::Apart(shard)
             }
             Some(Route::One(shard)) => Scope::Shard(shard),

@@ -142,7 +142,7 @@ impl Reader<'_> {
     /// Appends the reply, unless the verdict is worse than [`Verdict::Changed`].
     #[inline]
     fn read(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) -> Result<bool, Verdict> {
-        let (Handler::Read(read), true) = (command.handler, admits(command)) else {
+        let (Handler::Read(read), true) = (command.handler, admits(command, args)) else {
             return Err(Verdict::Alone);
         };
         let mut has_changed = false;

@@ -59,12 +59,13 @@ pub(crate) fn admit(call: &Call<'_>, scope: Scope, slots: &SlotMap) -> Option<bo
     }
     if call.command.id != EXEC.id {
         let has_route = scope.shard().is_some() || scope == Scope::Split;
-        return (has_route && batch::admits(call.command)).then(|| call.command.handler.is_write());
+        return (has_route && batch::admits(call.command, &call.args))
+            .then(|| call.command.handler.is_write());
     }
     let (mut writes, mut shows_time) = (false, false);
     for queued in Call::all(call.args[2]) {
         let spec = &queued.command.spec;
-        batch::admits(queued.command).then_some(())?;
+        batch::admits(queued.command, &queued.args).then_some(())?;
         cross::route(spec, &queued.args, slots)?;
         writes |= queued.command.handler.is_write();
         shows_time |= spec.has(Traits::SHOWS_TIME);

@@ -86,7 +86,7 @@ fn joins(call: &Call<'_>, fits: impl Fn(&Call<'_>) -> bool) -> bool {
 /// Whether data flows between shards in it, or it copies values within one.
 fn carries_data(call: &Call<'_>, slots: &SlotMap) -> bool {
     flattened(call).any(|call| {
-        growth::is_predicted(call.command) && !batch::admits(call.command)
+        growth::is_predicted(call.command, &call.args) && !batch::admits(call.command, &call.args)
             || cross::route(&call.command.spec, &call.args, slots).is_none()
     })
 }

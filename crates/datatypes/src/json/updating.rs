@@ -1,0 +1,190 @@
+//! Removes values, and changes booleans, numbers and strings.
+
+use std::cmp::Ordering;
+
+use command::argument::{Outcome, owned};
+use command::{Reply, WriteContext};
+use json::{Kind, Location, Node, Number, Operator, Path, Step, View};
+use keyspace::{Class, Keyspace};
+
+use super::access::{
+    Allowance, NO_KEY, NOT_A_STRING, ROOT, arity_error, by_protocol, path_of, refusal,
+};
+use super::change::{Change, Plan, Update};
+use super::output::number_reply;
+
+/// Drops repeated targets and those within others. Later elements then come first, so that a removal moves no other target.
+fn keep_outermost(targets: &mut Vec<(Location, View<'_>)>) {
+    let by_step = |steps: (&Step, &Step)| match steps {
+        (&Step::Element(one), &Step::Element(other)) => other.cmp(&one),
+        (one, other) => Ord::cmp(one, other),
+    };
+    targets.sort_by(|(one, _), (other, _)| {
+        let first = one
+            .iter()
+            .zip(other)
+            .map(by_step)
+            .find(|it| *it != Ordering::Equal);
+        first.unwrap_or(one.len().cmp(&other.len()))
+    });
+    targets.dedup_by(|(inner, _), (outer, _)| inner.starts_with(outer));
+}
+
+/// As in Redis, the key goes with the last child of its root.
+pub(super) fn delete(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+) -> Outcome<'static> {
+    let (key, allowance) = (args[1], &mut Allowance::new(keyspace));
+    let Some(root) = allowance.open(keyspace, context.db, key, context.stamp)? else {
+        return Ok(Reply::ZERO);
+    };
+    let path = allowance.path(path_of(args))?;
+    let mut targets = allowance.locate(root, &path)?;
+    keep_outermost(&mut targets);
+    let count = targets.len();
+    let of_root = targets
+        .iter()
+        .filter(|(location, _)| location.len() == 1)
+        .count();
+    if Path::is_root(path_of(args)) || of_root > 0 && of_root == root.view().len() {
+        keyspace.remove(context.db, key);
+        keyspace.notify(Class::Module, "json.del", context.db, key);
+        return Ok(count.into());
+    }
+    let steps: Vec<Step> = targets
+        .iter_mut()
+        .filter_map(|(location, _)| location.pop())
+        .collect();
+    let remove =
+        |number: usize, _: View<'_>, _: &mut Allowance| Ok(Change::Remove(steps[number].clone()));
+    if let Some(plan) = Plan::new(root, targets, allowance, remove)? {
+        plan.commit(keyspace, key, context, "json.del");
+    }
+    Ok(count.into())
+}
+
+pub(super) fn clear(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+) -> Outcome<'static> {
+    if args.len() > 3 {
+        return Err(arity_error("clear"));
+    }
+    let cleared = |view: View<'_>| match view.kind() {
+        Kind::Array if !view.is_empty() => Some(Node::EMPTY_ARRAY),
+        Kind::Object if !view.is_empty() => Some(Node::EMPTY_OBJECT),
+        _ => (view.number()?.to_f64() != 0.0).then(|| Number::Integer(0).into()),
+    };
+    let allowance = &mut Allowance::new(keyspace);
+    let root = allowance
+        .open(keyspace, context.db, args[1], context.stamp)?
+        .ok_or(NO_KEY)?;
+    let path = allowance.path(path_of(args))?;
+    let mut targets = allowance.locate(root, &path)?;
+    targets.retain(|(_, view)| cleared(*view).is_some());
+    let count = targets.len();
+    keep_outermost(&mut targets);
+    let plan = Plan::new(root, targets, allowance, |_, view, _| {
+        Ok(cleared(view).map_or(Change::Keep, Change::Replace))
+    })?;
+    if let Some(plan) = plan {
+        plan.commit(keyspace, args[1], context, "json.clear");
+    }
+    Ok(count.into())
+}
+
+pub(super) fn toggle(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+) -> Outcome<'static> {
+    let (path, allowance) = (args[2], &mut Allowance::new(keyspace));
+    let update = Update::of(args[1], path, Kind::Boolean, "json.toggle");
+    let results = update.run(keyspace, context, allowance, |old, _| {
+        let new = old.boolean() == Some(false);
+        let reply = if Path::is_legacy(path) {
+            owned(new.to_string())
+        } else {
+            new.into()
+        };
+        Ok((Change::Replace(new.into()), reply))
+    })?;
+    results.reply(
+        path,
+        Reply::refusal("ERR Path does not exist or not a bool"),
+    )
+}
+
+pub(super) fn calculate(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    operator: Operator,
+    event: &'static str,
+) -> Outcome<'static> {
+    const NO_NUMBER: Reply<'static> =
+        Reply::refusal("ERR Path does not exist or does not contains a number");
+    let allowance = &mut Allowance::new(keyspace);
+    // A bad operand is an error only if the path has a number.
+    let operand = allowance
+        .operand(args[3])
+        .and_then(|it| it.view().number().ok_or(Reply::refusal("bad input number")));
+    let update = Update::of(args[1], args[2], Kind::Number, event);
+    let results = update.run(keyspace, context, allowance, |old, _| {
+        let new = old
+            .number()
+            .ok_or(NO_NUMBER)?
+            .apply(operator, operand.clone()?);
+        let new = match new.map_err(refusal)? {
+            Number::Float(float) => Number::Float(old.precision().round(float).unwrap_or(float)),
+            integer => integer,
+        };
+        Ok((Change::Replace(new.into()), new))
+    })?;
+    let text = |result: &Option<Number>| {
+        result.map_or_else(|| "null".into(), |it| it.with_text(str::to_owned))
+    };
+    let as_text = match Path::is_legacy(args[2]) {
+        true => results
+            .last
+            .map_or(NO_NUMBER, |at| owned(text(&results.all[at]))),
+        false => owned(
+            [
+                "[",
+                &Vec::from_iter(results.all.iter().map(text)).join(","),
+                "]",
+            ]
+            .concat(),
+        ),
+    };
+    let numbers = results
+        .all
+        .iter()
+        .map(|it| it.map_or(Reply::Null, number_reply));
+    Ok(by_protocol(as_text, Reply::Array(numbers.collect())))
+}
+
+pub(super) fn append_string(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+) -> Outcome<'static> {
+    let (path, json) = args.get(3).map_or((ROOT, args[2]), |json| (args[2], json));
+    let allowance = &mut Allowance::new(keyspace);
+    let suffix = allowance.operand(json);
+    let update = Update::of(args[1], path, Kind::String, "json.strappend");
+    let results = update.run(keyspace, context, allowance, |old, allowance| {
+        let suffix = suffix.as_ref().map_err(Reply::clone)?.view();
+        let len =
+            suffix.string().ok_or(NOT_A_STRING)?.len() + old.string().ok_or(NOT_A_STRING)?.len();
+        allowance.spend(suffix.scan_steps())?;
+        Ok((Change::Replace(Node::concat(old, suffix)), Reply::from(len)))
+    })?;
+    results.reply(
+        path,
+        Reply::refusal("ERR Path does not exist or not a string"),
+    )
+}
