@@ -22,7 +22,7 @@ fuzz_target!(|bytes: &[u8]| {
         assert_eq!(again, bytes[..bytes.len() - rest.len()]);
         // Half a gigabyte of zeros is a valid wish, but takes long.
         if command.spec.name == "setrange" && args[2].len() > 5
-            || matches!(command.spec.growth, Growth::Adds(_))
+            || matches!(command.spec.growth.of(&args), Growth::Adds(_))
                 && growth::predict(&keyspace, command, db, &args) > 16 << 20
         {
             continue;

@@ -18,6 +18,7 @@
 mod arrays;
 mod bitmaps;
 mod blocking;
+mod bloom;
 pub mod dump;
 pub mod geo;
 mod hashes;
@@ -79,6 +80,7 @@ const SUBJECTS: &[&[Command]] = &[
     geo::search::COMMANDS,
     hyperloglog::COMMANDS,
     json::COMMANDS,
+    bloom::COMMANDS,
 ];
 
 /// The records of this crate that clients call by name.

@@ -4,7 +4,9 @@
 //! digests, rollback, slot moves, eviction, DUMP and backups from the trait. This crate knows neither keys nor commands.
 
 pub mod array;
+pub mod bloom;
 pub mod json;
+pub mod murmur;
 
 use std::any::Any;
 
@@ -12,7 +14,7 @@ use base::Feature;
 use rdb::{Corrupt, Reader, TypeTag, Writer};
 
 /// Every extension type.
-pub static TYPES: &[&ValueType] = &[&json::TYPE, &array::TYPE];
+pub static TYPES: &[&ValueType] = &[&json::TYPE, &array::TYPE, &bloom::TYPE];
 
 /// The facts about a type that do not depend on a value.
 pub struct ValueType {

@@ -138,6 +138,8 @@ bits! {
         SCRIPTING = 20 "scripting",
         /// JSON documents.
         JSON = 22 "json",
+        /// Bloom filters.
+        BLOOM = 23 "bloom",
     }
 }
 

@@ -53,7 +53,7 @@ pub(crate) fn check(lines: &[u8]) {
                 cost::of(command, &args, &process.keyspace, Db::default());
                 let bytes = growth::predict(&process.keyspace, command, Db::default(), &args);
                 // A few digits can ask for a value of half a gigabyte.
-                if matches!(command.spec.growth, Growth::Adds(_)) && bytes > 16 << 20 {
+                if matches!(command.spec.growth.of(&args), Growth::Adds(_)) && bytes > 16 << 20 {
                     continue;
                 }
             }

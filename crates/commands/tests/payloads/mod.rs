@@ -39,6 +39,8 @@ const CALLS: &[&str] = &[
     "xadd key idmp p i * field value",
     "xtrim key maxlen 2",
     "setbit key 7 1",
+    "bf.madd key a b c",
+    "bf.debug key",
 ];
 
 fn call(keyspace: &mut ShardState, args: &[&[u8]]) -> Reply<'static> {

@@ -10,29 +10,9 @@ const REST: usize = 64 - REGISTERS.trailing_zeros() as usize;
 
 /// The register of an element, and the value that it has at least.
 pub(super) fn register(element: &[u8]) -> (usize, u8) {
-    let hash = murmur(element);
+    let hash = values::murmur::hash_64(element, 0xadc8_3b19);
     let rest = hash >> REGISTERS.trailing_zeros() | 1 << REST;
     (hash as usize % REGISTERS, rest.trailing_zeros() as u8 + 1)
-}
-
-/// MurmurHash64A by Austin Appleby, with the seed that Redis has.
-fn murmur(bytes: &[u8]) -> u64 {
-    const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
-    const SHIFT: u32 = 47;
-    let mut hash = 0xadc8_3b19 ^ (bytes.len() as u64).wrapping_mul(FACTOR);
-    let (words, rest) = bytes.as_chunks::<8>();
-    for word in words {
-        let word = u64::from_le_bytes(*word).wrapping_mul(FACTOR);
-        let word = (word ^ word >> SHIFT).wrapping_mul(FACTOR);
-        hash = (hash ^ word).wrapping_mul(FACTOR);
-    }
-    if !rest.is_empty() {
-        let mut word = [0; 8];
-        word[..rest.len()].copy_from_slice(rest);
-        hash = (hash ^ u64::from_le_bytes(word)).wrapping_mul(FACTOR);
-    }
-    hash = (hash ^ hash >> SHIFT).wrapping_mul(FACTOR);
-    hash ^ hash >> SHIFT
 }
 
 /// About how many elements have raised the registers, of which so many have each value.

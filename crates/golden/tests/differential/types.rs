@@ -1,6 +1,7 @@
 //! Rounds for one extension type. Each type has a file in `types/` with its [`Generator`] and the tests that run it.
 
 mod array;
+mod bloom;
 mod json;
 
 use golden::Value;

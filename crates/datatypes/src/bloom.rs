@@ -1,0 +1,510 @@
+//! The `BF.*` commands.
+//!
+//! Any added item may start a layer. A prediction of that would keep `BF.ADD` out of batches, and would miss what earlier commands of a
+//! transaction add, so the handlers check the memory themselves.
+
+mod options;
+
+use std::any::Any;
+use std::borrow::Cow;
+
+use base::Db;
+use command::argument::{Outcome, is, owned, parse_integer, wrong_arity};
+use command::estimate::work;
+use command::reply::{LEAST_BYTES, NO_MEMORY};
+use command::{
+    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply, Spec, Traits,
+    WriteContext, estimates, reads, writes,
+};
+use keyspace::{Class, Keyspace};
+use values::bloom::{Bloom, Header, Refusal};
+
+use self::options::Options;
+use crate::numbers::score::without_zeros;
+
+const READ: Spec = Spec {
+    flags: Flags::READONLY.with(Flags::MODULE).with(Flags::FAST),
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
+    categories: Categories::BLOOM,
+    group: "module",
+    since: "1.0.0",
+    complexity: "O(K) for each item, K being the number of hashes of all layers",
+    ..Spec::EMPTY
+};
+
+const WRITE: Spec = Spec {
+    flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::MODULE),
+    keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
+    cost: Cost::Of(estimates!(add_cost)),
+    traits: Traits::UNRESERVED,
+    ..READ
+};
+
+const FAST: Categories = Categories::BLOOM.with(Categories::FAST);
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Spec {
+        name: "bf.reserve",
+        arity: -4,
+        summary: "Creates an empty Bloom filter.",
+        complexity: "O(N), N being the size of the filter",
+        syntax: "key error-rate capacity [EXPANSION expansion] [NONSCALING]",
+        categories: FAST,
+        growth: Growth::Adds(reserve_growth),
+        cost: Cost::Padding,
+        ..WRITE
+    }
+    .command(875, writes!(reserve)),
+    Spec {
+        name: "bf.add",
+        arity: 3,
+        summary: "Adds an item to a Bloom filter, creating it if needed.",
+        syntax: "key item",
+        ..WRITE
+    }
+    .command(876, writes!(add)),
+    Spec {
+        name: "bf.madd",
+        arity: -3,
+        summary: "Adds items to a Bloom filter, creating it if needed.",
+        syntax: "key item [item ...]",
+        ..WRITE
+    }
+    .command(877, writes!(madd)),
+    Spec {
+        name: "bf.insert",
+        arity: -4,
+        summary: "Adds items to a Bloom filter, with options for creating it.",
+        syntax: "key [CAPACITY capacity] [ERROR error-rate] [EXPANSION expansion] \
+                 [NOCREATE] [NONSCALING] ITEMS item [item ...]",
+        growth: Growth::AddsIf(may_create_large, insert_growth),
+        cost: Cost::Of(estimates!(insert_cost)),
+        ..WRITE
+    }
+    .command(878, writes!(insert)),
+    Spec {
+        name: "bf.exists",
+        arity: 3,
+        summary: "Returns whether a Bloom filter may contain an item.",
+        syntax: "key item",
+        ..READ
+    }
+    .command(879, reads!(exists)),
+    Spec {
+        name: "bf.mexists",
+        arity: -3,
+        summary: "Returns for each item whether a Bloom filter may contain it.",
+        syntax: "key item [item ...]",
+        ..READ
+    }
+    .command(880, reads!(mexists)),
+    Spec {
+        name: "bf.card",
+        arity: 2,
+        summary: "Returns the number of items that a Bloom filter took as new.",
+        complexity: "O(L), L being the number of layers",
+        syntax: "key",
+        categories: FAST,
+        since: "2.4.4",
+        ..READ
+    }
+    .command(881, reads!(card)),
+    Spec {
+        name: "bf.info",
+        arity: -2,
+        summary: "Returns the capacity, size and other properties of a Bloom filter.",
+        complexity: "O(L), L being the number of layers",
+        syntax: "key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]",
+        categories: FAST,
+        ..READ
+    }
+    .command(882, reads!(info)),
+    Spec {
+        name: "bf.debug",
+        arity: 2,
+        summary: "Describes each layer of a Bloom filter.",
+        complexity: "O(L), L being the number of layers",
+        syntax: "key",
+        ..READ
+    }
+    .command(883, reads!(debug)),
+    Spec {
+        name: "bf.scandump",
+        arity: 3,
+        summary: "Returns a chunk of a Bloom filter, and the cursor of the next.",
+        complexity: "O(N), N being the size of the chunk",
+        syntax: "key cursor",
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::ACCESS))],
+        ..READ
+    }
+    .command(884, reads!(scandump)),
+    Spec {
+        name: "bf.loadchunk",
+        arity: 4,
+        summary: "Loads a chunk that BF.SCANDUMP returned.",
+        complexity: "O(N), N being the size of the chunk, or of the filter for the first one",
+        syntax: "key cursor data",
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+        growth: Growth::Adds(loadchunk_growth),
+        cost: Cost::Padding,
+        ..WRITE
+    }
+    .command(885, writes!(loadchunk)),
+];
+
+/// The longest chunk that `BF.SCANDUMP` returns.
+const CHUNK_BYTES: usize = 16 << 20;
+/// The cost of testing or setting one bit, which is often a cache miss.
+const PROBE_COST: usize = 32;
+
+const NOT_FOUND: Reply<'static> = Reply::refusal("ERR not found");
+const BAD_DATA: Reply<'static> = Reply::refusal("ERR received bad data");
+const TOO_LARGE: Reply<'static> =
+    Reply::refusal("ERR a Bloom filter is limited to 512 MiB per layer and 4 GiB in total");
+
+/// The most bits that a lookup tests.
+fn probes(header: &Header) -> u64 {
+    header.total(|layer| layer.hashes.into())
+}
+
+/// Admits an allocation, and charges a script for it. A small one must succeed even without headroom; see [`Traits::UNRESERVED`].
+fn admit(keyspace: &Keyspace, bytes: usize) -> Result<(), Reply<'static>> {
+    if bytes > LEAST_BYTES && bytes >= keyspace.memory_headroom() {
+        return Err(NO_MEMORY);
+    }
+    work::bytes(bytes);
+    Ok(())
+}
+
+/// The cost and the growth of adding so many items, if all are new.
+fn estimate(
+    keyspace: &Keyspace,
+    db: Db,
+    key: &[u8],
+    options: &Options,
+    items: usize,
+) -> Option<(usize, usize)> {
+    let (created, header) = match keyspace.entry(db, key) {
+        Some(entry) => {
+            let value: &dyn Any = entry.extension()?;
+            (0, Cow::Borrowed(value.downcast_ref::<Bloom>()?.header()))
+        }
+        None => options
+            .header()
+            .ok()
+            .map(|it| (it.data_bytes(), Cow::Owned(it)))?,
+    };
+    let grown = header.grown(items);
+    let bytes = created + grown.data_bytes() - header.data_bytes();
+    Some((bytes + items * probes(&grown) as usize * PROBE_COST, bytes))
+}
+
+fn add_cost(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+    estimate(keyspace, db, args[1], &Options::DEFAULT, args.len() - 2).map_or(0, |(cost, _)| cost)
+}
+
+fn estimate_insert(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<(usize, usize)> {
+    let (options, items) = Options::of_insert(args).ok()?;
+    estimate(keyspace, db, args[1], &options, items.len())
+}
+
+fn insert_cost(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+    estimate_insert(args, keyspace, db).map_or(0, |(cost, _)| cost)
+}
+
+/// Other calls of `BF.INSERT` are treated like `BF.MADD`.
+fn may_create_large(args: &[&[u8]]) -> bool {
+    let header = Options::of_insert(args).and_then(|(options, _)| options.header());
+    header.is_ok_and(|it| it.data_bytes() > 4 << 10)
+}
+
+fn insert_growth(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+    estimate_insert(args, keyspace, db).map_or(0, |(_, bytes)| bytes)
+}
+
+fn reserve_growth(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+    let options = Options::of_reserve(args).ok();
+    options
+        .and_then(|it| estimate(keyspace, db, args[1], &it, 0))
+        .map_or(0, |(_, bytes)| bytes)
+}
+
+fn loadchunk_growth(args: &[&[u8]], _: &Keyspace, _: Db) -> usize {
+    match args[2] {
+        b"1" => Header::decode(args[3]).map_or(0, |(header, _)| header.data_bytes()),
+        _ => 0,
+    }
+}
+
+fn create(
+    keyspace: &mut Keyspace,
+    db: Db,
+    key: &[u8],
+    header: Header,
+    event: &'static str,
+) -> Outcome<'static> {
+    admit(keyspace, header.data_bytes())?;
+    keyspace.put_value(db, key, None, Box::new(Bloom::new(header)));
+    keyspace.notify(Class::Module, event, db, key);
+    Ok(Reply::Ok)
+}
+
+fn reserve(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let options = Options::of_reserve(args)?;
+    match keyspace.value::<Bloom>(context.db, args[1], context.stamp)? {
+        Some(_) => Err(Reply::refusal("ERR item exists")),
+        None => create(
+            keyspace,
+            context.db,
+            args[1],
+            options.header()?,
+            "bf.reserve",
+        ),
+    }
+}
+
+/// One reply per item, up to the first that a full filter refuses.
+fn replies_of(
+    items: &[&[u8]],
+    mut add: impl FnMut(&[u8]) -> Result<bool, Refusal>,
+) -> Vec<Reply<'static>> {
+    let mut replies = Vec::with_capacity(items.len());
+    for item in items {
+        let added = add(item);
+        replies.push(match added {
+            Ok(is_new) => Reply::Boolean(is_new),
+            Err(Refusal::Full) => Reply::refusal("ERR non scaling filter is full"),
+            Err(Refusal::Degenerate) => Reply::refusal("ERR problem inserting into filter"),
+            Err(Refusal::TooLarge) => TOO_LARGE,
+        });
+        if added == Err(Refusal::Full) {
+            break;
+        }
+    }
+    replies
+}
+
+fn add_items(
+    keyspace: &mut Keyspace,
+    key: &[u8],
+    options: &Options,
+    items: &[&[u8]],
+    context: WriteContext,
+) -> Result<Vec<Reply<'static>>, Reply<'static>> {
+    let add_all = |filter: &mut Bloom| {
+        let replies = replies_of(items, |item| filter.add(item));
+        work::add(items.len(), probes(filter.header()) * 2);
+        replies
+    };
+    let replies = match keyspace.value::<Bloom>(context.db, key, context.stamp)? {
+        Some(filter) => {
+            let (header, replies) = (
+                filter.header(),
+                replies_of(items, |item| filter.would_add(item)),
+            );
+            work::add(items.len(), probes(header));
+            let new = replies
+                .iter()
+                .filter(|it| matches!(it, Reply::Boolean(true)))
+                .count();
+            if new == 0 {
+                return Ok(replies);
+            }
+            admit(
+                keyspace,
+                header.grown(new).data_bytes() - header.data_bytes(),
+            )?;
+            keyspace
+                .change_value(context.db, key, add_all)?
+                .ok_or(NOT_FOUND)?
+        }
+        None => {
+            let header = options.header()?;
+            admit(keyspace, header.grown(items.len()).data_bytes())?;
+            let mut filter = Bloom::new(header);
+            let replies = add_all(&mut filter);
+            keyspace.put_value(context.db, key, None, Box::new(filter));
+            replies
+        }
+    };
+    keyspace.notify(Class::Module, "bf.add", context.db, key);
+    Ok(replies)
+}
+
+fn add(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    Ok(add_items(keyspace, args[1], &Options::DEFAULT, &args[2..], context)?.remove(0))
+}
+
+fn madd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    add_items(keyspace, args[1], &Options::DEFAULT, &args[2..], context).map(Reply::Array)
+}
+
+fn insert(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let (options, items) = Options::of_insert(args)?;
+    add_items(keyspace, args[1], &options, items, context).map(Reply::Array)
+}
+
+/// Looks up the items of a call. As in Redis, a key of another type contains none.
+fn lookup(
+    keyspace: &Keyspace,
+    args: &[&[u8]],
+    context: ReadContext,
+) -> impl Fn(&&[u8]) -> Reply<'static> {
+    let filter = keyspace
+        .value::<Bloom>(context.db, args[1], context.now)
+        .unwrap_or(None);
+    work::add(args.len() - 2, filter.map_or(0, |it| probes(it.header())));
+    move |item| Reply::Boolean(filter.is_some_and(|it| it.contains(item)))
+}
+
+fn exists<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    Ok(lookup(keyspace, args, context)(&args[2]))
+}
+
+fn mexists<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    Ok(Reply::Array(
+        args[2..]
+            .iter()
+            .map(lookup(keyspace, args, context))
+            .collect(),
+    ))
+}
+
+/// The filter at a key, for a command that visits each layer.
+fn filter_at<'k>(
+    keyspace: &'k Keyspace,
+    key: &[u8],
+    context: ReadContext,
+) -> Result<Option<&'k Bloom>, Reply<'static>> {
+    let filter = keyspace.value::<Bloom>(context.db, key, context.now)?;
+    work::add(filter.map_or(0, |it| it.header().layers().len()), 1);
+    Ok(filter)
+}
+
+fn card<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let items =
+        filter_at(keyspace, args[1], context)?.map_or(0, |it| it.header().total(|it| it.items));
+    Ok(Reply::Integer(items as i64))
+}
+
+fn info<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    if args.len() > 3 {
+        return Err(wrong_arity("bf.info"));
+    }
+    let header = filter_at(keyspace, args[1], context)?
+        .ok_or(NOT_FOUND)?
+        .header();
+    let fields = [
+        ("CAPACITY", "Capacity", Some(header.total(|it| it.capacity))),
+        // The size that it has in Redis.
+        ("SIZE", "Size", Some(32 + header.total(|it| 64 + it.bytes))),
+        ("FILTERS", "Number of filters", Some(header.total(|_| 1))),
+        (
+            "ITEMS",
+            "Number of items inserted",
+            Some(header.total(|it| it.items)),
+        ),
+        (
+            "EXPANSION",
+            "Expansion rate",
+            header.expansion().map(u64::from),
+        ),
+    ];
+    let wanted = fields
+        .into_iter()
+        .filter(|(option, ..)| args.get(2).is_none_or(|arg| is(arg, option)));
+    let number = |number: Option<u64>| number.map_or(Reply::Null, |it| Reply::Integer(it as i64));
+    let pairs: Vec<_> = wanted
+        .map(|(_, name, value)| (Reply::Simple(name), number(value)))
+        .collect();
+    match &pairs[..] {
+        [] => Err(Reply::refusal("Invalid information value")),
+        [(_, value)] => Ok(Reply::ByProtocol(Box::new([
+            Reply::Array(vec![value.clone()]),
+            Reply::Map(pairs),
+        ]))),
+        _ => Ok(Reply::Map(pairs)),
+    }
+}
+
+/// A rate between 0 and 1 as `%g` of C prints it.
+fn rate_text(rate: f64) -> String {
+    let scientific = format!("{rate:.5e}");
+    let (mantissa, places) = scientific.split_once("e-").unwrap_or_default();
+    match places.parse().unwrap_or(0_usize) {
+        places @ ..=4 => without_zeros(&format!("{rate:.*}", 5 + places)).to_owned(),
+        places => format!("{}e-{places:02}", without_zeros(mantissa)),
+    }
+}
+
+fn debug<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    /// Formatting a line.
+    const LINE_STEPS: u64 = 200;
+    let header = filter_at(keyspace, args[1], context)?
+        .ok_or(NOT_FOUND)?
+        .header();
+    work::add(header.layers().len(), LINE_STEPS);
+    let mut lines = vec![owned(format!("size:{}", header.total(|it| it.items)))];
+    lines.extend(header.layers().iter().map(|layer| {
+        owned(format!(
+            "bytes:{} bits:{} hashes:{} hashwidth:{} capacity:{} size:{} ratio:{}",
+            layer.bytes,
+            layer.bits,
+            layer.hashes,
+            header.hash_width(),
+            layer.capacity,
+            layer.items,
+            rate_text(layer.error_rate),
+        ))
+    }));
+    Ok(Reply::Array(lines))
+}
+
+/// Cursor 0 is the header. Any other is 1 more than an offset into the bytes of all layers.
+fn scandump<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let filter = filter_at(keyspace, args[1], context)?.ok_or(NOT_FOUND)?;
+    let cursor = parse_integer(args[2]).ok_or(Reply::refusal("Second argument must be numeric"))?;
+    let found = match cursor {
+        ..0 => None,
+        0 => Some((1, filter.header().encode())),
+        1.. => filter
+            .chunk(cursor as usize - 1, CHUNK_BYTES)
+            .map(|it| (cursor + it.len() as i64, it)),
+    };
+    let (next, chunk) = found.unwrap_or_default();
+    work::bytes(chunk.len());
+    Ok(Reply::Array(vec![Reply::Integer(next), owned(chunk)]))
+}
+
+/// Takes the cursor that came with the chunk, which points behind it.
+fn loadchunk(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    const NO_LAYER: Reply<'static> = Reply::refusal("ERR invalid offset - no link found");
+    let (db, key, chunk) = (context.db, args[1], args[3]);
+    let cursor =
+        parse_integer(args[2]).ok_or(Reply::refusal("ERR Second argument must be numeric"))?;
+    let Some(filter) = filter_at(keyspace, key, context.for_read())? else {
+        return match (cursor, Header::decode(chunk)) {
+            (1, Some((header, []))) => create(keyspace, db, key, header, "bf.loadchunk"),
+            (1, _) => Err(BAD_DATA),
+            _ => Err(NOT_FOUND),
+        };
+    };
+    if cursor < chunk.len().max(1) as i64 {
+        return Err(BAD_DATA);
+    }
+    let offset = (cursor as usize - 1)
+        .checked_sub(chunk.len())
+        .ok_or(NO_LAYER)?;
+    if chunk.len() > filter.chunk_bytes_max(offset).ok_or(NO_LAYER)? {
+        return Err(Reply::refusal(
+            "ERR invalid chunk - Too big for current filter",
+        ));
+    }
+    if !chunk.is_empty() {
+        keyspace.change_value(db, key, |filter: &mut Bloom| {
+            filter.set_chunk(offset, chunk);
+        })?;
+        keyspace.notify(Class::Module, "bf.loadchunk", db, key);
+    }
+    Ok(Reply::Ok)
+}
