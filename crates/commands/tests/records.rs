@@ -52,8 +52,8 @@ fn keys_are_found() {
     assert_eq!(positions("rename a b"), [1, 2]);
     assert_eq!(positions("lcs a b IDX"), [1, 2]);
     assert_eq!(positions("object encoding k"), [2]);
-    assert_eq!(positions("object help"), []);
-    assert_eq!(positions("dbsize"), []);
+    assert_eq!(positions("object help"), [0_usize; 0]);
+    assert_eq!(positions("dbsize"), [0_usize; 0]);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn keys_may_follow_a_word_or_a_number() {
         "x s",
         "x",
     ] {
-        assert_eq!(positions(malformed), [], "{malformed}");
+        assert_eq!(positions(malformed), [0_usize; 0], "{malformed}");
     }
     assert!(spec.all_flags().contains(Flags::MOVABLEKEYS));
     assert_eq!(spec.key_range(), (0, 0, 0));
