@@ -182,7 +182,7 @@ impl Plan {
         plan.faults
             .retain(|(_, fault)| !matches!(fault, Fault::Configure { .. } | Fault::Upgrade { .. }));
         (plan.requests, plan.pipelines) = (Vec::new(), Vec::new());
-        plan.work = table::generate(&plan);
+        plan.work = table::generate(&plan, base::Format::LATEST);
         plan
     }
 

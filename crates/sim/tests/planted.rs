@@ -97,11 +97,16 @@ fn plan_for(bug: Planted, seed: u64) -> Plan {
         | Planted::ArchiveIgnoresHistory => return Plan::with_disaster(seed),
         Planted::NoMemoryGuard => return Plan::with_memory_limit(seed),
         _ => {
+            let mut plan = Plan::of(seed);
+            if plan.has_table() {
+                // Some of the bugs need format 2, where a later type would fail the oracle by itself.
+                plan.work = sim::table::generate(&plan, base::Format::V2);
+            }
             return Plan {
                 pubsub: false,
                 events: false,
                 disaster: None,
-                ..Plan::of(seed)
+                ..plan
             };
         }
     };

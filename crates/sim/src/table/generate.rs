@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use base::Rng;
+use base::{Format, Rng};
 
 use super::{Request, Session, loads, words};
 use crate::clock::EPOCH_MILLIS;
@@ -45,6 +45,14 @@ impl Section {
         self.name.rsplit(' ').next().unwrap_or(self.name)
     }
 
+    /// The first format in which its keys can be created.
+    fn format(&self) -> Format {
+        let name = self.creating()[0].trim_start_matches(['+', '(']);
+        let name = name.split([' ', '|']).next().unwrap_or(name);
+        let command = commands::by_name(name.as_bytes());
+        command.expect("a template starts with a command").format()
+    }
+
     fn creating(&self) -> Vec<&'static str> {
         let creates = |template: &&str| template.starts_with('+');
         self.templates.iter().copied().filter(creates).collect()
@@ -72,10 +80,11 @@ struct Generator {
     calls: BTreeSet<String>,
 }
 
-/// Bursts in which all clients use the keys of one type.
-pub fn generate(plan: &Plan) -> Vec<PlannedWork> {
+/// Bursts in which all clients use the keys of one type, of those that the format has.
+pub fn generate(plan: &Plan, format: Format) -> Vec<PlannedWork> {
     let mut rng = Rng::of(plan.seed, 64);
     let (any, mut sections): (Vec<_>, Vec<_>) = SECTIONS.iter().partition(|it| it.name == "any");
+    sections.retain(|section| section.format() <= format);
     let share = *rng.pick(&[200, 500, 1_000]);
     let kept = *rng.pick(&sections);
     sections.retain(|section| section.name == kept.name || rng.per_mille(share));
