@@ -112,3 +112,23 @@ pub fn from_rdb(mut value: rdb::Tagged<'_>, limit_bytes: usize) -> Result<Box<dy
         false => Ok(decoded),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_type_has_its_own_id_and_a_row_in_the_contract_test() {
+        let contract = include_str!("../../../tests/test_type_contract.py");
+        for ValueType {
+            id, name, category, ..
+        } in TYPES
+        {
+            assert_eq!(TYPES.iter().filter(|it| it.id == *id).count(), 1, "{name}");
+            assert!(
+                contract.contains(&format!("Type({name:?}, {category:?}")),
+                "{name}"
+            );
+        }
+    }
+}
