@@ -212,6 +212,23 @@ fn commands_stay_within_the_budget() {
         is_refused(&mut keyspace, &words(call), true);
     }
 
+    let documents =
+        r#"redis.call('json.set', 'j', '$', '["' .. big .. '"' .. string.rep(',""', 600) .. ']')"#;
+    let mut keyspace = filled(Format::LATEST, documents);
+    let (long, repeated) = ("x".repeat(MIB), format!("$[0{}]", ",0".repeat(REPEATS)));
+    for call in [
+        "json.mget j** $".into(),
+        format!("json.get j {repeated}"),
+        format!("json.resp j {repeated}"),
+        format!("json.get j indent {long}"),
+        format!("json.strappend j $[*] \"{long}\""),
+    ] {
+        assert!(
+            is_refused(&mut keyspace, &words(&call), false),
+            "{call:.30}"
+        );
+    }
+
     for payload in inflating_payloads() {
         let (mut keyspace, restore) = (filled(Format::LATEST, ""), by_name(b"restore").unwrap());
         let before = ALLOCATOR.current_usage();

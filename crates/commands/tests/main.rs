@@ -15,6 +15,7 @@ mod growth;
 mod holes;
 mod in_process;
 mod inputs;
+mod json;
 mod kept_replies;
 mod move_cost;
 mod moves;

@@ -59,6 +59,8 @@ pub struct Size {
     pub nodes: usize,
     /// The arrays with a precision below [`Precision::F64`].
     pub typed_arrays: usize,
+    /// The floats that are in no array or object.
+    pub floats: usize,
 }
 
 impl Size {
@@ -75,26 +77,26 @@ impl Size {
             // The fractions stand for the inner nodes of the parent, and for the allocator's rounding.
             memory_bytes: SLOT_BYTES + SLOT_BYTES / 6 + heap + heap / 8,
             nodes: 1,
-            typed_arrays: 0,
+            ..Size::default()
         }
     }
 
     fn of_float(text_bytes: usize) -> Size {
         Size {
             text_bytes,
-            data_bytes: 8,
+            floats: 1,
             ..Size::of_text("")
         }
     }
 
     /// That of a tree with `len` children, which have this size together.
     fn enclosed(self, len: usize) -> Size {
-        self.plus(Size {
+        Size { floats: 0, ..self }.plus(Size {
             text_bytes: 1 + len.max(1),
             data_bytes: TREE_BYTES,
             memory_bytes: TREE_BYTES,
             nodes: 1,
-            typed_arrays: 0,
+            ..Size::default()
         })
     }
 
@@ -105,6 +107,7 @@ impl Size {
             memory_bytes: combine(self.memory_bytes, other.memory_bytes),
             nodes: combine(self.nodes, other.nodes),
             typed_arrays: combine(self.typed_arrays, other.typed_arrays),
+            floats: combine(self.floats, other.floats),
         }
     }
 

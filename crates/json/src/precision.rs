@@ -22,9 +22,10 @@ impl Precision {
 
     /// The nearest number of this format; none if it is out of range.
     pub fn round(self, number: f64) -> Option<f64> {
-        let (fraction_bits, exponent_max) = match self {
-            Precision::F16 => (10, 15),
-            Precision::BF16 => (7, 127),
+        // As in Redis, the lowest bits do not decide a tie.
+        let (number, fraction_bits, exponent_max) = match self {
+            Precision::F16 => (Precision::F32.round(number)?, 10, 15),
+            Precision::BF16 => (f64::from_bits(number.to_bits() >> 32 << 32), 7, 127),
             Precision::F32 => return Some(f64::from(number as f32)).filter(|it| it.is_finite()),
             Precision::F64 => return Some(number),
         };
@@ -71,7 +72,7 @@ impl Precision {
             Precision::F16 | Precision::BF16 if number.fract() != 0.0 => {
                 let first = -libm::log10(number.abs()).floor() as i32;
                 let mut candidates = (first.max(0)..first + 5).map(|decimals| {
-                    let scale = libm::pow(10.0, decimals.into());
+                    let scale = power_of_ten(decimals);
                     (number * scale).round() / scale
                 });
                 let short = candidates.find(|it| self.round(*it) == Some(number));
@@ -80,4 +81,13 @@ impl Precision {
             _ => buffer.format_finite(number),
         }
     }
+}
+
+/// By squaring, whose rounding gives the digits that Redis prints. `powi` may differ between platforms.
+fn power_of_ten(exponent: i32) -> f64 {
+    let squares = std::iter::successors(Some(10.0), |it| Some(it * it)).zip(0..8);
+    squares
+        .filter(|(_, bit)| exponent >> bit & 1 == 1)
+        .map(|(square, _)| square)
+        .product()
 }

@@ -9,7 +9,8 @@ use base::Db;
 use keyspace::Keyspace;
 
 use crate::argument::{STRING_BYTES_MAX, is, parse_integer};
-use crate::spec::{Command, Decode, Flags, Growth};
+use crate::reply::LEAST_BYTES;
+use crate::spec::{Command, Decode, Flags, Growth, Traits};
 
 /// Whether the size of the destination follows from the arguments and the sizes of keys.
 #[inline]
@@ -87,10 +88,12 @@ pub fn of_staged(keyspace: &Keyspace, commands: &[u8], decode: Decode) -> usize 
         return plain;
     }
     let (mut rest, mut sizes, mut added, mut most) = (commands, Sizes::new(), 0_usize, 0);
+    // The bytes of the arguments that earlier commands store in each key.
+    let mut written = Sizes::new();
     while let Some((command, db)) = decode(&mut rest, &mut args) {
         let size = |key: &[u8]| size_of_key(keyspace, &sizes, db, key);
         let mut keys = command.spec.key_positions(&args);
-        let (key, bytes) = match command.spec.growth {
+        let (key, mut bytes) = match command.spec.growth {
             Growth::Delete => {
                 for key in keys.map(|key| args[key]) {
                     let freed = size_of_key(keyspace, &sizes, db, key);
@@ -121,6 +124,17 @@ pub fn of_staged(keyspace: &Keyspace, commands: &[u8], decode: Decode) -> usize 
                 None => continue,
             },
         };
+        if command.spec.has(Traits::MULTIPLIES) {
+            // Its prediction has not seen the elements that those add, which take two bytes or more.
+            let (earlier, own) = (
+                written.entry((db, key)).or_default(),
+                of_arguments(command, &args),
+            );
+            if has_rule(command, &args) {
+                bytes = bytes.saturating_add(own.saturating_mul(*earlier / 2).min(LEAST_BYTES));
+            }
+            *earlier += own;
+        }
         let grown = size(key).saturating_add(bytes);
         sizes.insert((db, key), grown);
         added = added.saturating_add(bytes);

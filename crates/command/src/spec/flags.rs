@@ -216,6 +216,8 @@ bits! {
         REPORTS = 19 "reports",
         /// It administers the cluster: `MULTI` refuses it, and the audit log skips the repeats of a tool that polls.
         OF_CLUSTER = 20 "of_cluster",
+        /// Where its growth is predicted, it may store its arguments once for each element of its key.
+        MULTIPLIES = 21 "multiplies",
     }
 }
 

@@ -1,10 +1,12 @@
 //! What all JSON commands share: their arguments, their errors, and the limits of a call.
 
+use std::collections::BTreeSet;
+
 use base::{Db, Timestamp};
-use command::Reply;
 use command::argument::parse_integer;
 use command::estimate::{transient, work};
 use command::reply::NO_MEMORY;
+use command::{ReadContext, Reply};
 use json::codec::{Parsed, text};
 use json::{Error, Location, Node, Path, View, Work};
 use keyspace::Keyspace;
@@ -31,12 +33,6 @@ pub(super) fn refusal(error: Error) -> Reply<'static> {
     }
 }
 
-pub(super) fn arity_error(name: &str) -> Reply<'static> {
-    Reply::error(format_args!(
-        "ERR wrong number of arguments for 'json.{name}' command"
-    ))
-}
-
 pub(super) fn utf8(arg: &[u8]) -> Checked<&str> {
     str::from_utf8(arg).map_err(|_| Reply::refusal("Couldn't parse as UTF-8 string"))
 }
@@ -60,6 +56,17 @@ pub(super) fn clamp(index: i64, len: usize) -> usize {
 
 pub(super) fn by_protocol<'k>(resp2: Reply<'k>, resp3: Reply<'k>) -> Reply<'k> {
     Reply::ByProtocol(Box::new([resp2, resp3]))
+}
+
+fn document<'k>(
+    keyspace: &'k Keyspace,
+    db: Db,
+    key: &[u8],
+    now: Timestamp,
+) -> Checked<Option<&'k Node>> {
+    let found = keyspace.value::<Document>(db, key, now);
+    let found = found.map_err(|_| Reply::refusal("Existing key has wrong Redis type"))?;
+    Ok(found.map(|it| &it.root))
 }
 
 /// The work and the memory that a call has left. A script pays for the work when this is dropped.
@@ -104,11 +111,22 @@ impl Allowance {
         key: &[u8],
         now: Timestamp,
     ) -> Checked<Option<&'k Node>> {
-        let found = keyspace.value::<Document>(db, key, now);
-        let found = found.map_err(|_| Reply::refusal("Existing key has wrong Redis type"))?;
-        Ok(found
-            .map(|it| &it.root)
+        Ok(document(keyspace, db, key, now)?
             .inspect(|it| self.work.allow_for(it.size().text_bytes)))
+    }
+
+    /// The same for a call with several keys, each of which counts once.
+    pub(super) fn open_among<'k, 'a>(
+        &mut self,
+        keyspace: &'k Keyspace,
+        key: &'a [u8],
+        seen: &mut BTreeSet<&'a [u8]>,
+        context: ReadContext,
+    ) -> Checked<Option<&'k Node>> {
+        match seen.insert(key) {
+            true => self.open(keyspace, context.db, key, context.now),
+            false => document(keyspace, context.db, key, context.now),
+        }
     }
 
     /// Decodes an argument with a reader that takes a memory limit.

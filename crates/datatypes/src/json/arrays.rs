@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use command::argument::{Outcome, is, parse_integer};
+use command::argument::{Outcome, is, parse_integer, wrong_arity};
 use command::{Reply, WriteContext};
 use json::{Kind, Path, Style};
 use keyspace::Keyspace;
 
-use super::access::{Allowance, Checked, NO_ARRAY, ROOT, arity_error, clamp, integer};
+use super::access::{Allowance, Checked, NO_ARRAY, ROOT, clamp, integer};
 use super::change::{Change, Results, Update};
 use super::output::Format;
 
@@ -17,7 +17,7 @@ pub(super) fn append(
     context: WriteContext,
 ) -> Outcome<'static> {
     if args.len() < 4 {
-        return Err(arity_error("arrappend"));
+        return Err(wrong_arity("json.arrappend"));
     }
     let update = Update::of(args[1], args[2], Kind::Array, "json.arrappend");
     let mut results = add(keyspace, context, update, &args[3..], Some)?;

@@ -1,17 +1,24 @@
 //! Makes the changes of a write atomic. One change is checked and then made in place. Several are made on a clone of the document,
 //! which replaces it if all succeed.
 
-use std::cmp::Reverse;
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use command::argument::Outcome;
 use command::reply::ELEMENT_BYTES;
 use command::{Reply, WriteContext};
-use json::{DEPTH_MAX, Error, Kind, Location, Name, Node, Path, Step, TEXT_BYTES_MAX, View, Work};
+use json::{
+    DEPTH_MAX, Error, Kind, Location, Name, Node, Path, Precision, Step, TEXT_BYTES_MAX, View, Work,
+};
 use keyspace::{Class, Keyspace};
 use values::json::Document;
 
 use super::access::{Allowance, Checked, NO_KEY, refusal};
+
+/// How many more values a write may change than its document has bytes.
+const REPEATS: usize = 64;
+/// The memory for each float while its array is rebuilt.
+const UNPACKED_BYTES: usize = 52;
 
 /// What happens to one value.
 pub(super) enum Change<'v> {
@@ -34,6 +41,31 @@ impl Change<'_> {
         });
     }
 
+    /// Counts the rebuilding of an array of floats that cannot hold a new value.
+    fn check_unpacking(
+        &self,
+        root: &Node,
+        location: &[Step],
+        allowance: &mut Allowance,
+    ) -> Checked<()> {
+        let (location, new) = match (self, location) {
+            _ if root.view().as_text().is_some() => return Ok(()),
+            (Change::Replace(new), [parent @ .., Step::Element(_)]) => {
+                (parent, std::slice::from_ref(new))
+            }
+            (Change::Splice(_, new), _) => (location, *new),
+            _ => return Ok(()),
+        };
+        let Some(array) = root.view().at(location).filter(|it| it.widens_for(new)) else {
+            return Ok(());
+        };
+        // An array of doubles is rebuilt only once, for which its creation has paid.
+        if array.precision() != Precision::F64 {
+            allowance.spend(4 * Work::VISIT * array.len())?;
+        }
+        allowance.take(UNPACKED_BYTES * array.len())
+    }
+
     /// The most text that it adds, and its steps.
     fn size(&self) -> (usize, usize) {
         const STEPS: usize = 8 * Work::VISIT;
@@ -54,13 +86,19 @@ impl Change<'_> {
 pub(super) struct Plan<'v>(pub(super) Location, pub(super) Change<'v>);
 
 impl<'v> Plan<'v> {
-    /// Asks `decide` about each target in turn, by its number. No change may move a later target. None without targets.
+    /// Asks `decide` about each target in turn, by its number. No change may move a later target, and one that is gone is skipped.
+    /// None without targets.
     pub(super) fn new(
         root: &Node,
         mut targets: Vec<(Location, View<'_>)>,
         allowance: &mut Allowance,
         mut decide: impl FnMut(usize, View<'_>, &mut Allowance) -> Checked<Change<'v>>,
     ) -> Checked<Option<Plan<'v>>> {
+        // Only repeated matches can exceed this, and the growth that a transaction reserves relies on it.
+        let size = root.size();
+        if targets.len() > REPEATS + size.text_bytes.min(size.data_bytes) {
+            return Err(refusal(Error::TooComplex("matches")));
+        }
         let mut draft = None;
         let is_single = targets.len() == 1;
         for (number, (location, view)) in targets.iter_mut().enumerate() {
@@ -71,7 +109,8 @@ impl<'v> Plan<'v> {
             let change = decide(number, current, allowance)?;
             let (added_bytes, steps) = change.size();
             allowance.spend(steps + current.scan_steps())?;
-            if is_single && root.size().text_bytes + added_bytes <= TEXT_BYTES_MAX {
+            if is_single && size.text_bytes + added_bytes <= TEXT_BYTES_MAX {
+                change.check_unpacking(root, location, allowance)?;
                 return Ok(Some(Plan(std::mem::take(location), change)));
             }
             if !matches!(change, Change::Keep) {
@@ -121,12 +160,22 @@ pub(super) fn revise(
 ) -> Checked<()> {
     let before = draft.size().data_bytes;
     allowance.spend(draft.view().steps_to(location))?;
+    change.check_unpacking(draft, location, allowance)?;
     change.apply(draft, location);
     let after = draft.size();
     if after.text_bytes > TEXT_BYTES_MAX {
         return Err(refusal(Error::TooLarge));
     }
     allowance.take(after.data_bytes.saturating_sub(before))
+}
+
+/// Orders members by name and elements from the last to the first, as Redis changes them. A value equals those within it.
+pub(super) fn by_location(one: &[Step], other: &[Step]) -> Ordering {
+    let mut orders = one.iter().zip(other).map(|steps| match steps {
+        (Step::Element(one), Step::Element(other)) => other.cmp(one),
+        (one, other) => one.cmp(other),
+    });
+    orders.find(|it| it.is_ne()).unwrap_or(Ordering::Equal)
 }
 
 /// Refuses a value of that depth at a location.
@@ -184,7 +233,9 @@ impl<'a> Update<'a> {
         let mut targets: Vec<_> = matches.into_iter().enumerate().collect();
         targets.retain(|(_, (_, view))| view.kind() == self.kind);
         if self.kind == Kind::Array {
-            targets.sort_by_key(|(_, (location, _))| Reverse(location.len()));
+            targets.sort_by(|(_, (one, _)), (_, (other, _))| {
+                by_location(one, other).then(other.len().cmp(&one.len()))
+            });
         }
         let (order, targets): (Vec<usize>, Vec<_>) = targets.into_iter().unzip();
         targets

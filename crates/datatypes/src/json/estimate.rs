@@ -10,7 +10,7 @@ use command::Growth;
 use command::argument::{has_any, parse_integer};
 use command::estimate::reach::SHORT_BYTES;
 use command::reply::LEAST_BYTES;
-use json::{Error, Kind, Node, Path, Step, View, Work};
+use json::{Error, Kind, Node, Operator, Path, Precision, Step, View, Work};
 use keyspace::{Keyspace, ShardState};
 use values::json::Document;
 
@@ -20,8 +20,8 @@ use super::output::{Format, Get};
 
 /// The allowance of an estimate.
 const TRIAL_STEPS: usize = 100_000;
-/// That of a prediction of growth, which is part of the format.
-const GROWTH_STEPS: usize = 1_000_000;
+/// A value of up to this size is expected to at most double its document.
+const SHORT_VALUE_BYTES: usize = 256;
 /// The effort of a step, and of parsing or scanning a byte.
 const STEP: usize = 4;
 /// The effort of changing, printing or freeing a node.
@@ -45,6 +45,7 @@ pub(super) enum Touch {
     /// Its values follow that many other arguments.
     Insert(usize),
     Trim,
+    Calculate(Operator),
 }
 
 /// Unlike a command, it does not count as a use of the key.
@@ -62,6 +63,21 @@ fn is_indefinite(path: &[u8]) -> bool {
         || path.windows(2).any(|it| it == b".." || is_slice(it))
 }
 
+/// Whether a path may take far more than a few passes over a document.
+fn may_multiply(path: &[u8]) -> bool {
+    let count = |part: &[u8]| path.windows(part.len()).filter(|it| *it == part).count();
+    let unions = || {
+        path.split(|it| *it == b'[')
+            .filter(|it| it.contains(&b','))
+            .count()
+    };
+    is_indefinite(path)
+        && (path.len() > 256
+            || count(b"=~") > 0
+            || path[1..].contains(&b'$')
+            || count(b"..") + unions() > 1)
+}
+
 fn select<'k>(root: View<'k>, path: &[u8], work: &mut Work) -> Result<Vec<View<'k>>, Error> {
     match str::from_utf8(path).map(Path::parse) {
         Ok(Ok(path)) => path.select(root, work),
@@ -70,7 +86,13 @@ fn select<'k>(root: View<'k>, path: &[u8], work: &mut Work) -> Result<Vec<View<'
 }
 
 fn of_path(root: Option<View<'_>>, path: &[u8], of_match: impl Fn(View<'_>) -> usize) -> usize {
-    let Some(root) = root else { return 0 };
+    // An earlier command of a transaction may replace the document, so a trial proves little about these.
+    if may_multiply(path) {
+        return SLOW;
+    }
+    let Some(root) = root else {
+        return LONG_BYTES * usize::from(is_indefinite(path));
+    };
     if Path::is_root(path) {
         return of_match(root);
     }
@@ -117,6 +139,13 @@ fn of_call(keyspace: &Keyspace, db: Db, args: &[&[u8]], touch: Touch, per_match:
     );
     let value = rest.first().copied().unwrap_or_default();
     let patch = || json::codec::text::read(str::from_utf8(value).ok()?, None, LONG_BYTES).ok();
+    let overflows = |view: View<'_>, operator| {
+        let result = view
+            .number()?
+            .apply(operator, patch()?.node.view().number()?)
+            .ok()?;
+        Some(view.precision().round(result.to_f64()).is_none())
+    };
     let of_match = |view: View<'_>| match touch {
         Touch::Replace | Touch::Merge
             if view.kind() == Kind::Number && view.must_unpack_for(value) =>
@@ -126,7 +155,12 @@ fn of_call(keyspace: &Keyspace, db: Db, args: &[&[u8]], touch: Touch, per_match:
         Touch::Insert(skip) if rest.iter().skip(skip).any(|it| view.must_unpack_for(it)) => {
             whole(view)
         }
-        Touch::Look | Touch::Insert(_) => STEP * view.scan_steps(),
+        Touch::Calculate(operator)
+            if view.precision() != Precision::F64 && overflows(view, operator) == Some(true) =>
+        {
+            root.map_or(0, whole)
+        }
+        Touch::Look | Touch::Insert(_) | Touch::Calculate(_) => STEP * view.scan_steps(),
         Touch::Scan => 2 * STEP * view.size().text_bytes,
         Touch::Merge if view.as_text().is_none() && value.len() <= LONG_BYTES => {
             merged(view, patch().map_or(Node::NULL, |it| it.node).view())
@@ -220,13 +254,13 @@ pub(super) fn padding_of_write(args: &[&[u8]]) -> usize {
 
 pub(super) const GROWTH: Growth = Growth::AddsIf(
     |args| amplifies(&args[1..]),
-    |args, keyspace, db| growth(keyspace, db, &args[1..], &mut Work::within(GROWTH_STEPS)),
+    |args, keyspace, db| growth(keyspace, db, &args[1..], &mut growth_work(args)),
 );
 
 pub(super) const GROWTH_OF_MSET: Growth = Growth::AddsIf(
     |args| args[1..].chunks(3).any(amplifies),
     |args, keyspace, db| {
-        let mut work = Work::within(GROWTH_STEPS);
+        let mut work = growth_work(args);
         args[1..]
             .chunks(3)
             .map(|triple| growth(keyspace, db, triple, &mut work))
@@ -240,7 +274,13 @@ fn amplifies(args: &[&[u8]]) -> bool {
         && (is_indefinite(args[1]) || args.iter().map(|it| it.len()).sum::<usize>() > LONG_BYTES)
 }
 
-/// About what it adds. If the matches take too long to count, it is what the handler may add without a look at the free memory.
+/// The allowance of a prediction, which is part of the format. A long value is worth a longer count.
+fn growth_work(args: &[&[u8]]) -> Work {
+    let is_long = args.iter().any(|it| it.len() > SHORT_VALUE_BYTES / 2);
+    Work::within(if is_long { 1_000_000 } else { 100_000 })
+}
+
+/// About what it adds. If the matches take too long to count, it is at most what the handler may add without a look at the free memory.
 fn growth(keyspace: &Keyspace, db: Db, args: &[&[u8]], work: &mut Work) -> usize {
     let [key, path, values @ ..] = args else {
         return 0;
@@ -252,6 +292,7 @@ fn growth(keyspace: &Keyspace, db: Db, args: &[&[u8]], work: &mut Work) -> usize
     each.max(
         stored(keyspace, db, key).map_or(0, |root| match select(root, path, work) {
             Ok(matches) => each * matches.len(),
+            Err(_) if each <= SHORT_VALUE_BYTES => root.size().data_bytes.min(LEAST_BYTES),
             Err(_) => each.saturating_mul(root.tokens_max()).min(LEAST_BYTES),
         }),
     )

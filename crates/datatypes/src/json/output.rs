@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use command::argument::{Outcome, is, owned};
+use command::argument::{Outcome, is, owned, wrong_arity};
+use command::reply::NO_MEMORY;
 use command::{ReadContext, Reply};
 use json::{Error, Kind, Node, Number, Path, Printer, Style, View, Work};
 use keyspace::Keyspace;
 
-use super::access::{Allowance, Checked, NO_PATH, ROOT, arity_error, by_protocol, refusal, utf8};
+use super::access::{Allowance, Checked, NO_PATH, ROOT, by_protocol, refusal, utf8};
 use super::reading::Query;
 
 /// The form in which a value is returned.
@@ -140,7 +141,10 @@ impl<'a> Get<'a> {
     /// Reads options and paths, which may stand in any order, up to the first error.
     pub(super) fn parse(&mut self, mut args: &[&'a [u8]]) -> Checked<()> {
         while let Some(arg) = args.split_off_first() {
-            let mut value = || args.split_off_first().ok_or_else(|| arity_error("get"));
+            let mut value = || {
+                args.split_off_first()
+                    .ok_or_else(|| wrong_arity("json.get"))
+            };
             if is(arg, "indent") {
                 self.style.indent = utf8(value()?)?;
             } else if is(arg, "newline") {
@@ -219,7 +223,8 @@ pub(super) fn get<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadConte
     let outcome = call
         .parse(&args[2..])
         .and_then(|()| call.run(keyspace, args[1], context));
-    if !call.has_format {
+    // The writes behind a read that lacks memory must not run, so callers have to recognize that error.
+    if !call.has_format || outcome == Err(NO_MEMORY) {
         return outcome;
     }
     let unsupported = Reply::refusal("ERR FORMAT argument is not supported on RESP2");
@@ -236,10 +241,10 @@ pub(super) fn mget<'k>(
     context: ReadContext,
 ) -> Outcome<'k> {
     let (text, allowance) = (args[args.len() - 1], &mut Allowance::new(keyspace));
-    let path = allowance.valid_path(text)?;
+    let (path, mut seen) = (allowance.valid_path(text)?, BTreeSet::new());
     let replies = args[1..args.len() - 1].iter().map(|key| {
         let found = match (
-            allowance.open(keyspace, context.db, key, context.now),
+            allowance.open_among(keyspace, key, &mut seen, context),
             &path,
         ) {
             (Ok(Some(root)), Some(path)) => text_at(

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use command::argument::{Outcome, is, owned};
+use command::argument::{Outcome, is, owned, wrong_arity};
 use command::help::Pages;
 use command::reply::ELEMENT_BYTES;
 use command::{ReadContext, Reply};
@@ -10,8 +10,8 @@ use json::{Kind, Number, Path, View};
 use keyspace::Keyspace;
 
 use super::access::{
-    Allowance, NO_ARRAY, NO_KEY, NO_PATH, NOT_A_STRING, arity_error, by_protocol, clamp, integer,
-    path_of, refusal,
+    Allowance, NO_ARRAY, NO_KEY, NO_PATH, NOT_A_STRING, by_protocol, clamp, integer, path_of,
+    refusal,
 };
 
 const NO_OBJECT: Reply<'static> = Reply::refusal("ERR Path does not exist or not an object");
@@ -154,12 +154,13 @@ pub(super) fn index_of(
     args: &[&[u8]],
     context: ReadContext,
 ) -> Outcome<'static> {
-    let sought = Allowance::new(keyspace).operand(args[3])?;
     let bound = |at: usize| args.get(at).map_or(Ok(0), |it| integer(it));
     let (start, stop) = (bound(4)?, bound(5)?);
     if args.len() > 6 {
-        return Err(arity_error("arrindex"));
+        return Err(wrong_arity("json.arrindex"));
     }
+    let sought = Allowance::new(keyspace).operand(args[3])?;
+
     let mismatch = Reply::refusal("WRONGTYPE wrong type of path value - expected array");
     let query = Query {
         no_key: [NO_PATH, NO_PATH],

@@ -1,16 +1,16 @@
 //! JSON.SET, JSON.MERGE and JSON.MSET, which can create members and documents.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use command::argument::{Outcome, SYNTAX, is};
+use command::argument::{Outcome, SYNTAX, is, wrong_arity};
 use command::reply::LEAST_BYTES;
 use command::{ReadContext, Reply, WriteContext};
 use json::codec::{Parsed, bson, text};
 use json::{Kind, Location, Name, Node, Path, Precision, Step, View};
 use keyspace::{Class, Keyspace};
 
-use super::access::{Allowance, Checked, arity_error, refusal, utf8};
+use super::access::{Allowance, Checked, refusal, utf8};
 use super::change::{Change, Plan, check_depth, revise};
 
 const NOT_AT_ROOT: Reply<'static> = Reply::refusal("ERR new objects must be created at the root");
@@ -29,7 +29,7 @@ impl Options {
         while let Some(option) = args.split_off_first() {
             let mut value = || {
                 args.split_off_first()
-                    .ok_or_else(|| arity_error(if merges { "merge" } else { "set" }))
+                    .ok_or_else(|| wrong_arity(if merges { "json.merge" } else { "json.set" }))
             };
             if is(option, "format") {
                 options.is_bson = match *value()? {
@@ -130,6 +130,10 @@ pub(super) fn set(
                 .found
                 .retain(|(_, it)| targets.new_member.is_none() || it.kind() == Kind::Object);
             targets.check_depth(&value)?;
+            if merges {
+                // As in Redis, an inner match is patched after the value that holds it.
+                targets.found.reverse();
+            }
             Plan::new(
                 root,
                 targets.found,
@@ -180,11 +184,11 @@ impl<'a> Drafts<'a> {
         allowance: &mut Allowance,
     ) -> Result<Drafts<'a>, (usize, Reply<'static>)> {
         let (triples, []) = args[1..].as_chunks() else {
-            return Err((0, arity_error("mset")));
+            return Err((0, wrong_arity("json.mset")));
         };
-        let mut drafts = Drafts::default();
+        let (mut drafts, mut seen) = (Drafts::default(), BTreeSet::new());
         for (number, triple) in triples.iter().enumerate() {
-            let root = allowance.open(keyspace, context.db, triple[0], context.now);
+            let root = allowance.open_among(keyspace, triple[0], &mut seen, context);
             root.and_then(|root| drafts.add(root, *triple, allowance))
                 .map_err(|error| (number, error))?;
         }

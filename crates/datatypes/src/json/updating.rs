@@ -1,32 +1,18 @@
 //! Removes values, and changes booleans, numbers and strings.
 
-use std::cmp::Ordering;
-
-use command::argument::{Outcome, owned};
+use command::argument::{Outcome, owned, wrong_arity};
 use command::{Reply, WriteContext};
 use json::{Kind, Location, Node, Number, Operator, Path, Step, View};
 use keyspace::{Class, Keyspace};
 
-use super::access::{
-    Allowance, NO_KEY, NOT_A_STRING, ROOT, arity_error, by_protocol, path_of, refusal,
-};
-use super::change::{Change, Plan, Update};
+use super::access::{Allowance, NO_KEY, NOT_A_STRING, ROOT, by_protocol, path_of, refusal};
+use super::change::{Change, Plan, Update, by_location};
 use super::output::number_reply;
 
 /// Drops repeated targets and those within others. Later elements then come first, so that a removal moves no other target.
 fn keep_outermost(targets: &mut Vec<(Location, View<'_>)>) {
-    let by_step = |steps: (&Step, &Step)| match steps {
-        (&Step::Element(one), &Step::Element(other)) => other.cmp(&one),
-        (one, other) => Ord::cmp(one, other),
-    };
-    targets.sort_by(|(one, _), (other, _)| {
-        let first = one
-            .iter()
-            .zip(other)
-            .map(by_step)
-            .find(|it| *it != Ordering::Equal);
-        first.unwrap_or(one.len().cmp(&other.len()))
-    });
+    targets
+        .sort_by(|(one, _), (other, _)| by_location(one, other).then(one.len().cmp(&other.len())));
     targets.dedup_by(|(inner, _), (outer, _)| inner.starts_with(outer));
 }
 
@@ -71,7 +57,7 @@ pub(super) fn clear(
     context: WriteContext,
 ) -> Outcome<'static> {
     if args.len() > 3 {
-        return Err(arity_error("clear"));
+        return Err(wrong_arity("json.clear"));
     }
     let cleared = |view: View<'_>| match view.kind() {
         Kind::Array if !view.is_empty() => Some(Node::EMPTY_ARRAY),

@@ -96,6 +96,11 @@ impl Array {
         self.precision() != Precision::F64
     }
 
+    /// Whether it has only floats, and its precision does not hold these values.
+    pub(super) fn widens_for(&self, new: &[Node]) -> bool {
+        self.sum.floats == self.len() && !holds(self.precision(), new)
+    }
+
     pub(super) fn prints_all_digits(&self) -> bool {
         let (mut short, mut long) = (ryu::Buffer::new(), ryu::Buffer::new());
         let mut floats = self
@@ -107,8 +112,10 @@ impl Array {
 
     pub(super) fn size(&self) -> Size {
         let mut sum = self.sum;
-        if let Items::Packed(_, words) = &self.items {
-            sum.data_bytes = 2 * words.len();
+        if sum.floats == self.len() {
+            sum.data_bytes = self.len() * self.precision().bytes();
+        }
+        if self.packing().is_some() {
             sum.memory_bytes = sum.data_bytes + sum.data_bytes / 16;
             sum.typed_arrays = self.is_typed().into();
         }

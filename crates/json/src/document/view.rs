@@ -112,6 +112,11 @@ impl<'a> View<'a> {
             .is_some_and(|it| !matches!(number(), Some(Number::Float(float)) if it.holds(float)))
     }
 
+    /// Whether it is a tree of floats whose precision does not hold these values. Replicas agree on this.
+    pub fn widens_for(self, new: &[Node]) -> bool {
+        matches!(self.0, Seen::Array(array) if array.widens_for(new))
+    }
+
     /// An upper bound of the values, names and opening brackets in it, in constant time.
     pub fn tokens_max(self) -> usize {
         let after = |byte| match byte {
@@ -210,7 +215,6 @@ impl<'a> View<'a> {
     #[inline]
     pub fn scan_steps(self) -> usize {
         match self.0 {
-            Seen::Text(text) if self.kind() == Kind::String => Work::VISIT + text.len() / 16,
             Seen::Text(text) => Work::VISIT + text.len() / 4,
             Seen::Float(..) => Work::VISIT,
             Seen::Array(_) | Seen::Object(_) => 4 * Work::VISIT,

@@ -159,14 +159,30 @@ fn is_comparable(call: &[Vec<u8>]) -> bool {
             .iter()
             .any(|it| arg(2).contains(it)),
     );
-    let is_no_element = path
-        .trim_end_matches(']')
-        .ends_with(['a', 'b', 'c', 'd', '"', '\'', '$', '.'])
-        || path.is_empty();
+    let names_no_element = |path: &str| {
+        path.trim_end_matches(']')
+            .ends_with(['a', 'b', 'c', 'd', '"', '\'', '$', '.'])
+            || path.is_empty()
+    };
+    let is_no_element = names_no_element(path);
     match arg(0) {
+        // Redis crashes when the only element of an array of numbers becomes a value of another type.
+        "JSON.SET" | "JSON.MSET" => (2..call.len() - 1).step_by(3).all(|at| {
+            names_no_element(arg(at))
+                || arg(at).ends_with("[1]")
+                || arg(at).ends_with("[1:]")
+                || arg(at + 1).parse::<f64>().is_ok()
+        }),
         // Redis fails on an element of an array of numbers, and on a value within one that it has cleared.
         "JSON.MERGE" => is_no_element,
         "JSON.CLEAR" => is_no_element && !path.contains(".."),
+        // For an element that a path matches twice, Redis deletes its neighbour too.
+        "JSON.DEL" | "JSON.FORGET" => {
+            is_no_element
+                || path.matches("..").count() < 2
+                    && !path.contains(",'a']")
+                    && !path.contains(",-1,")
+        }
         // When a later match fails, Redis keeps the changes of the earlier ones.
         "JSON.ARRINSERT" => is_definite || arg(3) == "0",
         // It also rounds a result to the precision that it has chosen for the array.
@@ -180,6 +196,10 @@ fn may_differ(call: &[Vec<u8>], ours: &Value, redis: &Value) -> bool {
     match (ours, redis) {
         (Value::Error(ours), Value::Error(redis)) => {
             ours.contains("invalid JSON path") && redis.contains("Error occurred at position")
+        }
+        // The parent of the new member is an element of an array of numbers. Neither side writes.
+        (Value::Null, Value::Error(redis)) => {
+            matches!(&call[0][..], b"JSON.SET" | b"JSON.MERGE") && redis == "ERR bad object type"
         }
         // Redis lists several paths, and the members of an expanded object, in random order.
         (Value::Bulk(ours), Value::Bulk(redis)) if call[0] == b"JSON.GET" && call.len() > 3 => {
@@ -220,6 +240,11 @@ fn members(text: &[u8]) -> Vec<&[u8]> {
 
 fn with_sorted_maps(value: &Value) -> Value {
     match value {
+        // A map that a script returns in RESP2.
+        Value::Array(values) if values.chunks(2).all(|it| matches!(it, [Value::Bulk(_), _])) => {
+            let pairs = values.chunks(2).map(|it| (it[0].clone(), it[1].clone()));
+            Value::Set(vec![with_sorted_maps(&Value::Map(pairs.collect()))])
+        }
         Value::Array(values) => Value::Array(values.iter().map(with_sorted_maps).collect()),
         Value::Map(pairs) => {
             let mut pairs = Vec::from_iter(

@@ -1,0 +1,12 @@
+//! JSON text, CBOR, BSON and snapshot records: each is refused, or survives every encoding.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+
+#[allow(dead_code, reason = "another target uses the rest")]
+#[path = "../../crates/json/tests/readers/mod.rs"]
+mod readers;
+
+fuzz_target!(|input: &[u8]| {
+    readers::check_document(input);
+});
