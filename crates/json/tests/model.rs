@@ -70,7 +70,7 @@ impl Model {
                 let (start, added) = (rng.index(items.len() + 1), rng.index(2));
                 let range = start..items.len().min(start + rng.pick(&[0, 0, 1, 9, 50]));
                 root.edit(&location, &mut |it| {
-                    it.splice(range.clone(), &vec![node.clone(); added])
+                    it.splice(range.clone(), &vec![node.clone(); added]);
                 });
                 items.splice(range, [new].into_iter().take(added));
             }
@@ -87,7 +87,7 @@ impl Model {
             Model::Object(members) => {
                 let name = rng.draw().to_string();
                 root.edit(&location, &mut |it| {
-                    it.add_member(&name.as_str().into(), &node)
+                    it.add_member(&name.as_str().into(), &node);
                 });
                 members.push((name, new));
             }
