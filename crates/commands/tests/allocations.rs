@@ -212,6 +212,19 @@ fn commands_stay_within_the_budget() {
         is_refused(&mut keyspace, &words(call), true);
     }
 
+    let filter = "redis.call('bf.reserve', 'f', '1e-300', 30, 'expansion', 32768) for i = 1, 30 do redis.call('bf.add', 'f', i) end";
+    let mut keyspace = filled(Format::LATEST, filter);
+    for call in [
+        "bf.add f a",
+        "bf.madd f a b",
+        "bf.insert f items a",
+        "bf.reserve g 0.01 200000000",
+    ] {
+        for in_script in [false, true] {
+            assert!(is_refused(&mut keyspace, &words(call), in_script), "{call}");
+        }
+    }
+
     let documents =
         r#"redis.call('json.set', 'j', '$', '["' .. big .. '"' .. string.rep(',""', 600) .. ']')"#;
     let mut keyspace = filled(Format::LATEST, documents);

@@ -39,7 +39,7 @@ fn estimates_follow_the_allocation_and_only_changes_raise_events() {
     process.keyspace.events.want(Classes::ALL);
     for (call, is_long, events) in [
         ("bf.reserve big 0.01 5000000", true, "bf.reserve"),
-        ("bf.reserve big 0.01 5000000", false, ""),
+        ("bf.reserve big 0.01 5000000", true, ""),
         ("bf.add big a", false, "bf.add"),
         ("bf.insert big capacity 5000000 items a", false, ""),
         ("bf.loadchunk big 2 x", false, "bf.loadchunk"),
@@ -53,6 +53,7 @@ fn estimates_follow_the_allocation_and_only_changes_raise_events() {
             false,
             "bf.add",
         ),
+        ("bf.insert small capacity 5000000 items a", true, ""),
         ("bf.add k b", true, "bf.add"),
     ] {
         let args = words(call);
@@ -74,6 +75,45 @@ fn estimates_follow_the_allocation_and_only_changes_raise_events() {
             raised.iter().map(|it| it.event).collect::<String>(),
             events,
             "{call}"
+        );
+    }
+}
+
+/// As in the commit of a transaction across shards, nothing but the handler checks the budget here.
+#[test]
+fn many_layers_cannot_add_up_far_beyond_the_ceiling() {
+    let mut process = InProcess::new(Timestamp::ZERO);
+    process.keyspace.set_budget(Budget {
+        hard_bytes: 0,
+        ..Budget::UNLIMITED
+    });
+    for key in 0..20 {
+        let insert = format!("bf.insert {key} error 1e-300 capacity 1 expansion 32768 items a");
+        assert_eq!(process.call(&words(&insert)).to_string(), "1) (integer) 1");
+        // The second layer takes 5.9 MB.
+        let reply = process.call(&words(&format!("bf.add {key} b"))).to_string();
+        assert_eq!(reply.starts_with("(error) OOM"), key >= 12, "{key}");
+    }
+    let scaling = words("bf.insert k error 1e-300 capacity 1 expansion 32768 items a b");
+    assert!(growth::is_predicted(by_name(scaling[0]).unwrap(), &scaling));
+}
+
+#[test]
+fn the_probes_of_a_call_are_limited() {
+    let mut process = InProcess::new(Timestamp::ZERO);
+    for (call, items, is_refused) in [
+        ("bf.insert k capacity 1 expansion 1 items", 2000, true),
+        ("bf.insert k capacity 1 expansion 1 items", 1000, false),
+        ("bf.madd k", 2000, true),
+        ("bf.insert precise error 1e-300 items", 1, false),
+        ("bf.mexists precise", 100, false),
+        ("bf.mexists precise", 5000, true),
+    ] {
+        let reply = process.call(&words(&format!("{call}{}", " a".repeat(items))));
+        assert_eq!(
+            reply.to_string().contains("too many items"),
+            is_refused,
+            "{call} {items}"
         );
     }
 }

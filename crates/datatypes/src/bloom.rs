@@ -6,7 +6,6 @@
 mod options;
 
 use std::any::Any;
-use std::borrow::Cow;
 
 use base::Db;
 use command::argument::{Outcome, is, owned, parse_integer, wrong_arity};
@@ -51,7 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key error-rate capacity [EXPANSION expansion] [NONSCALING]",
         categories: FAST,
         growth: Growth::Adds(reserve_growth),
-        cost: Cost::Padding,
+        cost: Cost::Of(estimates!(reserve_cost)),
         ..WRITE
     }
     .command(875, writes!(reserve)),
@@ -156,8 +155,18 @@ pub(crate) const COMMANDS: &[Command] = &[
 const CHUNK_BYTES: usize = 16 << 20;
 /// The cost of testing or setting one bit, which is often a cache miss.
 const PROBE_COST: usize = 32;
+/// The most that a write's items times the hashes of all layers may be.
+const WRITE_PROBES_MAX: u64 = 1 << 30;
+/// `BF.MEXISTS` is `fast`, so it never runs on a worker. It may test this many bits, and [`ITEM_PROBES`] more for each item.
+const READ_PROBES: usize = 4 << 20;
+/// A lookup tests about two bits per layer.
+const ITEM_PROBES: usize = 64;
+/// Such an allocation is admitted like the arguments of a command.
+const SMALL_BYTES: usize = 4 << 10;
 
 const NOT_FOUND: Reply<'static> = Reply::refusal("ERR not found");
+const TOO_MANY_ITEMS: Reply<'static> =
+    Reply::refusal("ERR too many items for a Bloom filter with so many hashes; send fewer at once");
 const BAD_DATA: Reply<'static> = Reply::refusal("ERR received bad data");
 const TOO_LARGE: Reply<'static> =
     Reply::refusal("ERR a Bloom filter is limited to 512 MiB per layer and 4 GiB in total");
@@ -167,13 +176,29 @@ fn probes(header: &Header) -> u64 {
     header.total(|layer| layer.hashes.into())
 }
 
-/// Admits an allocation, and charges a script for it. A small one must succeed even without headroom; see [`Traits::UNRESERVED`].
+/// Admits an allocation, and charges a script for it.
+///
+/// One of up to [`LEAST_BYTES`] needs no headroom; see [`Traits::UNRESERVED`]. That ends once the shard is so far above its ceiling,
+/// because nothing else stops the commands of a transaction across shards.
 fn admit(keyspace: &Keyspace, bytes: usize) -> Result<(), Reply<'static>> {
-    if bytes > LEAST_BYTES && bytes >= keyspace.memory_headroom() {
-        return Err(NO_MEMORY);
+    if bytes > SMALL_BYTES && bytes >= keyspace.memory_headroom() {
+        let excess = keyspace
+            .data_bytes()
+            .saturating_sub(keyspace.budget().hard_bytes);
+        if bytes.max(excess) > LEAST_BYTES {
+            return Err(NO_MEMORY);
+        }
     }
     work::bytes(bytes);
     Ok(())
+}
+
+/// Refuses a write that may take too long. It cannot stop halfway, so this assumes the worst.
+fn check_probes(header: &Header, items: usize) -> Result<(), Reply<'static>> {
+    match items as u64 * probes(&header.grown(items)) <= WRITE_PROBES_MAX {
+        true => Ok(()),
+        false => Err(TOO_MANY_ITEMS),
+    }
 }
 
 /// The cost and the growth of adding so many items, if all are new.
@@ -183,29 +208,37 @@ fn estimate(
     key: &[u8],
     options: &Options,
     items: usize,
-) -> Option<(usize, usize)> {
-    let (created, header) = match keyspace.entry(db, key) {
-        Some(entry) => {
-            let value: &dyn Any = entry.extension()?;
-            (0, Cow::Borrowed(value.downcast_ref::<Bloom>()?.header()))
-        }
-        None => options
-            .header()
-            .ok()
-            .map(|it| (it.data_bytes(), Cow::Owned(it)))?,
+) -> (usize, usize) {
+    let of_header = |header: &Header, stored_bytes: usize| {
+        let grown = header.grown(items);
+        let bytes = grown.data_bytes().saturating_sub(stored_bytes);
+        (bytes + items * probes(&grown) as usize * PROBE_COST, bytes)
     };
-    let grown = header.grown(items);
-    let bytes = created + grown.data_bytes() - header.data_bytes();
-    Some((bytes + items * probes(&grown) as usize * PROBE_COST, bytes))
+    let of_new = |stored_bytes| {
+        options
+            .header()
+            .map_or((0, 0), |it| of_header(&it, stored_bytes))
+    };
+    let Some(entry) = keyspace.entry(db, key) else {
+        return of_new(0);
+    };
+    let filter = entry
+        .extension()
+        .and_then(|it| (it as &dyn Any).downcast_ref::<Bloom>());
+    let (cost, bytes) = filter.map_or((0, 0), |it| {
+        of_header(it.header(), it.header().data_bytes())
+    });
+    // A transaction may delete the key first, which has a cost for the stored bytes.
+    (cost.max(of_new(entry.data_bytes()).0), bytes)
 }
 
 fn add_cost(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
-    estimate(keyspace, db, args[1], &Options::DEFAULT, args.len() - 2).map_or(0, |(cost, _)| cost)
+    estimate(keyspace, db, args[1], &Options::DEFAULT, args.len() - 2).0
 }
 
 fn estimate_insert(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<(usize, usize)> {
     let (options, items) = Options::of_insert(args).ok()?;
-    estimate(keyspace, db, args[1], &options, items.len())
+    Some(estimate(keyspace, db, args[1], &options, items.len()))
 }
 
 fn insert_cost(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
@@ -214,19 +247,25 @@ fn insert_cost(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
 
 /// Other calls of `BF.INSERT` are treated like `BF.MADD`.
 fn may_create_large(args: &[&[u8]]) -> bool {
-    let header = Options::of_insert(args).and_then(|(options, _)| options.header());
-    header.is_ok_and(|it| it.data_bytes() > 4 << 10)
+    Options::of_insert(args).is_ok_and(|(options, items)| {
+        options
+            .header()
+            .is_ok_and(|it| it.grown(items.len()).data_bytes() > SMALL_BYTES)
+    })
 }
 
 fn insert_growth(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
     estimate_insert(args, keyspace, db).map_or(0, |(_, bytes)| bytes)
 }
 
+fn reserve_cost(args: &[&[u8]], _: &Keyspace, _: Db) -> usize {
+    Options::of_reserve(args)
+        .and_then(|it| it.header())
+        .map_or(0, |it| it.data_bytes())
+}
+
 fn reserve_growth(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
-    let options = Options::of_reserve(args).ok();
-    options
-        .and_then(|it| estimate(keyspace, db, args[1], &it, 0))
-        .map_or(0, |(_, bytes)| bytes)
+    Options::of_reserve(args).map_or(0, |it| estimate(keyspace, db, args[1], &it, 0).1)
 }
 
 fn loadchunk_growth(args: &[&[u8]], _: &Keyspace, _: Db) -> usize {
@@ -298,6 +337,7 @@ fn add_items(
     };
     let replies = match keyspace.value::<Bloom>(context.db, key, context.stamp)? {
         Some(filter) => {
+            check_probes(filter.header(), items.len())?;
             let (header, replies) = (
                 filter.header(),
                 replies_of(items, |item| filter.would_add(item)),
@@ -320,6 +360,7 @@ fn add_items(
         }
         None => {
             let header = options.header()?;
+            check_probes(&header, items.len())?;
             admit(keyspace, header.grown(items.len()).data_bytes())?;
             let mut filter = Bloom::new(header);
             let replies = add_all(&mut filter);
@@ -349,25 +390,27 @@ fn lookup(
     keyspace: &Keyspace,
     args: &[&[u8]],
     context: ReadContext,
-) -> impl Fn(&&[u8]) -> Reply<'static> {
+) -> impl FnMut(&&[u8]) -> Outcome<'static> {
     let filter = keyspace
         .value::<Bloom>(context.db, args[1], context.now)
         .unwrap_or(None);
-    work::add(args.len() - 2, filter.map_or(0, |it| probes(it.header())));
-    move |item| Reply::Boolean(filter.is_some_and(|it| it.contains(item)))
+    let mut left = READ_PROBES + (args.len() - 2) * ITEM_PROBES;
+    move |item| {
+        let mut probes = 0;
+        let is_found = filter.is_some_and(|it| it.probe(item, &mut probes));
+        work::add(probes, 2);
+        left = left.checked_sub(probes).ok_or(TOO_MANY_ITEMS)?;
+        Ok(Reply::Boolean(is_found))
+    }
 }
 
 fn exists<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    Ok(lookup(keyspace, args, context)(&args[2]))
+    lookup(keyspace, args, context)(&args[2])
 }
 
 fn mexists<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    Ok(Reply::Array(
-        args[2..]
-            .iter()
-            .map(lookup(keyspace, args, context))
-            .collect(),
-    ))
+    let replies = args[2..].iter().map(lookup(keyspace, args, context));
+    replies.collect::<Result<_, _>>().map(Reply::Array)
 }
 
 /// The filter at a key, for a command that visits each layer.

@@ -59,14 +59,24 @@ impl Bloom {
         [first, murmur::hash_64(item, first)]
     }
 
-    fn has(&self, hashes: [u64; 2]) -> bool {
+    fn has(&self, hashes: [u64; 2], probes: &mut usize) -> bool {
         let mut layers = self.header.layers.iter().zip(&*self.arrays).rev();
-        layers.any(|(layer, bits)| layer.positions(hashes).all(|bit| bits.get(bit)))
+        layers.any(|(layer, bits)| {
+            layer
+                .positions(hashes)
+                .inspect(|_| *probes += 1)
+                .all(|bit| bits.get(bit))
+        })
     }
 
     /// Whether the item may have been added.
     pub fn contains(&self, item: &[u8]) -> bool {
-        self.has(self.hashes(item))
+        self.probe(item, &mut 0)
+    }
+
+    /// The same, and adds the number of tested bits to `probes`.
+    pub fn probe(&self, item: &[u8], probes: &mut usize) -> bool {
+        self.has(self.hashes(item), probes)
     }
 
     /// What [`Bloom::add`] would return.
@@ -87,7 +97,7 @@ impl Bloom {
     /// The item needs a layer that the filter cannot get.
     pub fn add(&mut self, item: &[u8]) -> Result<bool, Refusal> {
         let hashes = self.hashes(item);
-        if self.has(hashes) {
+        if self.has(hashes, &mut 0) {
             return Ok(false);
         }
         let (header, arrays) = (
