@@ -151,9 +151,9 @@ def test_http_returns_a_deep_document_and_counts_its_commands(node):
 
 
 @pytest.fixture
-def mixed(make_cluster, released):
+def mixed(make_cluster, released, request):
     """A cluster in format 3. Its first node runs that release."""
-    cluster = make_cluster(2, cluster__shards=4)
+    cluster = make_cluster(getattr(request, "param", 2), cluster__shards=4)
     cluster.nodes[0].program = released(3)
     cluster.start()
     cluster.wait_for(lambda status: status["cluster"]["format"] == 3, "format 3 is in use", node=cluster.nodes[1])
@@ -214,3 +214,18 @@ def test_imports_skip_the_types_until_all_nodes_have_them(mixed, make_redis, fol
     upgrade(mixed)
     assert "more value types" in follow(source, new).stop()
     assert content(new) == content(source)
+
+
+@pytest.mark.parametrize("mixed", [3], indirect=True)
+def test_a_script_across_shards_stores_no_type_that_an_old_node_lacks(mixed, node):
+    old, new, _ = mixed.nodes
+    assert run("node", "drain", mixed.name(old), "--address", address(new), cwd=new.folder).returncode == 0
+    script = "redis.call('set', 'a', 1) redis.call('set', 'b', 1) return redis.call(unpack(ARGV))"
+    with connect(node) as current, connect(new) as connection:
+        current.call("ARSET", "c", 0, "x")
+        for words, error in (["ARSET", "c", 0, "x"], "Unknown"), (["RESTORE", "c", 0, current.call("DUMP", "c")], "Bad data"):
+            with pytest.raises(ReplyError, match=error):
+                connection.call("EVAL", script, 2, "a", "b", *words)
+        with pytest.raises(ReplyError, match="uses format 3"):
+            connection.call("ARSET", "c", 0, "x")
+    assert verify(new) == (0, ["consistent"] * 4)

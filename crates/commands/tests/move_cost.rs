@@ -59,6 +59,7 @@ fn cost_of_lmove(length: usize) -> Cost {
             shows_calls: false,
             copies_claim_order: false,
             copies_parts: false,
+            has_extensions: false,
             slots: &[],
             mode: Mode::Alone,
         };

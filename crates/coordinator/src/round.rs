@@ -242,7 +242,10 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if command.format() != Format::FIRST {
             let Some(available) = command.in_format(self.replicas.format()) else {
                 session.abort();
-                return self.reply(refusals::needs_upgrade(&command.spec));
+                return self.reply(refusals::needs_upgrade(
+                    &command.spec,
+                    self.replicas.format(),
+                ));
             };
             command = available;
         }
@@ -410,7 +413,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             Question::of(&command.spec, args),
         ) {
             (Some(called), _) if format.lacks(Feature::CommandOptions) => {
-                refusals::needs_upgrade(called)
+                refusals::needs_upgrade(called, self.replicas.format())
             }
             (_, Some(Err(refusal))) => refusal,
             (_, Some(Ok(Question::Kill { force: true, .. })))

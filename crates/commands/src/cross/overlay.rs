@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{Db, DbSet, SlotRange, Swaps, Timestamp};
+use base::{Db, DbSet, Format, SlotRange, Swaps, Timestamp};
 use command::apply::run_within;
 use command::argument::parse_integer;
 use command::estimate::{growth, transient};
@@ -24,6 +24,8 @@ pub(super) struct Overlay<B> {
     time: Timestamp,
     /// The real time, which an import's speculation does not run at.
     pub(super) now: Timestamp,
+    /// The format whose commands and value types it has.
+    pub(super) format: Format,
     /// Created by the first write.
     scratch: Option<Box<ShardState>>,
     /// The keys for which only the scratch keyspace counts.
@@ -45,6 +47,7 @@ impl<B> Overlay<B> {
             base,
             time: self.time,
             now: self.now,
+            format: self.format,
             scratch: self.scratch,
             copied: self.copied,
             deferred: self.deferred,
@@ -67,6 +70,7 @@ impl<'k> Overlay<&'k ShardState> {
             base,
             time,
             now: time,
+            format: base.format(),
             scratch: None,
             copied: BTreeSet::new(),
             deferred: BTreeMap::new(),
@@ -97,7 +101,7 @@ impl<'k> Overlay<&'k ShardState> {
     fn scratch(&mut self) -> &mut ShardState {
         self.scratch.get_or_insert_with(|| {
             let mut scratch = Box::new(self.base.scratch(self.time));
-            scratch.set_format(self.base.format());
+            scratch.set_format(self.format);
             scratch
         })
     }

@@ -15,7 +15,7 @@ mod script;
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 
-use base::{Db, Rng, ShardId, SlotMap, Timestamp, varint};
+use base::{Db, Feature, Rng, ShardId, SlotMap, Timestamp, varint};
 use command::estimate::transient;
 use command::estimate::work::Meter;
 use command::spec::{runs_script, spans_keyspace};
@@ -266,6 +266,9 @@ impl<'k> Speculation<'k> {
     ) -> Option<Speculation<'k>> {
         staged.size_bytes += step.ops.len();
         staged.overlay.now = place.now;
+        if !step.has_extensions {
+            staged.overlay.format = Feature::LinearSpeculation.first_format();
+        }
         let mut run = Speculation {
             base: place.state,
             slots: place.slots,

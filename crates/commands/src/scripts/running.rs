@@ -374,6 +374,12 @@ impl<'k> Running<'k> {
         }
     }
 
+    /// The format whose commands it may call. A speculation runs between entries, but its writes will be logged.
+    fn command_format(&self) -> Format {
+        let of_speculation = self.speculated.and_then(|it| it.format);
+        of_speculation.unwrap_or(self.state().format())
+    }
+
     /// Adds the calls to the statistics, unless another replica answers the client. `reply` is the script's.
     pub(super) fn report_calls(&mut self, reply: &Reply<'_>) {
         let mut counts = std::mem::take(&mut self.counts);
@@ -717,7 +723,7 @@ impl Host for Running<'_> {
         if !transient::fits(self.state(), bytes - longest) {
             return Err(self.end_at(Limit::NodeMemory, steps));
         }
-        let outcome = match command_of(self.state().format(), args) {
+        let outcome = match command_of(self.command_format(), args) {
             Some(command) => self.run(command, args, steps),
             None => self.run_own(args, steps),
         };
@@ -747,7 +753,7 @@ impl Host for Running<'_> {
     }
 
     fn may_call(&self, args: &[&[u8]]) -> Result<bool, &'static str> {
-        let format = self.state().format();
+        let format = self.command_format();
         let spec = match command_of(format, args) {
             Some(command)
                 if format.lacks(Feature::CommandOptions)

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use base::Format;
 use command::{Command, Handler, Reply, internal};
 use script::{Failure, Host, Interpreter, Limits, Value};
 
@@ -38,6 +39,8 @@ impl Manner {
 #[derive(Default)]
 pub(crate) struct Speculated {
     pub(crate) manner: Manner,
+    /// The format whose commands it may call.
+    pub(crate) format: Option<Format>,
     /// It gets the calls and their counts.
     pub(crate) trace: Trace,
     /// The steps that the script has taken.

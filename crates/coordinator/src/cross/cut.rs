@@ -347,6 +347,7 @@ pub(super) async fn read<H: Host>(
             shows_calls: false,
             copies_claim_order: false,
             copies_parts: false,
+            has_extensions: false,
             slots: OWN_SLOTS,
             mode: StepMode::Alone,
         };

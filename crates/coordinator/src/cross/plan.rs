@@ -283,6 +283,7 @@ impl Plan {
             shows_calls: context.client().caller.shows_calls,
             copies_claim_order: has(context, Feature::CopiedClaimOrder),
             copies_parts: has(context, Feature::PartialCopies),
+            has_extensions: has(context, Feature::ExtensionTypes),
             slots: &[],
             mode: Mode::Alone,
         };

@@ -37,6 +37,8 @@ pub struct Step<'a> {
     pub copies_claim_order: bool,
     /// Likewise for [`PartialCopies`](base::Feature::PartialCopies).
     pub copies_parts: bool,
+    /// Likewise for [`ExtensionTypes`](base::Feature::ExtensionTypes).
+    pub has_extensions: bool,
     /// The coordinator's encoded slot map, by which all steps route their calls; empty while no slot has moved.
     pub slots: &'a [u8],
     /// Anything but [`Mode::Alone`] needs [`LinearSpeculation`](base::Feature::LinearSpeculation).
@@ -148,7 +150,8 @@ pub enum Stop {
 
 impl<'a> Step<'a> {
     /// The time or 0, `not_before`, the seed and flags as varints, then the other fields behind their lengths. The flags are 1
-    /// for `shows_calls`, 2 for `copies_claim_order` and 4 for `copies_parts`, plus 256 times the position. The mode comes last.
+    /// for `shows_calls`, 2 for `copies_claim_order`, 4 for `copies_parts` and 8 for `has_extensions`, plus 256 times the position.
+    /// The mode comes last.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         varint::put(&mut out, self.time.map_or(0, Timestamp::millis));
@@ -157,6 +160,7 @@ impl<'a> Step<'a> {
         let flags = u64::from(self.shows_calls)
             | u64::from(self.copies_claim_order) << 1
             | u64::from(self.copies_parts) << 2
+            | u64::from(self.has_extensions) << 3
             | u64::from(self.position) << 8;
         varint::put(&mut out, flags);
         for part in [self.ops, self.call, self.record, self.script, self.slots] {
@@ -187,6 +191,7 @@ impl<'a> Step<'a> {
             shows_calls: flags & 1 != 0,
             copies_claim_order: flags & 2 != 0,
             copies_parts: flags & 4 != 0,
+            has_extensions: flags & 8 != 0,
             mode: Mode::decode(bytes)?,
         })
     }

@@ -166,6 +166,7 @@ fn drive(
     };
     let speculated = Speculated {
         manner: run.manner,
+        format: Some(run.staged.overlay.format),
         trace: std::mem::take(&mut script.trace),
         ..Speculated::default()
     };
