@@ -145,6 +145,12 @@ fn move_to_pieces(reply: Reply<'static>, levels: usize, pieces: &mut Vec<Vec<u8>
             varint::put(out, bytes.len() as u64);
             pieces.push(bytes);
         }
+        Reply::ByProtocol(both) if levels > 1 => {
+            out.push(kind::BY_PROTOCOL);
+            for half in *both {
+                move_to_pieces(half, levels - 1, pieces);
+            }
+        }
         reply if levels > 1 && put_head(&reply, out) => {
             reply.into_each(|element| move_to_pieces(element, levels - 1, pieces));
         }

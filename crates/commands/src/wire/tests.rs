@@ -213,6 +213,15 @@ fn large_replies_read_back_from_pieces_wherever_an_element_begins() {
 }
 
 #[test]
+fn both_forms_of_a_reply_are_split_between_their_elements() {
+    let doubles = Reply::Array(vec![Reply::Double(0.5); CUT_BYTES / 8]);
+    let replies = vec![Reply::ByProtocol(Box::new([doubles.clone(), doubles]))];
+    let pieces = encode_pieces(replies.clone());
+    assert!(pieces.iter().all(|piece| piece.len() < CUT_BYTES));
+    assert!(decode_pieces(pieces) == Ok(replies));
+}
+
+#[test]
 fn a_long_string_becomes_a_piece_without_a_copy() {
     let string = vec![7; PIECE_BYTES];
     let address = string.as_ptr();

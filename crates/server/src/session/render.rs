@@ -21,6 +21,12 @@ pub(crate) fn render(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
 /// The same, but frees each element before it copies the next one, so that a large reply never exists twice.
 #[cold]
 pub(crate) fn render_freeing(reply: Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
+    if let Reply::ByProtocol(both) = reply {
+        let chosen = (*both)
+            .into_iter()
+            .nth(usize::from(protocol == Protocol::Resp3));
+        return render_freeing(chosen.expect("there are two"), protocol, out);
+    }
     let Some(nests_pairs) = render_header(&reply, protocol, out) else {
         return render(&reply, protocol, out);
     };
