@@ -98,3 +98,22 @@ fn the_prediction_follows_results_through_a_transaction() {
         );
     }
 }
+
+#[test]
+fn growth_that_no_prediction_saw_stops_beyond_the_ceiling() {
+    let items: Vec<String> = (0..11).map(|it| it.to_string()).collect();
+    // The second layer of each filter takes 20 MB.
+    let calls = (0..10).map(|key| {
+        let items = items.join(" ");
+        format!("bf.reserve {key} 1e-100 10 expansion 32768, bf.madd {key} {items}")
+    });
+    let mut keyspace = ShardState::new(1);
+    assert!(prepares(
+        &mut keyspace,
+        1,
+        &calls.collect::<Vec<_>>().join(", ")
+    ));
+    let commit = protocol::commit_argument(id(1), Timestamp::ZERO);
+    run(&mut keyspace, &COMMIT, &[b"commit", &commit]);
+    assert!((20..110).contains(&(keyspace.data_bytes() / MB)));
+}

@@ -155,7 +155,12 @@ pub fn of_transaction(keyspace: &Keyspace, mut commands: &[u8], decode: Decode) 
             && let Some((key, bytes)) = of_call(keyspace, &Sizes::new(), command, db, &args)
         {
             let most = by_key.entry((db, key)).or_insert(0);
-            *most = bytes.max(*most);
+            *most = match command.spec.growth.of(&args) {
+                Growth::Adds(_) if command.spec.has(Traits::MULTIPLIES) => {
+                    bytes.saturating_add(*most)
+                }
+                _ => bytes.max(*most),
+            };
         }
     }
     by_key.into_values().fold(plain, usize::saturating_add)

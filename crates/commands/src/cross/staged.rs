@@ -1,11 +1,12 @@
-//! Runs the commands of a transaction that has committed. No limit may refuse one of its writes.
+//! Runs the commands of a transaction that has committed. No limit may refuse a write whose memory is reserved.
 
 use std::ops::Range;
 
 use base::{Db, Feature, Timestamp};
 use command::apply::run_within;
 use command::estimate::transient;
-use command::{Applied, Command, Reply};
+use command::reply::{LEAST_BYTES, NO_MEMORY};
+use command::{Applied, Command, Flags, Reply};
 use keyspace::{Budget, Keyspace, Located, ShardState, Sought, TransactionId};
 
 use super::{ops, work};
@@ -66,6 +67,7 @@ pub(super) fn run(
 ) -> Applied {
     let (mut all, mut window) = (Collected::new(state.format()), Window::new(ops));
     let (budget, has_budgets) = (*state.budget(), state.format().has(Feature::ResultBudgets));
+    let mut ceiling = None;
     let mut run_one = |state: &mut ShardState, command: &'static Command, db, args: &[&[u8]]| {
         let is_write = command.handler.is_write();
         if !is_write
@@ -73,6 +75,19 @@ pub(super) fn run(
             && all.reply_bytes() >= *bytes
         {
             return all.push(reply.clone().into());
+        }
+        // No prediction sees that, for example, many Bloom filters are about to add a layer. As on one shard, the ceiling that
+        // keeps the process alive stops them, but only well beyond all that was reserved.
+        if command
+            .spec
+            .flags
+            .contains(Flags::MODULE.with(Flags::DENYOOM))
+        {
+            let size = state.data_bytes();
+            let ceiling = ceiling.get_or_insert(budget.hard_bytes.max(size + 16 * ops.len()));
+            if size > ceiling.saturating_add(LEAST_BYTES) {
+                return all.push(NO_MEMORY.into());
+            }
         }
         if has_budgets {
             state.set_budget(match is_write {
