@@ -27,67 +27,72 @@ const BITMAP: Spec = Spec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "setbit",
-            arity: 4,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
-            summary: "Sets or clears one bit of a string, padding with zero bytes, and returns the old bit.",
-            syntax: "key bit-offset bit",
-            cost: Cost::Padding,
-            steps: Steps::Padding,
-            growth: Growth::Extend(|args, _| Some(growth::number(args[2])? / 8 + 1)),
-            shortcut: Shortcut::SetBit,
-            ..BITMAP
-        }.command(190, writes!(setbit)),
+        name: "setbit",
+        arity: 4,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
+        summary: "Sets or clears one bit of a string, padding with zero bytes, and returns the old bit.",
+        syntax: "key bit-offset bit",
+        cost: Cost::Padding,
+        steps: Steps::Padding,
+        growth: Growth::Extend(|args, _| Some(growth::number(args[2])? / 8 + 1)),
+        shortcut: Shortcut::SetBit,
+        ..BITMAP
+    }
+    .command(190, writes!(setbit)),
     Spec {
-            name: "getbit",
-            arity: 3,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            summary: "Returns a bit of the string at a key.",
-            syntax: "key bit-offset",
-            shortcut: Shortcut::GetBit,
-            ..BITMAP
-        }.command(191, reads!(getbit)),
+        name: "getbit",
+        arity: 3,
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        summary: "Returns a bit of the string at a key.",
+        syntax: "key bit-offset",
+        shortcut: Shortcut::GetBit,
+        ..BITMAP
+    }
+    .command(191, reads!(getbit)),
     Spec {
-            name: "bitcount",
-            arity: -2,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            since: "2.6.0",
-            summary: "Counts the bits that are set in the string at a key.",
-            complexity: "O(N), N being the length of the range",
-            syntax: "key [start [end [BYTE | BIT]]]",
-            reach: Reach::Span,
-            ..BITMAP
-        }.command(192, reads!(bitcount)),
+        name: "bitcount",
+        arity: -2,
+        flags: Flags::READONLY,
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        since: "2.6.0",
+        summary: "Counts the bits that are set in the string at a key.",
+        complexity: "O(N), N being the length of the range",
+        syntax: "key [start [end [BYTE | BIT]]]",
+        reach: Reach::Span,
+        ..BITMAP
+    }
+    .command(192, reads!(bitcount)),
     Spec {
-            name: "bitpos",
-            arity: -3,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            since: "2.8.7",
-            summary: "Returns the position of the first 1 or 0 bit in a string.",
-            complexity: "O(N), N being the length of the range",
-            syntax: "key bit [start [end [BYTE | BIT]]]",
-            ..BITMAP
-        }.command(193, reads!(bitpos)),
+        name: "bitpos",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        since: "2.8.7",
+        summary: "Returns the position of the first 1 or 0 bit in a string.",
+        complexity: "O(N), N being the length of the range",
+        syntax: "key bit [start [end [BYTE | BIT]]]",
+        ..BITMAP
+    }
+    .command(193, reads!(bitpos)),
     Spec {
-            name: "bitop",
-            arity: -4,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[
-                KeySpec::one(2, KeyFlags::REPLACE),
-                KeySpec::range(3, -1, 1, KeyFlags::READ),
-            ],
-            since: "2.6.0",
-            summary: "Combines strings bit by bit and stores the result.",
-            complexity: "O(N), N being the total length of the strings",
-            syntax: "<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]",
-            traits: Traits::COMPOUNDS,
-            growth: Growth::Largest,
-            ..BITMAP
-        }.command(194, writes!(bitop)),
+        name: "bitop",
+        arity: -4,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[
+            KeySpec::one(2, KeyFlags::REPLACE),
+            KeySpec::range(3, -1, 1, KeyFlags::READ),
+        ],
+        since: "2.6.0",
+        summary: "Combines strings bit by bit and stores the result.",
+        complexity: "O(N), N being the total length of the strings",
+        syntax: "<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]",
+        traits: Traits::COMPOUNDS,
+        growth: Growth::Largest,
+        ..BITMAP
+    }
+    .command(194, writes!(bitop)),
 ];
 
 const BITS_MAX: u64 = STRING_BYTES_MAX as u64 * 8;

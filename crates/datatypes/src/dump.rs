@@ -37,33 +37,36 @@ const RESTORE: Spec = Spec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "dump",
-            arity: 2,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            categories: Categories::KEYSPACE,
-            group: "generic",
-            since: "2.6.0",
-            summary: "Serializes a value for RESTORE on Piccolo or Redis, in the oldest RDB version that holds it.",
-            complexity: "O(N), N being the size of the value",
-            syntax: "key",
-            tips: &["nondeterministic_output"],
-            steps: Steps::Copying,
-            ..Spec::EMPTY
-        }.command(270, reads!(dump)),
+        name: "dump",
+        arity: 2,
+        flags: Flags::READONLY,
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        categories: Categories::KEYSPACE,
+        group: "generic",
+        since: "2.6.0",
+        summary: "Serializes a value for RESTORE on Piccolo or Redis, in the oldest RDB version that holds it.",
+        complexity: "O(N), N being the size of the value",
+        syntax: "key",
+        tips: &["nondeterministic_output"],
+        steps: Steps::Copying,
+        ..Spec::EMPTY
+    }
+    .command(270, reads!(dump)),
     Spec {
-            traits: RESTORE.traits.with(Traits::COMPOUNDS),
-            steps: Steps::Restoring,
-            ..RESTORE
-        }.command(271, writes!(restore)),
+        traits: RESTORE.traits.with(Traits::COMPOUNDS),
+        steps: Steps::Restoring,
+        ..RESTORE
+    }
+    .command(271, writes!(restore)),
     Spec {
-            name: "restore-asking",
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::ASKING),
-            group: "server",
-            since: "3.0.0",
-            summary: "The variant of RESTORE that a Redis Cluster node sends when it migrates keys.",
-            ..RESTORE
-        }.command(272, writes!(restore)),
+        name: "restore-asking",
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::ASKING),
+        group: "server",
+        since: "3.0.0",
+        summary: "The variant of RESTORE that a Redis Cluster node sends when it migrates keys.",
+        ..RESTORE
+    }
+    .command(272, writes!(restore)),
 ];
 
 const BUSY_KEY: Reply<'static> = Reply::refusal("BUSYKEY Target key name already exists.");

@@ -64,125 +64,139 @@ const REMOVING: Spec = Spec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "lpush",
-            summary: "Pushes elements onto the head of a list.",
-            shortcut: Shortcut::Push(End::Head),
-            ..PUSHING
-        }.command(90, writes!(push, End::Head, Absent::Make)),
+        name: "lpush",
+        summary: "Pushes elements onto the head of a list.",
+        shortcut: Shortcut::Push(End::Head),
+        ..PUSHING
+    }
+    .command(90, writes!(push, End::Head, Absent::Make)),
     Spec {
-            name: "rpush",
-            summary: "Pushes elements onto the tail of a list.",
-            shortcut: Shortcut::Push(End::Tail),
-            ..PUSHING
-        }.command(91, writes!(push, End::Tail, Absent::Make)),
+        name: "rpush",
+        summary: "Pushes elements onto the tail of a list.",
+        shortcut: Shortcut::Push(End::Tail),
+        ..PUSHING
+    }
+    .command(91, writes!(push, End::Tail, Absent::Make)),
     Spec {
-            name: "lpushx",
-            since: "2.2.0",
-            summary: "Pushes elements onto the head of an existing list.",
-            shortcut: Shortcut::Push(End::Head),
-            ..PUSHING
-        }.command(92, writes!(push, End::Head, Absent::Leave)),
+        name: "lpushx",
+        since: "2.2.0",
+        summary: "Pushes elements onto the head of an existing list.",
+        shortcut: Shortcut::Push(End::Head),
+        ..PUSHING
+    }
+    .command(92, writes!(push, End::Head, Absent::Leave)),
     Spec {
-            name: "rpushx",
-            since: "2.2.0",
-            summary: "Pushes elements onto the tail of an existing list.",
-            shortcut: Shortcut::Push(End::Tail),
-            ..PUSHING
-        }.command(93, writes!(push, End::Tail, Absent::Leave)),
+        name: "rpushx",
+        since: "2.2.0",
+        summary: "Pushes elements onto the tail of an existing list.",
+        shortcut: Shortcut::Push(End::Tail),
+        ..PUSHING
+    }
+    .command(93, writes!(push, End::Tail, Absent::Leave)),
     Spec {
-            name: "lpop",
-            summary: "Pops elements from the head of a list.",
-            shortcut: Shortcut::Pop(End::Head),
-            ..POPPING
-        }.command(94, writes!(pop, End::Head, "lpop")),
+        name: "lpop",
+        summary: "Pops elements from the head of a list.",
+        shortcut: Shortcut::Pop(End::Head),
+        ..POPPING
+    }
+    .command(94, writes!(pop, End::Head, "lpop")),
     Spec {
-            name: "rpop",
-            summary: "Pops elements from the tail of a list.",
-            shortcut: Shortcut::Pop(End::Tail),
-            ..POPPING
-        }.command(95, writes!(pop, End::Tail, "rpop")),
+        name: "rpop",
+        summary: "Pops elements from the tail of a list.",
+        shortcut: Shortcut::Pop(End::Tail),
+        ..POPPING
+    }
+    .command(95, writes!(pop, End::Tail, "rpop")),
     Spec {
-            name: "llen",
-            arity: 2,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO)],
-            summary: "Counts the elements of a list.",
-            complexity: "O(1)",
-            syntax: "key",
-            shortcut: Shortcut::ListLen,
-            ..LIST
-        }.command(96, reads!(llen)),
+        name: "llen",
+        arity: 2,
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RO)],
+        summary: "Counts the elements of a list.",
+        complexity: "O(1)",
+        syntax: "key",
+        shortcut: Shortcut::ListLen,
+        ..LIST
+    }
+    .command(96, reads!(llen)),
     Spec {
-            name: "lrange",
-            arity: 4,
-            summary: "Returns a range of a list.",
-            complexity: "O(S+N), S being the number of list nodes from the nearer end and N the length of the range",
-            syntax: "key start stop",
-            reach: Reach::Span,
-            ..GIVING
-        }.command(97, reads!(lrange)),
+        name: "lrange",
+        arity: 4,
+        summary: "Returns a range of a list.",
+        complexity: "O(S+N), S being the number of list nodes from the nearer end and N the length of the range",
+        syntax: "key start stop",
+        reach: Reach::Span,
+        ..GIVING
+    }
+    .command(97, reads!(lrange)),
     Spec {
-            name: "lindex",
-            arity: 3,
-            summary: "Returns the element of a list at an index.",
-            complexity: "O(N), N being the number of list nodes from the nearer end",
-            syntax: "key index",
-            reach: Reach::Small,
-            ..GIVING
-        }.command(98, reads!(lindex)),
+        name: "lindex",
+        arity: 3,
+        summary: "Returns the element of a list at an index.",
+        complexity: "O(N), N being the number of list nodes from the nearer end",
+        syntax: "key index",
+        reach: Reach::Small,
+        ..GIVING
+    }
+    .command(98, reads!(lindex)),
     Spec {
-            name: "lset",
-            arity: 4,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            summary: "Sets the element of a list at an index.",
-            complexity: "O(N), N being the number of list nodes from the nearer end",
-            syntax: "key index element",
-            cost: Cost::Arguments,
-            ..LIST
-        }.command(99, writes!(lset)),
+        name: "lset",
+        arity: 4,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+        summary: "Sets the element of a list at an index.",
+        complexity: "O(N), N being the number of list nodes from the nearer end",
+        syntax: "key index element",
+        cost: Cost::Arguments,
+        ..LIST
+    }
+    .command(99, writes!(lset)),
     Spec {
-            name: "linsert",
-            arity: 5,
-            since: "2.2.0",
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
-            summary: "Inserts an element into a list next to a pivot element.",
-            complexity: "O(N), N being the number of elements before the pivot",
-            syntax: "key <BEFORE | AFTER> pivot element",
-            cost: Cost::Freeing,
-            ..LIST
-        }.command(100, writes!(linsert)),
+        name: "linsert",
+        arity: 5,
+        since: "2.2.0",
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
+        summary: "Inserts an element into a list next to a pivot element.",
+        complexity: "O(N), N being the number of elements before the pivot",
+        syntax: "key <BEFORE | AFTER> pivot element",
+        cost: Cost::Freeing,
+        ..LIST
+    }
+    .command(100, writes!(linsert)),
     Spec {
-            name: "lrem",
-            summary: "Removes occurrences of a value from a list.",
-            complexity: "O(N), N being the length of the list",
-            syntax: "key count element",
-            cost: Cost::Freeing,
-            ..REMOVING
-        }.command(101, writes!(lrem)),
+        name: "lrem",
+        summary: "Removes occurrences of a value from a list.",
+        complexity: "O(N), N being the length of the list",
+        syntax: "key count element",
+        cost: Cost::Freeing,
+        ..REMOVING
+    }
+    .command(101, writes!(lrem)),
     Spec {
-            name: "ltrim",
-            summary: "Keeps only a range of a list.",
-            complexity: "O(N), N being the number of elements removed",
-            syntax: "key start stop",
-            cost: Cost::Of(|args, keyspace, db| {
-                trimmed(args, keyspace, db).unwrap_or(0) * cost::TRIMMED
-            }),
-            ..REMOVING
-        }.command(102, writes!(ltrim)),
+        name: "ltrim",
+        summary: "Keeps only a range of a list.",
+        complexity: "O(N), N being the number of elements removed",
+        syntax: "key start stop",
+        cost: Cost::Of(|args, keyspace, db| {
+            trimmed(args, keyspace, db).unwrap_or(0) * cost::TRIMMED
+        }),
+        ..REMOVING
+    }
+    .command(102, writes!(ltrim)),
     Spec {
-            name: "lpos",
-            arity: -3,
-            since: "6.0.6",
-            summary: "Returns the positions of a value in a list.",
-            complexity: "O(N), N being the number of elements scanned",
-            syntax: "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
-            reach: Reach::SmallIf(|args| {
-                reach::value_of(args, 1, "maxlen").is_some_and(|at| reach::is_few(args, at))
-            }),
-            ..GIVING
-        }.command(103, reads!(lpos)),
+        name: "lpos",
+        arity: -3,
+        since: "6.0.6",
+        summary: "Returns the positions of a value in a list.",
+        complexity: "O(N), N being the number of elements scanned",
+        syntax: "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
+        reach: Reach::SmallIf(|args| {
+            reach::value_of(args, 1, "maxlen").is_some_and(|at| reach::is_few(args, at))
+        }),
+        ..GIVING
+    }
+    .command(103, reads!(lpos)),
 ];
 
 /// The list at the first argument, for a read.

@@ -50,25 +50,26 @@ const SORT_RO: Spec = Spec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "sort",
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[
-                KeySpec::one(1, KeyFlags::READ),
-                BY_PATTERN,
-                KeySpec {
-                    flags: KeyFlags::REPLACE,
-                    begin: Begin::Unknown(|args| Sorting::parse(args, true).ok()?.destination),
-                    find: Find::Unknown,
-                },
-            ],
-            since: "1.0.0",
-            summary: "Returns the elements of a list, set or sorted set, sorted, or stores them in a list.",
-            syntax: "key [BY key-pattern] [LIMIT offset count] [GET key-pattern [GET key-pattern ...]] [ASC | DESC] [ALPHA] \
-                     [STORE destination]",
-            traits: Traits::COMPOUNDS.with(Traits::UNRESERVED),
-            growth: Growth::Selection(1),
-            ..SORT_RO
-        }.command(200, writes!(sort)),
+        name: "sort",
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[
+            KeySpec::one(1, KeyFlags::READ),
+            BY_PATTERN,
+            KeySpec {
+                flags: KeyFlags::REPLACE,
+                begin: Begin::Unknown(|args| Sorting::parse(args, true).ok()?.destination),
+                find: Find::Unknown,
+            },
+        ],
+        since: "1.0.0",
+        summary: "Returns the elements of a list, set or sorted set, sorted, or stores them in a list.",
+        syntax: "key [BY key-pattern] [LIMIT offset count] [GET key-pattern [GET key-pattern ...]] [ASC | DESC] [ALPHA] \
+                 [STORE destination]",
+        traits: Traits::COMPOUNDS.with(Traits::UNRESERVED),
+        growth: Growth::Selection(1),
+        ..SORT_RO
+    }
+    .command(200, writes!(sort)),
     SORT_RO.command(201, reads!(sort_ro)),
 ];
 

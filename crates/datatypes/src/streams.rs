@@ -41,72 +41,79 @@ static HELP: LazyLock<Pages> = LazyLock::new(|| Pages::new(&[groups::COMMANDS, i
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "xadd",
-            arity: -5,
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            summary: "Appends an entry to a stream and optionally trims the stream.",
-            complexity: "O(1), and O(N) where N entries are trimmed",
-            syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
-            tips: &["nondeterministic_output"],
-            cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
-            traits: Traits::ADDS_ONE,
-            ..STREAM
-        }.command(160, writes!(add, Sender::Client)),
+        name: "xadd",
+        arity: -5,
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+        summary: "Appends an entry to a stream and optionally trims the stream.",
+        complexity: "O(1), and O(N) where N entries are trimmed",
+        syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
+        tips: &["nondeterministic_output"],
+        cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
+        traits: Traits::ADDS_ONE,
+        ..STREAM
+    }
+    .command(160, writes!(add, Sender::Client)),
     Spec {
-            name: "xlen",
-            arity: 2,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO)],
-            summary: "Counts the entries of a stream.",
-            complexity: "O(1)",
-            syntax: "key",
-            ..STREAM
-        }.command(161, reads!(xlen)),
+        name: "xlen",
+        arity: 2,
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RO)],
+        summary: "Counts the entries of a stream.",
+        complexity: "O(1)",
+        syntax: "key",
+        ..STREAM
+    }
+    .command(161, reads!(xlen)),
     Spec {
-            name: "xrange",
-            summary: "Returns the stream entries in an ID range.",
-            syntax: "key start-id end-id [COUNT count]",
-            ..RANGE
-        }.command(162, reads!(range, false)),
+        name: "xrange",
+        summary: "Returns the stream entries in an ID range.",
+        syntax: "key start-id end-id [COUNT count]",
+        ..RANGE
+    }
+    .command(162, reads!(range, false)),
     Spec {
-            name: "xrevrange",
-            summary: "Returns the stream entries in an ID range, newest first.",
-            syntax: "key end-id start-id [COUNT count]",
-            ..RANGE
-        }.command(163, reads!(range, true)),
+        name: "xrevrange",
+        summary: "Returns the stream entries in an ID range, newest first.",
+        syntax: "key end-id start-id [COUNT count]",
+        ..RANGE
+    }
+    .command(163, reads!(range, true)),
     Spec {
-            name: "xdel",
-            arity: -3,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
-            summary: "Deletes entries of a stream.",
-            complexity: "O(log N) for each id, N being the number of entries",
-            syntax: "key id [id ...]",
-            ..STREAM
-        }.command(164, writes!(xdel)),
+        name: "xdel",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
+        summary: "Deletes entries of a stream.",
+        complexity: "O(log N) for each id, N being the number of entries",
+        syntax: "key id [id ...]",
+        ..STREAM
+    }
+    .command(164, writes!(xdel)),
     Spec {
-            name: "xtrim",
-            arity: -4,
-            flags: Flags::WRITE,
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
-            summary: "Trims a stream to a maximum length or a minimum ID.",
-            complexity: "O(N), N being the number of entries deleted; whole stream nodes are freed at once",
-            syntax: "key <<MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]>",
-            tips: &["nondeterministic_output"],
-            cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
-            ..STREAM
-        }.command(165, writes!(trim, Sender::Client)),
+        name: "xtrim",
+        arity: -4,
+        flags: Flags::WRITE,
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
+        summary: "Trims a stream to a maximum length or a minimum ID.",
+        complexity: "O(N), N being the number of entries deleted; whole stream nodes are freed at once",
+        syntax: "key <<MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]>",
+        tips: &["nondeterministic_output"],
+        cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
+        ..STREAM
+    }
+    .command(165, writes!(trim, Sender::Client)),
     Spec {
-            name: "xsetid",
-            arity: -3,
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            summary: "Sets the last ID of a stream; used by tools that copy streams.",
-            complexity: "O(1)",
-            syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
-            ..STREAM
-        }.command(174, writes!(set_id, Sender::Client)),
+        name: "xsetid",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+        summary: "Sets the last ID of a stream; used by tools that copy streams.",
+        complexity: "O(1)",
+        syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
+        ..STREAM
+    }
+    .command(174, writes!(set_id, Sender::Client)),
 ];
 
 /// What XRANGE and XREVRANGE have in common.

@@ -30,109 +30,117 @@ const STRING: Spec = Spec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "get",
-            arity: 2,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            summary: "Returns the string at a key.",
-            syntax: "key",
-            ..STRING
-        }.command(1, reads!(get)),
+        name: "get",
+        arity: 2,
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        summary: "Returns the string at a key.",
+        syntax: "key",
+        ..STRING
+    }
+    .command(1, reads!(get)),
     Spec {
-            name: "set",
-            arity: -3,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(
-                1,
-                KeyFlags::CHANGE.with(KeyFlags::VARIABLE_FLAGS),
-            )],
-            summary: "Sets a key to a string, replacing a value of any type.",
-            syntax: "key value [NX | XX | IFEQ compared-value | IFNE compared-value | IFDEQ digest | IFDNE digest] \
-                     [GET] [EX seconds | PX milliseconds | \
-                     EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
-            cost: Cost::Digesting,
-            returns: Returns::StringIfAsked,
-            key_flags: Some(flags_of_set),
-            no_op: NoOp::of_set,
-            shortcut: Shortcut::IgnoresValue(|args| {
-                !has_any(&args[3..], &["get"]) && !compares(&args[3..])
-            }),
-            has_relative_ttl: |args| has_any(&args[3..], &["ex", "px"]),
-            ..STRING
-        }.command(2, writes!(set)),
+        name: "set",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::one(
+            1,
+            KeyFlags::CHANGE.with(KeyFlags::VARIABLE_FLAGS),
+        )],
+        summary: "Sets a key to a string, replacing a value of any type.",
+        syntax: "key value [NX | XX | IFEQ compared-value | IFNE compared-value | IFDEQ digest | IFDNE digest] \
+                 [GET] [EX seconds | PX milliseconds | \
+                 EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
+        cost: Cost::Digesting,
+        returns: Returns::StringIfAsked,
+        key_flags: Some(flags_of_set),
+        no_op: NoOp::of_set,
+        shortcut: Shortcut::IgnoresValue(|args| {
+            !has_any(&args[3..], &["get"]) && !compares(&args[3..])
+        }),
+        has_relative_ttl: |args| has_any(&args[3..], &["ex", "px"]),
+        ..STRING
+    }
+    .command(2, writes!(set)),
     Spec {
-            name: "setnx",
-            deprecated: Some(("2.6.12", "`SET` with the `NX` argument")),
-            arity: 3,
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::OW.with(KeyFlags::INSERT))],
-            summary: "Sets a key to a string unless the key exists.",
-            syntax: "key value",
-            no_op: |_| Some(NoOp::IfPresent(|| Reply::ZERO)),
-            ..STRING
-        }.command(3, writes!(setnx)),
+        name: "setnx",
+        deprecated: Some(("2.6.12", "`SET` with the `NX` argument")),
+        arity: 3,
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::OW.with(KeyFlags::INSERT))],
+        summary: "Sets a key to a string unless the key exists.",
+        syntax: "key value",
+        no_op: |_| Some(NoOp::IfPresent(|| Reply::ZERO)),
+        ..STRING
+    }
+    .command(3, writes!(setnx)),
     Spec {
-            name: "setex",
-            deprecated: Some(("2.6.12", "`SET` with the `EX` argument")),
-            arity: 4,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, KeyFlags::REPLACE)],
-            since: "2.0.0",
-            summary: "Sets a key to a string with a TTL in seconds.",
-            syntax: "key seconds value",
-            cost: Cost::Arguments,
-            has_relative_ttl: |_| true,
-            ..STRING
-        }.command(4, writes!(setex)),
+        name: "setex",
+        deprecated: Some(("2.6.12", "`SET` with the `EX` argument")),
+        arity: 4,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::one(1, KeyFlags::REPLACE)],
+        since: "2.0.0",
+        summary: "Sets a key to a string with a TTL in seconds.",
+        syntax: "key seconds value",
+        cost: Cost::Arguments,
+        has_relative_ttl: |_| true,
+        ..STRING
+    }
+    .command(4, writes!(setex)),
     Spec {
-            name: "psetex",
-            deprecated: Some(("2.6.12", "`SET` with the `PX` argument")),
-            arity: 4,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, KeyFlags::REPLACE)],
-            since: "2.6.0",
-            summary: "Sets a key to a string with a TTL in milliseconds.",
-            syntax: "key milliseconds value",
-            cost: Cost::Arguments,
-            has_relative_ttl: |_| true,
-            ..STRING
-        }.command(5, writes!(psetex)),
+        name: "psetex",
+        deprecated: Some(("2.6.12", "`SET` with the `PX` argument")),
+        arity: 4,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::one(1, KeyFlags::REPLACE)],
+        since: "2.6.0",
+        summary: "Sets a key to a string with a TTL in milliseconds.",
+        syntax: "key milliseconds value",
+        cost: Cost::Arguments,
+        has_relative_ttl: |_| true,
+        ..STRING
+    }
+    .command(5, writes!(psetex)),
     Spec {
-            name: "getex",
-            arity: -2,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
-            since: "6.2.0",
-            summary: "Returns the string at a key and updates its TTL.",
-            syntax: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
-                     PXAT unix-time-milliseconds | PERSIST]",
-            returns: Returns::String,
-            ..STRING
-        }.command(6, writes!(getex)),
+        name: "getex",
+        arity: -2,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
+        since: "6.2.0",
+        summary: "Returns the string at a key and updates its TTL.",
+        syntax: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
+                 PXAT unix-time-milliseconds | PERSIST]",
+        returns: Returns::String,
+        ..STRING
+    }
+    .command(6, writes!(getex)),
     Spec {
-            name: "getdel",
-            arity: 2,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::TAKE)],
-            since: "6.2.0",
-            summary: "Returns the string at a key and removes the key.",
-            syntax: "key",
-            cost: Cost::Freeing,
-            returns: Returns::String,
-            ..STRING
-        }.command(7, writes!(getdel)),
+        name: "getdel",
+        arity: 2,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::TAKE)],
+        since: "6.2.0",
+        summary: "Returns the string at a key and removes the key.",
+        syntax: "key",
+        cost: Cost::Freeing,
+        returns: Returns::String,
+        ..STRING
+    }
+    .command(7, writes!(getdel)),
     Spec {
-            name: "getset",
-            arity: 3,
-            flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
-            summary: "Sets a key to a string and returns the old value.",
-            syntax: "key value",
-            deprecated: Some(("6.2.0", "`SET` with the `!GET` argument")),
-            cost: Cost::Freeing,
-            returns: Returns::String,
-            ..STRING
-        }.command(8, writes!(getset)),
+        name: "getset",
+        arity: 3,
+        flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
+        summary: "Sets a key to a string and returns the old value.",
+        syntax: "key value",
+        deprecated: Some(("6.2.0", "`SET` with the `!GET` argument")),
+        cost: Cost::Freeing,
+        returns: Returns::String,
+        ..STRING
+    }
+    .command(8, writes!(getset)),
 ];
 
 fn get<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {

@@ -54,90 +54,96 @@ const RADIUS: Spec = Spec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "geosearch",
-            arity: -7,
-            summary: "Returns the members in a circle, rectangle or polygon.",
-            syntax: "key [FROMMEMBER member | FROMLONLAT longitude latitude] \
-                     <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | \
-                     BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> \
-                     [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
-            members: estimates!(candidates, Form::Options { stores: false }),
-            ..SEARCH
-        }.command(209, reads!(read, Form::Options { stores: false })),
+        name: "geosearch",
+        arity: -7,
+        summary: "Returns the members in a circle, rectangle or polygon.",
+        syntax: "key [FROMMEMBER member | FROMLONLAT longitude latitude] \
+                 <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | \
+                 BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> \
+                 [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+        members: estimates!(candidates, Form::Options { stores: false }),
+        ..SEARCH
+    }
+    .command(209, reads!(read, Form::Options { stores: false })),
     Spec {
-            name: "geosearchstore",
-            arity: -8,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[
-                KeySpec::one(1, KeyFlags::REPLACE),
-                KeySpec::one(2, KeyFlags::READ),
-            ],
-            summary: "Stores the members in a circle, rectangle or polygon.",
-            syntax: "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] \
-                     <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | \
-                     BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> \
-                     [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
-            traits: Traits::COMPOUNDS,
-            members: estimates!(candidates, Form::Options { stores: true }),
-            growth: Growth::Selection(2),
-            ..SEARCH
-        }.command(210, writes!(write, Form::Options { stores: true }, "geosearchstore")),
+        name: "geosearchstore",
+        arity: -8,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[
+            KeySpec::one(1, KeyFlags::REPLACE),
+            KeySpec::one(2, KeyFlags::READ),
+        ],
+        summary: "Stores the members in a circle, rectangle or polygon.",
+        syntax: "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] \
+                 <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | \
+                 BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> \
+                 [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
+        traits: Traits::COMPOUNDS,
+        members: estimates!(candidates, Form::Options { stores: true }),
+        growth: Growth::Selection(2),
+        ..SEARCH
+    }
+    .command(210, writes!(write, Form::Options { stores: true }, "geosearchstore")),
     Spec {
-            name: "georadius",
-            summary: "Returns or stores the members within a radius of a point.",
-            syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
-                     [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
-            members: estimates!(candidates, Form::Around { stores: true }),
-            growth: Growth::Selection(1),
-            ..RADIUS
-        }.command(211, writes!(write, Form::Around { stores: true }, "georadiusstore")),
+        name: "georadius",
+        summary: "Returns or stores the members within a radius of a point.",
+        syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
+                 [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
+        members: estimates!(candidates, Form::Around { stores: true }),
+        growth: Growth::Selection(1),
+        ..RADIUS
+    }
+    .command(211, writes!(write, Form::Around { stores: true }, "georadiusstore")),
     Spec {
-            name: "georadius_ro",
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            since: "3.2.10",
-            summary: "Returns the members within a radius of a point.",
-            syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
-                     [COUNT count [ANY]] [ASC | DESC]",
-            deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")),
-            members: estimates!(candidates, Form::Around { stores: false }),
-            ..RADIUS
-        }.command(212, reads!(read, Form::Around { stores: false })),
+        name: "georadius_ro",
+        flags: Flags::READONLY,
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        since: "3.2.10",
+        summary: "Returns the members within a radius of a point.",
+        syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
+                 [COUNT count [ANY]] [ASC | DESC]",
+        deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")),
+        members: estimates!(candidates, Form::Around { stores: false }),
+        ..RADIUS
+    }
+    .command(212, reads!(read, Form::Around { stores: false })),
     Spec {
-            name: "georadiusbymember",
-            arity: -5,
-            keys: &[
-                KeySpec::one(1, KeyFlags::READ),
-                after("STORE", 5),
-                after("STOREDIST", 5),
-            ],
-            summary: "Returns or stores the members within a radius of a given member.",
-            syntax: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
-                     [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
-            deprecated: Some((
-                "6.2.0",
-                "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
-            )),
-            members: estimates!(candidates, Form::AroundMember { stores: true }),
-            growth: Growth::Selection(1),
-            ..RADIUS
-        }.command(213, writes!(write, Form::AroundMember { stores: true }, "georadiusstore")),
+        name: "georadiusbymember",
+        arity: -5,
+        keys: &[
+            KeySpec::one(1, KeyFlags::READ),
+            after("STORE", 5),
+            after("STOREDIST", 5),
+        ],
+        summary: "Returns or stores the members within a radius of a given member.",
+        syntax: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
+                 [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
+        deprecated: Some((
+            "6.2.0",
+            "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
+        )),
+        members: estimates!(candidates, Form::AroundMember { stores: true }),
+        growth: Growth::Selection(1),
+        ..RADIUS
+    }
+    .command(213, writes!(write, Form::AroundMember { stores: true }, "georadiusstore")),
     Spec {
-            name: "georadiusbymember_ro",
-            arity: -5,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            since: "3.2.10",
-            summary: "Returns the members within a radius of a given member.",
-            syntax: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
-                     [COUNT count [ANY]] [ASC | DESC]",
-            deprecated: Some((
-                "6.2.0",
-                "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments",
-            )),
-            members: estimates!(candidates, Form::AroundMember { stores: false }),
-            ..RADIUS
-        }.command(214, reads!(read, Form::AroundMember { stores: false })),
+        name: "georadiusbymember_ro",
+        arity: -5,
+        flags: Flags::READONLY,
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        since: "3.2.10",
+        summary: "Returns the members within a radius of a given member.",
+        syntax: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
+                 [COUNT count [ANY]] [ASC | DESC]",
+        deprecated: Some((
+            "6.2.0",
+            "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments",
+        )),
+        members: estimates!(candidates, Form::AroundMember { stores: false }),
+        ..RADIUS
+    }
+    .command(214, reads!(read, Form::AroundMember { stores: false })),
 ];
 
 /// How a command names the area and the destination.

@@ -39,87 +39,99 @@ const RETURNS: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS);
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "hexpire",
-            summary: "Sets the TTL of hash fields in seconds.",
-            syntax: "key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
-            ..EXPIRING
-        }.command(320, writes!(expire, Unit::Seconds, "hexpire")),
+        name: "hexpire",
+        summary: "Sets the TTL of hash fields in seconds.",
+        syntax: "key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
+        ..EXPIRING
+    }
+    .command(320, writes!(expire, Unit::Seconds, "hexpire")),
     Spec {
-            name: "hpexpire",
-            summary: "Sets the TTL of hash fields in milliseconds.",
-            syntax: "key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
-            ..EXPIRING
-        }.command(321, writes!(expire, Unit::Millis, "hpexpire")),
+        name: "hpexpire",
+        summary: "Sets the TTL of hash fields in milliseconds.",
+        syntax: "key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
+        ..EXPIRING
+    }
+    .command(321, writes!(expire, Unit::Millis, "hpexpire")),
     Spec {
-            name: "hexpireat",
-            summary: "Sets hash fields to expire at a Unix time in seconds.",
-            syntax: "key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
-            ..EXPIRING
-        }.command(322, writes!(expire, Unit::UnixSeconds, "hexpireat")),
+        name: "hexpireat",
+        summary: "Sets hash fields to expire at a Unix time in seconds.",
+        syntax: "key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
+        ..EXPIRING
+    }
+    .command(322, writes!(expire, Unit::UnixSeconds, "hexpireat")),
     Spec {
-            name: "hpexpireat",
-            summary: "Sets hash fields to expire at a Unix time in milliseconds.",
-            syntax: "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
-            ..EXPIRING
-        }.command(323, writes!(expire, Unit::UnixMillis, "hpexpireat")),
+        name: "hpexpireat",
+        summary: "Sets hash fields to expire at a Unix time in milliseconds.",
+        syntax: "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
+        ..EXPIRING
+    }
+    .command(323, writes!(expire, Unit::UnixMillis, "hpexpireat")),
     Spec {
-            name: "httl",
-            tips: &["nondeterministic_output"],
-            summary: "Returns the remaining TTL of hash fields in seconds.",
-            traits: Traits::NAMED_FIELDS.with(Traits::SHOWS_TIME),
-            ..READING
-        }.command(324, reads!(httl)),
+        name: "httl",
+        tips: &["nondeterministic_output"],
+        summary: "Returns the remaining TTL of hash fields in seconds.",
+        traits: Traits::NAMED_FIELDS.with(Traits::SHOWS_TIME),
+        ..READING
+    }
+    .command(324, reads!(httl)),
     Spec {
-            name: "hpttl",
-            tips: &["nondeterministic_output"],
-            summary: "Returns the remaining TTL of hash fields in milliseconds.",
-            traits: Traits::NAMED_FIELDS.with(Traits::SHOWS_TIME),
-            ..READING
-        }.command(325, reads!(hpttl)),
+        name: "hpttl",
+        tips: &["nondeterministic_output"],
+        summary: "Returns the remaining TTL of hash fields in milliseconds.",
+        traits: Traits::NAMED_FIELDS.with(Traits::SHOWS_TIME),
+        ..READING
+    }
+    .command(325, reads!(hpttl)),
     Spec {
-            name: "hexpiretime",
-            summary: "Returns the Unix times in seconds at which hash fields expire.",
-            traits: Traits::NAMED_FIELDS,
-            ..READING
-        }.command(326, reads!(expiries, Timestamp::ZERO, 1000)),
+        name: "hexpiretime",
+        summary: "Returns the Unix times in seconds at which hash fields expire.",
+        traits: Traits::NAMED_FIELDS,
+        ..READING
+    }
+    .command(326, reads!(expiries, Timestamp::ZERO, 1000)),
     Spec {
-            name: "hpexpiretime",
-            summary: "Returns the Unix times in milliseconds at which hash fields expire.",
-            traits: Traits::NAMED_FIELDS,
-            ..READING
-        }.command(327, reads!(expiries, Timestamp::ZERO, 1)),
+        name: "hpexpiretime",
+        summary: "Returns the Unix times in milliseconds at which hash fields expire.",
+        traits: Traits::NAMED_FIELDS,
+        ..READING
+    }
+    .command(327, reads!(expiries, Timestamp::ZERO, 1)),
     Spec {
-            name: "hpersist",
-            summary: "Clears the TTL of hash fields.",
-            ..WRITING
-        }.command(328, writes!(hpersist)),
+        name: "hpersist",
+        summary: "Clears the TTL of hash fields.",
+        ..WRITING
+    }
+    .command(328, writes!(hpersist)),
     Spec {
-            name: "hgetex",
-            since: "8.0.0",
-            keys: &[KeySpec::one(1, RETURNS.with(KeyFlags::UPDATE))],
-            summary: "Returns fields of a hash, and optionally sets or clears their TTL.",
-            syntax: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] \
-                     FIELDS numfields field [field ...]",
-            traits: Traits::UNRESERVED,
-            ..WRITING
-        }.command(329, writes!(hgetex)),
+        name: "hgetex",
+        since: "8.0.0",
+        keys: &[KeySpec::one(1, RETURNS.with(KeyFlags::UPDATE))],
+        summary: "Returns fields of a hash, and optionally sets or clears their TTL.",
+        syntax: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] \
+                 FIELDS numfields field [field ...]",
+        traits: Traits::UNRESERVED,
+        ..WRITING
+    }
+    .command(329, writes!(hgetex)),
     Spec {
-            name: "hsetex",
-            since: "8.0.0",
-            flags: WRITING.flags.with(Flags::DENYOOM),
-            summary: "Sets fields of a hash, optionally with a TTL or a condition.",
-            syntax: "key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
-                     PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]",
-            ..EXPIRING
-        }.command(330, writes!(hsetex)),
+        name: "hsetex",
+        since: "8.0.0",
+        flags: WRITING.flags.with(Flags::DENYOOM),
+        summary: "Sets fields of a hash, optionally with a TTL or a condition.",
+        syntax: "key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
+                 PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]",
+        ..EXPIRING
+    }
+    .command(330, writes!(hsetex)),
     Spec {
-            name: "hgetdel",
-            since: "8.0.0",
-            keys: &[KeySpec::one(1, RETURNS.with(KeyFlags::DELETE))],
-            summary: "Returns fields of a hash and removes them.",
-            traits: Traits::UNRESERVED,
-            ..WRITING
-        }.command(331, writes!(hgetdel)),
+        name: "hgetdel",
+        since: "8.0.0",
+        keys: &[KeySpec::one(1, RETURNS.with(KeyFlags::DELETE))],
+        summary: "Returns fields of a hash and removes them.",
+        traits: Traits::UNRESERVED,
+        ..WRITING
+    }
+    .command(331, writes!(hgetdel)),
 ];
 
 // The replies for one field.

@@ -41,50 +41,55 @@ const MOVING: Spec = Spec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "blpop",
-            summary: "Pops the head of the first non-empty list, blocking while all are empty.",
-            ..POPPING
-        }.command(250, writes!(pop_first, End::Head)),
+        name: "blpop",
+        summary: "Pops the head of the first non-empty list, blocking while all are empty.",
+        ..POPPING
+    }
+    .command(250, writes!(pop_first, End::Head)),
     Spec {
-            name: "brpop",
-            summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
-            ..POPPING
-        }.command(251, writes!(pop_first, End::Tail)),
+        name: "brpop",
+        summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
+        ..POPPING
+    }
+    .command(251, writes!(pop_first, End::Tail)),
     Spec {
-            name: "blmove",
-            arity: 6,
-            since: "6.2.0",
-            summary: "Moves an element from one list to another, blocking while the source is empty.",
-            syntax: "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
-            ..MOVING
-        }.command(252, writes!(blmove)),
+        name: "blmove",
+        arity: 6,
+        since: "6.2.0",
+        summary: "Moves an element from one list to another, blocking while the source is empty.",
+        syntax: "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
+        ..MOVING
+    }
+    .command(252, writes!(blmove)),
     Spec {
-            name: "brpoplpush",
-            arity: 4,
-            since: "2.2.0",
-            summary: "Moves the tail of one list to the head of another, blocking while the source is empty.",
-            syntax: "source destination timeout",
-            deprecated: Some(("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")),
-            ..MOVING
-        }.command(253, writes!(blmove)),
+        name: "brpoplpush",
+        arity: 4,
+        since: "2.2.0",
+        summary: "Moves the tail of one list to the head of another, blocking while the source is empty.",
+        syntax: "source destination timeout",
+        deprecated: Some(("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")),
+        ..MOVING
+    }
+    .command(253, writes!(blmove)),
     Spec {
-            name: "blmpop",
-            arity: -5,
-            since: "7.0.0",
-            flags: Flags::WRITE.with(Flags::BLOCKING),
-            keys: &[KeySpec::counted(2, 1, KeyFlags::TAKE)],
-            summary: "Pops elements from the first non-empty list, blocking while all are empty.",
-            complexity: "O(N+M), N being the number of keys and M the number of elements popped",
-            syntax: "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
-            cost: Cost::Counted,
-            returns: Returns::Counted,
-            role: Role::PopFirst,
-            waits: |args| {
-                let pop = MultiPop::parse(&args[2..], end).ok()?;
-pop.awaited(args, Kind::List)
-            },
-            ..LIST
-        }.command(254, writes!(blmpop)),
+        name: "blmpop",
+        arity: -5,
+        since: "7.0.0",
+        flags: Flags::WRITE.with(Flags::BLOCKING),
+        keys: &[KeySpec::counted(2, 1, KeyFlags::TAKE)],
+        summary: "Pops elements from the first non-empty list, blocking while all are empty.",
+        complexity: "O(N+M), N being the number of keys and M the number of elements popped",
+        syntax: "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
+        cost: Cost::Counted,
+        returns: Returns::Counted,
+        role: Role::PopFirst,
+        waits: |args| {
+            let pop = MultiPop::parse(&args[2..], end).ok()?;
+            pop.awaited(args, Kind::List)
+        },
+        ..LIST
+    }
+    .command(254, writes!(blmpop)),
 ];
 
 fn pop_first(

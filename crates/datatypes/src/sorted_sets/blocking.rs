@@ -25,33 +25,36 @@ const POPPING: Spec = Spec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "bzpopmin",
-            summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while all are empty.",
-            ..POPPING
-        }.command(255, writes!(pop_first, End::Min)),
+        name: "bzpopmin",
+        summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while all are empty.",
+        ..POPPING
+    }
+    .command(255, writes!(pop_first, End::Min)),
     Spec {
-            name: "bzpopmax",
-            summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while all are empty.",
-            ..POPPING
-        }.command(256, writes!(pop_first, End::Max)),
+        name: "bzpopmax",
+        summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while all are empty.",
+        ..POPPING
+    }
+    .command(256, writes!(pop_first, End::Max)),
     Spec {
-            name: "bzmpop",
-            arity: -5,
-            since: "7.0.0",
-            flags: Flags::WRITE.with(Flags::BLOCKING),
-            keys: &[KeySpec::counted(2, 1, KeyFlags::TAKE)],
-            summary: "Pops members from the first non-empty sorted set, blocking while all are empty.",
-            complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
-            syntax: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
-            cost: Cost::Counted,
-            returns: Returns::Counted,
-            role: Role::PopFirst,
-            waits: |args| {
-                let pop = MultiPop::parse(&args[2..], end).ok()?;
-pop.awaited(args, Kind::SortedSet)
-            },
-            ..SORTED_SET
-        }.command(257, writes!(bzmpop)),
+        name: "bzmpop",
+        arity: -5,
+        since: "7.0.0",
+        flags: Flags::WRITE.with(Flags::BLOCKING),
+        keys: &[KeySpec::counted(2, 1, KeyFlags::TAKE)],
+        summary: "Pops members from the first non-empty sorted set, blocking while all are empty.",
+        complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
+        syntax: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
+        cost: Cost::Counted,
+        returns: Returns::Counted,
+        role: Role::PopFirst,
+        waits: |args| {
+            let pop = MultiPop::parse(&args[2..], end).ok()?;
+            pop.awaited(args, Kind::SortedSet)
+        },
+        ..SORTED_SET
+    }
+    .command(257, writes!(bzmpop)),
 ];
 
 fn pop_first(

@@ -38,70 +38,77 @@ const STORING: Spec = Spec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "zunion",
-            since: "6.2.0",
-            summary: "Returns the union of sorted sets, combining their scores.",
-            complexity: UNION,
-            syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
-            ..READING
-        }.command(145, reads!(give, "zunion", Combination::Union)),
+        name: "zunion",
+        since: "6.2.0",
+        summary: "Returns the union of sorted sets, combining their scores.",
+        complexity: UNION,
+        syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
+        ..READING
+    }
+    .command(145, reads!(give, "zunion", Combination::Union)),
     Spec {
-            name: "zunionstore",
-            since: "2.0.0",
-            summary: "Stores the union of sorted sets, combining their scores.",
-            complexity: UNION,
-            syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
-            growth: Growth::Union,
-            ..STORING
-        }.command(146, writes!(keep, "zunionstore", Combination::Union)),
+        name: "zunionstore",
+        since: "2.0.0",
+        summary: "Stores the union of sorted sets, combining their scores.",
+        complexity: UNION,
+        syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
+        growth: Growth::Union,
+        ..STORING
+    }
+    .command(146, writes!(keep, "zunionstore", Combination::Union)),
     Spec {
-            name: "zinter",
-            since: "6.2.0",
-            summary: "Returns the intersection of sorted sets, combining their scores.",
-            complexity: INTER,
-            syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
-            role: Role::Intersect,
-            ..READING
-        }.command(147, reads!(give, "zinter", Combination::Inter)),
+        name: "zinter",
+        since: "6.2.0",
+        summary: "Returns the intersection of sorted sets, combining their scores.",
+        complexity: INTER,
+        syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
+        role: Role::Intersect,
+        ..READING
+    }
+    .command(147, reads!(give, "zinter", Combination::Inter)),
     Spec {
-            name: "zinterstore",
-            since: "2.0.0",
-            summary: "Stores the intersection of sorted sets, combining their scores.",
-            complexity: INTER,
-            syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
-            growth: Growth::Intersection,
-            role: Role::Intersect,
-            ..STORING
-        }.command(148, writes!(keep, "zinterstore", Combination::Inter)),
+        name: "zinterstore",
+        since: "2.0.0",
+        summary: "Stores the intersection of sorted sets, combining their scores.",
+        complexity: INTER,
+        syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
+        growth: Growth::Intersection,
+        role: Role::Intersect,
+        ..STORING
+    }
+    .command(148, writes!(keep, "zinterstore", Combination::Inter)),
     Spec {
-            name: "zintercard",
-            since: "7.0.0",
-            summary: "Returns the size of the intersection of the given sets.",
-            complexity: INTER,
-            syntax: "numkeys key [key ...] [LIMIT limit]",
-            reach: Reach::All,
-            role: Role::Intersect,
-            ..READING
-        }.command(149, reads!(zintercard)),
+        name: "zintercard",
+        since: "7.0.0",
+        summary: "Returns the size of the intersection of the given sets.",
+        complexity: INTER,
+        syntax: "numkeys key [key ...] [LIMIT limit]",
+        reach: Reach::All,
+        role: Role::Intersect,
+        ..READING
+    }
+    .command(149, reads!(zintercard)),
     Spec {
-            name: "zdiff",
-            since: "6.2.0",
-            summary: "Returns the members of the first set that are in none of the others.",
-            complexity: DIFFERENCE,
-            syntax: "numkeys key [key ...] [WITHSCORES]",
-            role: Role::Subtract,
-            ..READING
-        }.command(150, reads!(give, "zdiff", Combination::Difference)),
+        name: "zdiff",
+        since: "6.2.0",
+        summary: "Returns the members of the first set that are in none of the others.",
+        complexity: DIFFERENCE,
+        syntax: "numkeys key [key ...] [WITHSCORES]",
+        role: Role::Subtract,
+        ..READING
+    }
+    .command(150, reads!(give, "zdiff", Combination::Difference)),
     Spec {
-            name: "zdiffstore",
-            since: "6.2.0",
-            summary: "Stores the members of the first set that are in none of the others.",
-            complexity: DIFFERENCE,
-            syntax: "destination numkeys key [key ...]",
-            growth: Growth::Difference,
-            role: Role::Subtract,
-            ..STORING
-        }.command(151, writes!(keep, "zdiffstore", Combination::Difference)),
+        name: "zdiffstore",
+        since: "6.2.0",
+        summary: "Stores the members of the first set that are in none of the others.",
+        complexity: DIFFERENCE,
+        syntax: "destination numkeys key [key ...]",
+        growth: Growth::Difference,
+        role: Role::Subtract,
+        ..STORING
+    }
+    .command(151, writes!(keep, "zdiffstore", Combination::Difference)),
 ];
 
 /// A set that is combined with others.

@@ -32,29 +32,32 @@ const POPPING: Spec = Spec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "zpopmin",
-            summary: "Removes and returns members with the lowest scores.",
-            ..POPPING
-        }.command(140, writes!(pop_one, End::Min)),
+        name: "zpopmin",
+        summary: "Removes and returns members with the lowest scores.",
+        ..POPPING
+    }
+    .command(140, writes!(pop_one, End::Min)),
     Spec {
-            name: "zpopmax",
-            summary: "Removes and returns members with the highest scores.",
-            ..POPPING
-        }.command(141, writes!(pop_one, End::Max)),
+        name: "zpopmax",
+        summary: "Removes and returns members with the highest scores.",
+        ..POPPING
+    }
+    .command(141, writes!(pop_one, End::Max)),
     Spec {
-            name: "zmpop",
-            arity: -4,
-            flags: Flags::WRITE,
-            keys: &[KeySpec::counted(1, 1, KeyFlags::TAKE)],
-            since: "7.0.0",
-            summary: "Pops members from the first non-empty sorted set.",
-            complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
-            syntax: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
-            cost: Cost::Counted,
-            returns: Returns::Counted,
-            role: Role::PopFirst,
-            ..SORTED_SET
-        }.command(142, writes!(zmpop)),
+        name: "zmpop",
+        arity: -4,
+        flags: Flags::WRITE,
+        keys: &[KeySpec::counted(1, 1, KeyFlags::TAKE)],
+        since: "7.0.0",
+        summary: "Pops members from the first non-empty sorted set.",
+        complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
+        syntax: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
+        cost: Cost::Counted,
+        returns: Returns::Counted,
+        role: Role::PopFirst,
+        ..SORTED_SET
+    }
+    .command(142, writes!(zmpop)),
 ];
 
 /// An end of a sorted set.

@@ -9,30 +9,32 @@ use super::{STREAM, ids};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "xdelex",
-            arity: -5,
-            since: "8.2.0",
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
-            summary: "Deletes stream entries, optionally with their pending entries or only if all groups have acknowledged them.",
-            complexity: "O(log N) for each id; with DELREF or ACKED, for each id and group",
-            syntax: "key [KEEPREF | DELREF | ACKED] <IDS numids id [id ...]>",
-            ..STREAM
-        }.command(340, writes!(xdelex)),
+        name: "xdelex",
+        arity: -5,
+        since: "8.2.0",
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
+        summary: "Deletes stream entries, optionally with their pending entries or only if all groups have acknowledged them.",
+        complexity: "O(log N) for each id; with DELREF or ACKED, for each id and group",
+        syntax: "key [KEEPREF | DELREF | ACKED] <IDS numids id [id ...]>",
+        ..STREAM
+    }
+    .command(340, writes!(xdelex)),
     Spec {
-            name: "xackdel",
-            arity: -6,
-            since: "8.2.0",
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(
-                1,
-                KeyFlags::RW.with(KeyFlags::UPDATE).with(KeyFlags::DELETE),
-            )],
-            summary: "Acknowledges pending entries of a group and deletes them from the stream.",
-            complexity: "O(log N) for each id; with DELREF or ACKED, for each id and group",
-            syntax: "key group [KEEPREF | DELREF | ACKED] <IDS numids id [id ...]>",
-            ..STREAM
-        }.command(341, writes!(xackdel)),
+        name: "xackdel",
+        arity: -6,
+        since: "8.2.0",
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(
+            1,
+            KeyFlags::RW.with(KeyFlags::UPDATE).with(KeyFlags::DELETE),
+        )],
+        summary: "Acknowledges pending entries of a group and deletes them from the stream.",
+        complexity: "O(log N) for each id; with DELREF or ACKED, for each id and group",
+        syntax: "key group [KEEPREF | DELREF | ACKED] <IDS numids id [id ...]>",
+        ..STREAM
+    }
+    .command(341, writes!(xackdel)),
 ];
 
 /// The replies for one id.

@@ -15,48 +15,51 @@ use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "xpending",
-            arity: -3,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::READ)],
-            summary: "Lists the entries that were delivered to a group but not acknowledged.",
-            complexity: "O(N), N being the number of entries scanned; O(M) for the summary, M being the number of consumers",
-            syntax: "key group [[IDLE milliseconds] start-id end-id count [consumer]]",
-            tips: &["nondeterministic_output"],
-            reach: Reach::SmallIf(|args| {
-                args.len() == 3 || !is(args[3], "idle") && reach::is_small(args, 5)
-            }),
-            traits: Traits::SHOWS_TIME,
-            ..STREAM
-        }.command(170, reads!(xpending)),
+        name: "xpending",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: &[KeySpec::one(1, KeyFlags::READ)],
+        summary: "Lists the entries that were delivered to a group but not acknowledged.",
+        complexity: "O(N), N being the number of entries scanned; O(M) for the summary, M being the number of consumers",
+        syntax: "key group [[IDLE milliseconds] start-id end-id count [consumer]]",
+        tips: &["nondeterministic_output"],
+        reach: Reach::SmallIf(|args| {
+            args.len() == 3 || !is(args[3], "idle") && reach::is_small(args, 5)
+        }),
+        traits: Traits::SHOWS_TIME,
+        ..STREAM
+    }
+    .command(170, reads!(xpending)),
     Spec {
-            name: "xclaim",
-            arity: -6,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            summary: "Transfers pending entries to another consumer.",
-            complexity: "O(log N) for each id, N being the number of entries pending",
-            syntax: "key group consumer min-idle-time id [id ...] [IDLE milliseconds] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID last-id]",
-            tips: &["nondeterministic_output"],
-            returns: Returns::Data,
-            traits: Traits::TRUNCATES,
-            ..STREAM
-        }.command(171, writes!(xclaim)),
+        name: "xclaim",
+        arity: -6,
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
+        summary: "Transfers pending entries to another consumer.",
+        complexity: "O(log N) for each id, N being the number of entries pending",
+        syntax: "key group consumer min-idle-time id [id ...] [IDLE milliseconds] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID last-id]",
+        tips: &["nondeterministic_output"],
+        returns: Returns::Data,
+        traits: Traits::TRUNCATES,
+        ..STREAM
+    }
+    .command(171, writes!(xclaim)),
     Spec {
-            name: "xautoclaim",
-            arity: -6,
-            since: "6.2.0",
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
-            summary: "Scans for idle pending entries and transfers them to another consumer.",
-            complexity: "O(1) if the count is small",
-            syntax: "key group consumer min-idle-time start-id [COUNT count] [JUSTID]",
-            tips: &["nondeterministic_output"],
-            cost: Cost::Counted,
-            returns: Returns::Data,
-            traits: Traits::TRUNCATES,
-            ..STREAM
-        }.command(172, writes!(xautoclaim)),
+        name: "xautoclaim",
+        arity: -6,
+        since: "6.2.0",
+        flags: Flags::WRITE.with(Flags::FAST),
+        keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
+        summary: "Scans for idle pending entries and transfers them to another consumer.",
+        complexity: "O(1) if the count is small",
+        syntax: "key group consumer min-idle-time start-id [COUNT count] [JUSTID]",
+        tips: &["nondeterministic_output"],
+        cost: Cost::Counted,
+        returns: Returns::Data,
+        traits: Traits::TRUNCATES,
+        ..STREAM
+    }
+    .command(172, writes!(xautoclaim)),
 ];
 
 /// How many entries XAUTOCLAIM looks at for each that it may claim.

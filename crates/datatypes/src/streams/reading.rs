@@ -36,36 +36,38 @@ const fn keys(from: i16) -> KeySpec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "xread",
-            arity: -4,
-            flags: Flags::READONLY.with(Flags::BLOCKING),
-            keys: &[keys(1)],
-            summary: "Returns the entries of several streams that come after the given ids.",
-            complexity: "O(N) for each stream, N being the number of entries returned",
-            syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
-            reach: Reach::SmallIf(|args| {
-                let keys = args.iter().position(|arg| is(arg, "streams")).unwrap_or(0);
-                let count = args[..keys].iter().position(|arg| is(arg, "count"));
-                count.is_some_and(|at| reach::is_few(args, at + 1))
-            }),
-            role: Role::ReadStreams,
-            waits: |args| super::blocking::wait(args, false),
-            ..STREAM
-        }.command(166, reads!(xread)),
+        name: "xread",
+        arity: -4,
+        flags: Flags::READONLY.with(Flags::BLOCKING),
+        keys: &[keys(1)],
+        summary: "Returns the entries of several streams that come after the given ids.",
+        complexity: "O(N) for each stream, N being the number of entries returned",
+        syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
+        reach: Reach::SmallIf(|args| {
+            let keys = args.iter().position(|arg| is(arg, "streams")).unwrap_or(0);
+            let count = args[..keys].iter().position(|arg| is(arg, "count"));
+            count.is_some_and(|at| reach::is_few(args, at + 1))
+        }),
+        role: Role::ReadStreams,
+        waits: |args| super::blocking::wait(args, false),
+        ..STREAM
+    }
+    .command(166, reads!(xread)),
     Spec {
-            name: "xreadgroup",
-            arity: -7,
-            flags: Flags::WRITE.with(Flags::BLOCKING),
-            keys: &[keys(4)],
-            summary: "Reads new or pending stream entries as a consumer of a group.",
-            complexity: "O(N) for each stream, N being the number of entries returned",
-            syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
-            cost: Cost::CountedOrAll,
-            traits: Traits::TRUNCATES,
-            role: Role::ReadStreams,
-            waits: |args| super::blocking::wait(args, true),
-            ..STREAM
-        }.command(167, writes!(xreadgroup)),
+        name: "xreadgroup",
+        arity: -7,
+        flags: Flags::WRITE.with(Flags::BLOCKING),
+        keys: &[keys(4)],
+        summary: "Reads new or pending stream entries as a consumer of a group.",
+        complexity: "O(N) for each stream, N being the number of entries returned",
+        syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
+        cost: Cost::CountedOrAll,
+        traits: Traits::TRUNCATES,
+        role: Role::ReadStreams,
+        waits: |args| super::blocking::wait(args, true),
+        ..STREAM
+    }
+    .command(167, writes!(xreadgroup)),
 ];
 
 /// What XREAD or XREADGROUP is asked for.

@@ -18,71 +18,75 @@ const MANY: Spec = Spec {
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
-            name: "mget",
-            arity: -2,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::range(1, -1, 1, KeyFlags::READ)],
-            since: "1.0.0",
-            summary: "Returns the strings at several keys.",
-            complexity: "O(N), N being the number of keys",
-            syntax: "key [key ...]",
-            tips: &["request_policy:multi_shard"],
-            split: Split::ByKey(Gather::InOrder),
-            ..MANY
-        }.command(9, reads!(mget)),
+        name: "mget",
+        arity: -2,
+        flags: Flags::READONLY.with(Flags::FAST),
+        keys: &[KeySpec::range(1, -1, 1, KeyFlags::READ)],
+        since: "1.0.0",
+        summary: "Returns the strings at several keys.",
+        complexity: "O(N), N being the number of keys",
+        syntax: "key [key ...]",
+        tips: &["request_policy:multi_shard"],
+        split: Split::ByKey(Gather::InOrder),
+        ..MANY
+    }
+    .command(9, reads!(mget)),
     Spec {
-            name: "mset",
-            arity: -3,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::range(1, -1, 2, KeyFlags::REPLACE)],
-            since: "1.0.1",
-            summary: "Sets several keys to strings in one command.",
-            complexity: "O(N), N being the number of keys",
-            syntax: "key value [key value ...]",
-            tips: &[
-                "request_policy:multi_shard",
-                "response_policy:all_succeeded",
-            ],
-            cost: Cost::Arguments,
-            traits: Traits::SPLIT_IN_TRANSACTION.with(Traits::DIVISIBLE),
-            ..MANY
-        }.command(10, writes!(mset)),
+        name: "mset",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::range(1, -1, 2, KeyFlags::REPLACE)],
+        since: "1.0.1",
+        summary: "Sets several keys to strings in one command.",
+        complexity: "O(N), N being the number of keys",
+        syntax: "key value [key value ...]",
+        tips: &[
+            "request_policy:multi_shard",
+            "response_policy:all_succeeded",
+        ],
+        cost: Cost::Arguments,
+        traits: Traits::SPLIT_IN_TRANSACTION.with(Traits::DIVISIBLE),
+        ..MANY
+    }
+    .command(10, writes!(mset)),
     Spec {
-            name: "msetnx",
-            arity: -3,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::range(
-                1,
-                -1,
-                2,
-                KeyFlags::OW.with(KeyFlags::INSERT),
-            )],
-            since: "1.0.1",
-            summary: "Sets several keys to strings unless one of them exists.",
-            complexity: "O(N), N being the number of keys",
-            syntax: "key value [key value ...]",
-            cost: Cost::Arguments,
-            traits: Traits::DIVISIBLE,
-            ..MANY
-        }.command(11, writes!(msetnx)),
+        name: "msetnx",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::range(
+            1,
+            -1,
+            2,
+            KeyFlags::OW.with(KeyFlags::INSERT),
+        )],
+        since: "1.0.1",
+        summary: "Sets several keys to strings unless one of them exists.",
+        complexity: "O(N), N being the number of keys",
+        syntax: "key value [key value ...]",
+        cost: Cost::Arguments,
+        traits: Traits::DIVISIBLE,
+        ..MANY
+    }
+    .command(11, writes!(msetnx)),
     Spec {
-            name: "msetex",
-            arity: -4,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::counted(1, 2, KeyFlags::REPLACE)],
-            since: "8.4.0",
-            summary: "Sets several keys to strings with one TTL, optionally only if none or all of them exist.",
-            complexity: "O(N), N being the number of keys",
-            syntax: "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
-                     EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
-            tips: &[
-                "request_policy:multi_shard",
-                "response_policy:all_succeeded",
-            ],
-            cost: Cost::Arguments,
-            traits: Traits::DIVISIBLE,
-            ..MANY
-        }.command(353, writes!(msetex)),
+        name: "msetex",
+        arity: -4,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::counted(1, 2, KeyFlags::REPLACE)],
+        since: "8.4.0",
+        summary: "Sets several keys to strings with one TTL, optionally only if none or all of them exist.",
+        complexity: "O(N), N being the number of keys",
+        syntax: "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
+                 EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
+        tips: &[
+            "request_policy:multi_shard",
+            "response_policy:all_succeeded",
+        ],
+        cost: Cost::Arguments,
+        traits: Traits::DIVISIBLE,
+        ..MANY
+    }
+    .command(353, writes!(msetex)),
 ];
 
 /// Keys that hold something else than a string count as absent.
