@@ -129,7 +129,8 @@ const MODULE: &[SessionCommand] = &[
     },
 ];
 
-const NO_MODULES: Reply<'static> = refusal("ERR Piccolo does not support Redis modules");
+const NO_MODULES: Reply<'static> =
+    refusal("ERR Piccolo does not support Redis modules beyond the built-in ones");
 
 fn replica_of(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     if is(args[1], "no") && is(args[2], "one") {
