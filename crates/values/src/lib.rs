@@ -81,6 +81,11 @@ pub trait Value: Any + Send + Sync {
     /// Its RDB encoding, with the tag. Copies between shards use it, so it holds all that commands can observe.
     fn write_rdb(&self) -> Writer;
 
+    /// Bytes that are equal for a value from Redis and one that the same commands have built here. Imports compare them.
+    fn comparable(&self) -> Vec<u8> {
+        self.write_rdb().take()
+    }
+
     /// Emits commands of about the given size that build it in a new key. Imports and restores load a large value that way.
     /// The default is one `RESTORE`, which suits only a type whose encoding cannot exceed [`rdb::STRING_BYTES_MAX`].
     fn write_commands(&self, _bytes: usize, emit: &mut Emit<'_>) -> Result<(), Corrupt> {

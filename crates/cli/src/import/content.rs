@@ -62,9 +62,8 @@ impl Content {
                     return Ok(None);
                 }
             }
-            // A type can have several encodings, so compare the one that this version writes.
             Value::Tagged(value) => {
-                add(sum, values::from_rdb(value, usize::MAX)?.write_rdb().take())?;
+                add(sum, values::from_rdb(value, usize::MAX)?.comparable())?;
             }
             Value::Stream(stream) => {
                 let (mut group, mut consumer, groups) =

@@ -134,6 +134,15 @@ impl Value for Bloom {
         out
     }
 
+    /// The bits per item follow from the error rate, and their last digit depends on the implementation of the logarithm.
+    fn comparable(&self) -> Vec<u8> {
+        let mut header = Header::clone(&self.header);
+        for layer in &mut header.layers {
+            layer.bits_per_item = 0.0;
+        }
+        Bloom::of(header, self.arrays.to_vec()).write_rdb().take()
+    }
+
     fn write_commands(&self, bytes: usize, emit: &mut Emit<'_>) -> Result<(), Corrupt> {
         emit("BF.LOADCHUNK", &[b"1", &self.header.encode()])?;
         let mut offset = 0;
