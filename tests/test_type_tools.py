@@ -175,6 +175,7 @@ def test_an_old_node_gets_no_rule_or_setting_that_it_cannot_read(mixed):
         newer = rules(new) - rules(old)
         assert newer > {b"+@json", b"+@array", b"+@bloom", b"+json.set", b"+arset"}
         new.call("ACL", "SETUSER", "app", *rules(old))
+        new.call("ACL", "DELUSER", "app")
         refused = [("ACL", "SETUSER", "app", rule) for rule in [*newer, "(~a -@JSON)", "+arget|key"]]
         refused.append(("CONFIG", "SET", events, "Ka"))
         for words in refused:

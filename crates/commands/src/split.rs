@@ -55,9 +55,10 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> 
             };
             Route::Several((0..slots.shards()).map(part).collect(), gather)
         }
-        Split::ByCommand => {
-            Route::Several(crate::internal::import::parts(args, slots), Gather::Append)
-        }
+        Split::ByCommand => Route::Several(
+            crate::internal::import::parts(args, slots, base::Format::LATEST),
+            Gather::Append,
+        ),
         Split::ByCursor => Route::Walk(match parse_cursor(args[1]) {
             // Where a walk ends, a cursor that none gives ends.
             Some(cursor) => {

@@ -127,7 +127,7 @@ fn scans_shard(name: &[u8]) -> bool {
 }
 
 /// The call for each shard.
-pub fn parts<'a>(args: &[&'a [u8]], slots: &SlotMap) -> Vec<Part<'a>> {
+pub fn parts<'a>(args: &[&'a [u8]], slots: &SlotMap, format: Format) -> Vec<Part<'a>> {
     let shards = slots.shards();
     let part = |shard| Part {
         shard: ShardId(shard),
@@ -138,7 +138,7 @@ pub fn parts<'a>(args: &[&'a [u8]], slots: &SlotMap) -> Vec<Part<'a>> {
     let (mut words, mut owners) = (Vec::new(), Vec::new());
     for &encoded in commands(args) {
         owners.clear();
-        match decode(encoded, &mut words).map(|_| known(&words, Format::LATEST)) {
+        match decode(encoded, &mut words).map(|_| known(&words, format)) {
             None => owners.extend(0..shards),
             Some(None) if scans_shard(words[0]) => owners.extend(0..shards),
             Some(None) => {}

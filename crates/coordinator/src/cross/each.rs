@@ -51,10 +51,10 @@ pub(super) async fn run<H: Host>(
         return Ok(crate::refusals::text("ERR syntax error"));
     }
     let (is_write, mut has_written) = (call.command.handler.is_write(), false);
-    let import_format = (context.client().format)
-        .filter(|it| call.command.id == IMPORT.id && it.has(Feature::AtomicImport));
+    let import_format = (context.client().format).filter(|_| call.command.id == IMPORT.id);
     for _ in 0..if is_write { HALTS_MAX } else { READ_HALTS_MAX } {
         if let Some(format) = import_format
+            && format.has(Feature::AtomicImport)
             && atomic::has_flows(&call.args, &context.slots, format)
         {
             let reply = Box::pin(super::transaction::run(context, call, (false, false))).await?;
@@ -62,10 +62,14 @@ pub(super) async fn run<H: Host>(
                 return Ok(reply);
             }
         }
-        let Some(route) = route_of_parts(call, &context.slots) else {
+        let (parts, gather) = if let Some(format) = import_format {
+            let parts = commands::import::parts(&call.args, &context.slots, format);
+            (parts, Some(Gather::Append))
+        } else if let Some(route) = route_of_parts(call, &context.slots) {
+            cross::parts_of(route, &call.args)
+        } else {
             break;
         };
-        let (parts, gather) = cross::parts_of(route, &call.args);
         let (mut replies, mut halts, mut refusal) = (Vec::new(), Vec::new(), None);
         let sending = &*context;
         let sent = parts.into_iter().map(async |part| {

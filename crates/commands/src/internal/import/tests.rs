@@ -229,7 +229,7 @@ fn each_shard_applies_its_own_keys() {
         &["mset a 1 b 2 c 3 d 4", "del c d", "incr a", "rename a b"],
     );
     let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-    for (part, (key, refusals)) in parts(&args, &SlotMap::even(2))
+    for (part, (key, refusals)) in parts(&args, &SlotMap::even(2), Format::LATEST)
         .iter()
         .zip([("get b", 0), ("get a", 1)])
     {
@@ -266,7 +266,7 @@ fn damaged_batches_are_refused_or_applied() {
             _ => arg[at] = rng.draw() as u8 % 128,
         }
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-        for part in parts(&args, &SlotMap::even(2)) {
+        for part in parts(&args, &SlotMap::even(2), Format::LATEST) {
             let keyspace = &mut claimed();
             keyspace.slots.set_initial(part.shard, 2);
             let is_refused = call(keyspace, &IMPORT, &part.args).is_error();

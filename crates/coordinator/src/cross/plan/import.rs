@@ -51,7 +51,7 @@ impl Plan {
         let failed = Vec::from_iter(failed);
         rest.extend(failed.iter().map(Vec::as_slice));
         let mut parts = Vec::new();
-        for mut part in commands::import::parts(&rest, &self.slots) {
+        for mut part in commands::import::parts(&rest, &self.slots, format) {
             let start = hiding.get(&part.shard).copied().unwrap_or(0);
             let writes = atomic::writes_of(&speculated.work_at(part.shard).ops()[start..]);
             part.args.extend(writes.iter().map(Vec::as_slice));
