@@ -80,6 +80,16 @@ def test_an_export_keeps_the_types_or_lists_their_keys(target, tmp_path, options
 
 
 @pytest.mark.quick
+def test_only_items_that_the_source_has_added_count_as_lost(node):
+    """Redis also replicates the calls that a full filter refuses. The second layer of `huge` exceeds our limit."""
+    lines = ["BF.RESERVE full 0.001 1 NONSCALING", "BF.MADD full a b", "BF.ADD full c"]
+    lines += ["BF.RESERVE huge 1e-300 100 EXPANSION 32768", "BF.MADD huge " + " ".join(map(str, range(101)))]
+    aof = b"".join(command(*line.split()) for line in lines)
+    report = json.loads(imports("-", node, "--json", stdin=aof, code=3).splitlines()[0])
+    assert [each["examples"] for each in report["not_taken"]] == [["huge"]]
+
+
+@pytest.mark.quick
 def test_a_rescue_and_a_stopped_node_yield_the_types(target, node):
     imports(RECORDED / "appendonlydir", target)
     imports(address(target), node, "--rescue")

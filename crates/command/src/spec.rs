@@ -71,6 +71,8 @@ pub struct Spec {
     pub returns: Returns,
     /// The most elements of its reply that stand for neither stored data nor an argument, such as the nulls of a range.
     pub padding: ByCall<usize>,
+    /// An error despite which Redis replicates the call, so that it is no loss to an import.
+    pub replicated_error: Option<&'static str>,
     /// How much it looks at if it reads.
     pub reach: Reach,
     /// For a range or a search in a sorted set: how many members it visits, unless it is refused.
@@ -121,6 +123,7 @@ impl Spec {
         growth: Growth::Arguments,
         returns: Returns::ByKeys,
         padding: |_| 0,
+        replicated_error: None,
         reach: Reach::Limited,
         members: |_, _, _| None,
         steps: Steps::Fixed(0),

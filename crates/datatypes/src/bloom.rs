@@ -31,7 +31,10 @@ const READ: Spec = Spec {
     ..Spec::EMPTY
 };
 
+const FULL: &str = "ERR non scaling filter is full";
+
 const WRITE: Spec = Spec {
+    replicated_error: Some(FULL),
     flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::MODULE),
     keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
     cost: Cost::Of(estimates!(add_cost)),
@@ -312,7 +315,7 @@ fn replies_of(
         let added = add(item);
         replies.push(match added {
             Ok(is_new) => Reply::Boolean(is_new),
-            Err(Refusal::Full) => Reply::refusal("ERR non scaling filter is full"),
+            Err(Refusal::Full) => Reply::refusal(FULL),
             Err(Refusal::Degenerate) => Reply::refusal("ERR problem inserting into filter"),
             Err(Refusal::TooLarge) => TOO_LARGE,
         });

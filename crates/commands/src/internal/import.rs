@@ -428,10 +428,19 @@ fn run(
     for entry in keys.iter().filter_map(|key| state.entry(db, key)) {
         entry.touch(context.stamp);
     }
-    match applied.reply {
-        Reply::Error(text) => Err(text.into_owned()),
-        _ => Ok(applied.discarded),
+    // A module's command can fail for some of its items.
+    let replies = match &applied.reply {
+        Reply::Array(items) if command.spec.flags.contains(Flags::MODULE) => &items[..],
+        reply => std::slice::from_ref(reply),
+    };
+    for reply in replies {
+        if let Reply::Error(text) = reply
+            && command.spec.replicated_error != Some(&**text)
+        {
+            return Err(text.to_string());
+        }
     }
+    Ok(applied.discarded)
 }
 
 /// Makes a command see what it saw on the source, which has none of the keys that predate the import.
