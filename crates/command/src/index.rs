@@ -77,7 +77,7 @@ impl Index {
     }
 
     /// The command of that name, in any case.
-    #[inline]
+    #[inline(always)]
     pub fn by_name(&self, name: &[u8]) -> Option<&'static Command> {
         let (word, mut bucket) = (folded(name), bucket_of(name));
         loop {

@@ -19,7 +19,7 @@ pub fn by_id(id: CommandId) -> Option<&'static Command> {
 }
 
 /// The command of that name, in any case.
-#[inline]
+#[inline(always)]
 pub fn by_name(name: &[u8]) -> Option<&'static Command> {
     INDEX.by_name(name)
 }
