@@ -1,5 +1,7 @@
 //! JSON documents: speed and memory against RedisJSON, and the cost of a change against the size of the document.
 
+use std::thread;
+
 use anyhow::{Result, ensure};
 
 use super::comparison::Comparison;
@@ -14,8 +16,6 @@ use crate::servers::{Fsync, Recipe};
 const KEYS: u64 = 50_000;
 const CHANGES: usize = 50_000;
 const SCRIPT: &str = "return redis.call('JSON.SET', KEYS[1], ARGV[1], ARGV[2])";
-/// With these, one snapshot follows another under load.
-const SNAPSHOTS: &str = "--set storage.segment_size=1MiB --set storage.snapshot_every=1MiB";
 
 /// A document of 1 KB without spaces. About half of its strings contain the `id`, and all documents share the others.
 fn order(id: &str) -> String {
@@ -106,10 +106,7 @@ pub(super) fn changes(bench: &Bench<'_>) -> Result<()> {
     ] {
         let directory = bench.folder()?;
         let recipe = Recipe::piccolo(&bench.piccolo, directory.path().join("node"), Fsync::Never)?;
-        let node = match has_snapshots {
-            true => recipe.with_arguments(SNAPSHOTS).start(0)?,
-            false => recipe.start(0)?,
-        };
+        let node = recipe.start(0)?;
         let call = match is_script {
             true => format!("EVALSHA {} 1", load::script(&node, SCRIPT)?),
             false => "JSON.SET".to_owned(),
@@ -133,7 +130,13 @@ pub(super) fn changes(bench: &Bench<'_>) -> Result<()> {
                 };
                 let calls: Vec<String> = (run * CHANGES..).take(CHANGES).map(change).collect();
                 let before = super::machine::thread_seconds(node.pid())?;
-                load::send(&node, calls.into_iter())?;
+                thread::scope(|scope| {
+                    let writer = scope.spawn(|| load::send(&node, calls.into_iter()));
+                    while has_snapshots && !writer.is_finished() {
+                        load::send(&node, ["SAVE".to_owned()].into_iter())?;
+                    }
+                    writer.join().expect("the writer does not panic")
+                })?;
                 let seconds = super::machine::thread_seconds(node.pid())? - before;
                 times[side].push(seconds * 1e6 / CHANGES as f64);
             }
