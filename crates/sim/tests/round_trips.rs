@@ -131,7 +131,7 @@ const OWN_KEYS: [&str; 20] = [
 
 /// One call of each other data command.
 fn calls() -> BTreeMap<&'static str, Words> {
-    let work = (1..=60).flat_map(|seed| table::generate(&Plan::of(seed)));
+    let work = (1..=60).flat_map(|seed| table::generate(&Plan::of(seed), base::Format::LATEST));
     let requests = work.flat_map(|planned| match planned.work {
         Work::Table(session) => session.requests,
         _ => Vec::new(),

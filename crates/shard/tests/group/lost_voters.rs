@@ -76,7 +76,7 @@ fn survivors_that_cannot_reach_each_other_elect_nobody() {
     }
     world.isolate(one);
     recover(&mut world, &[one, other], None);
-    assert_eq!(world.leaders(), []);
+    assert!(world.leaders().is_empty());
     world.cut.clear();
     world.run(5 * SECOND);
     assert_eq!(world.leaders().len(), 1);
@@ -173,7 +173,7 @@ fn a_survivor_whose_log_ends_with_its_removal_stops_campaigning() {
     world.settle();
     world.kill(leader);
     recover(&mut world, &[survivor], None);
-    assert_eq!(world.leaders(), []);
+    assert!(world.leaders().is_empty());
     assert!(!voters(&mut world, survivor).contains(&survivor));
 }
 
@@ -221,7 +221,7 @@ fn a_recovery_keeps_the_log_of_a_quarantined_replica() {
 fn a_quarantined_replica_never_passes_on_its_state() {
     let (mut world, behind, quarantined) = with_longest_log_quarantined(3, true);
     world.run(10 * SECOND);
-    assert_eq!(world.leaders(), []);
+    assert!(world.leaders().is_empty());
     assert_eq!(world.replica(behind).shard.incoming(), None);
     assert!(!world.replica(quarantined).shard.can_supply_log());
     recover(&mut world, &[behind], None);
