@@ -413,8 +413,11 @@ fn interpret_on(
             .steps
             .set(limits.steps.saturating_sub(interpreter.steps_left()));
     }
+    // The reply of a read may go to an older node too.
+    let (state, format) = (running.state(), running.speculated.and_then(|it| it.format));
+    let format = format.unwrap_or(state.logged_format());
     let result = result
-        .map(|value| reply::of_value(interpreter.heap(), value, running.resp3, running.state()));
+        .map(|value| reply::of_value(interpreter.heap(), value, running.resp3, state, format));
     // The reply may be all that is left of what the script removed.
     let loses_reply = matches!(result, Ok(None)) && limits.format.has(Feature::ResultBudgets);
     running.finish(

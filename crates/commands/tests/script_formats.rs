@@ -132,3 +132,18 @@ fn libraries_load_with_the_globals_of_the_current_format() {
     let rival = valkey.replace("name=v", "name=rival");
     assert!(call(Format::V2, &["FUNCTION", "LOAD", &rival]).contains("Function v already exists"));
 }
+
+#[test]
+fn format_4_returns_tables_as_deep_as_a_document() {
+    for (format, limit) in [(Format::V3, 30), (Format::V4, 150)] {
+        for depth in [limit, limit + 1] {
+            let script = format!("local t = 1 for i = 1, {depth} do t = {{t}} end return t");
+            let reply = eval(&mut session(format), &script);
+            assert_eq!(
+                reply.contains("stack limit"),
+                depth > limit,
+                "{format} {depth}"
+            );
+        }
+    }
+}

@@ -150,6 +150,11 @@ impl Keyspace {
         self.format
     }
 
+    /// The format of the last entry; the latest before the first one.
+    pub fn logged_format(&self) -> Format {
+        self.logged_format
+    }
+
     /// Whether an entry has begun and not ended, so that commands must have the same results on all replicas.
     pub fn is_applying(&self) -> bool {
         self.is_applying

@@ -12,7 +12,9 @@ use script::{Error, Heap, TableRef, Value};
 use crate::format1;
 
 /// Tables lie in each other to this depth at the most, so that a reply can go from node to node.
-const MAX_DEPTH: usize = 30;
+const MAX_DEPTH: usize = 150;
+/// The same in the formats without JSON documents.
+const EARLIER_MAX_DEPTH: usize = 30;
 /// A reply is no larger.
 const MAX_BYTES: usize = 128 << 20;
 /// What each value counts beside its text. A larger reply rolls the script back, so this is part of the format.
@@ -146,9 +148,14 @@ pub(super) fn of_value(
     value: Value,
     resp3: bool,
     keyspace: &Keyspace,
+    format: Format,
 ) -> Option<Reply<'static>> {
     let mut left = MAX_BYTES.min(transient::limit(keyspace));
-    let reply = convert(heap, value, resp3, MAX_DEPTH, &mut left);
+    let levels = match format.has(Feature::ExtensionTypes) {
+        true => MAX_DEPTH,
+        false => EARLIER_MAX_DEPTH,
+    };
+    let reply = convert(heap, value, resp3, levels, &mut left);
     (left > 0).then_some(reply)
 }
 
