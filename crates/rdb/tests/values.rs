@@ -139,11 +139,11 @@ fn a_value_that_is_cut_short_or_goes_on_is_refused() {
 }
 
 #[test]
-fn modules_and_empty_collections_are_refused() {
+fn malformed_values_and_empty_collections_are_refused() {
     for value in [
         &b""[..],
         b"\x06\x00",
-        b"\x07\x00",
+        b"\x07\x81",
         b"\x08\x00",
         b"\x16\x00",
         b"\x01\x00",

@@ -123,6 +123,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_unknown_module_type_is_refused() {
+        let value = rdb::Tagged::read(Reader::new(b"\x07\0\0")).unwrap();
+        assert_eq!(
+            from_rdb(value, usize::MAX).err(),
+            Some(Corrupt("unknown value type"))
+        );
+    }
+
+    #[test]
     fn each_type_has_its_own_id_and_a_row_in_the_contract_test() {
         let contract = include_str!("../../../tests/test_type_contract.py");
         for ValueType {

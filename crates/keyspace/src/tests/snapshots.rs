@@ -296,7 +296,7 @@ fn a_snapshot_that_cannot_be_is_refused_though_its_checksums_match() {
         ("a slice is too short for its entries", |parts| {
             parts[3][4..8].fill(0);
         }),
-        ("unknown entry type", |parts| parts[3][16] = 0x62),
+        ("unknown entry type", |parts| parts[3][16] = 0x72),
         ("an entry extends past its slice", |parts| {
             parts[3][16..25].copy_from_slice(&[2, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0x7f]);
         }),

@@ -151,8 +151,8 @@ fn a_merge_replaces_older_keys_in_another_database() {
 fn refusals_are_counted_and_survive_a_snapshot() {
     let keyspace = &mut claimed();
     let lines = [
-        "json.set d $ 1",
-        "json.set e $ 1",
+        "ts.add d 1 1",
+        "ts.add e 1 1",
         "set s x",
         "lpush s 1",
         "xadd x minid = 0-1 limit 9 1 limit 2",
@@ -161,7 +161,7 @@ fn refusals_are_counted_and_survive_a_snapshot() {
     let refusals = keyspace.imports.get(b"i", keyspace).refusals;
     assert_eq!(refusals.len(), 2, "{refusals:?}");
     assert_eq!(
-        refusals[&b"JSON.SET commands (not supported)"[..]],
+        refusals[&b"TS.ADD commands (not supported)"[..]],
         (2, b"d".to_vec())
     );
     let mut loaded = reloaded(keyspace);
