@@ -67,7 +67,7 @@ cargo xtask COMMAND
              --shards N       with more than one, removes the hash tags from the suites' keys [default: 1]
   check-history FILE...
            checks client histories for linearizability; the file format is described in
-           crates/sim/src/history_file.rs
+           crates/sim/src/history/file.rs
   bench    Piccolo against Redis, Valkey and etcd, as tables for docs/benchmarks.md; needs an idle machine
              --only NAMES     subjects, separated by commas: speed, replicated, publish, lua, memory, peak,
                               latency, values, aof, mix, bullmq, keys (these together: overview), types,

@@ -1,5 +1,7 @@
 //! What clients did and were told, in true time.
 
+pub mod file;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

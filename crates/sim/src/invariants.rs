@@ -41,11 +41,11 @@ use shard::Shard;
 use wal::{Body, Record};
 
 use crate::history::History;
+use crate::linearizability::register::Clocks;
 use crate::linearizability::{self, Verdict};
 use crate::network::Machine;
 use crate::pipeline;
 use crate::plan::Plan;
-use crate::register::Clocks;
 
 /// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq)]

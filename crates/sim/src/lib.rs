@@ -4,7 +4,7 @@
 //! ship. What lies around them is simulated: [`clock`], [`network`], the disk ([`wal::testing`]), and in
 //! [`process`] what threads and sockets do. [`world`] puts processes on machines, lets clients ask and faults
 //! happen, and takes one event after the other. So a run is a function of its [`plan`], and a plan of its
-//! seed: whatever was seen once can be seen again, and made [shorter](shrink).
+//! seed: whatever was seen once can be seen again, and made [shorter](run::shrink).
 //!
 //! What must hold is in [`invariants`]; what clients were told is judged by [`linearizability`] and [`serializability`]. Some nodes are of the
 //! [next version](newer). That all this
@@ -29,7 +29,6 @@ pub mod archive;
 pub mod clock;
 pub mod fault;
 pub mod history;
-pub mod history_file;
 pub mod invariants;
 pub mod linearizability;
 pub mod network;
@@ -39,12 +38,9 @@ pub mod pipeline;
 pub mod plan;
 pub mod planted;
 pub mod process;
-pub mod queue;
-pub mod register;
 pub mod run;
 pub mod scene;
 pub mod serializability;
-pub mod shrink;
 pub mod table;
 pub mod workload;
 pub mod world;

@@ -5,6 +5,8 @@
 //! objects (Herlihy and Wing, 1990). An operation whose outcome is unknown may take effect at any time
 //! after its call or never.
 
+pub mod register;
+
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
@@ -12,8 +14,8 @@ use std::time::Duration;
 use base::Rng;
 
 use crate::history::{Call, Outcome};
+use crate::linearizability::register::{Clocks, Register};
 use crate::op::{Answer, Op};
-use crate::register::{Clocks, Register};
 
 /// What came of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use sim::invariants::Violation;
 use sim::plan::{Disaster, Plan, file};
 use sim::planted::Planted;
 use sim::run::run;
-use sim::shrink::shrink;
+use sim::run::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\

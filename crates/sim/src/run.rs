@@ -1,5 +1,7 @@
 //! One run, with panics caught: what came of a plan.
 
+pub mod shrink;
+
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook};
 use std::sync::Once;

@@ -1,5 +1,7 @@
 //! What all machines of a run share: time, the network, chance, the witness.
 
+pub mod queue;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use crate::invariants::{Violation, Witness};
 use crate::network::{Due, EndId, Machine, Network};
 use crate::pipeline::Record;
 use crate::planted::Planted;
-use crate::queue::EventQueue;
+use crate::scene::queue::EventQueue;
 
 /// Something that happens at a time. Those that name a process are void once that has ended.
 #[derive(Debug)]

@@ -7,7 +7,7 @@
 //!   Inferring Isolation Anomalies from Experimental Observations", 2020).
 //! - Transfers keep the total of a bank, and moves keep the tokens of a pool: see `totals`.
 //!
-//! A [`Transaction`] is also one JSON line of a [history file](crate::history_file).
+//! A [`Transaction`] is also one JSON line of a [history file](crate::history::file).
 
 mod graph;
 mod lists;

@@ -30,6 +30,7 @@ use crate::clock::MachineClock;
 use crate::fault::{ProtocolStep, Victim};
 use crate::history::{History, Outcome};
 use crate::invariants::{Finished, Violation, Witness};
+use crate::linearizability::register::Clocks;
 use crate::network::{Delay, EndId, Machine, Network};
 use crate::pipeline::Record;
 use crate::plan::{Disaster, Plan};
@@ -37,8 +38,7 @@ use crate::planted::Planted;
 use crate::process::log::new_disk;
 use crate::process::peers::address;
 use crate::process::{Former, Process, Settings};
-use crate::queue::EventQueue;
-use crate::register::Clocks;
+use crate::scene::queue::EventQueue;
 use crate::scene::{Event, NoiseLevel, Scene};
 
 use self::clients::Clients;

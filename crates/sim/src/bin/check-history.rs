@@ -1,4 +1,4 @@
-//! Judges histories of real clusters: `check-history FILE...`. See [`sim::history_file`] for the form of a file.
+//! Judges histories of real clusters: `check-history FILE...`. See [`sim::history::file`] for the form of a file.
 //!
 //! Exit codes: 0 all are linearizable and strictly serializable, 1 one is not or cannot be decided, 2 one cannot be read.
 
@@ -7,10 +7,10 @@ use std::io::BufReader;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use sim::history::file::{self, Recorded};
 use sim::history::{Call, Outcome};
-use sim::history_file::{self, Recorded};
+use sim::linearizability::register::Clocks;
 use sim::linearizability::{self, Verdict};
-use sim::register::Clocks;
 use sim::serializability;
 
 /// By how much the wall clocks of the nodes may be apart, for keys with an expiry: nodes of one machine.
@@ -24,13 +24,13 @@ const SHOWN: usize = 400;
 fn main() -> ExitCode {
     let paths: Vec<String> = std::env::args().skip(1).collect();
     if paths.is_empty() {
-        eprintln!("check-history FILE...: lines of JSON, as `sim::history_file` tells");
+        eprintln!("check-history FILE...: lines of JSON, as `sim::history::file` tells");
         return ExitCode::from(2);
     }
     let mut well = true;
     for path in &paths {
-        let file = File::open(path).map_err(history_file::ReadError::from);
-        match file.and_then(|file| history_file::read(BufReader::new(file))) {
+        let file = File::open(path).map_err(file::ReadError::from);
+        match file.and_then(|file| file::read(BufReader::new(file))) {
             Ok(Recorded { keys, transactions }) => {
                 if !transactions.is_empty() {
                     let checked = serializability::check(&transactions);
