@@ -202,6 +202,8 @@ features! {
         Reconciliation,
         /// JSON documents, arrays and Bloom filters, with their event classes and ACL categories.
         ExtensionTypes,
+        /// Values on disk: snapshots that name segments, digests of value hashes, and budgets for two tiers.
+        Tiering,
     }
 }
 

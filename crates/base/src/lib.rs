@@ -4,6 +4,7 @@
 //! [`spare`] memory of the process.
 
 mod db;
+pub mod defrag;
 mod double;
 mod family;
 pub mod field;

@@ -129,7 +129,8 @@ fn probe(args: &BenchArgs, server: &Server) -> Result<()> {
 /// One round on one server.
 fn measure(args: &BenchArgs, server: &Server, number: u32) -> Result<Round> {
     let seconds = Duration::from_secs_f64(args.seconds);
-    let keys = Keys::random(args.keys, u64::from(number));
+    let draw = if args.zipf { Keys::zipf } else { Keys::random };
+    let keys = draw(args.keys, u64::from(args.seed) << 32 | u64::from(number));
     let shape = Shape {
         op: args.op,
         pipeline: args.pipeline,

@@ -1,11 +1,12 @@
 //! Runs a command of a log entry, unless the entry's memory budget refuses it.
 
 use base::Db;
+use keyspace::tier::Backup;
 use keyspace::{Budget, Keyspace, Lookups, ShardState};
 
-use crate::estimate::{growth, transient};
-use crate::reply::{NO_MEMORY, OOM, Reply};
-use crate::spec::{Applied, Command, Flags, Handler, WriteContext};
+use crate::estimate::{cold, growth, transient};
+use crate::reply::{NO_DISK, NO_MEMORY, OOM, Reply, damaged};
+use crate::spec::{Applied, Command, Flags, Handler, WriteContext, runs_script};
 
 /// Runs a decoded command on a replica. A read, which a transaction may have in the log, sees the
 /// stamp as the time.
@@ -35,6 +36,9 @@ pub fn apply_if_full(
     args: &[&[u8]],
     context: WriteContext,
 ) -> Applied {
+    if state.budget().tier.is_some() && command.handler.is_write() {
+        state.withhold_removed();
+    }
     if exceeds_headroom(state, command, context.db, args) {
         return NO_MEMORY.into();
     }
@@ -61,6 +65,84 @@ pub fn run_within(
     context: WriteContext,
     read_limit: fn(&Keyspace) -> usize,
 ) -> Applied {
+    if transient::loads_too_much(state, command, context.db, args) {
+        return NO_MEMORY.into();
+    }
+    match state.tier.is_on() {
+        true => run_tiered(state, command, args, context, read_limit),
+        false => dispatch(state, command, args, context, read_limit),
+    }
+}
+
+/// Runs a command whose values may be on disk. The commands inside a script or transaction come here one by one.
+#[inline(never)]
+fn run_tiered(
+    state: &mut ShardState,
+    command: &'static Command,
+    args: &[&[u8]],
+    context: WriteContext,
+    read_limit: fn(&Keyspace) -> usize,
+) -> Applied {
+    let run = |state: &mut ShardState| dispatch(state, command, args, context, read_limit);
+    let applied = match state.tier.may_block && !runs_script(&command.spec) {
+        true => unless_damaged(state, (command, context.db, args), run),
+        false => run(state),
+    };
+    relieve(state);
+    if !runs_script(&command.spec) {
+        let next = cold::read_ahead(command, args, state, context.db);
+        state.tier.read_ahead(&next);
+    }
+    applied
+}
+
+/// Runs a call that may read the disk. If it has keys and meets damage, it fails and changes nothing.
+fn unless_damaged(
+    state: &mut ShardState,
+    (command, db, args): (&Command, Db, &[&[u8]]),
+    run: impl FnOnce(&mut ShardState) -> Applied,
+) -> Applied {
+    let keys = || command.spec.key_positions(args).map(|at| args[at]);
+    let Some(first) = keys().next() else {
+        return run(state);
+    };
+    // An estimate may have met the damage of another command.
+    state.tier.note_damage();
+    let parted = keys().find(|key| state.entry(db, key).is_some_and(|it| it.has_cold_parts()));
+    let is_loaded = !command.handler.is_write() || cold::warm(command, args, state, db);
+    let failure = |damage| damaged(&damage, parted.or(Some(first))).into();
+    if let Some(damage) = state.tier.note_damage() {
+        return failure(damage);
+    }
+    // A whole value is loaded before it is changed.
+    let backup = (!is_loaded && parted.is_some()).then(|| Backup::of(state, db, keys()));
+    let applied = run(state);
+    let Some(damage) = state.tier.note_damage() else {
+        return applied;
+    };
+    if let Some(backup) = backup {
+        backup.restore(state);
+    }
+    failure(damage)
+}
+
+/// Spills between two commands of a job or a replay.
+#[inline]
+pub fn relieve(state: &mut ShardState) {
+    if state.tier.may_block {
+        // No result may depend on this replica's disk. The store reports the failure, and the leader then refuses growth.
+        state.relieve().ok();
+    }
+}
+
+#[inline(always)]
+fn dispatch(
+    state: &mut ShardState,
+    command: &'static Command,
+    args: &[&[u8]],
+    context: WriteContext,
+    read_limit: fn(&Keyspace) -> usize,
+) -> Applied {
     match command.handler {
         Handler::Write(run) => run(state, args, context).into(),
         Handler::Read(run) => {
@@ -76,10 +158,13 @@ pub fn run_within(
 
 /// The refusal that names the limit which a full shard has reached.
 pub fn refusal(keyspace: &Keyspace) -> Reply<'static> {
-    let is_at_maxmemory = keyspace.eviction().limit_bytes > 0
-        && keyspace.data_bytes() >= keyspace.budget().refuse_bytes;
-    let has_budget = *keyspace.budget() != Budget::UNLIMITED;
-    if is_at_maxmemory || !has_budget {
+    let budget = keyspace.budget();
+    let is_at_limit = keyspace.data_bytes() >= budget.refuse_bytes;
+    let is_pinned_full = (budget.tier).is_some_and(|it| keyspace.pinned_bytes() >= it.refuse_bytes);
+    let is_at_maxmemory = keyspace.eviction().limit_bytes > 0 && (is_at_limit || is_pinned_full);
+    if is_at_limit && budget.tier.is_some_and(|it| it.is_disk_limit) {
+        NO_DISK
+    } else if is_at_maxmemory || *budget == Budget::UNLIMITED {
         OOM
     } else {
         NO_MEMORY

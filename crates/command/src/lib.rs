@@ -36,6 +36,6 @@ pub mod split;
 pub use reply::Reply;
 pub use spec::{
     Applied, Argument, ArgumentKind, Awaited, Begin, ByCall, Categories, Command, CommandId, Cost,
-    Estimate, Find, Flags, Growth, Handler, KeyFlags, KeySpec, NoOp, Reach, ReadContext, Returns,
-    Role, Shortcut, Spec, Steps, Traits, WriteContext, internal,
+    Estimate, Find, Flags, Growth, Handler, KeyFlags, KeySpec, Loads, NoOp, Reach, ReadContext,
+    Returns, Role, Shortcut, Spec, Steps, Traits, WriteContext, internal,
 };

@@ -3,6 +3,24 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use keyspace::tier::Damage;
+
+/// The reply to a command that has met a damaged value. `fallback_key` is named if the damage has no key.
+#[cold]
+pub fn damaged(damage: &Damage, fallback_key: Option<&[u8]>) -> Reply<'static> {
+    const SHOWN_BYTES: usize = 256;
+    let value = match damage.key.as_deref().or(fallback_key) {
+        Some(key) => {
+            let (shown, rest) = key.split_at(key.len().min(SHOWN_BYTES));
+            let cut = if rest.is_empty() { "" } else { "..." };
+            format!("the value of key '{}{cut}'", shown.escape_ascii())
+        }
+        None => "a value".to_owned(),
+    };
+    let remedy = "retry if the shard has other replicas; otherwise delete or overwrite the key, or restore it from a backup";
+    Reply::Error(format!("ERR {value} is damaged on disk; {remedy}").into())
+}
+
 /// An answer. It may borrow from the keyspace, so that a read copies nothing.
 ///
 /// The types are those of RESP3; a RESP2 connection gets each in its older form.
@@ -279,6 +297,11 @@ impl From<usize> for Reply<'static> {
 /// The refusal of a full shard.
 pub const OOM: Reply<'static> =
     Reply::refusal("OOM command not allowed when used memory > 'maxmemory'.");
+
+/// The refusal of a command that may add data, when no more of it can spill.
+pub const NO_DISK: Reply<'static> = Reply::refusal(
+    "OOM command not allowed when a node has reached 'tiering.disk_limit' or its disk is full. Delete keys or add disk space.",
+);
 
 /// The refusal of a command for which a replica has too little memory, whatever `maxmemory` says.
 pub const NO_MEMORY: Reply<'static> = Reply::refusal(

@@ -17,7 +17,7 @@ use crate::split::Split;
 
 pub use arguments::{Argument, ArgumentKind};
 pub use facts::{
-    Awaited, ByCall, Cost, Decode, Estimate, Growth, Reach, Returns, Role, Shortcut, Steps,
+    Awaited, ByCall, Cost, Decode, Estimate, Growth, Loads, Reach, Returns, Role, Shortcut, Steps,
 };
 pub use flags::{Categories, Flags, KeyFlags, Traits};
 pub use keys::{Begin, Find, KeySpec};
@@ -75,6 +75,8 @@ pub struct Spec {
     pub replicated_error: Option<&'static str>,
     /// How much it looks at if it reads.
     pub reach: Reach,
+    /// The values that must be in memory for it.
+    pub loads: Loads,
     /// For a range or a search in a sorted set: how many members it visits, unless it is refused.
     pub members: Estimate<Option<usize>>,
     /// What a script pays for it.
@@ -125,6 +127,7 @@ impl Spec {
         padding: |_| 0,
         replicated_error: None,
         reach: Reach::Limited,
+        loads: Loads::Keys,
         members: |_, _, _| None,
         steps: Steps::Fixed(0),
         key_flags: None,

@@ -11,9 +11,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use base::{Db, Timestamp};
+use command::apply::run_handler;
+use command::estimate::cold::warm;
 use command::estimate::cost;
 use command::{
-    Categories, Command, Cost, Flags, Handler, KeyFlags, KeySpec, Reply, Spec, WriteContext, reads,
+    Categories, Command, Cost, Flags, Handler, KeyFlags, KeySpec, Loads, Reply, Spec, WriteContext,
+    reads,
 };
 use datatypes::streams;
 use datatypes::streams::blocking::ends;
@@ -36,6 +39,9 @@ pub static TAKE: Command = Spec {
         let taken = by_name(args[1]).filter(|taken| taken.spec.arity_matches(args.len() - 1));
         taken.map_or(0, |taken| cost::of_data(taken, &args[1..], state, db))
     }),
+    loads: Loads::Of(|args, state, db| {
+        taken(&args[1..]).is_none_or(|taken| warm(taken, &args[1..], state, db))
+    }),
     ..Spec::EMPTY
 }
 .command(258, Handler::Write(take));
@@ -48,6 +54,14 @@ pub static FINDS: Command = Spec {
     flags: Flags::WRITE.with(Flags::FAST),
     // The leader looks for it where it looks for writes that may serve blocked clients.
     categories: Categories::LIST,
+    loads: Loads::Of(|args, state, db| {
+        let keys = Wait::of_call(&args[1..]).map_or(0..0, |wait| wait.keys);
+        crate::cold::load_whole(
+            args[1..][keys]
+                .iter()
+                .filter_map(|key| state.entry(db, key)),
+        )
+    }),
     ..Spec::EMPTY
 }
 .command(
@@ -107,7 +121,9 @@ fn take(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Reply<
     }
     let entry = state.entry(context.db, key);
     match (command.handler, entry.map(|entry| entry.kind())) {
-        (Handler::Write(run), Some(kind)) if kind == wait.kind => run(state, call, context),
+        (Handler::Write(_), Some(kind)) if kind == wait.kind => {
+            run_handler(state, command, call, context).reply
+        }
         _ => Reply::Null,
     }
 }

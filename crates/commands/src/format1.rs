@@ -283,7 +283,7 @@ fn number_len(
     let key = args.get(1)?;
     if name == "incrbyfloat" {
         let entry = keyspace.get(context.db, key, context.stamp)?;
-        return entry.string().map(|string| string.len());
+        return entry.string_len();
     }
     let hash = keyspace.hash(context.db, key, context.stamp).ok()??;
     hash.get(args.get(2)?).map(|value| value.len())
@@ -328,7 +328,7 @@ fn asked_for(name: &str, args: &[&[u8]]) -> u64 {
 pub(crate) fn size(entry: &Entry<'_>, keyspace: &Keyspace, context: WriteContext) -> usize {
     let (db, key, now) = (context.db, entry.key(), context.stamp);
     let size = match entry.kind() {
-        Kind::String => entry.string().map(|string| string.len() / 16),
+        Kind::String => entry.string_len().map(|len| len / 16),
         Kind::Hash => keyspace
             .hash(db, key, now)
             .ok()

@@ -25,12 +25,16 @@
 //! | `wire` | the encoding of replies between nodes |
 //! | `table` | the commands that clients may call |
 //! | `scripts` | scripts and functions |
+//! | `cold` | the values on disk that logged commands need |
+//! | `cold_reads` | reads of values that may be on disk |
 //! | `locks` | the check for locked keys |
 //! | `messages` | Pub/Sub messages in the log |
 //! | `permission` | ACL checks |
 //! | `format1` | the frozen behaviour of format 1 |
 
 pub mod blocking;
+pub mod cold;
+pub mod cold_reads;
 pub mod cross;
 pub mod format1;
 mod internal;
@@ -56,11 +60,13 @@ pub mod import {
 pub mod transient {
     pub use crate::local_reads::own_read;
     pub use command::estimate::transient::*;
+    pub use command::reply::NO_MEMORY;
 }
 
 pub use command::apply::apply;
 pub use command::estimate::reach::{SHORT_BYTES, effort};
 pub use command::estimate::{cost, growth, returned};
+pub use command::reply::damaged;
 pub use command::spec::unknown_command;
 pub use command::{
     Applied, Argument, ArgumentKind, Begin, ByCall, Categories, Command, CommandId, Cost, Estimate,

@@ -1,14 +1,19 @@
 //! Log entries: a [`BatchHeader`], then commands as [`command::codec`] encodes them.
 
 use base::{Feature, Format, Rng, Timestamp, varint};
-use keyspace::{Budget, ShardState};
+use keyspace::{Budget, ShardState, TierBudget};
 
 pub use crate::cross::logged::{decode, decode_logged};
 pub use command::codec::{LogError, encode};
 
+const CORRECTS_TIME: u8 = 1;
+const HAS_TIER: u8 = 2;
+const IS_DISK_LIMIT: u8 = 4;
+
 /// What the commands of an entry have in common: the format as one byte, then stamp and seed as
 /// little-endian 64-bit numbers. From format 2 on, the four fields of the budget follow as varints, each plus one, so that
-/// 0 means unlimited. From format 3 on, so does the slice, as it is, and from format 4 on `corrects_time`, as 0 or 1.
+/// 0 means unlimited. From format 3 on, so does the slice, as it is, and from format 4 on a byte of flags. With `HAS_TIER`, the
+/// three sizes of a [`TierBudget`] follow like those of the budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// The format whose semantics apply to the commands.
@@ -29,7 +34,7 @@ impl BatchHeader {
     /// The size of format, stamp and seed.
     const FIXED_BYTES: usize = 17;
     /// The greatest encoded size.
-    pub const MAX_BYTES: usize = BatchHeader::FIXED_BYTES + 5 * 10 + 1;
+    pub const MAX_BYTES: usize = BatchHeader::FIXED_BYTES + 8 * 10 + 1;
 
     /// A header of the latest format, without memory limits or a slice.
     pub const fn new(stamp: Timestamp, seed: u64) -> BatchHeader {
@@ -89,7 +94,14 @@ impl BatchHeader {
             varint::put(out, self.slice_steps);
         }
         if self.format.has(Feature::TimeCorrections) {
-            out.push(self.corrects_time.into());
+            let flags = u8::from(self.corrects_time) * CORRECTS_TIME;
+            let Some(tier) = &self.budget.tier else {
+                return out.push(flags);
+            };
+            out.push(flags + HAS_TIER + u8::from(tier.is_disk_limit) * IS_DISK_LIMIT);
+            for bytes in [tier.refuse_bytes, tier.evict_bytes, tier.spillable_bytes] {
+                varint::put(out, bytes.wrapping_add(1) as u64);
+            }
         }
     }
 
@@ -118,30 +130,41 @@ impl BatchHeader {
             )
         };
         *bytes = rest;
-        let mut limit = || varint::take(bytes).map(|number| (number as usize).wrapping_sub(1));
-        let budget = match format.has(Feature::MemoryBudgets) {
+        let limit = |bytes: &mut &[u8]| varint::take(bytes).map(|it| (it as usize).wrapping_sub(1));
+        let mut budget = match format.has(Feature::MemoryBudgets) {
             true => Budget {
-                refuse_bytes: limit()?,
-                evict_bytes: limit()?,
-                hard_bytes: limit()?,
-                string_bytes: limit()?,
+                refuse_bytes: limit(bytes)?,
+                evict_bytes: limit(bytes)?,
+                hard_bytes: limit(bytes)?,
+                string_bytes: limit(bytes)?,
+                tier: None,
             },
             false => Budget::UNLIMITED,
         };
+        let mut since = |feature| match format.has(feature) {
+            true => varint::take(bytes),
+            false => Ok(0),
+        };
+        let slice_steps = since(Feature::LongScripts)?;
+        let flags = u8::try_from(since(Feature::TimeCorrections)?).unwrap_or(u8::MAX);
+        if flags > CORRECTS_TIME {
+            if flags & !(CORRECTS_TIME | IS_DISK_LIMIT) != HAS_TIER {
+                return Err(LogError::Malformed);
+            }
+            budget.tier = Some(TierBudget {
+                refuse_bytes: limit(bytes)?,
+                evict_bytes: limit(bytes)?,
+                spillable_bytes: limit(bytes)?,
+                is_disk_limit: flags & IS_DISK_LIMIT != 0,
+            });
+        }
         Ok(BatchHeader {
             format,
             stamp: Timestamp::from_millis(number(1)),
             seed: number(9),
             budget,
-            slice_steps: match format.has(Feature::LongScripts) {
-                true => varint::take(bytes)?,
-                false => 0,
-            },
-            corrects_time: format.has(Feature::TimeCorrections)
-                && match varint::take(bytes)? {
-                    flag @ 0..=1 => flag == 1,
-                    _ => return Err(LogError::Malformed),
-                },
+            slice_steps,
+            corrects_time: flags & CORRECTS_TIME != 0,
         })
     }
 }
@@ -217,6 +240,28 @@ mod tests {
             BatchHeader::decode(&mut bytes.as_slice()),
             Err(LogError::Version(99))
         );
+    }
+
+    #[test]
+    fn a_tier_budget_follows_the_flags() {
+        let mut header = BatchHeader::new(Timestamp::ZERO, 0);
+        header.budget.tier = Some(TierBudget {
+            refuse_bytes: 4,
+            evict_bytes: usize::MAX,
+            spillable_bytes: 8,
+            is_disk_limit: true,
+        });
+        let mut bytes = Vec::new();
+        header.encode(&mut bytes);
+        assert_eq!(bytes[22..], [6, 5, 0, 9]);
+        assert_eq!(BatchHeader::decode(&mut &bytes[..]), Ok(header));
+        for flags in [4, 5, 8, 10] {
+            bytes[22] = flags;
+            assert_eq!(
+                BatchHeader::decode(&mut &bytes[..]),
+                Err(LogError::Malformed)
+            );
+        }
     }
 
     #[test]

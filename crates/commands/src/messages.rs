@@ -4,7 +4,7 @@
 
 use base::layout::{Flag, Layout, List, Pair, Plain, Readable, Repeated};
 use base::{Db, Feature, ShardId, layout};
-use command::{Command, Handler, Reply, internal};
+use command::{Command, Handler, Loads, Reply, internal};
 use keyspace::{Class, EntryId, Keyspace, LOST, Notice, ShardState};
 
 /// The event of a batch in its final order. Its key is the tag, and its text the batch.
@@ -80,10 +80,10 @@ const RECORD: Handler = Handler::Write(|state, args, _| {
 });
 
 /// Takes a tag and a batch; for shard 0.
-pub static PUBLISH: Command = internal(700, "messages", 3, RECORD);
+pub static PUBLISH: Command = internal(700, "messages", 3, RECORD).loading(Loads::Nothing);
 
 /// The same within a pipeline, or within a transaction on any shard.
-pub static QUEUED: Command = internal(701, "queued-messages", 3, RECORD);
+pub static QUEUED: Command = internal(701, "queued-messages", 3, RECORD).loading(Loads::Nothing);
 
 /// Takes a shard and a sequence of its [`Relayed`]; for shard 0. It can be repeated.
 pub static RELAY: Command = internal(
@@ -93,7 +93,8 @@ pub static RELAY: Command = internal(
     Handler::Write(|state, args, _| {
         relay(state, args[1], args[2]).unwrap_or(Reply::refusal("ERR malformed messages"))
     }),
-);
+)
+.loading(Loads::Nothing);
 
 /// Returns the index of the last applied entry, or null if that is not known. The caller's node holds the reply back until it has
 /// delivered the events up to there. The index is negated if a resize has retired the shard.
@@ -108,7 +109,8 @@ pub static BARRIER: Command = internal(
             Reply::Integer(sign * it.index.cast_signed())
         })
     }),
-);
+)
+.loading(Loads::Nothing);
 
 fn relay(state: &mut ShardState, shard: &[u8], entries: &[u8]) -> Option<Reply<'static>> {
     let shard: ShardId = Plain::decode(shard, "shard").ok()?;

@@ -5,6 +5,7 @@
 //! by its digest on all others.
 
 pub(crate) mod attempt;
+mod backlog;
 mod counts;
 pub(crate) mod flags;
 pub(crate) mod functions;

@@ -18,14 +18,15 @@ use command::apply::{self, apply_if_full};
 use command::argument::Outcome;
 use command::codec::LogError;
 use command::estimate::{cost, growth, transient};
-use command::reply::{LEAST_BYTES, NO_MEMORY};
+use command::reply::{LEAST_BYTES, NO_MEMORY, damaged};
 use command::spec::{Decode, runs_script};
 use command::{
-    Applied, Command, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Reach, ReadContext, Reply,
-    Returns, Spec, Traits, WriteContext, reads,
+    Applied, Command, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Loads, Reach, ReadContext,
+    Reply, Returns, Spec, Traits, WriteContext, reads,
 };
 use keyspace::{Discarded, Keyspace, Lookups, ShardState, Version};
 
+use crate::cold::{self, Run, Sequence};
 use crate::locks::Halt;
 use crate::scripts;
 use crate::table;
@@ -37,6 +38,7 @@ pub static WATCH: Command = Spec {
     flags: Flags::READONLY,
     keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
     reach: Reach::Small,
+    loads: Loads::Nothing,
     traits: Traits::SPLIT_IN_TRANSACTION,
     ..Spec::EMPTY
 }
@@ -49,6 +51,7 @@ pub static EXEC: Command = Spec {
     flags: Flags::WRITE,
     cost: Cost::Of(|args, state, _| cost::of_transaction(args[2], state, DECODE)),
     growth: Growth::Of(|args, keyspace| growth::of_transaction(keyspace, args[2], DECODE)),
+    loads: Loads::Of(|args, state, _| Sequence::new(state, Run::Now).warm(args[2], DECODE)),
     returns: Returns::Data,
     queued: Some(DECODE),
     ..Spec::EMPTY
@@ -401,12 +404,22 @@ pub fn run_all(
                     limit
                 },
             );
-            let ran = run_pinned(
+            // An estimate may have met the damage of another command.
+            let may_block = state.tier.may_block;
+            may_block.then(|| state.tier.note_damage());
+            let mut ran = run_pinned(
                 state,
-                |state| read(state, &args, context.for_read()),
+                |state| match transient::loads_too_much(state, command, db, &args) {
+                    true => NO_MEMORY,
+                    false => read(state, &args, context.for_read()),
+                },
                 limits,
                 reads.is_some(),
             );
+            if may_block && let Some(damage) = state.tier.note_damage() {
+                ran = Some((damaged(&damage, cold::first_key(command, &args)), 0));
+            }
+            apply::relieve(state);
             has_lost_read = ran.is_none();
             let (reply, bytes) = ran.unwrap_or((NO_MEMORY, 0));
             match bytes > limit {

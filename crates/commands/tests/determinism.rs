@@ -199,8 +199,8 @@ fn push_large_write(random: &mut Random, entry: &mut Vec<u8>) {
 #[test]
 fn replicas_refuse_and_evict_alike_although_their_memory_differs() {
     let (mut refused, mut evicted, mut differed) = (0, 0, 0);
-    for seed in 0..24 {
-        let mut random = Random::new(seed);
+    for seed in 0..32 {
+        let (mut random, has_tiering) = (Random::new(seed), seed >= 24);
         let policy =
             ["noeviction", "allkeys-lru", "volatile-lfu", "volatile-ttl"][seed as usize % 4];
         let mut whole = ShardState::new(7);
@@ -212,11 +212,18 @@ fn replicas_refuse_and_evict_alike_although_their_memory_differs() {
             let mut commands = &plain[..];
             let mut header = BatchHeader::decode(&mut commands).unwrap();
             let limit = (whole.data_bytes() + random.below(20_000)).saturating_sub(1000);
+            let pinned = (whole.pinned_bytes() + index * 37 % 3000).saturating_sub(500);
             header.budget = Budget {
                 refuse_bytes: limit,
                 evict_bytes: limit + 500,
                 hard_bytes: limit + 5000,
                 string_bytes: 30_000,
+                tier: has_tiering.then(|| keyspace::TierBudget {
+                    refuse_bytes: pinned,
+                    evict_bytes: pinned + 200,
+                    spillable_bytes: whole.tier_sizes().spillable,
+                    is_disk_limit: true,
+                }),
             };
             let mut entry = Vec::new();
             header.encode(&mut entry);
@@ -228,16 +235,21 @@ fn replicas_refuse_and_evict_alike_although_their_memory_differs() {
                 // One replica keeps old values for a snapshot in progress.
                 whole.begin_snapshot();
             }
+            if has_tiering && !restored.tier.is_on() {
+                keyspace::tier::testing::MemoryStore::attach(&mut restored);
+            }
+            restored.relieve().unwrap();
             let [one, other] = [&mut whole, &mut restored]
-                .map(|replica| (apply_entry(replica, &entry), replica.data_bytes()));
+                .map(|it| (apply_entry(it, &entry), it.data_bytes(), it.pinned_bytes()));
             assert_eq!(one, other, "seed {seed}, entry {index}");
             refused += one.0.matches("OOM").count();
             differed += usize::from(whole.memory_used() != restored.memory_used());
         }
         evicted += whole.metrics.evicted_keys;
         whole.abandon_snapshot();
+        // A snapshot of cold values holds stubs.
         assert!(
-            snapshot(&mut whole) == snapshot(&mut restored),
+            has_tiering || snapshot(&mut whole) == snapshot(&mut restored),
             "seed {seed}: the states differ"
         );
     }

@@ -8,24 +8,24 @@ use crate::in_process::InProcess;
 use crate::random_calls::{Random, RandomCalls};
 
 /// Runs the calls in its arguments, each behind its length.
-const RUN: &str = "local at = 1
+pub(crate) const RUN: &str = "local at = 1
     while at <= #ARGV do redis.pcall(unpack(ARGV, at + 1, at + ARGV[at])) at = at + ARGV[at] + 1 end ";
-const EXCEED: &str = "local text = ('x'):rep(2^30 + 1)";
+pub(crate) const EXCEED: &str = "local text = ('x'):rep(2^30 + 1)";
 
 /// `#` is a small number, `-#` its negative, `@` a key of any type and `LONG` a long value.
-const WRITES: &str = "setbit b #00 1, setrange b #00 LONG, append b LONG, bitfield b incrby u8 #00 1, set b LONG, pfadd p # LONG,
+pub(crate) const WRITES: &str = "setbit b #00 1, setrange b #00 LONG, append b LONG, bitfield b incrby u8 #00 1, set b LONG, pfadd p # LONG,
     lpush l # #, rpush l # # # # #, rpush l LONG, lpop l, rpop l, lpop l #, lset l # LONG, lset l -# #, linsert l before # #,
     lrem l 1 #, ltrim l 1 -2, lmove l l left right, hset h # # # # # #, hset h # LONG, hdel h # #, hincrby h # 1,
     hpexpire h # fields 2 # #, hpersist h fields 1 #, sadd s x# x# x# x#, srem s x#, spop s 2, zadd z # # # # # #, zadd z -0 #,
     zadd z 0 #, zrem z #, zpopmin z 2, zremrangebyrank z # #, xadd x * f #, xadd x * f LONG, xadd x maxlen # * f #,
     xadd x idmp p # * f #, xgroup create x g 0, xreadgroup group g c# count 2 streams x >";
-const KEY_WRITES: &str =
+pub(crate) const KEY_WRITES: &str =
     "del @, rename @ @, rename @ t, rename t @, copy @ t replace, pexpire @ #, persist @, move @ 1,
     sunionstore t s, swapdb 0 1, swapdb 1 2, select 1, select 0, flushdb, flushall";
 
-type Call = Vec<Vec<u8>>;
+pub(crate) type Call = Vec<Vec<u8>>;
 
-fn call(random: &mut Random, of: &str) -> Call {
+pub(crate) fn call(random: &mut Random, of: &str) -> Call {
     let words = random.pick(&of.split(',').collect::<Vec<_>>());
     let word = |word: &str| match word {
         "@" => random.pick(&["b", "l", "h", "s", "z", "x"]).into(),
@@ -38,7 +38,7 @@ fn call(random: &mut Random, of: &str) -> Call {
     words.split_whitespace().map(word).collect()
 }
 
-fn process() -> InProcess {
+pub(crate) fn process() -> InProcess {
     let mut process = InProcess::new(Timestamp::from_millis(1_750_000_000_000));
     let thresholds = [
         "hash-max-listpack-entries",
@@ -52,7 +52,7 @@ fn process() -> InProcess {
     process
 }
 
-fn eval(process: &mut InProcess, script: &str, calls: &[Call]) -> String {
+pub(crate) fn eval(process: &mut InProcess, script: &str, calls: &[Call]) -> String {
     let mut args = ["EVAL", script, "0"].map(Vec::from).to_vec();
     for call in calls {
         args.push(call.len().to_string().into());
@@ -62,7 +62,7 @@ fn eval(process: &mut InProcess, script: &str, calls: &[Call]) -> String {
 }
 
 /// All keys as snapshots hold them, also the expired ones.
-fn state(keyspace: &ShardState) -> (Vec<(String, Vec<u8>)>, usize) {
+pub(crate) fn state(keyspace: &ShardState) -> (Vec<(String, Vec<u8>)>, usize) {
     let mut keys = Vec::new();
     for db in Db::standard() {
         keyspace.for_each(db, Timestamp::ZERO, &mut |entry| {

@@ -397,6 +397,13 @@ impl Batch {
     /// [`Batch::await_read_indexes`]. [`Batch::submit`] does the rest.
     pub fn read_locally(&mut self, replicas: &impl Replicas, indexes: &ReadIndexes) -> bool {
         let is_elsewhere = |shard| replicas.read(shard, Freshness::Stale).is_none();
+        let is_tiered = |shard| {
+            replicas
+                .read(shard, Freshness::Stale)
+                .is_some_and(|it| it.tier.is_on())
+        };
+        let warms = self.shared.client.as_ref().is_some_and(|it| it.stale)
+            && self.pipeline.shards().nth(1).is_some_and(is_tiered);
         let (bytes, replies) = match &mut self.part {
             // That saves decoding them.
             None if self.pipeline.has_writes
@@ -415,7 +422,9 @@ impl Batch {
         let (Some(bytes), Some(client)) = (bytes, &self.shared.client) else {
             return false;
         };
-        if client.stale || self.kind != Kind::Plain || replicas.format().lacks(Feature::CrossShard)
+        if client.stale && !warms
+            || self.kind != Kind::Plain
+            || replicas.format().lacks(Feature::CrossShard)
         {
             return false;
         }
@@ -426,15 +435,30 @@ impl Batch {
             no_touch: client.no_touch,
             replies,
         };
-        let goes_on = self.local_reads.advance(reads, replicas, indexes);
+        let goes_on = match warms {
+            true => self.local_reads.warm(&reads, replicas),
+            false => self.local_reads.advance(reads, replicas, indexes),
+        };
         if !goes_on {
+            // Otherwise the whole request is sent, and the leader reads from its disk what is already answered.
+            if self.local_reads.is_cold
+                && self.part.is_some()
+                && !self.needs_all_slots
+                && (1..self.len).contains(&self.replies_mut().len())
+            {
+                self.halt = Some(Halt::Again);
+            }
             self.local_reads.clear();
         }
         goes_on
     }
 
     /// Waits until this node's replicas have all that clients had seen when it was called, or are unlikely to get it soon.
-    pub async fn await_read_indexes(&mut self, host: &impl ReadHost, indexes: &ReadIndexes) {
+    pub async fn await_read_indexes(
+        &mut self,
+        host: &(impl Host + ReadHost),
+        indexes: &ReadIndexes,
+    ) {
         self.local_reads.confirm(host, indexes).await;
     }
 

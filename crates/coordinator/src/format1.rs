@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::vec;
 
 use base::{Db, ShardId, SlotMap};
+use commands::cold_reads::try_read;
 use commands::cross::Halt;
 use commands::format1::next_cursor;
 use commands::split::{self, Gather, Route};
@@ -331,7 +332,10 @@ impl<R: Replicas, M> Round<'_, R, M> {
         let context = self.context(session, &view);
         add_effort(0, session, command, args, &view, context)?;
         let _no_touch = no_touch(session.no_touch, command);
-        let reply = read(&view, args, context).into_owned();
+        let reply = try_read(&view, (command, context.db, args), || {
+            read(&view, args, context)
+        });
+        let reply = reply.ok()?.into_owned();
         (session.stale || (self.validate)(&view)).then_some(reply)
     }
 }

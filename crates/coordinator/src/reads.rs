@@ -5,5 +5,6 @@
 pub mod idle_time;
 pub mod key_counts;
 pub(crate) mod local;
+mod prefetch;
 pub mod read_index;
 pub(crate) mod remote;

@@ -4,20 +4,21 @@
 //! view, whose lease is checked again before any of their replies may be sent. If it has ended, the front end rewinds to the
 //! first of them, and they are batched instead. No two views are held at once: each shard may have a writer that waits for the
 //! other's reader.
+//!
+//! A read that meets a cold value ends the round. In the next one it begins a batch, which its shard answers when it has the values.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use base::{Db, Feature, Format, ShardId, SlotMap};
 use commands::blocking::Wait;
+use commands::cold_reads::{known_effort, read_ahead, try_read};
 use commands::import::{IMPORT, IMPORTED};
 use commands::messages::{Published, QUEUED};
 use commands::split::{self, Part, Route};
 use commands::transaction::{EXEC, WATCH};
 use commands::watch::Question;
-use commands::{
-    Command, Flags, Handler, ReadContext, Reply, SHORT_BYTES, Spec, effort, hangs_on_clock,
-};
+use commands::{Command, Flags, Handler, ReadContext, Reply, SHORT_BYTES, Spec, hangs_on_clock};
 use commands::{Role, Traits, cross};
 use keyspace::{NoTouch, ShardState};
 use shard::Refusal;
@@ -316,9 +317,14 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         }
         if let Some(read) = self.local_read(command)
             && let Some(context) = self.begin_read(session, shard, command, args, mark)
+            && let is_tiered = self.reading.as_ref().is_some_and(|it| it.view.tier.is_on())
+            && !(is_tiered && std::mem::take(&mut session.has_missed))
         {
             let reading = self.reading.as_ref().expect("the read has begun");
             let _no_touch = no_touch(session.no_touch, command);
+            if is_tiered {
+                return read_tiered(session, &reading.view, (command, read), args, context);
+            }
             return Taken::Reply(read(&reading.view, args, context));
         }
         if !self.end_reading() {
@@ -330,7 +336,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         {
             self.batch.needs_all_slots |= self.replicas.format().has(Feature::CrossShard);
         }
-        let alone = self.is_long_read(shard, command, session.db, args)
+        // Writes save the call.
+        let alone = !command.handler.is_write()
+            && self.is_long_read(shard, command, session.db, args)
             && !self.admits_read_script(session, command);
         self.push(
             shard,
@@ -743,7 +751,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             return true;
         }
         let view = self.replicas.read(shard, Freshness::Estimate);
-        view.is_some_and(|view| effort(&command.spec, args, &view, db) > SHORT_BYTES)
+        view.is_some_and(|view| known_effort(command, args, &view, db) > Some(SHORT_BYTES))
     }
 
     /// The command's handler, if it is a read that need not wait for earlier commands.
@@ -820,6 +828,28 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     }
 }
 
+/// Runs a read if its values are in memory.
+#[inline(never)]
+fn read_tiered<'k>(
+    session: &mut Session,
+    state: &'k ShardState,
+    (command, read): (&Command, Read),
+    args: &[&[u8]],
+    context: ReadContext,
+) -> Taken<'k> {
+    // If the last read of a list or stream calls for read-ahead, this one goes to the shard, which starts that.
+    if (command.spec.flags.contains(Flags::FAST)
+        || read_ahead(command, args, state, context.db).is_empty())
+        && let Ok(reply) = try_read(state, (command, context.db, args), || {
+            read(state, args, context)
+        })
+    {
+        return Taken::Reply(reply);
+    }
+    session.has_missed = true;
+    Taken::Later
+}
+
 /// Adds the cost of a read. `None` if the total is too much for the connection's thread, if a key is locked or has moved, or if only a log
 /// entry can decide whether one has expired.
 #[inline(always)]
@@ -836,7 +866,7 @@ pub(crate) fn add_effort(
     {
         return None;
     }
-    let total = before.checked_add(effort(&command.spec, args, keyspace, context.db))?;
+    let total = before.checked_add(known_effort(command, args, keyspace, context.db)?)?;
     (total <= SHORT_BYTES).then_some(total)
 }
 

@@ -42,6 +42,8 @@ pub struct Session {
     /// The most commands that a batch has from its first blocking command on. All of them are sent in vain if that must wait, so it
     /// follows their success. With 0, the next blocking command goes alone.
     pub(crate) blocking_window: usize,
+    /// The next read has met a cold value, and is to be batched.
+    pub(crate) has_missed: bool,
     pub(crate) transaction: Option<Box<Transaction>>,
     pub(crate) watch: Watch,
 }
@@ -62,6 +64,7 @@ impl Session {
             caller: Caller::default(),
             takes_back: false,
             blocking_window: BLOCKING_WINDOW_MAX,
+            has_missed: false,
             transaction: None,
             watch: Watch::default(),
         }

@@ -17,6 +17,7 @@ use coordinator::read_index::{self, ReadHost, ReadIndexes};
 use coordinator::{
     Batch, Batcher, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View,
 };
+use keyspace::tier::{self, testing::MemoryStore};
 use keyspace::{LogPosition, Settings, ShardState};
 use node::Lease;
 use shard::{Commands, Refusal, Response, Ticket};
@@ -221,7 +222,13 @@ impl Timers for Cluster {
 }
 
 impl Host for Cluster {
-    async fn submit(&self, _: ShardId, commands: Commands) -> Response {
+    async fn submit(&self, shard: ShardId, commands: Commands) -> Response {
+        if commands.is_empty() {
+            let state = self.followers[shard.0 as usize].borrow();
+            let warm_all = || state.for_each(Db::default(), state.stamp(), &mut |it| _ = it.warm());
+            let fetches = tier::attempt(warm_all).err().unwrap_or_default();
+            (fetches.iter().filter(|it| it.is_shared())).for_each(tier::Fetch::run);
+        }
         Response {
             ticket: Ticket(0),
             outcome: self.outcome.borrow().clone(),
@@ -298,6 +305,46 @@ fn acknowledged_writes_are_seen() {
     cluster.write("set b 3");
     cluster.write("del a");
     assert_eq!(cluster.read_all(&["get b", "mget a b"]), "3 Null,3");
+}
+
+#[test]
+fn the_cold_values_of_all_shards_are_fetched_in_one_round_and_count_once() {
+    let cluster = Cluster::new();
+    cluster.catch_up(cluster.write("set d 2"));
+    for follower in &cluster.followers {
+        MemoryStore::attach(&mut follower.borrow_mut());
+        follower.borrow_mut().relieve().unwrap();
+    }
+    assert_eq!(
+        cluster.read_all(&["exists a", "mget b a", "get d"]),
+        "1 1,1 2"
+    );
+    assert_eq!(cluster.questions.get(), 4, "two for each leader");
+    let hits = cluster
+        .followers
+        .iter()
+        .map(|it| it.borrow().metrics.lookups().hits);
+    assert_eq!(hits.sum::<u64>(), 4);
+}
+
+#[test]
+fn the_leader_gets_only_the_reads_from_a_damaged_value_on() {
+    let mut cluster = Cluster::new();
+    (cluster.shards, cluster.outcome) = (1, Ok(vec![Reply::Ok]).into());
+    MemoryStore::attach(cluster.followers[0].get_mut()).set_damaged(true);
+    cluster.followers[0].get_mut().relieve().unwrap();
+    let mut served = pin!(async {
+        let (pool, mut shown) = (Pool::default(), Vec::new());
+        let mut batch = cluster.batch(&["exists b", "get b"], &pool);
+        while batch.read_locally(&cluster, &cluster.indexes) {
+            batch.await_read_indexes(&cluster, &cluster.indexes).await;
+        }
+        batch.submit(&cluster).await;
+        let replies = Session::new(&USERS).complete(batch);
+        replies.for_each(&pool, |reply| shown.extend(reply.cloned()));
+        assert_eq!(shown, [Reply::ONE, Reply::Ok]);
+    });
+    assert!((0..100).any(|_| poll(served.as_mut()).is_ready()));
 }
 
 #[test]

@@ -88,7 +88,7 @@ fn dump<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
         return Ok(Reply::Null);
     };
     entry.touch(context.now);
-    if entry.string().is_none() {
+    if entry.string_len().is_none() {
         transient::check(keyspace, 0, entry.data_bytes())?;
     }
     let value = keyspace.view_at(entry, context.now);

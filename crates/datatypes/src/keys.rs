@@ -12,8 +12,8 @@ use base::Db;
 use command::argument::{NO_SUCH_KEY, Outcome, SAME_OBJECT, SYNTAX, is, small_integer, string_of};
 use command::split::{Gather, Split};
 use command::{
-    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply, Shortcut,
-    Spec, Steps, Traits, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Loads, ReadContext, Reply,
+    Shortcut, Spec, Steps, Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Keyspace};
 
@@ -81,6 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "3.2.1",
         summary: "Marks keys as accessed and counts how many exist.",
         traits: Traits::TOUCHES,
+        loads: Loads::Nothing,
         ..COUNTING
     }
     .command(26, reads!(touch)),
@@ -91,6 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, KeyFlags::RO)],
         summary: "Returns the type of a key's value.",
         syntax: "key",
+        loads: Loads::Nothing,
         ..GENERIC
     }
     .command(27, reads!(kind)),
@@ -107,6 +109,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         cost: Cost::Renaming,
         steps: Steps::Moving(0),
         growth: Growth::Rename,
+        loads: Loads::Nothing,
         ..GENERIC
     }
     .command(28, writes!(rename)),
@@ -123,6 +126,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         cost: Cost::Renaming,
         steps: Steps::Moving(0),
         growth: Growth::Rename,
+        loads: Loads::Nothing,
         ..GENERIC
     }
     .command(29, writes!(renamenx)),
@@ -141,6 +145,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         traits: Traits::COMPOUNDS.with(Traits::OTHER_DB),
         steps: Steps::Copying,
         growth: Growth::Copy,
+        loads: Loads::Nothing,
         ..GENERIC
     }
     .command(30, writes!(copy)),
@@ -155,6 +160,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         steps: Steps::Moving(1),
         growth: Growth::Unknown,
         traits: Traits::OTHER_DB,
+        loads: Loads::Nothing,
         ..GENERIC
     }
     .command(31, writes!(move_key)),

@@ -1,6 +1,7 @@
 //! Lists: LPUSH, LPOP, LRANGE and their kin.
 
 pub(crate) mod blocking;
+mod cold;
 pub(crate) mod moving;
 
 use std::ops::{ControlFlow, Range};
@@ -11,11 +12,12 @@ use command::argument::{
     parse_integer, wrong_arity,
 };
 use command::estimate::{cost, reach, transient, work};
+use command::reply::LEAST_BYTES;
 use command::{
-    Categories, Command, Cost, Flags, KeyFlags, KeySpec, NoOp, Reach, ReadContext, Reply, Returns,
-    Shortcut, Spec, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, Loads, NoOp, Reach, ReadContext, Reply,
+    Returns, Shortcut, Spec, WriteContext, reads, writes,
 };
-use keyspace::{Absent, Class, End, Keyspace, List, NoTouch};
+use keyspace::{Absent, Class, End, Keyspace, List, NoTouch, WrongKind};
 
 const LIST: Spec = Spec {
     categories: Categories::LIST,
@@ -67,6 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "lpush",
         summary: "Pushes elements onto the head of a list.",
         shortcut: Shortcut::Push(End::Head),
+        loads: Loads::Parts(|args, state, db| cold::push(args, state, db, End::Head)),
         ..PUSHING
     }
     .command(90, writes!(push, End::Head, Absent::Make)),
@@ -74,6 +77,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "rpush",
         summary: "Pushes elements onto the tail of a list.",
         shortcut: Shortcut::Push(End::Tail),
+        loads: Loads::Parts(|args, state, db| cold::push(args, state, db, End::Tail)),
         ..PUSHING
     }
     .command(91, writes!(push, End::Tail, Absent::Make)),
@@ -82,6 +86,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Pushes elements onto the head of an existing list.",
         shortcut: Shortcut::Push(End::Head),
+        loads: Loads::Parts(|args, state, db| cold::push(args, state, db, End::Head)),
         ..PUSHING
     }
     .command(92, writes!(push, End::Head, Absent::Leave)),
@@ -90,6 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Pushes elements onto the tail of an existing list.",
         shortcut: Shortcut::Push(End::Tail),
+        loads: Loads::Parts(|args, state, db| cold::push(args, state, db, End::Tail)),
         ..PUSHING
     }
     .command(93, writes!(push, End::Tail, Absent::Leave)),
@@ -97,6 +103,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "lpop",
         summary: "Pops elements from the head of a list.",
         shortcut: Shortcut::Pop(End::Head),
+        loads: Loads::Parts(|args, state, db| cold::pop(args, state, db, End::Head)),
         ..POPPING
     }
     .command(94, writes!(pop, End::Head, "lpop")),
@@ -104,6 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "rpop",
         summary: "Pops elements from the tail of a list.",
         shortcut: Shortcut::Pop(End::Tail),
+        loads: Loads::Parts(|args, state, db| cold::pop(args, state, db, End::Tail)),
         ..POPPING
     }
     .command(95, writes!(pop, End::Tail, "rpop")),
@@ -116,6 +124,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(1)",
         syntax: "key",
         shortcut: Shortcut::ListLen,
+        loads: Loads::Parts(|_, _, _| true),
         ..LIST
     }
     .command(96, reads!(llen)),
@@ -126,6 +135,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(S+N), S being the number of list nodes from the nearer end and N the length of the range",
         syntax: "key start stop",
         reach: Reach::Span,
+        loads: Loads::Parts(|args, state, db| cold::span(args, state, db, false)),
         ..GIVING
     }
     .command(97, reads!(lrange)),
@@ -136,6 +146,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(N), N being the number of list nodes from the nearer end",
         syntax: "key index",
         reach: Reach::Small,
+        loads: Loads::Parts(cold::index),
         ..GIVING
     }
     .command(98, reads!(lindex)),
@@ -148,6 +159,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(N), N being the number of list nodes from the nearer end",
         syntax: "key index element",
         cost: Cost::Arguments,
+        loads: Loads::Parts(cold::index),
         ..LIST
     }
     .command(99, writes!(lset)),
@@ -161,6 +173,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(N), N being the number of elements before the pivot",
         syntax: "key <BEFORE | AFTER> pivot element",
         cost: Cost::Freeing,
+        loads: Loads::Parts(cold::linsert),
         ..LIST
     }
     .command(100, writes!(linsert)),
@@ -169,7 +182,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Removes occurrences of a value from a list.",
         complexity: "O(N), N being the length of the list",
         syntax: "key count element",
-        cost: Cost::Freeing,
+        cost: Cost::Of(cold::lrem_cost),
+        loads: Loads::Parts(cold::lrem),
         ..REMOVING
     }
     .command(101, writes!(lrem)),
@@ -181,6 +195,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         cost: Cost::Of(|args, keyspace, db| {
             trimmed(args, keyspace, db).unwrap_or(0) * cost::TRIMMED
         }),
+        loads: Loads::Parts(|args, state, db| cold::span(args, state, db, true)),
         ..REMOVING
     }
     .command(102, writes!(ltrim)),
@@ -194,6 +209,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         reach: Reach::SmallIf(|args| {
             reach::value_of(args, 1, "maxlen").is_some_and(|at| reach::is_few(args, at))
         }),
+        loads: Loads::Parts(cold::all),
         ..GIVING
     }
     .command(103, reads!(lpos)),
@@ -251,6 +267,10 @@ fn pop_several(
         End::Tail => len - count..len,
     };
     transient::check_pop(keyspace, count, || {
+        let least_bytes = list.least_bytes(range.clone(), LEAST_BYTES);
+        if !transient::fits(keyspace, least_bytes) {
+            return least_bytes;
+        }
         let mut bytes = 0;
         list.range(range.clone(), &mut |element| bytes += element.len());
         bytes
@@ -259,6 +279,10 @@ fn pop_several(
     list.range(range.clone(), &mut |element| {
         popped.push(Reply::from(element).into_owned());
     });
+    if popped.len() < count {
+        // A part could not be loaded.
+        return Err(WrongKind.into());
+    }
     if end == End::Tail {
         popped.reverse();
     }
@@ -381,6 +405,11 @@ fn lrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
         let range = range(start, stop, list.len());
         count_seek(range.start, list.len());
         transient::check(keyspace, range.len(), 0)?;
+        transient::check_loaded(keyspace, || list.least_bytes(range.clone(), LEAST_BYTES))?;
+        // Most clients want only the first page.
+        if start > 0 && range.len() > 1 {
+            list.note_consumer(range.end);
+        }
         elements.reserve(range.len());
         list.range(range, &mut |element| elements.push(element.into()));
     }
@@ -436,17 +465,25 @@ fn linsert(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     Ok(len.unwrap_or(0).into())
 }
 
-fn lrem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    let count = integer(args[2])?;
+/// LREM removes up to this many elements one by one.
+const REMOVED_BY_INDEX_MAX: usize = 8;
+
+/// The end at which an LREM with this count begins, and the most that it removes.
+fn removal(count: i64) -> (End, usize) {
     let from = if count < 0 { End::Tail } else { End::Head };
     let most = match usize::try_from(count.unsigned_abs()) {
         Ok(0) | Err(_) => usize::MAX,
         Ok(most) => most,
     };
+    (from, most)
+}
+
+fn lrem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let (from, most) = removal(integer(args[2])?);
     let Some(list) = present(keyspace, args, context)? else {
         return Ok(Reply::ZERO);
     };
-    let (mut found, mut first_few) = (0, [0; 8]);
+    let (mut found, mut first_few) = (0, [0; REMOVED_BY_INDEX_MAX]);
     search(list, args[3], from, usize::MAX, |index| {
         if let Some(slot) = first_few.get_mut(found) {
             *slot = index;
@@ -462,6 +499,11 @@ fn lrem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     }
     // Removing by value repacks the whole list, however early the search ended.
     let by_index = found <= first_few.len() && keyspace.format().has(Feature::CorrectedResults);
+    let store = keyspace
+        .tier
+        .store
+        .clone()
+        .filter(|_| keyspace.tier.may_block);
     keyspace.change_list(context.db, args[1], Absent::Leave, |list| {
         if by_index {
             first_few[..found].sort_unstable();
@@ -470,7 +512,7 @@ fn lrem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
             }
         } else {
             work::add(list.len() / 256, 1);
-            list.remove_equal(args[3], from, found);
+            list.remove_equal(args[3], from, found, store.as_deref());
         }
     })?;
     keyspace.notify_change(Class::List, "lrem", context.db, args[1]);

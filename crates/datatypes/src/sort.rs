@@ -10,13 +10,13 @@ use std::ops::Range;
 use base::{Db, Timestamp};
 use command::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
 use command::estimate::{transient, work};
-use command::reply::TOO_LONG;
+use command::reply::{LEAST_BYTES, TOO_LONG};
 use command::split::Split;
 use command::{
     Begin, Categories, Command, Find, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply,
     Spec, Traits, WriteContext, reads, writes,
 };
-use keyspace::{Class, Element, End, Keyspace, Kind};
+use keyspace::{Class, Element, End, Keyspace, Kind, ShardState, tier};
 
 use crate::keys::delete;
 use crate::numbers::score;
@@ -225,6 +225,16 @@ impl<'a> Pattern<'a> {
         }
     }
 
+    /// A copy of the key for an element, if its value must not stay in memory.
+    fn detached(&self, element: Element<'_>, data: Data<'_>) -> Option<Box<ShardState>> {
+        let (Pattern::Key(before, after, _), true) = (self, tier::keeps_no_copies(data.keyspace))
+        else {
+            return None;
+        };
+        let key = element.with_bytes(|element| [*before, element, *after].concat());
+        tier::detached(data.keyspace, data.db, &[&key])
+    }
+
     fn get<'k>(&self, element: Element<'k>, data: Data<'k>) -> Option<Element<'k>> {
         let Data { keyspace, db, now } = data;
         let (before, after, field) = match *self {
@@ -255,11 +265,43 @@ enum Weight<'k> {
     Number(f64),
     /// Nothing comes before all else.
     Text(Option<Element<'k>>),
+    /// The text of a value that is no longer in memory.
+    Copied(Box<[u8]>),
 }
 
-impl Weight<'_> {
-    fn is_text(&self) -> bool {
-        matches!(self, Weight::Text(Some(_)))
+impl<'k> Weight<'k> {
+    fn of(
+        element: Element<'k>,
+        by: Option<&Pattern<'_>>,
+        alpha: bool,
+        data: Data<'k>,
+    ) -> Result<Weight<'k>, Reply<'static>> {
+        let compared = by.map_or(Some(element), |pattern| pattern.get(element, data));
+        work::element(compared.unwrap_or(element), work::INSERT);
+        Ok(match compared {
+            compared if alpha => Weight::Text(compared),
+            None => Weight::Number(0.0),
+            Some(Element::Number(number)) => Weight::Number(number as f64),
+            Some(Element::Bytes(text)) => Weight::Number(score::lenient(text).ok_or(
+                Reply::refusal("ERR One or more scores can't be converted into double"),
+            )?),
+        })
+    }
+
+    fn text(&self) -> Option<Element<'_>> {
+        match self {
+            Weight::Number(_) => None,
+            Weight::Text(text) => *text,
+            Weight::Copied(text) => Some(Element::Bytes(text)),
+        }
+    }
+
+    fn into_owned(self) -> Weight<'static> {
+        match (&self, self.text()) {
+            (Weight::Number(number), _) => Weight::Number(*number),
+            (_, Some(text)) => Weight::Copied(text.with_bytes(|it| it.into())),
+            (_, None) => Weight::Text(None),
+        }
     }
 }
 
@@ -288,7 +330,9 @@ fn sorted<'k>(
         None => {}
         Some(Kind::List) => {
             if let Some(list) = keyspace.list(db, key, now)? {
-                list.range(stretch(list.len())?, &mut push);
+                let range = stretch(list.len())?;
+                transient::check_loaded(keyspace, || list.least_bytes(range.clone(), LEAST_BYTES))?;
+                list.range(range, &mut push);
             }
         }
         Some(Kind::SortedSet) => {
@@ -322,20 +366,19 @@ fn sort_elements<'k>(
     let by = sorting.by.filter(|_| !sorting.as_it_stands);
     let by = by.map(Pattern::new);
     let alpha = sorting.alpha || sorting.as_it_stands;
+    let mut text_bytes = 0;
     let weigh = |element| {
-        let compared = match &by {
-            Some(pattern) => pattern.get(element, data),
-            None => Some(element),
+        let weight = match by.as_ref().and_then(|it| it.detached(element, data)) {
+            None => Weight::of(element, by.as_ref(), alpha, data)?,
+            Some(copy) => {
+                let keyspace = &**copy;
+                Weight::of(element, by.as_ref(), alpha, Data { keyspace, ..data })?.into_owned()
+            }
         };
-        work::element(compared.unwrap_or(element), work::INSERT);
-        let weight = match compared {
-            compared if alpha => Weight::Text(compared),
-            None => Weight::Number(0.0),
-            Some(Element::Number(number)) => Weight::Number(number as f64),
-            Some(Element::Bytes(text)) => Weight::Number(score::lenient(text).ok_or(
-                Reply::refusal("ERR One or more scores can't be converted into double"),
-            )?),
-        };
+        if let Some(text) = weight.text().filter(|_| by.is_some()) {
+            text_bytes += text.len();
+            transient::check_loaded(data.keyspace, || text_bytes)?;
+        }
         Ok((weight, element))
     };
     let weighed = elements.into_iter().map(weigh);
@@ -347,8 +390,10 @@ fn sort_elements<'k>(
                 .partial_cmp(other)
                 .unwrap_or(Ordering::Equal)
                 .then_with(|| compare(*element, *other_element)),
-            (Weight::Text(Some(one)), Weight::Text(Some(other))) => compare(*one, *other),
-            _ => one.is_text().cmp(&other.is_text()),
+            _ => match (one.text(), other.text()) {
+                (Some(one), Some(other)) => compare(one, other),
+                (one, other) => one.is_some().cmp(&other.is_some()),
+            },
         };
         if sorting.descending {
             order.reverse()
@@ -377,8 +422,14 @@ fn results<'k>(
     }
     transient::check(data.keyspace, count, 0)?;
     let mut results = Vec::with_capacity(count);
+    let mut bytes = 0;
     for element in elements {
-        results.extend(patterns.iter().map(|pattern| pattern.get(element, data)));
+        for pattern in &patterns {
+            let found = pattern.get(element, data);
+            bytes += found.map_or(0, |it| it.len());
+            results.push(found);
+        }
+        transient::check_loaded(data.keyspace, || bytes)?;
     }
     Ok(results)
 }
@@ -403,6 +454,10 @@ fn sort(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     let sorting = Sorting::parse(args, true)?;
     let data = Data { keyspace, db, now };
     let results = results(data, args[1], &sorting)?;
+    // A damaged value behind a pattern looks like an absent one.
+    if keyspace.tier.may_block && keyspace::tier::has_damage() {
+        return Err(keyspace::WrongKind.into());
+    }
     let found = results.iter().map(|it| it.unwrap_or(Element::Bytes(b"")));
     transient::check_copy(keyspace, found)?;
     let results = match answer(results).into_owned() {

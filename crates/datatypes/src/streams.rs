@@ -4,6 +4,7 @@
 //! Format 2 behaves as Redis 8.8 does, and format 1 much as Redis 7.0.
 
 pub mod blocking;
+mod cold;
 pub(crate) mod deleting;
 pub(crate) mod groups;
 pub(crate) mod idmp;
@@ -22,8 +23,8 @@ use command::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is, wrong_arity};
 use command::estimate::{reach, transient};
 use command::help::Pages;
 use command::{
-    Categories, Command, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec, Traits,
-    WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, Loads, Reach, ReadContext, Reply, Spec,
+    Traits, WriteContext, reads, writes,
 };
 use idmp::IdmpOption;
 use ids::NewId;
@@ -51,6 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         tips: &["nondeterministic_output"],
         cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
         traits: Traits::ADDS_ONE,
+        loads: Loads::Parts(|args, state, db| cold::trim(args, state, db, true)),
         ..STREAM
     }
     .command(160, writes!(add, Sender::Client)),
@@ -62,6 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Counts the entries of a stream.",
         complexity: "O(1)",
         syntax: "key",
+        loads: cold::NO_NODES,
         ..STREAM
     }
     .command(161, reads!(xlen)),
@@ -69,6 +72,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "xrange",
         summary: "Returns the stream entries in an ID range.",
         syntax: "key start-id end-id [COUNT count]",
+        loads: Loads::Parts(|args, state, db| cold::range(args, state, db, false)),
         ..RANGE
     }
     .command(162, reads!(range, false)),
@@ -76,6 +80,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "xrevrange",
         summary: "Returns the stream entries in an ID range, newest first.",
         syntax: "key end-id start-id [COUNT count]",
+        loads: Loads::Parts(|args, state, db| cold::range(args, state, db, true)),
         ..RANGE
     }
     .command(163, reads!(range, true)),
@@ -87,6 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Deletes entries of a stream.",
         complexity: "O(log N) for each id, N being the number of entries",
         syntax: "key id [id ...]",
+        loads: cold::NAMED,
         ..STREAM
     }
     .command(164, writes!(xdel)),
@@ -100,6 +106,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key <<MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]>",
         tips: &["nondeterministic_output"],
         cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
+        loads: Loads::Parts(|args, state, db| cold::trim(args, state, db, false)),
         ..STREAM
     }
     .command(165, writes!(trim, Sender::Client)),
@@ -111,6 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Sets the last ID of a stream; used by tools that copy streams.",
         complexity: "O(1)",
         syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
+        loads: cold::NO_NODES,
         ..STREAM
     }
     .command(174, writes!(set_id, Sender::Client)),
@@ -294,10 +302,15 @@ fn range<'k>(
     if count == 0 {
         return Ok(Reply::NullArray);
     }
+    cold::admit(keyspace, stream, [start, end], reversed, count, &mut 0)?;
     Ok(Reply::Array(if reversed {
         let entries = stream.range_reversed(start, end).take(count);
         transient::Elements::collect(keyspace, entries.map(entry_reply))?
     } else {
+        // A client that pages begins after the last id that it has.
+        if args[2].starts_with(b"(") && count != usize::MAX {
+            stream.note_consumer(start);
+        }
         let entries = stream.range(start, end).take(count);
         transient::Elements::collect(keyspace, entries.map(entry_reply))?
     }))
@@ -308,7 +321,7 @@ fn xdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
         return Ok(Reply::ZERO);
     };
     let ids = ids::parse_all(&args[2..])?;
-    if ids.iter().all(|id| stream.get(*id).is_none()) {
+    if ids.iter().all(|id| !stream.contains(*id)) {
         return Ok(Reply::ZERO);
     }
     let deleted = keyspace.change_stream(context.db, args[1], Absent::Leave, |stream| {

@@ -11,6 +11,7 @@ mod view;
 
 use std::sync::Arc;
 
+use base::defrag::{Defrag, Walk};
 use smol_str::SmolStr;
 
 pub(crate) use self::array::Array;
@@ -225,5 +226,25 @@ impl Item for Node {
 
     fn summary(&self) -> u32 {
         self.size().nodes as u32
+    }
+}
+
+impl Defrag for Node {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        match &mut self.0 {
+            Form::Text(text) => defrag_text(text, walk),
+            Form::Float(..) => {}
+            Form::Array(array) => walk.shallow(array),
+            Form::Object(object) => walk.shallow(object),
+        }
+    }
+}
+
+fn defrag_text(text: &mut SmolStr, walk: &mut Walk<'_>) {
+    if text.is_heap_allocated() {
+        // Neither conversion copies.
+        let mut shared = Arc::<str>::from(std::mem::take(text));
+        walk.unique(&mut shared, |it| Arc::from(&*it));
+        *text = shared.into();
     }
 }

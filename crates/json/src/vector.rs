@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use base::defrag::{Defrag, Walk};
+
 const FAN_OUT: usize = 8;
 const LEAF_BYTES: usize = 384;
 
@@ -253,6 +255,15 @@ impl<'a, T: Item> Iterator for Iter<'a, T> {
             self.next += self.run.len();
         }
         self.run.split_off_first()
+    }
+}
+
+impl<T: Clone + Defrag> Defrag for Vector<T> {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        match &mut self.tree {
+            Tree::Leaf(items) => items.defrag(walk),
+            Tree::Branch(children) => children.defrag(walk),
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicUsize;
 
+use base::defrag::{Cursor, Defrag, Pick};
 use base::{Db, DbSet, Feature, Format, PerDb, Rng, Slot, Timestamp};
 
 use crate::events::Events;
@@ -12,6 +13,7 @@ use crate::snapshot::Snapshot;
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
 use crate::tables::hasher::Hasher;
+use crate::tier::Tier;
 use crate::types::limits::Limits;
 use crate::undo::Undo;
 use crate::versions::Versions;
@@ -63,6 +65,8 @@ pub struct Keyspace {
     pub(crate) undo: Undo,
     /// Not part of the state.
     pub events: Events,
+    /// Not part of the state.
+    pub tier: Tier,
 }
 
 /// What was removed and is large. Dropping it frees the memory, which takes long where much was there; it
@@ -142,6 +146,7 @@ impl Keyspace {
             loaded_at: Timestamp::ZERO,
             undo: Undo::default(),
             events: Events::default(),
+            tier: Tier::default(),
         }
     }
 
@@ -263,6 +268,15 @@ impl Keyspace {
         &mut self.databases[db]
     }
 
+    /// One [step](Cursor::step) over the allocations of keys and values. It changes only addresses, and loads nothing.
+    pub fn defrag(&mut self, cursor: &mut Cursor, visits: usize, pick: Pick<'_>) -> bool {
+        let dbs: Vec<Db> = self.databases.dbs().collect();
+        let mut pick = |address, bytes| pick(address, crate::memory::size_class(bytes));
+        cursor.step(visits, &mut pick, |walk| {
+            walk.each(dbs.len(), |walk, at| self.databases[dbs[at]].defrag(walk));
+        })
+    }
+
     /// The entry of a key for a read, unless it expires at or before `now`. It counts among the [`Lookups`].
     #[inline]
     pub fn get(&self, db: Db, key: &[u8], now: Timestamp) -> Option<Entry<'_>> {
@@ -276,8 +290,9 @@ impl Keyspace {
         self.live(db, key, self.stamp)
     }
 
-    #[inline]
-    pub(crate) fn live(&self, db: Db, key: &[u8], now: Timestamp) -> Option<Entry<'_>> {
+    /// The entry of a key at that time, without counting the lookup.
+    #[inline(always)]
+    pub fn live(&self, db: Db, key: &[u8], now: Timestamp) -> Option<Entry<'_>> {
         let entry = self
             .database(db)
             .get(self.hasher, self.hasher.locate(key), key)?;

@@ -17,7 +17,7 @@
 //! parts when they are large (`object`, `members`, `ranking`, `elements`), as streams always are (`stream_log`). `collection` is how they are read and changed, and each
 //! type has a module of its own (`hash`, ...) with what commands use.
 //!
-//! `tables` holds the keys, `types` the values, `snapshot` their encoding and digests, and `memory` budgets and eviction.
+//! `tables` holds the keys, `types` the values, `snapshot` their encoding and digests, `memory` budgets and eviction, and [`tier`] the values on disk.
 //!
 //! Left out: what commands mean (`commands`), where snapshots go and when (`shard`).
 
@@ -36,6 +36,7 @@ mod snapshot;
 mod speculations;
 mod state;
 mod tables;
+pub mod tier;
 mod types;
 mod undo;
 mod versions;
@@ -55,8 +56,9 @@ pub use locks::{
     Vote,
 };
 pub use memory::access::NoTouch;
-pub use memory::budget::Budget;
+pub use memory::budget::{Budget, TierBudget};
 pub use memory::eviction::{Among, Coldness, Eviction, Policy, Relief};
+pub use memory::tiers::{Measure, SPILL_MIN_BYTES, TierSizes};
 pub use messages::{EntryId, MessageMarks};
 pub use metrics::{CallCounts, Lookups, Metrics, ScriptCalls};
 pub use moves::{Departure, PageCursor, Pages, Phase, Staging};
@@ -66,6 +68,7 @@ pub use settings::{Settings, SettingsFull};
 pub use snapshot::digest::StateDigest;
 pub use snapshot::encoding::history_of_snapshot;
 pub use snapshot::loader::{SnapshotError, SnapshotLoader};
+pub use snapshot::plain::PlainSnapshot;
 pub use snapshot::scan::{Fragment, Scanned, scan_snapshot};
 pub use speculations::{SpeculatedScript, Speculations};
 pub use state::{LogPosition, ShardState};
@@ -83,7 +86,7 @@ pub use types::set::{Set, SetMut};
 pub use types::sorted_set::{SortedSet, SortedSetMut};
 pub use types::stream_log::{
     Consumer, Counters, Fields, Group, Idmp, IdmpRecord, IdmpTracked, Pending, StreamEntry,
-    StreamId, StreamLog, Trim, TrimWork,
+    StreamId, StreamLog, StreamNode, Trim, TrimWork,
 };
 pub use types::streams::{Stream, StreamMut};
 pub use types::value::{Encoding, Expiry, Kind, WrongKind};

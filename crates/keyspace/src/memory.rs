@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod budget;
 pub(crate) mod eviction;
+pub(crate) mod tiers;
 
 /// The bytes that the allocator hands out for a request of `bytes`: mimalloc's size classes, which
 /// are multiples of 16 up to 128 and then four to each doubling; above 128 KiB whole pages.

@@ -36,6 +36,11 @@ impl Lookups {
         }
     }
 
+    /// Forgets the lookups since [`Lookups::of_thread`] returned this.
+    pub(crate) fn restore(self) {
+        LOOKUPS.set(self);
+    }
+
     #[inline]
     pub(crate) fn note(found: bool) {
         let Lookups { hits, misses } = LOOKUPS.get();

@@ -9,20 +9,19 @@ mod frozen;
 mod pages;
 mod patch;
 mod pieces;
+mod staging;
 #[cfg(test)]
 mod tests;
-
-use std::sync::Arc;
 
 use base::{DbSet, KeyFilter, ShardId, Slot, SlotMap, SlotRange, Timestamp, lock, varint};
 
 pub(crate) use frozen::Frozen;
-use pages::Decoded;
 pub use pages::{PageCursor, Phase};
+pub(crate) use staging::Record;
+pub use staging::Staging;
 
 use crate::ShardState;
 use crate::tables::entry::Item;
-use crate::tables::hasher::Hasher;
 use crate::versions::History;
 
 /// The size of a slot with more keys is estimated from this many.
@@ -31,63 +30,6 @@ const SAMPLE_KEYS: usize = 4096;
 const PASSED_KEYS: usize = 32_768;
 /// The size of a slot is estimated from this many keys for the plan of a resize. A table's entries are in the order of their hashes, so its first ones are a random sample.
 const SAMPLE_ENTRIES: usize = 64;
-
-/// The pages of one attempt to move slots here. Part of the state.
-#[derive(Default)]
-pub struct Staging {
-    /// The attempt's nonce, little-endian, and then the pages; empty without an attempt. Snapshots have a slice for each.
-    pub(crate) records: Vec<Arc<[u8]>>,
-    bytes: usize,
-    /// The content of the first pages. Not part of the state: it only saves [`ShardState::accept_slots`] the time.
-    decoded: Decoded,
-}
-
-impl Staging {
-    /// Stages the page of that number. Page 0 replaces the pages of any other attempt. False if earlier ones are missing.
-    pub fn stage(&mut self, nonce: u64, number: usize, page: &[u8]) -> bool {
-        if number == 0 {
-            *self = Staging::default();
-            self.push(&nonce.to_le_bytes());
-        }
-        let is_next = self.pages_of(nonce) == number;
-        if is_next {
-            self.push(page);
-        }
-        is_next
-    }
-
-    pub(crate) fn push(&mut self, record: &[u8]) {
-        self.bytes += record.len();
-        self.records.push(record.into());
-    }
-
-    /// The size of the staged pages.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// The memory of the keys that are decoded already.
-    pub fn decoded_bytes(&self) -> usize {
-        self.decoded.memory_bytes()
-    }
-
-    /// Takes the content of the first pages; `None` if they are malformed or missing.
-    fn decode(&mut self, pages: usize, hasher: Hasher) -> Option<Decoded> {
-        let known = Some(std::mem::take(&mut self.decoded)).filter(|it| it.pages <= pages);
-        let mut decoded = known.unwrap_or_default();
-        while decoded.pages < pages {
-            decoded.read(hasher, self.records.get(1 + decoded.pages)?)?;
-        }
-        Some(decoded)
-    }
-
-    fn pages_of(&self, nonce: u64) -> usize {
-        match self.records.split_first() {
-            Some((first, pages)) if **first == nonce.to_le_bytes() => pages.len(),
-            _ => 0,
-        }
-    }
-}
 
 /// The state of the source that moves along with the keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -201,45 +143,36 @@ impl ShardState {
         }
     }
 
-    /// Decodes the staged pages, which must all be of the early pass, so that this does not have to be done under the lock.
-    pub fn decode_staged(&mut self) {
-        let pages = self.staging.records.len().saturating_sub(1);
-        self.staging.decoded = self.staging.decode(pages, self.hasher).unwrap_or_default();
+    /// Follows each staged page, which `is_early` if all are of the early pass. Decodes it, so that this does not have to be done
+    /// under the lock. It blocks if the staging [uses the disk](Staging::uses_disk).
+    pub fn decode_staged(&mut self, is_early: bool) {
+        self.staging.decode_ahead(&self.keyspace, is_early);
     }
 
-    /// How much data a page of the locked pass may have to compare with its frozen copy.
-    pub fn frozen_bytes(&self) -> usize {
+    /// How much data a page may have to compare with its frozen copy; `usize::MAX` if it may wait for the disk.
+    pub fn page_effort(&self, phase: Phase) -> usize {
         // A worker holds the lock while it compares.
-        (self.frozen.try_lock()).map_or(usize::MAX, |frozen| frozen.data_bytes())
+        (self.frozen.try_lock()).map_or(usize::MAX, |frozen| frozen.effort(&self.tier, phase))
     }
 
     /// A number that changes while a move goes on; 0 if this replica caches nothing for one.
     pub fn move_progress(&self) -> usize {
-        lock(&self.frozen).pages + self.staging.decoded.pages
+        lock(&self.frozen).pages + self.staging.decoded_pages()
     }
 
     /// Discards the frozen and the decoded copies. A move that goes on afterwards only takes longer.
     pub fn drop_move_caches(&mut self) {
         let frozen = std::mem::take(&mut *lock(&self.frozen));
-        let decoded = std::mem::take(&mut self.staging.decoded).items;
+        let decoded = self.staging.take_decoded();
         self.discarded.extend(frozen.into_items());
-        self.discarded.extend(decoded.into_iter().map(|it| it.1));
+        self.discarded.extend(decoded);
     }
 
     /// Takes over slots that this shard does not own, and returns the number of their keys. `None` if the pages are incomplete;
     /// then only the staged pages are gone.
     pub fn accept_slots(&mut self, departure: &Departure, pages: Pages<'_>) -> Option<usize> {
-        let (range, mut staging) = (departure.range, std::mem::take(&mut self.staging));
-        if staging.pages_of(pages.nonce) != pages.staged {
-            return None;
-        }
-        let early = staging.decode(pages.early.min(pages.staged), self.hasher)?;
-        let (staged, mut late) = (staging.records.into_iter().skip(1), Decoded::default());
-        for page in staged.take(pages.staged).skip(pages.early) {
-            late.read(self.hasher, &page)?;
-        }
-        late.read(self.hasher, pages.last)?;
-        let items = late.into_items(early, self, departure)?;
+        let (range, staging) = (departure.range, std::mem::take(&mut self.staging));
+        let items = staging.into_items(pages, self, departure)?;
         let count = items.len();
         self.catch_up(departure.time);
         self.versions.inherit(range, &departure.history);

@@ -14,18 +14,19 @@
 pub(crate) mod digest;
 pub(crate) mod encoding;
 pub(crate) mod loader;
+pub(crate) mod plain;
 pub(crate) mod scan;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use base::{Db, PerDb, Slot, Swaps};
 
 use crate::ShardState;
 use crate::memory::size_class;
+use crate::moves::Record;
 use crate::scripts::Text;
 use crate::snapshot::encoding::{
-    END, HISTORY, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, REPLIES, SET_BACK, SETTINGS, SHARE,
+    COLD, END, HISTORY, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, REPLIES, SET_BACK, SETTINGS, SHARE,
     SLICE_BYTES, STAGED, SliceHeader, StreamHeader, TEXT, VERSION, VERSIONS, WALK, encode_entry,
     encode_head,
 };
@@ -33,6 +34,7 @@ use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
 use crate::tables::hasher::Hasher;
 use crate::tables::table::SPLIT_AT;
+use crate::tier::{RunWriter, Segments};
 use crate::types::object::Progress;
 
 /// What passing over an entry that need not be written counts against a step's budget.
@@ -49,7 +51,7 @@ pub(crate) struct Snapshot {
     full: bool,
     /// Those that are not written yet.
     texts: std::vec::IntoIter<Text>,
-    staged: std::vec::IntoIter<Arc<[u8]>>,
+    staged: std::vec::IntoIter<Record>,
     crc: u32,
     entries: u64,
     /// The databases that held something at the beginning.
@@ -66,6 +68,10 @@ pub(crate) struct Snapshot {
     open: Option<(Kept, Progress)>,
     /// Large values that were written, to be freed.
     written: Vec<Item>,
+    /// The body of the [`COLD`] slice that follows the open one, and its number of entries.
+    cold: (Vec<u8>, u32),
+    /// The segments that it names so far.
+    segments: Segments,
 }
 
 /// An entry as it was when the snapshot began.
@@ -120,9 +126,32 @@ impl Slice {
         out.len() - self.body_start()
     }
 
-    fn push(&mut self, entry: Entry<'_>, out: &mut Vec<u8>) {
-        encode_entry(entry, out);
-        self.header.count += 1;
+    /// Appends an entry to `out`, or a cold one to `cold`.
+    fn push(
+        &mut self,
+        entry: Entry<'_>,
+        cold: &mut (Vec<u8>, u32),
+        named: &mut Segments,
+        out: &mut Vec<u8>,
+    ) {
+        if let Some(stub) = entry.stub() {
+            encode_head(entry, &mut cold.0);
+            stub.encode(named, &mut cold.0);
+            cold.1 += 1;
+        } else {
+            encode_entry(entry, out);
+            self.header.count += 1;
+        }
+    }
+
+    /// Completes the slice, and another one with the cold entries.
+    fn close_with(self, cold: &mut (Vec<u8>, u32), crc: &mut u32, out: &mut Vec<u8>) -> u64 {
+        let db = Db::new(self.header.db);
+        let entries = self.close(crc, out);
+        let mut slice = Slice::open(COLD, db, 0, out);
+        slice.header.count = std::mem::take(&mut cold.1);
+        out.append(&mut cold.0);
+        entries + slice.close(crc, out)
     }
 
     /// Completes the slice; one without entries leaves nothing.
@@ -147,6 +176,14 @@ impl Slice {
         out.extend_from_slice(&crc.to_le_bytes());
         u64::from(self.header.count)
     }
+}
+
+fn write_end(entries: u64, crc: &mut u32, out: &mut Vec<u8>) {
+    let end = SliceHeader::end(entries).encode();
+    debug_assert_eq!(end[0], END);
+    *crc = crc32c::crc32c_append(*crc, &end);
+    out.extend_from_slice(&end);
+    out.extend_from_slice(&crc.to_le_bytes());
 }
 
 impl Snapshot {
@@ -230,8 +267,8 @@ impl Snapshot {
             }
         }
         for record in self.staged.by_ref() {
-            let slice = Slice::open(STAGED, Db::default(), 0, out);
-            out.extend_from_slice(&record);
+            let mut slice = Slice::open(STAGED, Db::default(), 0, out);
+            slice.header.kind = record.encode(&mut self.segments, out);
             slice.finish(&mut self.crc, out);
             if out.len() - start >= budget {
                 return false;
@@ -251,11 +288,7 @@ impl Snapshot {
                 passed += self.walk(databases, hasher, room, out);
             }
         }
-        let end = SliceHeader::end(self.entries).encode();
-        debug_assert_eq!(end[0], END);
-        self.crc = crc32c::crc32c_append(self.crc, &end);
-        out.extend_from_slice(&end);
-        out.extend_from_slice(&self.crc.to_le_bytes());
+        write_end(self.entries, &mut self.crc, out);
         true
     }
 
@@ -264,17 +297,22 @@ impl Snapshot {
             return;
         };
         let mut slice = Slice::open(KEPT, db, 0, out);
-        while slice.body_bytes(out) < SLICE_BYTES
+        while slice.body_bytes(out) + self.cold.0.len() < SLICE_BYTES
             && let Some(kept) = self.kept.pop_front_if(|kept| kept.db == db)
         {
             if has_parts(kept.item.occupied()) {
                 self.open = Some((kept, Progress::default()));
                 break;
             }
-            slice.push(kept.item.occupied(), out);
+            slice.push(
+                kept.item.occupied(),
+                &mut self.cold,
+                &mut self.segments,
+                out,
+            );
             self.kept_bytes -= kept.bytes;
         }
-        self.entries += slice.close(&mut self.crc, out);
+        self.entries += slice.close_with(&mut self.cold, &mut self.crc, out);
     }
 
     /// Writes the next piece of what is written in pieces.
@@ -289,7 +327,8 @@ impl Snapshot {
             encode_head(entry, out);
         }
         let object = entry.object().expect("what has parts is an object");
-        let next = object.write_piece(*progress, until, out);
+        let runs = &mut RunWriter::stubs(&mut self.segments);
+        let next = object.write_piece_as(runs, *progress, until, out);
         self.entries += slice.close_piece(next.is_none(), &mut self.crc, out);
         match next {
             Some(next) => *progress = next,
@@ -333,7 +372,7 @@ impl Snapshot {
             let mut slice = Slice::open(WALK, db, slot.number(), out);
             for (_, item) in table.table.range(hasher, hash, u64::MAX) {
                 let entry = item.occupied();
-                if slice.body_bytes(out) >= SLICE_BYTES || passed > room {
+                if slice.body_bytes(out) + self.cold.0.len() >= SLICE_BYTES || passed > room {
                     rest = Some(hasher.hash(entry.key()));
                     break;
                 }
@@ -347,11 +386,11 @@ impl Snapshot {
                     rest = Some(hasher.hash(entry.key()));
                     break;
                 } else {
-                    slice.push(entry, out);
+                    slice.push(entry, &mut self.cold, &mut self.segments, out);
                     entry.set_epoch(self.epoch);
                 }
             }
-            self.entries += slice.close(&mut self.crc, out);
+            self.entries += slice.close_with(&mut self.cold, &mut self.crc, out);
         }
         match rest {
             Some(hash) => self.position.hash = hash,
@@ -457,6 +496,8 @@ impl ShardState {
             aside: Vec::new(),
             open: None,
             written: Vec::new(),
+            cold: (Vec::new(), 0),
+            segments: Segments::new(),
         }));
     }
 
@@ -477,6 +518,7 @@ impl ShardState {
         if !complete {
             return false;
         }
+        keyspace.tier.snapshot_segments = std::mem::take(&mut snapshot.segments);
         self.stale_epochs = 0;
         self.abandon_snapshot();
         true

@@ -56,6 +56,8 @@ pub struct ShardState {
     /// The last applied entry; `None` unless the replica is a voter and has applied one since it started. It is not replicated,
     /// but kept here so that one lock covers it and the data.
     pub position: Option<LogPosition>,
+    /// Whether it only stands in for a state that was [taken](ShardState::take). It must not be read as an empty one.
+    pub is_absent: bool,
 }
 
 /// An entry of a shard's log.
@@ -103,6 +105,7 @@ impl ShardState {
             metrics: Metrics::default(),
             speculations: Speculations::default(),
             position: None,
+            is_absent: false,
         }
     }
 
@@ -112,6 +115,16 @@ impl ShardState {
         (scratch.stamp, scratch.limits, scratch.eviction) = (time, self.limits, self.eviction);
         scratch.slots = self.slots.clone();
         scratch
+    }
+
+    /// Takes the state out. The stand-in keeps its time, slots, settings and message marks, which a replica's status needs.
+    #[must_use]
+    pub fn take(&mut self) -> ShardState {
+        let mut stand_in = self.scratch(self.stamp);
+        (stand_in.settings, stand_in.messages) = (self.settings.clone(), self.messages.clone());
+        (stand_in.set_back_ms, stand_in.is_absent) = (self.set_back_ms, true);
+        stand_in.events.want(self.events.wanted());
+        std::mem::replace(self, stand_in)
     }
 
     /// An entry of that format begins.
@@ -322,9 +335,10 @@ impl ShardState {
         let databases = self.databases.values();
         size_of::<ShardState>()
             + databases.map(Database::memory_used).sum::<usize>()
+            + self.tier.loaded_bytes()
             + self.scripts.memory_used()
             + self.reserved_bytes
-            + self.staging.bytes()
+            + self.staging.memory_bytes()
             + self.staging.decoded_bytes()
             + self.retained_bytes()
     }

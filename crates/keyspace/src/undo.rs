@@ -22,7 +22,6 @@ use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Head, Item};
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
-use crate::types::object::Object;
 use crate::versions::DatabaseMarks;
 
 /// Up to this many records are searched without an index.
@@ -54,6 +53,8 @@ pub(crate) struct Undo {
     allocated_bytes: usize,
     /// The size of the removed values and of the edits.
     removed_bytes: usize,
+    /// What [`Keyspace::withhold_removed`] has taken from the headroom since the log was opened.
+    pub(crate) withheld_bytes: usize,
     /// Set by [`Keyspace::pin_undo`].
     pub(crate) pin: Option<Pin>,
 }
@@ -235,8 +236,7 @@ impl Undo {
             Saved::All => return None,
             Saved::Edits(at) => at,
             Saved::Nothing
-                if entry.object().is_some_and(Object::has_parts)
-                    || entry.string().map_or(0, <[u8]>::len) > SHORT_STRING_BYTES =>
+                if entry.has_parts() || entry.string_len().unwrap_or(0) > SHORT_STRING_BYTES =>
             {
                 let edits = Before::Edited(Box::new(Edits::new(hasher)));
                 self.push_head(db, hash, head_of(entry, epoch), edits);
@@ -254,8 +254,11 @@ impl Undo {
     }
 
     /// The edits of some record have grown by this much.
-    pub(crate) fn count_edits(&mut self, bytes: usize) {
-        self.removed_bytes += bytes;
+    ///
+    /// The first edit of a value that may be cold counts at least its size, `loaded_bytes`: the log pins it, or a rollback loads it.
+    pub(crate) fn count_edits(&mut self, bytes: usize, loaded_bytes: usize) {
+        self.allocated_bytes += loaded_bytes;
+        self.removed_bytes += bytes.saturating_sub(loaded_bytes);
     }
 
     /// An entry is about to get another key. What this returns goes to [`Undo::after_rename`].
@@ -291,6 +294,7 @@ impl Undo {
             self.index = HashMap::default();
         }
         (self.events, self.allocated_bytes, self.removed_bytes) = (None, 0, 0);
+        self.withheld_bytes = 0;
         self.databases.take()
     }
 }
@@ -449,8 +453,17 @@ impl Keyspace {
             Before::Absent => None,
             Before::Whole => Some(item),
             Before::Edited(edits) => {
-                let value = edits.into_former(current.as_mut());
-                Some(Item::boxed(&item.occupied().head(), value))
+                let head = item.occupied().head();
+                // A cold value stays so if only its head has changed, or if it is damaged.
+                let stays_cold = |it: &mut Item| {
+                    it.occupied().stub().is_some()
+                        && !edits.has_whole()
+                        && (edits.is_empty() || !it.thaw())
+                };
+                Some(match current.take_if(stays_cold) {
+                    Some(cold) => Item::copy_of(cold.occupied(), &head),
+                    None => Item::boxed(&head, edits.into_former(current.as_mut())),
+                })
             }
             Before::Renamed(from) => {
                 let moved = current.take().expect("later changes are undone");

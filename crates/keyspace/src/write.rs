@@ -78,7 +78,7 @@ impl Keyspace {
             #[inline(always)]
             |entry| {
                 let expires_at = entry.expires_at();
-                if entry.object().is_some()
+                if !entry.is_inline()
                     || entry.string().is_none_or(|old| old.len() != value.len())
                     || expiry != Expiry::Keep
                         && expiry != expires_at.map_or(Expiry::Clear, Expiry::At)
@@ -159,8 +159,8 @@ impl Keyspace {
                     let lacking = snapshot.is_some_and(|snapshot| snapshot.lacks(entry));
                     // A large string is written over, and what is shorter gives little back.
                     let freed = entry.is_large()
-                        && entry.string().is_none_or(|old| {
-                            old.len().saturating_sub(value.len()) > RUN_FREED_AT_ONCE_BYTES
+                        && entry.string_len().is_none_or(|old| {
+                            old.saturating_sub(value.len()) > RUN_FREED_AT_ONCE_BYTES
                         });
                     if lacking || freed || is_for_undo {
                         let mut new = Item::string(&head, value);
@@ -532,11 +532,15 @@ impl Keyspace {
                 false => None,
             };
             let before = edits.as_ref().map_or(0, |edits| edits.size_bytes());
+            let spillable = (edits.as_ref())
+                .filter(|edits| self.budget.tier.is_some() && edits.is_empty())
+                .and_then(|_| item.occupied().spillable_bytes());
             let result = change(item, edits.as_deref_mut());
             if let Some(edits) = edits {
                 edits.compact(item.occupied());
                 let added = edits.size_bytes() - before;
-                undo.count_edits(added);
+                let loaded = spillable.filter(|_| edits.has_whole() || !edits.is_empty());
+                undo.count_edits(added, loaded.unwrap_or(0));
             }
             item.occupied().set_epoch(epoch);
             result

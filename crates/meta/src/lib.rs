@@ -38,5 +38,8 @@ pub use resize::{
     Wait, Work,
 };
 pub use slowness::{Resource, SlowNodes, Slowness, slowness_rank};
-pub use status::{LogEnd, NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};
+pub use status::{
+    DamageReport, LogEnd, NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus, ShardTiers,
+    TierDisk, TierStatus, TierUsage,
+};
 pub use term_starts::TermStarts;

@@ -66,6 +66,8 @@ pub struct Observed {
     pub slow: crate::SlowNodes,
     /// Replicas whose state differs from the majority's. They are removed, and so replaced by new ones.
     pub quarantined: BTreeSet<ReplicaId>,
+    /// The replicas that have damaged values and a sound log, quarantined or not.
+    pub damaged: BTreeSet<ReplicaId>,
     /// The size of each shard's data; a shard that is not here counts as empty.
     pub shard_bytes: BTreeMap<ShardId, u64>,
     /// The bytes of memory that each node's process may hold, where known.

@@ -30,6 +30,58 @@ pub struct NodeStatus {
     pub replicas: Vec<ReplicaStatus>,
     /// The directory with the states of its forked replicas; empty while that has none.
     pub set_aside: String,
+    /// Present if it has tiering.
+    pub tier: Option<TierStatus>,
+}
+
+/// Where the data of a node with tiering is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TierStatus {
+    /// The files of its cold values.
+    pub disk: TierDisk,
+    /// One for each of its replicas.
+    pub shards: Vec<ShardTiers>,
+    /// For people; nothing decides by it.
+    pub usage: TierUsage,
+}
+
+/// How well tiering serves a node. The counts are since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TierUsage {
+    /// How near its data is to the first limit that refuses writes or evicts, in thousandths.
+    pub used_permille: u64,
+    /// The reads that found their key.
+    pub lookups: u64,
+    /// The values and parts that were loaded from disk.
+    pub loads: u64,
+    /// The mean time of a disk read; 0 before the first.
+    pub read_micros: u64,
+    /// The disk reads that failed, or found a wrong checksum.
+    pub damaged_reads: u64,
+}
+
+/// The files of a node's cold values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TierDisk {
+    /// `tiering.disk_limit`.
+    pub limit_bytes: u64,
+    /// Their size, including deleted values.
+    pub used_bytes: u64,
+    /// Whether values must spill and cannot, even after compaction.
+    pub is_full: bool,
+}
+
+/// Where the data of one replica is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardTiers {
+    /// The shard.
+    pub shard: ShardId,
+    /// Its memory, without the loaded copies of cold values.
+    pub memory_bytes: u64,
+    /// The part of that which cannot spill.
+    pub pinned_bytes: u64,
+    /// The size of its cold values on disk.
+    pub cold_bytes: u64,
 }
 
 /// The state of a replica, as its node sees it.
@@ -73,6 +125,19 @@ pub struct ReplicaStatus {
     pub term_starts: TermStarts,
     /// Present once it has had no leader for an election timeout.
     pub end: Option<LogEnd>,
+    /// Present once it has found a value on disk that it cannot read; format 4.
+    pub damage: Option<DamageReport>,
+}
+
+/// The damaged values of a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DamageReport {
+    /// The segment, the offset and the error of the newest one.
+    pub cause: String,
+    /// If the replica is quarantined for damage alone: the last entry that it had applied correctly by then. Otherwise 0.
+    pub sound_index: u64,
+    /// The learners up to this replica id must be replaced: they may have applied a write that has failed on this sole voter.
+    pub stale_learners: u64,
 }
 
 /// What a shard would continue from, if it were recovered from one replica.
@@ -115,17 +180,63 @@ impl Versioned for NodeStatus {
     const WHAT: &str = "status of a node";
 }
 
-layout!(NodeStatus {
+/// All fields of a [`NodeStatus`].
+struct Whole;
+
+/// An empty `set_aside` is left out if nothing follows it.
+impl Layout<'_, NodeStatus> for Plain {
+    fn put(status: &NodeStatus, out: &mut Vec<u8>) {
+        Whole::put(status, out);
+        if status.set_aside.is_empty() && status.tier.is_none() {
+            out.truncate(out.len() - size_of::<u32>());
+        }
+    }
+
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<NodeStatus> {
+        Whole::read(fields, name)
+    }
+}
+
+layout!(NodeStatus as Whole {
     epoch, incarnation, disk_free_bytes, disk_total_bytes, memory_bytes, refuses_writes,
     replicas: List,
     memory_limit_bytes: Appended,
-    set_aside: Omitted,
+    set_aside: Appended,
+    tier: Omitted<Record<Optional>>,
 }, where "order of replicas": |it| it.replicas.is_sorted_by(|a, b| (a.shard, a.replica) < (b.shard, b.replica)));
+layout!(TierStatus {
+    disk,
+    shards: List,
+    usage
+});
+layout!(TierUsage {
+    used_permille,
+    lookups,
+    loads,
+    read_micros,
+    damaged_reads
+});
+layout!(TierDisk {
+    limit_bytes,
+    used_bytes,
+    is_full
+});
+layout!(ShardTiers {
+    shard,
+    memory_bytes,
+    pinned_bytes,
+    cold_bytes
+});
 layout!(LogEnd {
     term,
     time,
     share,
     is_member
+});
+layout!(DamageReport {
+    cause,
+    sound_index,
+    stale_learners
 });
 layout!(ReplicaDigest { begin, end, value });
 layout!(ReplicaProgress {
@@ -143,12 +254,49 @@ const HAS_DIGEST: u8 = 32;
 const FORKED: u8 = 64;
 const BUSY: u8 = 128;
 
+/// Stands for no [`LogEnd`] where another field follows.
+const NO_END: LogEnd = LogEnd {
+    term: u64::MAX,
+    time: Timestamp::ZERO,
+    share: 0,
+    is_member: false,
+};
+
 impl NodeStatus {
     /// Whether its disk has so little room that it should get no further replicas: less than a twentieth of it, and
     /// less than a GiB, which is many segments of the log.
     pub fn is_nearly_full(&self) -> bool {
         const ENOUGH: u64 = 1 << 30;
         self.disk_free_bytes < (self.disk_total_bytes / 20).min(ENOUGH)
+    }
+}
+
+impl TierUsage {
+    /// The share of lookups without a load. Loads for writes and read-ahead lower it too.
+    pub fn hit_rate(&self) -> Option<f64> {
+        (self.lookups > 0)
+            .then(|| self.lookups.saturating_sub(self.loads) as f64 / self.lookups as f64)
+    }
+}
+
+impl TierStatus {
+    /// The sum of [`ShardTiers::memory_bytes`].
+    pub fn memory_bytes(&self) -> u64 {
+        self.sum(|it| it.memory_bytes)
+    }
+
+    /// The sum of [`ShardTiers::pinned_bytes`].
+    pub fn pinned_bytes(&self) -> u64 {
+        self.sum(|it| it.pinned_bytes)
+    }
+
+    /// The sum of [`ShardTiers::cold_bytes`].
+    pub fn cold_bytes(&self) -> u64 {
+        self.sum(|it| it.cold_bytes)
+    }
+
+    fn sum(&self, bytes: fn(&ShardTiers) -> u64) -> u64 {
+        self.shards.iter().map(bytes).fold(0, u64::saturating_add)
     }
 }
 
@@ -199,12 +347,14 @@ impl Layout<'_, ReplicaStatus> for Plain {
         <List>::put(&status.progress, out);
         <Optional>::put(&status.digest, out);
         Plain::put(&status.data_bytes, out);
-        if status.end.is_none() && status.term_starts == TermStarts::default() {
+        let end = status.end.or(status.damage.as_ref().map(|_| NO_END));
+        if end.is_none() && status.term_starts == TermStarts::default() {
             return <Omitted<List>>::put(&status.keys_in_doubt, out);
         }
         <List>::put(&status.keys_in_doubt, out);
         Plain::put(&status.term_starts, out);
-        <Optional>::put(&status.end, out);
+        <Optional>::put(&end, out);
+        <Optional>::put(&status.damage, out);
     }
 
     fn read(fields: &mut Fields<'_>, _: &'static str) -> Decoded<ReplicaStatus> {
@@ -228,7 +378,10 @@ impl Layout<'_, ReplicaStatus> for Plain {
             data_bytes: <Appended>::read(fields, "size of the data")?,
             keys_in_doubt: <Omitted<List>>::read(fields, "key in doubt")?,
             term_starts: <Appended>::read(fields, "starts of terms")?,
-            end: <Optional>::read(fields, "end of the log")?,
+            end: Option::filter(<Optional>::read(fields, "end of the log")?, |it| {
+                *it != NO_END
+            }),
+            damage: <Optional>::read(fields, "damage")?,
             leads: has(LEADS),
             change_pending: has(CHANGE_PENDING),
             quarantined: has(QUARANTINED),

@@ -142,6 +142,11 @@ fn replica_status() -> impl Strategy<Value = ReplicaStatus> {
             value,
         }),
         quarantined: leader.is_none(),
+        damage: flags.1.then(|| meta::DamageReport {
+            cause: indices.0.to_string(),
+            stale_learners: indices.2,
+            sound_index: indices.1,
+        }),
         forked: !flags.1,
         busy: flags.1,
         data_bytes: !indices.0,
@@ -187,8 +192,26 @@ fn node_status() -> impl Strategy<Value = NodeStatus> {
             memory_bytes: numbers.4,
             memory_limit_bytes: !numbers.4,
             refuses_writes: numbers.1 % 2 == 1,
-            // A later version writes it before its own fields, even if it is empty.
-            set_aside: format!("/{}", numbers.1),
+            set_aside: "/".repeat(numbers.1 as usize % 3),
+            // A later version writes it before its own fields.
+            tier: Some(meta::TierStatus {
+                usage: meta::TierUsage {
+                    loads: numbers.0,
+                    damaged_reads: numbers.1,
+                    ..Default::default()
+                },
+                disk: meta::TierDisk {
+                    limit_bytes: !numbers.0,
+                    used_bytes: !numbers.1,
+                    is_full: numbers.2 % 2 == 1,
+                },
+                shards: vec![meta::ShardTiers {
+                    shard: ShardId(7),
+                    memory_bytes: !numbers.2,
+                    pinned_bytes: !numbers.3,
+                    cold_bytes: numbers.4 / 2,
+                }],
+            }),
             replicas: named.collect(),
         }
     })

@@ -178,6 +178,7 @@ fn statuses() {
                 value: 0x2e,
             }),
             quarantined: has(6),
+            damage: None,
             forked: has(7),
             busy: has(0),
             data_bytes: 0x2f,
@@ -195,6 +196,7 @@ fn statuses() {
         memory_limit_bytes: 0x36,
         refuses_writes: true,
         set_aside: String::new(),
+        tier: None,
         replicas: (0..3).map(replica).collect(),
     };
     let mut busy = status.clone();

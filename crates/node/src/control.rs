@@ -73,6 +73,7 @@ mod clocks;
 mod comparison;
 mod conflict;
 mod consistency;
+mod damage;
 mod events;
 mod forwarding;
 mod founding;
@@ -499,6 +500,7 @@ impl Control {
         self.rejoin(now, actions);
         self.balance(now, actions);
         self.start_due_checks(actions);
+        self.repair_damage(actions);
         self.watch_stalls();
     }
 

@@ -78,6 +78,26 @@ pub trait Storage: Driver {
     fn fail(&mut self, failure: &WalError);
 }
 
+/// The states of a node, for the background tasks of [tiering](crate::tiering). No method waits for a job.
+pub trait Keyspaces {
+    /// See [`Driver::shards`].
+    fn keyspaces(&self) -> Vec<ShardId>;
+    /// Runs short `work`, unless a job is changing the state.
+    fn peek_keyspace<R>(
+        &mut self,
+        shard: ShardId,
+        work: impl FnOnce(&ShardState) -> R,
+    ) -> Option<R>;
+    /// Runs short `work`, unless a job has the state. The next job then waits briefly for another call.
+    fn try_keyspace<R>(
+        &mut self,
+        shard: ShardId,
+        work: impl FnOnce(&mut ShardState) -> R,
+    ) -> Option<R>;
+    /// See [`Driver::want_snapshot`].
+    fn ask_for_snapshot(&mut self, shard: ShardId);
+}
+
 /// There is a connection to a peer.
 pub fn greeted(driver: &mut impl Driver, peer: PeerInfo) {
     let node = peer.node;
@@ -153,6 +173,9 @@ pub fn outputs(driver: &mut impl Driver, shard: ShardId, out: &mut Outputs, last
         driver.transfer(Input::Want(shard, out.fetch));
     }
     (last.wants_snapshot, last.fetch) = (out.wants_snapshot, out.fetch);
+    if let Some(unloaded) = out.unloaded.take() {
+        driver.transfer(Input::Unloaded(shard, unloaded));
+    }
     if let Some(initial) = out.initial.take() {
         driver.transfer(Input::Found(shard, Box::new(initial)));
     }

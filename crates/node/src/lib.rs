@@ -12,6 +12,7 @@ mod memory;
 #[cfg(test)]
 #[path = "../../base/tests/pins/mod.rs"]
 mod pins;
+mod plain_file;
 mod replication;
 mod settings;
 mod slots;
@@ -19,6 +20,7 @@ mod snapshot_policy;
 mod snapshotter;
 pub mod startup;
 mod supervisor;
+pub mod tiering;
 pub mod transfer;
 mod turn;
 mod watchdog;
@@ -34,8 +36,10 @@ pub use control::{
 pub use interest::{Interest, SharedInterest};
 pub use lease::{Lease, ReadView};
 pub use log::{DiskDelay, Fsync, LogCursor, LogLimits, LogStep, LogSync, NodeLog, Woken};
-pub use memory::NodeMemory;
+pub use memory::tiers::spill_target_bytes;
+pub use memory::{NodeMemory, data_limit_bytes};
 pub use meta::{Resource, SlowNodes, Slowness, Task as ResizeTask, Work as ResizeWork};
+pub use plain_file::PlainFile;
 pub use replication::{Copies, Position, Tally};
 pub use settings::KnownSettings;
 pub use shard::LogError;

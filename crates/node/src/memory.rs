@@ -3,15 +3,17 @@
 //! Leaders read it to compute the budgets of their entries. Apply never reads it. See `docs/adr/0022-memory-budgets.md`.
 
 pub(crate) mod shares;
+pub(crate) mod tiers;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 
-use base::{NodeId, lock};
+use base::{Feature, Format, NodeId, lock};
 use meta::NodeStatus;
 
 use shares::Shares;
+use tiers::Tiers;
 
 /// The part of a process's memory that is left to buffers: a quarter, and at most this.
 const BUFFER_BYTES: usize = 512 << 20;
@@ -26,6 +28,12 @@ pub struct NodeMemory {
     has_burst: AtomicBool,
     processes: Mutex<BTreeMap<NodeId, Process>>,
     shares: Mutex<Shares>,
+    tiers: Mutex<Tiers>,
+    /// This node, with the limit and the resident memory of its process; all unset if it has no limit.
+    node: OnceLock<NodeId>,
+    process_bytes: AtomicUsize,
+    resident_bytes: AtomicUsize,
+    maxmemory: AtomicUsize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +65,7 @@ pub(crate) struct Capacity {
     spare_bytes: usize,
     shards: usize,
     replicas: usize,
+    format: Format,
 }
 
 impl NodeMemory {
@@ -69,11 +78,18 @@ impl NodeMemory {
             has_burst: AtomicBool::new(false),
             processes: Mutex::default(),
             shares: Mutex::default(),
+            tiers: Mutex::default(),
+            node: OnceLock::new(),
+            process_bytes: AtomicUsize::new(0),
+            resident_bytes: AtomicUsize::new(0),
+            maxmemory: AtomicUsize::new(0),
         }
     }
 
-    /// Takes the process limit of a node ahead of its first status.
+    /// Takes the process limit of this node ahead of its first status.
     pub fn note_limit(&self, node: NodeId, limit_bytes: usize) {
+        self.node.get_or_init(|| node);
+        self.process_bytes.store(limit_bytes, Ordering::Relaxed);
         lock(&self.processes).insert(
             node,
             Process {
@@ -87,6 +103,7 @@ impl NodeMemory {
     pub fn note_statuses<'s>(&self, statuses: impl Iterator<Item = (NodeId, &'s NodeStatus)>) {
         let statuses: Vec<_> = statuses.collect();
         self.shares().set_statuses(&statuses);
+        self.tiers().set_statuses(&statuses);
         let statuses = statuses.into_iter();
         let mut processes = lock(&self.processes);
         for process in processes.values_mut() {
@@ -98,6 +115,10 @@ impl NodeMemory {
                 resident_bytes: status.memory_bytes as usize,
             };
             processes.insert(node, process);
+            if self.node.get() == Some(&node) {
+                (self.process_bytes).store(process.limit_bytes, Ordering::Relaxed);
+                (self.resident_bytes).store(process.resident_bytes, Ordering::Relaxed);
+            }
         }
     }
 
@@ -113,6 +134,10 @@ impl NodeMemory {
 
     pub(crate) fn shares(&self) -> MutexGuard<'_, Shares> {
         lock(&self.shares)
+    }
+
+    pub(crate) fn maxmemory(&self) -> usize {
+        self.maxmemory.load(Ordering::Relaxed)
     }
 
     pub(crate) fn shards(&self) -> usize {
@@ -142,7 +167,11 @@ impl NodeMemory {
     }
 
     /// `None` while none of the nodes has reported a limit.
-    pub(crate) fn capacity(&self, nodes: impl Iterator<Item = NodeId> + Clone) -> Option<Capacity> {
+    pub(crate) fn capacity(
+        &self,
+        nodes: impl Iterator<Item = NodeId> + Clone,
+        format: Format,
+    ) -> Option<Capacity> {
         let processes = lock(&self.processes);
         let known = nodes.clone().filter_map(|node| processes.get(&node));
         let spare = |process: &Process| {
@@ -153,27 +182,40 @@ impl NodeMemory {
             spare_bytes: known.map(spare).min()?,
             shards: self.shards(),
             replicas: nodes.count(),
+            format,
         })
     }
 }
 
-/// How much data a process with that limit takes before it evicts keys or refuses writes. 0 stands for no limit.
-pub(crate) fn data_limit_bytes(
+/// How much memory the data of a process may take. In the arguments, 0 stands for no limit.
+pub fn data_limit_bytes(maxmemory: usize, process_bytes: usize) -> Option<usize> {
+    replica_limit_bytes(maxmemory, process_bytes, 1, 1, Format::LATEST)
+}
+
+/// The same in a cluster.
+pub(crate) fn replica_limit_bytes(
     maxmemory: usize,
     process_bytes: usize,
     shards: usize,
     replicas: usize,
+    format: Format,
 ) -> Option<usize> {
     let capacity = (process_bytes > 0).then_some(Capacity {
         process_bytes,
         spare_bytes: usize::MAX,
         shards,
         replicas,
+        format,
     });
     Limits::new(maxmemory, capacity).map(|limits| limits.soft_bytes)
 }
 
 impl Limits {
+    /// The memory that is left if data and snapshots take `held` bytes.
+    pub(crate) fn free_bytes(&self, held: usize) -> usize {
+        self.hard_bytes.saturating_sub(held).min(self.spare_bytes)
+    }
+
     /// `None` if there is no limit. A `maxmemory` below the process limit overrides the guard.
     pub(crate) fn new(maxmemory: usize, capacity: Option<Capacity>) -> Option<Limits> {
         let Some(capacity) = capacity else {
@@ -190,6 +232,7 @@ impl Limits {
             spare_bytes,
             shards,
             replicas,
+            format,
         } = capacity;
         let string_bytes = process_bytes / 8;
         let usable = process_bytes - (process_bytes / 4).min(BUFFER_BYTES);
@@ -204,8 +247,8 @@ impl Limits {
                 spare_bytes: usize::MAX,
             });
         }
-        if replicas > 1 {
-            // A replica that catches up by snapshot holds its old state until the new one is loaded.
+        if replicas > 1 && format.lacks(Feature::Tiering) {
+            // An older node that catches up by snapshot holds its old state until the new one is loaded.
             let copies = shards.min(crate::transfer::Settings::default().receiving);
             hard_bytes = hard_bytes.min(usable / (shards + copies) * shards);
         }
@@ -225,6 +268,15 @@ mod tests {
 
     /// The soft and hard limit and the spare memory for replicas with (limit, resident), all in MiB.
     fn limits(maxmemory: usize, shards: usize, replicas: &[(usize, usize)]) -> [usize; 3] {
+        limits_in(Format::LATEST, maxmemory, shards, replicas)
+    }
+
+    fn limits_in(
+        format: Format,
+        maxmemory: usize,
+        shards: usize,
+        replicas: &[(usize, usize)],
+    ) -> [usize; 3] {
         let memory = NodeMemory::new(shards);
         let nodes = (0..replicas.len()).map(|number| NodeId(number as u64));
         let processes = replicas.iter().map(|(limit, resident)| Process {
@@ -232,7 +284,7 @@ mod tests {
             resident_bytes: resident << 20,
         });
         *memory.processes.lock().unwrap() = nodes.clone().zip(processes).collect();
-        let limits = Limits::new(maxmemory << 20, memory.capacity(nodes)).unwrap();
+        let limits = Limits::new(maxmemory << 20, memory.capacity(nodes, format)).unwrap();
         [limits.soft_bytes, limits.hard_bytes, limits.spare_bytes].map(|bytes| bytes >> 20)
     }
 
@@ -240,8 +292,9 @@ mod tests {
     fn the_guard_follows_the_smallest_and_the_fullest_replica() {
         assert_eq!(limits(0, 1, &[(1024, 0)]), [604, 672, 972]);
         let three = [(4096, 3800), (1024, 0), (8192, 0)];
-        assert_eq!(limits(0, 1, &three), [345, 384, 91]);
-        assert_eq!(limits(0, 16, &three), [604, 672, 91]);
+        assert_eq!(limits(0, 1, &three), [604, 672, 91]);
+        assert_eq!(limits_in(Format::V3, 0, 1, &three), [345, 384, 91]);
+        assert_eq!(limits_in(Format::V3, 0, 16, &three), [604, 672, 91]);
     }
 
     #[test]

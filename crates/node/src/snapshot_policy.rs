@@ -3,6 +3,7 @@
 //! There are two reasons: the log takes too much disk space, or a restart would take too long to replay it. The log holds
 //! commands, so its size says little about the second: a script or a SUNIONSTORE of a few bytes can run for seconds.
 //! Replay repeats the work of apply, so the time that apply took, which the driver measures, is the cost of any command.
+//! With tiering there is a third: the last snapshot keeps value segments that the state no longer needs.
 //!
 //! Snapshots are local to a replica and change no state, so replicas need not agree on any of this.
 
@@ -11,6 +12,8 @@ use std::time::Duration;
 
 use base::ShardId;
 use wal::Pin;
+
+use crate::tiering::Garbage;
 
 /// A replay of all shards together that is shorter than this is not worth a snapshot.
 const REPLAY_BUDGET: Duration = Duration::from_secs(1);
@@ -28,6 +31,10 @@ const LOG_SEGMENTS: u64 = 4;
 const ARCHIVE_SEGMENTS: u64 = 16;
 /// A log that has begun no segment for this long is slow: snapshots are rare even if it is kept short.
 const SLOW_AFTER: Duration = Duration::from_secs(60);
+/// After this long without a new segment, the log of a node with cold values is kept short for the sake of restarts.
+const QUIET_AFTER: Duration = Duration::from_secs(3);
+/// A snapshot is due once a restart would read one part in so many of the cold values' size. The log grows on meanwhile.
+const RESTART_DIVISOR: u64 = 8;
 
 /// See the module.
 #[derive(Debug)]
@@ -40,6 +47,11 @@ pub struct SnapshotPolicy {
     log_bytes: u64,
     grown_at: Duration,
     is_slow: bool,
+    is_quiet: bool,
+    /// The size of the node's values on disk.
+    cold_bytes: u64,
+    /// When there was last no garbage in value segments, or a snapshot for the sake of it.
+    collected_at: Duration,
 }
 
 /// What a snapshot of one replica would save and cost.
@@ -72,6 +84,9 @@ impl SnapshotPolicy {
             log_bytes: 0,
             grown_at: Duration::ZERO,
             is_slow: false,
+            is_quiet: false,
+            cold_bytes: 0,
+            collected_at: Duration::ZERO,
         }
     }
 
@@ -86,6 +101,32 @@ impl SnapshotPolicy {
             self.grown_at = now;
         }
         self.is_slow = now >= self.grown_at + SLOW_AFTER;
+        self.is_quiet = now >= self.grown_at + QUIET_AFTER;
+    }
+
+    /// Records the size of the values on disk.
+    pub(crate) fn note_cold(&mut self, bytes: u64) {
+        self.cold_bytes = bytes;
+    }
+
+    /// The shard whose snapshot frees the most value segments, if that is worth its size. Less is, after a long time.
+    pub(crate) fn due_by_garbage(
+        &mut self,
+        mut shards: Vec<(Garbage, ReplayCost)>,
+        now: Duration,
+    ) -> Option<ShardId> {
+        let total: u64 = shards.iter().map(|(garbage, _)| garbage.bytes).sum();
+        let is_old = now >= self.collected_at + SLOW_AFTER;
+        shards.retain(|(garbage, cost)| {
+            garbage.is_urgent
+                || total >= self.cold_bytes / 8 && garbage.bytes >= cost.memory_bytes / 2
+                || is_old && garbage.bytes >= cost.memory_bytes / 16
+        });
+        let due = shards.iter().max_by_key(|(garbage, _)| garbage.bytes);
+        if total == 0 || due.is_some() {
+            self.collected_at = now;
+        }
+        due.map(|(_, cost)| cost.shard)
     }
 
     /// Forgets the sizes of the shards that have no snapshot any more, and returns whether there were any.
@@ -105,13 +146,32 @@ impl SnapshotPolicy {
         // Entries that a snapshot already covers are kept for a replica that is catching up.
         let pin = pin.filter(|pin| !pin.has_snapshot)?;
         let segments = if self.is_slow { 1 } else { LOG_SEGMENTS };
-        (pin.log_bytes > self.log_bytes_max(segments) || is_disk_full).then_some(pin.shard)
+        let most = self
+            .log_bytes_max(segments)
+            .min(self.log_bytes_for_restart());
+        (pin.log_bytes > most || is_disk_full).then_some(pin.shard)
     }
 
     /// Whether the log is too long to keep entries that only the continuous backup needs.
     pub fn is_too_long_for_archive(&self, pin: &Pin) -> bool {
         let usual = self.log_bytes_max(LOG_SEGMENTS);
         pin.log_bytes > usual.saturating_add(ARCHIVE_SEGMENTS * self.segment_size_bytes)
+    }
+
+    /// Snapshots are cheap where most data is cold, and the log is then most of what a restart reads.
+    fn log_bytes_for_restart(&self) -> u64 {
+        let snapshots: u64 = self.sizes.values().sum();
+        if self.every_bytes.is_some() || self.cold_bytes <= snapshots {
+            return u64::MAX;
+        }
+        let least = if self.is_quiet {
+            snapshots / u64::from(PAYOFF)
+        } else {
+            snapshots
+        };
+        (self.cold_bytes / RESTART_DIVISOR)
+            .saturating_sub(snapshots)
+            .max(least + self.segment_size_bytes)
     }
 
     fn log_bytes_max(&self, segments: u64) -> u64 {
@@ -185,6 +245,42 @@ mod tests {
         }
         policy.note_snapshot(ShardId(0), 128);
         assert!(!is_due(&policy, 192));
+    }
+
+    #[test]
+    fn cold_values_shorten_the_log_without_thrashing() {
+        let mut policy = SnapshotPolicy::new(None, 64);
+        policy.note_snapshot(ShardId(0), 100);
+        for (cold, seconds, most) in [(100, 0, 320), (2400, 0, 200), (600, 0, 164), (600, 3, 89)] {
+            policy.note_cold(cold);
+            policy.note_log(0, Duration::from_secs(seconds));
+            assert!(
+                !is_due(&policy, most) && is_due(&policy, most + 1),
+                "{cold} at {seconds} s"
+            );
+        }
+    }
+
+    #[test]
+    fn garbage_must_be_worth_a_snapshot() {
+        let mut policy = SnapshotPolicy::new(None, 64);
+        let cost = ReplayCost {
+            shard: ShardId(0),
+            replay: Duration::ZERO,
+            memory_bytes: 1600,
+        };
+        for (bytes, is_urgent, seconds, expected) in [
+            (799, false, 0, false),
+            (800, false, 0, true),
+            (1, true, 0, true),
+            (99, false, 60, false),
+            (100, false, 60, true),
+            (100, false, 119, false),
+        ] {
+            let shards = vec![(Garbage { bytes, is_urgent }, cost)];
+            let due = policy.due_by_garbage(shards, Duration::from_secs(seconds));
+            assert_eq!(due.is_some(), expected, "{bytes} at {seconds} s");
+        }
     }
 
     #[test]

@@ -16,7 +16,8 @@ use tracing::{info, warn};
 use wal::{Body, Disk, Record, SnapshotError, SnapshotId, SnapshotReader, Snapshots, WalError};
 
 use crate::dispatch::Storage;
-use crate::transfer::{Making, Step};
+use crate::tiering::Tiering;
+use crate::transfer::{Making, Step, segment_bytes};
 use crate::{Order, SnapshotPolicy};
 
 /// How often the policy is consulted.
@@ -87,6 +88,7 @@ enum Failure {
 /// See the module.
 pub struct Snapshotter<D: Disk> {
     snapshots: Arc<Snapshots<D>>,
+    tiering: Arc<Tiering<D>>,
     policy: SnapshotPolicy,
     /// The first one is in progress, since `began`.
     round: BTreeMap<ShardId, Stage<D>>,
@@ -100,9 +102,14 @@ pub struct Snapshotter<D: Disk> {
 
 impl<D: Disk> Snapshotter<D> {
     /// The driver begins with [`Snapshotter::step`].
-    pub fn new(snapshots: Arc<Snapshots<D>>, policy: SnapshotPolicy) -> Snapshotter<D> {
+    pub fn new(
+        snapshots: Arc<Snapshots<D>>,
+        tiering: Arc<Tiering<D>>,
+        policy: SnapshotPolicy,
+    ) -> Snapshotter<D> {
         Snapshotter {
             snapshots,
+            tiering,
             policy,
             round: BTreeMap::new(),
             began: Duration::ZERO,
@@ -191,6 +198,8 @@ impl<D: Disk> Snapshotter<D> {
     }
 
     fn due_by_policy(&mut self, driver: &mut impl Storage) -> Option<ShardId> {
+        let garbage = self.tiering.collect(&self.snapshots);
+        self.policy.note_cold(self.tiering.stats().live_bytes);
         // `with_wal` clears this if there is a spare segment, even one that is too small for the direct write that has failed.
         let was_full = driver.is_disk_full();
         let (pin, room) = driver.with_wal(|wal| {
@@ -210,10 +219,17 @@ impl<D: Disk> Snapshotter<D> {
                 SnapshotPolicy::due_by_replay(shards.map(|shard| driver.replay_cost(shard)))
                     .filter(|shard| has_outgrown(*shard, driver))
             })
+            .or_else(|| {
+                let shards = driver.shards().into_iter();
+                let costs =
+                    shards.filter_map(|it| Some((*garbage.get(&it)?, driver.replay_cost(it))));
+                self.policy.due_by_garbage(costs.collect(), self.ended)
+            })
     }
 
     /// Does the next part of the round. It holds a keyspace only briefly, and never while it writes.
     pub fn step(&mut self, now: Duration, driver: &mut impl Storage<Disk = D>) -> SnapshotStep {
+        self.tiering.note_snapshotting(!self.round.is_empty());
         let Some((shard, stage)) = self.round.pop_first() else {
             self.ended = now;
             return SnapshotStep::Idle(match self.due {
@@ -335,9 +351,7 @@ impl<D: Disk> Snapshotter<D> {
         let mut sets_aside = false;
         let is_current = |here: &Shard| {
             sets_aside = here.awaits_set_aside() && here.committed() == index;
-            here.replica() == replica
-                && here.snapshot_meta().is_some()
-                && here.snapshot_index() <= index
+            here.replica() == replica && !here.is_installing() && here.snapshot_index() <= index
         };
         match driver.append_if(shard, records, is_current) {
             // The order below lets the replica compact the log, which frees space.
@@ -353,7 +367,7 @@ impl<D: Disk> Snapshotter<D> {
             Order::SnapshotMade {
                 replica,
                 meta,
-                bytes,
+                bytes: bytes + segment_bytes(&self.snapshots, id),
             },
         );
         self.snapshots.remove_older(id).map_err(Failure::Snapshot)?;

@@ -13,6 +13,7 @@
 //! - Leftovers are removed only after all else was read and found good.
 
 mod error;
+mod fit;
 mod found;
 mod load;
 mod recover;
@@ -38,6 +39,8 @@ pub struct Dirs {
     pub log: PathBuf,
     /// The folder of the snapshots.
     pub snapshots: PathBuf,
+    /// The directory of the value segments.
+    pub values: PathBuf,
 }
 
 impl Dirs {
@@ -46,6 +49,7 @@ impl Dirs {
         Dirs {
             log: data_dir.join("log"),
             snapshots: data_dir.join("snapshots"),
+            values: data_dir.join(wal::VALUES),
         }
     }
 }

@@ -261,7 +261,10 @@ impl<D: Disk> Supervisor<D> {
         for replica in &mut recovered.replicas {
             let shard = &mut replica.shard;
             let key = (shard.id(), shard.replica());
-            if self.holds.quarantined.contains(&key) {
+            if let Some((_, index)) = self.holds.damaged.iter().find(|it| it.0 == key.1) {
+                shard.quarantine_damaged(*index, &mut Effects::default());
+                shard.note_durable_quarantine(key.1, *index);
+            } else if self.holds.quarantined.contains(&key) {
                 shard.quarantine(&mut Effects::default());
             }
             if self.holds.forks.contains(&key) {
@@ -370,7 +373,15 @@ impl<D: Disk> Supervisor<D> {
         let holds = self.holds.updated(&self.control);
         if holds != self.holds {
             match KeptFile::HOLDS.store(&*self.disk, &self.dir, &holds.encode()) {
-                Ok(()) => self.holds = holds,
+                Ok(()) => {
+                    for &(replica, index) in holds.damaged.difference(&self.holds.damaged) {
+                        let held = holds.quarantined.iter().filter(|it| it.1 == replica);
+                        (self.io).extend(
+                            held.map(|it| Io::Order(it.0, ShardOrder::Held(replica, index))),
+                        );
+                    }
+                    self.holds = holds;
+                }
                 Err(error) => {
                     warn!(%error, "cannot store a fork, a quarantine or a paused consistency check; retrying");
                 }

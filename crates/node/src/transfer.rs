@@ -8,6 +8,8 @@
 //! What holds:
 //! - Nothing half-received is visible: the file has a temporary name until its length and checksum are
 //!   those that the sender told, it is on disk, and a keyspace was made of it.
+//! - A snapshot is loaded only after the replica has dropped its old state, which is reloaded if that fails.
+//! - The value segments that a snapshot names travel with it, and are verified and durable before it is.
 //! - The pieces of two files are never mixed: each piece tells length and checksum of its file, and when
 //!   they change, receiving begins anew.
 //! - No more than a window is asked for at once, and on a slow link less, so that heartbeats do not wait behind
@@ -20,7 +22,9 @@
 mod making;
 mod message;
 mod receiver;
+mod reload;
 mod sender;
+mod stream;
 mod task;
 
 use std::time::Duration;
@@ -31,9 +35,19 @@ pub use crate::startup::LoadError;
 pub use making::{Making, Step};
 pub use message::{Chunk, Content, Fetch, MessageError};
 pub use receiver::{Received, Receiver, TransferError, Wanted};
+pub use reload::Unloaded;
 pub use sender::Sender;
 pub(crate) use task::read_entries;
 pub use task::{InitialSnapshot, Input, Transfers};
+
+/// The size of the segments that a snapshot names. A leader counts them when it weighs keeping its log against sending the snapshot.
+pub(crate) fn segment_bytes<D: wal::Disk>(
+    snapshots: &wal::Snapshots<D>,
+    id: wal::SnapshotId,
+) -> u64 {
+    let reader = snapshots.read(id);
+    reader.map_or(0, |it| it.segments().iter().map(|it| it.bytes).sum())
+}
 
 /// How snapshots travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -23,15 +23,18 @@
 //! - A request that writes is handed to a log again only where it is certain that what was done before has no effect.
 //!   That is never guessed.
 
+mod catch_up;
 mod events;
 mod guests;
 mod hand_over;
+mod hot_keys;
 mod inputs;
 mod long_scripts;
 mod memory;
 mod orders;
 mod outcomes;
 mod outside;
+mod reads;
 mod requests;
 mod routes;
 mod settings;
@@ -50,7 +53,7 @@ use commands::cross::commit::keys_in_doubt;
 use keyspace::Settings;
 use meta::{ReplicaProgress, ReplicaStatus};
 use shard::{
-    Commands, Effects, Job, JobDone, Mark, Origin, Priority, Refusal, Request, Response, Shard,
+    Commands, Effects, JobDone, Mark, Origin, Priority, Refusal, Request, Response, Shard,
 };
 use wal::WalError;
 
@@ -137,6 +140,7 @@ pub struct Turn {
     subscription: Subscription,
     relay: Relay,
     hand_over: HandOver,
+    warming: hot_keys::Warming,
     /// When requests were last proposed.
     proposed_at: Duration,
     /// While writes wait for a replica that is being filled: since when those at the front do, and how many.
@@ -230,6 +234,7 @@ impl Turn {
             subscription: Subscription::default(),
             relay: Relay::default(),
             hand_over: HandOver::default(),
+            warming: hot_keys::Warming::default(),
             proposed_at: Duration::ZERO,
             held: None,
             seen: None,
@@ -339,6 +344,7 @@ impl Turn {
                 false => meta::TermStarts::default(),
             },
             end: self.log_end,
+            damage: shard.damage().cloned(),
         })
     }
 
@@ -430,6 +436,13 @@ impl Turn {
                 false => Vec::new(),
             };
             self.note_last_messages(outside);
+            if let Some(shard) = &mut self.shard {
+                outside.read_keyspace(|state| {
+                    shard.follow_tier(state);
+                    shard.check_for_damage(state);
+                });
+            }
+            self.share_hot_keys(outside, out);
             self.log_end = (self.shard.as_ref()).and_then(|shard| log_end(shard, outside));
         }
         if self.routes.has_waiting() && self.leads() {
@@ -459,7 +472,8 @@ impl Turn {
             }
         }
         self.note_leader();
-        if !self.is_applying() {
+        // The memory of a dropped state stays accounted, for the one that is being loaded.
+        if (self.shard.as_ref()).is_none_or(|it| !it.is_applying() && it.has_state()) {
             let is_due = std::mem::take(&mut self.upkeep_is_due);
             self.account_memory(is_due, outside);
         }
@@ -484,7 +498,10 @@ impl Turn {
             self.routes.drop_abandoned(now, &mut out.responses);
             let is_following = |shard: &&Shard| {
                 self.config.format.lacks(Feature::Inquiries)
-                    || shard.applied() > 0 && shard.incoming().is_none() && !shard.is_quarantined()
+                    || shard.applied() > 0
+                        && shard.has_state()
+                        && shard.incoming().is_none()
+                        && !shard.is_quarantined()
             };
             let followed = self.shard.as_ref().filter(is_following).map(|shard| {
                 let leader = shard.leader().map(|leader| leader.node);
@@ -493,7 +510,16 @@ impl Turn {
             self.routes
                 .send(now, followed, || outside.draw(), &mut out.outbox);
         }
+        if !self.effects.fetches.is_empty() {
+            out.fetches.append(&mut self.effects.fetches);
+        }
         out.next_turn = self.shard.as_ref().and_then(Shard::holds_back_until);
+        let awaits_memory =
+            |it: &Shard| it.has_queued_reads() || self.memory.holds_apply && it.has_committed();
+        if self.shard.as_ref().is_some_and(awaits_memory) {
+            let retry = clock.now(outside).monotonic + reads::MEMORY_RETRY;
+            out.next_turn = out.next_turn.into_iter().chain([retry]).min();
+        }
         if self.worker == Worker::Busy {
             self.await_threshold(clock.now(outside).monotonic, out);
         }
@@ -573,12 +599,18 @@ impl Turn {
             self.hand_over.tick(shard, &self.config, now);
         }
         let in_flight = self.shard.as_ref().map_or(0, Shard::in_flight_bytes);
-        if self.worker != Worker::Idle || in_flight > SLOW_REPLICATION_BYTES {
+        let is_fetching = self
+            .shard
+            .as_ref()
+            .is_some_and(|it| it.awaits_values() || it.has_slow_reads());
+        (self.memory).find_tiers(&self.config, self.shard.as_ref(), now);
+        let awaits_disk = is_fetching || self.memory.is_throttled();
+        if self.worker != Worker::Idle || awaits_disk || in_flight > SLOW_REPLICATION_BYTES {
             for node in self.guests.nodes() {
                 out.outbox.put_working(node, self.config.shard);
             }
         }
-        if self.is_applying() {
+        if self.is_applying() || self.memory.holds_apply {
             self.routes.wait_for_apply(now);
         }
         self.scripts.doubted_until.take_if(|until| *until <= now);
@@ -676,6 +708,7 @@ impl Turn {
                 }
             }
             FromPeer::Feed { from, message } => self.receive_feed(from, message, now, out),
+            FromPeer::HotKeys(keys) => self.warming.received = keys,
             FromPeer::Working { from } => self.routes.working(from, now),
             FromPeer::Waiting { from, id, news } => {
                 self.hear_of_wait(Origin { node: from, id }, news, now, requests, leaves, out);
@@ -726,7 +759,7 @@ impl Turn {
         let mut sweeps = 0;
         let mut retries = tick;
         loop {
-            let mut has_committed = false;
+            let (mut has_committed, mut may_apply) = (false, false);
             if let Some(shard) = &mut self.shard {
                 // A look at each tick finds expired keys; from then on it goes on until none is left, a
                 // limited number at a time.
@@ -743,12 +776,18 @@ impl Turn {
                         shard.propose(now, outside.draw(), Vec::new(), |_| None, effects);
                     }
                 }
-                shard.defer_apply(self.worker != Worker::Idle && !shard.is_applying());
+                may_apply =
+                    self.worker == Worker::Idle && !self.memory.check_spilling(shard, outside);
+                let waits = !may_apply || shard.is_prefetching();
+                shard.defer_apply(waits && !shard.is_applying());
                 shard.advance(effects);
+                if shard.wants_prefetch() {
+                    outside.read_keyspace(|state| shard.prefetch(state, effects));
+                }
                 if let Some(job) = shard.settle_trial(effects) {
                     out.job = Some(job);
                 }
-                has_committed = shard.has_committed() && self.worker == Worker::Idle;
+                has_committed = shard.has_committed() && !shard.awaits_values() && may_apply;
             }
             if !effects.records.is_empty() && (self.log_state == LogState::Takes || retries) {
                 match outside.append(&mut effects.records) {
@@ -789,7 +828,7 @@ impl Turn {
             }
             if let Some(shard) = &mut self.shard
                 && shard.has_committed()
-                && self.worker == Worker::Idle
+                && may_apply
             {
                 let routes = &mut self.routes;
                 let allowance = self.config.apply_allowance;
@@ -810,36 +849,6 @@ impl Turn {
                 }
                 routes.learn(shard, effects);
             }
-        }
-    }
-
-    /// Answers the reads that may be answered.
-    fn read(&mut self, outside: &mut impl Outside, out: &mut Outputs) {
-        let Some(shard) = &mut self.shard else { return };
-        let effects = &mut self.effects;
-        // Not the turn's time: the lease is looked at now, and again when they have run.
-        let now = outside.now();
-        let random = outside.draw();
-        let short_bytes = self.config.short_read_bytes;
-        // What was committed while others ran was applied before the next ones run.
-        let may_begin = matches!(self.worker, Worker::Idle | Worker::CaughtUp);
-        shard.note_log(self.log_state.admits(0, Priority::Freeing, shard, outside));
-        outside.read_keyspace(|keyspace| {
-            shard.answer_reads(now, keyspace, random, short_bytes, effects);
-            if may_begin && let Some(reads) = shard.take_long_reads(keyspace, random, short_bytes) {
-                out.job = Some(Job::Read(reads));
-                self.scripts.since = now.monotonic;
-                self.worker = Worker::Busy;
-            }
-        });
-        shard.confirm_reads(outside.now().monotonic, effects);
-        let unsettled = shard.take_unsettled();
-        if !unsettled.is_empty() || shard.wants_stamp() {
-            for request in &unsettled {
-                self.routes.lend(request.ticket, now.monotonic);
-            }
-            // They need no origin: what only reads is asked again.
-            shard.propose(now, random, unsettled, |_| None, effects);
         }
     }
 
@@ -873,8 +882,9 @@ impl Turn {
             self.pass_barriers(clock.now(outside).monotonic, out);
         }
         out.discarded.append(&mut self.effects.discarded);
-        let replaced = self.effects.replaced.take();
-        out.replaced.extend(replaced.map(|replaced| *replaced));
+        if !self.effects.replaced.is_empty() {
+            out.replaced.append(&mut self.effects.replaced);
+        }
         out.changes.append(&mut self.effects.changes);
         out.wants_snapshot = false;
         out.fetch = None;

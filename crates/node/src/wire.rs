@@ -24,6 +24,7 @@
 //! | 13 piece | shard u32, id u64, a [`Piece`] of an outcome; format 3 |
 //! | 14 inquiry | shard u32, id u64, an [`Inquiry`]; format 4 |
 //! | 15 stalled | shard u32, 1 if the sender leads it or 0; format 4 |
+//! | 16 hot keys | shard u32, then for each key its database (1 byte), its length (varint) and its bytes; format 4 |
 //! | 20 feed | shard u32, a [message](Feed) about the shard's events; format 2 |
 //! | 24 capture | a request or reply about the snapshots of a backup; format 2 |
 //!
@@ -38,7 +39,7 @@ mod outbox;
 pub(crate) mod outcome;
 mod wait_news;
 
-use base::{NodeId, ShardId};
+use base::{Db, NodeId, ShardId, varint};
 use thiserror::Error;
 
 pub use feed::{Feed, Heard, Topics};
@@ -52,6 +53,9 @@ use crate::turn::FromPeer;
 
 /// The version that this program writes.
 pub const VERSION: u8 = 1;
+
+/// The most keys in [`Item::HotKeys`]. Further ones are ignored.
+pub(crate) const HOT_KEYS_MAX: usize = 512;
 
 /// The kinds of items that this program writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +90,8 @@ pub enum Kind {
     Inquiry = 14,
     /// A long step delays the sender's messages.
     Stalled = 15,
+    /// A sample of the keys that a leader reads.
+    HotKeys = 16,
     /// About the events of a shard.
     Feed = 20,
     /// About the snapshots of a backup.
@@ -188,6 +194,13 @@ pub enum Item<'p> {
         /// An encoded [`Feed`].
         bytes: &'p [u8],
     },
+    /// See [`FromPeer::HotKeys`].
+    HotKeys {
+        /// The shard.
+        shard: ShardId,
+        /// The encoded keys.
+        bytes: &'p [u8],
+    },
     /// For `Control`.
     Control(&'p [u8]),
     /// For the sender of snapshots.
@@ -256,6 +269,16 @@ impl Item<'_> {
                 Some((shard, FromPeer::Inquiry { from, id, inquiry }))
             }
             Item::Stalled { shard, leads } => Some((shard, FromPeer::Stalled { from, leads })),
+            Item::HotKeys { shard, mut bytes } => {
+                let mut keys = Vec::new();
+                while keys.len() < HOT_KEYS_MAX
+                    && let Some(db) = bytes.split_off_first()
+                {
+                    let key = varint::take_bytes(&mut bytes).or(Err(WireError::Truncated))?;
+                    keys.extend(Db::among(Db::COUNT_MAX, *db).map(|db| (db, key.to_vec())));
+                }
+                Some((shard, FromPeer::HotKeys(keys)))
+            }
             Item::Working { shard } => Some((shard, FromPeer::Working { from })),
             Item::Waiting { shard, id, news } => {
                 let news = WaitNews::decode(news).ok_or(WireError::Waiting)?;
@@ -334,6 +357,7 @@ impl<'p> Iterator for Items<'p> {
                     shard,
                     leads: rest.starts_with(&[1]),
                 }),
+                16 => split_shard(body).map(|(shard, bytes)| Item::HotKeys { shard, bytes }),
                 20 => split_shard(body).map(|(shard, bytes)| Item::Feed { shard, bytes }),
                 24 => Some(Item::Capture(body)),
                 _ => continue,

@@ -3,4 +3,5 @@
 mod crashes;
 mod founding;
 mod recovery;
+mod tiering;
 mod world;

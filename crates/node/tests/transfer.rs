@@ -3,6 +3,7 @@
 mod crashes;
 mod model;
 mod rules;
+mod segments;
 mod sending;
 mod slow_link;
 mod world;

@@ -4,7 +4,7 @@
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use mimalloc::MiMalloc;
 use runtime::small_address_space;
@@ -53,6 +53,8 @@ const LARGE_BYTES: usize = 32 << 20;
 /// thread than their own, so the buffer that they are copied to cannot reuse their pages.
 const MEDIUM_BYTES: usize = 512 << 10;
 const SHORT_BYTES: usize = 320 << 20;
+/// Whether they always do. Nothing purges the heaps of a command's I/O threads, and each would keep dozens of the buffers that it has filled.
+pub(crate) static RELEASES_MEDIUM: AtomicBool = AtomicBool::new(false);
 /// A buffer that grows beyond this leaves no pages behind.
 const MOVED_BYTES: usize = 8 << 20;
 /// Pages are released in aligned units of this size, a multiple of all base page sizes.
@@ -119,7 +121,10 @@ unsafe impl GlobalAlloc for Allocator {
 unsafe fn free_large(block: *mut u8, layout: Layout) {
     // SAFETY: the caller owns the block and gives it up.
     unsafe {
-        if layout.size() >= LARGE_BYTES || !base::spare::covers(SHORT_BYTES) {
+        if layout.size() >= LARGE_BYTES
+            || RELEASES_MEDIUM.load(Ordering::Relaxed)
+            || !base::spare::covers(SHORT_BYTES)
+        {
             release(block, layout.size());
         }
         MiMalloc.dealloc(block, layout);
@@ -173,6 +178,7 @@ unsafe fn release(block: *mut u8, bytes: usize) {
 /// Keeps glibc from reserving 64 MiB of address space per thread, which `RLIMIT_AS` would count, and has it unmap larger blocks at once.
 /// To be called before any thread starts.
 pub(crate) fn configure() {
+    runtime::suspend_huge_pages();
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
         use std::ffi::c_int;

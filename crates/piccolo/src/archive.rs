@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use base::Timestamp;
 use cli::backup::{Archive, ArchiveArgs, RestorePoint, Verification};
 use objects::{Location, Role, Store};
+use runtime::Scratch;
 use runtime::archive_reader::{self as read, Point};
 use server::StatesFile;
 
@@ -79,7 +80,13 @@ impl Archive for Reader {
         );
         let mut file = StatesFile::new(out, pattern).context(unwritable)?;
         for shard in &point.shards {
-            let state = store.block_on(read::restore(store, shard, *time, progress));
+            let state = store.block_on(read::restore(
+                store,
+                shard,
+                *time,
+                &|| Some(Scratch::store()),
+                progress,
+            ));
             let state = state.with_context(|| {
                 format!("cannot restore shard {}; `piccolo backup verify` shows which points are intact", shard.shard.0)
             })?;
@@ -90,7 +97,12 @@ impl Archive for Reader {
 
     fn verify(&self, progress: &dyn Fn(usize)) -> Result<Verification> {
         let store = &self.store;
-        let verified = store.block_on(read::verify(store, progress, &mut |_, _| {}))?;
+        let verified = store.block_on(read::verify(
+            store,
+            &|| Some(Scratch::store()),
+            progress,
+            &mut |_, _| {},
+        ))?;
         let faults = verified.faults.into_iter();
         Ok(Verification {
             points: verified.points,

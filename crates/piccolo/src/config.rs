@@ -47,6 +47,7 @@ pub(crate) struct Config {
     pub(crate) http: Http,
     pub(crate) tls: Tls,
     pub(crate) storage: Storage,
+    pub(crate) tiering: Tiering,
     pub(crate) cluster: Cluster,
     pub(crate) transfer: Transfer,
     pub(crate) backup: Backup,
@@ -190,6 +191,14 @@ pub(crate) struct Storage {
     pub(crate) segment_size: ByteSize,
     /// How much log is written from one snapshot to the next; `None`: decided by the size of both.
     pub(crate) snapshot_every: Option<ByteSize>,
+}
+
+/// Values on disk.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub(crate) struct Tiering {
+    /// `None` turns tiering off.
+    pub(crate) disk_limit: Option<ByteSize>,
 }
 
 /// When a write is forced to the disk.

@@ -13,6 +13,8 @@ use crate::signals::Stop;
 
 /// So long clients wait at the port for the end of the load.
 const QUIET: Duration = Duration::from_secs(1);
+/// The loading thread outlives the load by this much.
+const LINGER: Duration = Duration::from_secs(3);
 
 /// See the module.
 pub(crate) struct Admission {
@@ -46,9 +48,16 @@ impl Admission {
         load: impl FnOnce() -> T + Send + 'static,
     ) -> anyhow::Result<T> {
         let (done, loaded) = oneshot::channel();
+        let store = Arc::clone(&self.store);
+        let work = move || {
+            let (loaded, purges) = (load(), store.subscribe_to_purges());
+            drop((store, done.send(loaded)));
+            // Once it has ended, each new thread adopts a part of its heap. Purges do not visit all that the node starts now.
+            purges.serve_for(LINGER);
+        };
         std::thread::Builder::new()
             .name("loading".into())
-            .spawn(move || drop(done.send(load())))
+            .spawn(work)
             .context("cannot start a thread")?;
         let stopped = async {
             tokio::time::sleep(QUIET).await;

@@ -19,6 +19,7 @@ mod redis_files;
 mod security;
 mod signals;
 mod systemd;
+mod tiering;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -67,6 +68,15 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse_from(words);
     if redis.is_some() && !matches!(arguments.command, None | Some(Command::Start(_))) {
         return refuse("a subcommand takes no redis.conf; see `piccolo --help`");
+    }
+    if let Some(
+        Command::Export(_) | Command::Import(_) | Command::Backup(_) | Command::Restore(_),
+    ) = arguments.command
+    {
+        allocator::RELEASES_MEDIUM.store(true, std::sync::atomic::Ordering::Relaxed);
+        platform::temporary::configure(
+            runtime::MemoryLimit::detect(1).map_or(u64::MAX, |it| it.bytes),
+        );
     }
     let out = &mut io::stdout();
     match arguments.command {

@@ -76,6 +76,13 @@ pub(crate) fn run(
         None => thread::available_parallelism().context("cannot determine the number of CPUs")?,
     };
     let started = SystemClock.now();
+    if crate::tiering::settings(&config)?
+        .disk_limit_bytes
+        .is_some()
+    {
+        let writers = 2 * u64::from(config.cluster.shards);
+        server::reserve_files(runtime::tiering::OPEN_FILES as u64 + writers);
+    }
     let allowed = server::allow_clients(config.redis.max_clients, threads.get());
     if allowed < config.redis.max_clients {
         warn!(
@@ -141,7 +148,7 @@ pub(crate) fn run(
         redis_files::report(&config, folder.path(), &client_ports.cli_address());
     }
     let (failed, failure) = watch::channel(None);
-    let store = Store::new(store_config(&config, identity.node, threads));
+    let store = Store::new(store_config(&config, identity.node, threads)?);
     if let Some((objects, url)) = archive.zip(config.backup.url.clone()) {
         let interval = Duration::from_secs(config.backup.interval_seconds.into());
         store.set_archive(objects, url, config.backup.retention_hours, interval);
@@ -347,10 +354,14 @@ async fn tick(store: Arc<Store>, period: Duration) {
     }
 }
 
-fn store_config(config: &Config, node: NodeId, threads: NonZeroUsize) -> runtime::Config {
+fn store_config(
+    config: &Config,
+    node: NodeId,
+    threads: NonZeroUsize,
+) -> anyhow::Result<runtime::Config> {
     // A request is copied several times on its way.
     let cap = runtime::MemoryLimit::detect(threads.get()).map_or(u64::MAX, |it| it.bytes / 4);
-    runtime::Config {
+    Ok(runtime::Config {
         cores: threads.get(),
         fsync: match config.storage.fsync {
             Fsync::Always => runtime::Fsync::Always,
@@ -373,8 +384,9 @@ fn store_config(config: &Config, node: NodeId, threads: NonZeroUsize) -> runtime
             bytes_per_second: config.transfer.rate_limit.map_or(0, |rate| rate.bytes()),
             ..runtime::TransferSettings::default()
         },
+        tiering: crate::tiering::settings(config)?,
         random_seed: draw(),
-    }
+    })
 }
 
 fn control_config(

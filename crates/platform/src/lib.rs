@@ -10,6 +10,7 @@ mod memory;
 mod process;
 mod ring;
 mod socket;
+pub mod temporary;
 
 pub use clock::{Stopwatch, coarse_unix_time, monotonic};
 pub use cpu::cpu_limit;

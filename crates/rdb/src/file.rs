@@ -20,10 +20,16 @@ use crate::dialect::{CANDIDATE_HASH_HEADER, Dialect};
 use crate::foreign::{ARRAY, Foreign, MODULE_VALUE, letters, module_name};
 use crate::form::Form;
 use crate::reader::{COMPRESSED, NUMBER_8, NUMBER_16, NUMBER_32, Reader, WIDE_32, WIDE_64};
-use crate::{Corrupt, STRING_BYTES_MAX, TypeTag, auxiliary};
+use crate::{Corrupt, Medium, Overflow, STRING_BYTES_MAX, TypeTag, auxiliary};
 
 /// What is read at once at most, so that a length that lies takes no memory.
 const PIECE_BYTES: u64 = 64 << 10;
+
+/// Once a value has an [`Overflow`], its nodes go there in batches of this size.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Creates a temporary file, if that is possible.
+type Create = fn() -> Option<Box<dyn Medium>>;
 
 /// The oldest version whose files end with a checksum.
 const WITH_CHECKSUM: u16 = 5;
@@ -99,6 +105,8 @@ pub struct Entry {
     pub expires_at: Option<u64>,
     /// The value, as it stands before the footer of a payload; or why there is none.
     pub value: Result<Vec<u8>, Foreign>,
+    /// The nodes that the value lacks; see [`File::overflow_beyond`].
+    pub overflow: Overflow,
     /// The length of the value, also if it was not kept.
     pub value_bytes: u64,
 }
@@ -120,6 +128,9 @@ pub struct File<R> {
     keeps_tag: fn(TypeTag) -> bool,
     needs_redis_8: bool,
     value_bytes_max: usize,
+    overflows: Option<(usize, Create)>,
+    /// Of the value that is being read.
+    overflow: Overflow,
     /// The field [`auxiliary::ACTIVE_TIMES`] of the next entry.
     active_times: Option<Vec<u8>>,
     /// The key of the last entry, until [`Part::MemberTtls`] takes it.
@@ -157,6 +168,8 @@ impl<R: Read> File<R> {
             keeps_tag: |_| true,
             needs_redis_8: false,
             value_bytes_max: STRING_BYTES_MAX,
+            overflows: None,
+            overflow: Overflow::default(),
             active_times: None,
             last_key: None,
         }
@@ -170,6 +183,11 @@ impl<R: Read> File<R> {
     /// From now on values of any size are kept in memory: none is reported as [`Foreign::TooLong`].
     pub fn keep_long_values(&mut self) {
         self.value_bytes_max = usize::MAX;
+    }
+
+    /// From now on a list or stream of more than that size gets an [`Overflow`], if `create` returns a file.
+    pub fn overflow_beyond(&mut self, bytes: usize, create: Create) {
+        self.overflows = Some((bytes, create));
     }
 
     /// From now on values are checksummed but not kept in memory: each is reported as [`Foreign::TooLong`].
@@ -269,6 +287,7 @@ impl<R: Read> File<R> {
                         key,
                         expires_at,
                         value,
+                        overflow: std::mem::take(&mut self.overflow),
                         value_bytes: 1 + self.offset - start,
                     })));
                 }
@@ -414,6 +433,29 @@ impl<R: Read> File<R> {
         (0..self.length()?).try_for_each(|_| pass(self))
     }
 
+    /// As [`File::each`] for the nodes of a list or stream.
+    fn each_node(&mut self, pass: fn(&mut Self) -> Result<(), FileError>) -> Result<(), FileError> {
+        let count = self.length()?;
+        let (start, mut overflows) = (self.found.len(), self.overflows);
+        for _ in 0..count {
+            pass(self)?;
+            let is_due =
+                |(limit, _): &mut (usize, _)| !self.is_too_long && self.found.len() > *limit;
+            let Some((limit, create)) = overflows.take_if(is_due) else {
+                continue;
+            };
+            if self.overflow.is_empty() {
+                let Some(file) = create() else { continue };
+                self.overflow = Overflow::new(file);
+            }
+            let (pushed, offset) = (self.overflow.push(&self.found[start..]), self.offset);
+            pushed.map_err(|source| FileError::Read { offset, source })?;
+            self.found = self.found[..start].to_vec();
+            overflows = Some((limit.min(BATCH_BYTES), create));
+        }
+        Ok(())
+    }
+
     /// The type that was just read; none for a tagged one.
     fn form(&self, kind: u8) -> Result<Option<Form>, FileError> {
         let form = Form::of_number(kind).ok();
@@ -448,7 +490,8 @@ impl<R: Read> File<R> {
             | Form::SortedSetListpack
             | Form::HashListpackCandidate
             | Form::SetListpack => self.string()?,
-            Form::List | Form::Set | Form::ListQuicklist => self.each(File::string)?,
+            Form::List | Form::ListQuicklist => self.each_node(File::string)?,
+            Form::Set => self.each(File::string)?,
             Form::Hash => self.each(|file| file.strings(2))?,
             Form::SortedSet => self.each(|file| {
                 file.string()?;
@@ -461,7 +504,7 @@ impl<R: Read> File<R> {
                 file.string()?;
                 file.pass(8)
             })?,
-            Form::ListQuicklist2 => self.each(|file| {
+            Form::ListQuicklist2 => self.each_node(|file| {
                 file.length()?;
                 file.string()
             })?,
@@ -494,7 +537,7 @@ impl<R: Read> File<R> {
     /// Reads a stream, and inserts the next 8 bytes of `active_times` after each consumer's seen time.
     fn stream(&mut self, form: Form, mut active_times: Option<&[u8]>) -> Result<(), FileError> {
         let (is_counted, is_active) = (form >= Form::Stream2, form >= Form::Stream3);
-        self.each(|file| file.strings(2))?;
+        self.each_node(|file| file.strings(2))?;
         self.lengths(if is_counted { 8 } else { 3 })?;
         self.each(|file| {
             file.string()?;

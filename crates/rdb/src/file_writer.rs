@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use crate::file::{AUXILIARY, DATABASE, END, EXPIRES_MILLIS, FUNCTIONS};
 use crate::flavor::convert;
 use crate::form::Form;
-use crate::{Flavor, Loss, StreamState, TypeTag, Writer, auxiliary, crc64};
+use crate::{Flavor, Loss, Overflow, StreamState, TypeTag, Writer, auxiliary, crc64};
 
 /// A dump file that is being written, for the servers of one [`Flavor`]. They refuse one that has a key twice.
 pub struct FileWriter<W> {
@@ -72,14 +72,25 @@ impl<W: Write> FileWriter<W> {
         key: &[u8],
         expires_at: Option<u64>,
         value: &[u8],
+        overflow: &Overflow,
     ) -> io::Result<Vec<Loss>> {
-        let converted = convert(value, self.flavor)
-            .map_err(|corrupt| io::Error::new(io::ErrorKind::InvalidData, corrupt))?;
-        if let Some(state) = &converted.state {
-            self.announce_stream(state)?;
-        }
-        if !matches!(converted.losses[..], [Loss::Key(_)]) {
-            self.entry(db, key, expires_at, &converted.value)?;
+        let converted = convert(value, overflow, self.flavor)?;
+        if let Some((kind, state, mut nodes)) = converted.stream {
+            self.announce_stream(&state)?;
+            let count = nodes.length()?;
+            let mut writer = Writer::stream(kind, count as usize);
+            self.entry(db, key, expires_at, &writer.take())?;
+            overflow.for_each_node(count, &mut nodes, |node| {
+                writer.encoded_node(kind, &node.string()?, &node.string()?)?;
+                self.write(&writer.take())
+            })?;
+            state.write(kind, &mut writer);
+            self.write(&writer.take())?;
+        } else if !matches!(converted.losses[..], [Loss::Key(_)]) {
+            let (head, rest) = overflow.split(&converted.value)?;
+            self.entry(db, key, expires_at, head)?;
+            overflow.batches().try_for_each(|it| self.write(&it?))?;
+            self.write(rest)?;
         }
         Ok(converted.losses)
     }

@@ -9,7 +9,7 @@ use std::fmt;
 use crate::form::Form;
 use crate::reader::Reader;
 use crate::stream_state::NACKED_CONSUMER;
-use crate::{Corrupt, Foreign, Hash, StreamState, TypeTag, Value, Writer};
+use crate::{Corrupt, Foreign, Hash, Overflow, StreamState, StreamType, TypeTag, Value, Writer};
 
 /// The servers that must load a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,16 +67,20 @@ impl fmt::Display for Loss {
 pub(crate) struct Converted<'v> {
     pub(crate) value: Cow<'v, [u8]>,
     pub(crate) losses: Vec<Loss>,
-    /// If it is a stream.
-    pub(crate) state: Option<StreamState>,
+    /// A stream is converted while it is written: its new type and state, and its nodes.
+    pub(crate) stream: Option<(StreamType, StreamState, Reader<'v>)>,
 }
 
 /// Converts a value that Piccolo wrote.
-pub(crate) fn convert(value: &[u8], flavor: Flavor) -> Result<Converted<'_>, Corrupt> {
+pub(crate) fn convert<'v>(
+    value: &'v [u8],
+    overflow: &Overflow,
+    flavor: Flavor,
+) -> Result<Converted<'v>, Corrupt> {
     let mut converted = Converted {
         value: Cow::Borrowed(value),
         losses: Vec::new(),
-        state: None,
+        stream: None,
     };
     if let Some(tag) = TypeTag::of(value) {
         if matches!(flavor, Flavor::Redis7 | Flavor::Valkey9) {
@@ -88,7 +92,7 @@ pub(crate) fn convert(value: &[u8], flavor: Flavor) -> Result<Converted<'_>, Cor
     if form < Form::Stream2 {
         return Ok(converted);
     }
-    match (Value::read(value)?, flavor) {
+    match (Value::read_with(value, overflow)?, flavor) {
         (Value::Hash(hash), Flavor::Redis7) => {
             converted.value = convert_hash(hash, Form::Hash)?.into();
             converted.losses.push(Loss::FieldExpiry);
@@ -97,7 +101,7 @@ pub(crate) fn convert(value: &[u8], flavor: Flavor) -> Result<Converted<'_>, Cor
             converted.value = convert_hash(hash, Form::HashValkey)?.into();
         }
         (Value::Stream(stream), _) => {
-            let mut nodes = stream.rest;
+            let nodes = stream.rest;
             let mut state = StreamState::read(stream)?;
             let kind = state.type_in(flavor);
             if kind.0 < Form::Stream5 && state.has_nacked() {
@@ -107,13 +111,7 @@ pub(crate) fn convert(value: &[u8], flavor: Flavor) -> Result<Converted<'_>, Cor
             if kind.0 < Form::Stream4 && state.has_idempotence() {
                 converted.losses.push(Loss::Idempotence);
             }
-            let count = nodes.length()?;
-            let mut writer = Writer::stream(kind, count as usize);
-            for _ in 0..count {
-                writer.encoded_node(kind, &nodes.string()?, &nodes.string()?)?;
-            }
-            state.write(kind, &mut writer);
-            (converted.value, converted.state) = (writer.take().into(), Some(state));
+            converted.stream = Some((kind, state, nodes));
         }
         _ => {}
     }

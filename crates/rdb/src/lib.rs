@@ -21,6 +21,7 @@ mod foreign;
 mod form;
 mod libraries;
 mod lzf;
+mod overflow;
 mod pack;
 mod payload;
 mod reader;
@@ -36,6 +37,7 @@ pub use flavor::{Flavor, Loss};
 pub use foreign::{Foreign, adopt, open_value};
 pub use form::has_field_ttls;
 pub use libraries::{read_libraries, write_libraries};
+pub use overflow::{Medium, Overflow};
 pub use payload::{
     FOOTER_BYTES, NotAPayload, VERSION_READ, VERSION_WRITTEN, open, open_strict, seal, seal_oldest,
 };
@@ -50,3 +52,9 @@ pub use writer::{NodeWriter, Writer};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Corrupt(pub &'static str);
+
+impl From<Corrupt> for std::io::Error {
+    fn from(corrupt: Corrupt) -> std::io::Error {
+        std::io::Error::new(std::io::ErrorKind::InvalidData, corrupt)
+    }
+}

@@ -22,11 +22,11 @@
 
 use std::borrow::Cow;
 
-use crate::Corrupt;
 use crate::form::Form;
 use crate::pack::Element;
 use crate::pack::listpack::Listpack;
 use crate::reader::Reader;
+use crate::{Corrupt, Overflow};
 
 pub(crate) const DELETED: i64 = 1;
 pub(crate) const SAME_FIELDS: i64 = 2;
@@ -174,6 +174,7 @@ pub struct Stream<'b> {
     pub(crate) form: Form,
     pub(crate) rest: Reader<'b>,
     pub(crate) is_strict: bool,
+    pub(crate) overflow: Overflow,
 }
 
 impl Stream<'_> {
@@ -183,17 +184,19 @@ impl Stream<'_> {
     /// They are malformed, or `visit` refuses one.
     pub fn for_each(mut self, visit: &mut Visit<'_>) -> Result<(), Corrupt> {
         let (mut live, mut last) = (0, None);
-        for _ in 0..self.rest.length()? {
-            let key = self.rest.string()?;
+        let nodes = self.rest.length()?;
+        self.overflow.for_each_node(nodes, &mut self.rest, |rest| {
+            let key = rest.string()?;
             let key = <[u8; 16]>::try_from(&*key).map_err(|_| CORRUPT)?;
-            let node = self.rest.string()?;
+            let node = rest.string()?;
             let node = Listpack::open(&node, self.is_strict)?;
             // XTRIM MINID leaves a node of deleted entries if the last of them is not below the threshold.
             match read_node(Id::of_bytes(key), node, &mut last, visit)? {
                 0 if self.is_strict => return Err(CORRUPT),
                 count => live += count,
             }
-        }
+            Ok(())
+        })?;
         let count = self.rest.length()?;
         let last_id = self.id()?;
         if count != live || last.is_some_and(|last| last > last_id) {

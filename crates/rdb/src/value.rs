@@ -6,7 +6,7 @@ use crate::form::Form;
 use crate::pack::{Element, Pack};
 use crate::reader::{Reader, parse_float};
 use crate::stream::Stream;
-use crate::{Corrupt, Tagged};
+use crate::{Corrupt, Overflow, Tagged};
 
 /// A value without the footer of its payload. The parts of a collection are yet to be read, and may turn out to be
 /// malformed.
@@ -46,6 +46,19 @@ impl<'b> Value<'b> {
         Value::read_within(value, usize::MAX)
     }
 
+    /// As [`Value::read`] for a value whose first nodes are in `overflow`.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn read_with(value: &'b [u8], overflow: &Overflow) -> Result<Value<'b>, Corrupt> {
+        let mut value = Value::read(value)?;
+        if let Value::List(List(_, own)) | Value::Stream(Stream { overflow: own, .. }) = &mut value
+        {
+            own.clone_from(overflow);
+        }
+        Ok(value)
+    }
+
     /// As [`Value::read`], but its compressed strings may yield only so many bytes together.
     ///
     /// # Errors
@@ -83,7 +96,7 @@ impl<'b> Value<'b> {
                 Value::String(string)
             }
             Form::List | Form::ListZiplist | Form::ListQuicklist | Form::ListQuicklist2 => {
-                Value::List(List(body))
+                Value::List(List(body, Overflow::default()))
             }
             Form::Set | Form::SetIntset | Form::SetListpack => Value::Set(Set(body)),
             Form::Hash
@@ -103,6 +116,7 @@ impl<'b> Value<'b> {
                     form,
                     rest,
                     is_strict,
+                    overflow: Overflow::default(),
                 })
             }
         })
@@ -140,7 +154,7 @@ fn visit_run(run: Pack<'_>, visit: &mut dyn FnMut(&[u8]) -> Visited) -> Result<b
 }
 
 /// The elements of a list.
-pub struct List<'b>(Body<'b>);
+pub struct List<'b>(Body<'b>, Overflow);
 
 impl List<'_> {
     /// Visits all elements in order.
@@ -152,14 +166,14 @@ impl List<'_> {
             Form::ListZiplist => 1,
             _ => self.0.rest.length()?,
         };
-        let mut found = false;
-        for _ in 0..parts {
+        let (mut found, mut rest) = (false, self.0.rest);
+        self.1.for_each_node(parts, &mut rest, |rest| {
             let kind = match self.0.form {
                 Form::List => PLAIN,
-                Form::ListQuicklist2 => self.0.rest.length()?,
+                Form::ListQuicklist2 => rest.length()?,
                 _ => PACKED,
             };
-            let part = self.0.rest.string()?;
+            let part = rest.string()?;
             found |= match kind {
                 PLAIN if self.0.form == Form::ListQuicklist2 && part.is_empty() => {
                     return Err(NO_LIST);
@@ -171,7 +185,9 @@ impl List<'_> {
                 PACKED => visit_run(self.0.pack(&part)?, visit)?,
                 _ => return Err(NO_LIST),
             };
-        }
+            Ok(())
+        })?;
+        self.0.rest = rest;
         self.0.finish(found)
     }
 }

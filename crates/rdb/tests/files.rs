@@ -137,7 +137,9 @@ fn tagged_values_are_kept_whole_or_dropped_by_flavor() {
     ] {
         for (value, tag) in values {
             let mut writer = FileWriter::new(Vec::new(), flavor).unwrap();
-            let losses = writer.convert_entry(0, b"k", Some(5), value).unwrap();
+            let losses = writer
+                .convert_entry(0, b"k", Some(5), value, &rdb::Overflow::default())
+                .unwrap();
             assert_eq!(losses, (!keeps).then_some(Loss::Key(tag)).as_slice());
             assert_eq!(writer.needs_redis_8(), keeps);
             let bytes = writer.finish().unwrap();
@@ -199,4 +201,43 @@ fn a_damaged_file_is_noticed() {
         read(&without).is_ok(),
         "a Redis may be told to write no checksum"
     );
+}
+
+#[test]
+fn lists_and_streams_are_the_same_with_their_nodes_in_a_temporary_file() {
+    use rdb::{Entry, FileWriter, Flavor, Value};
+    let content = |entry: &Entry| {
+        let (value, mut parts) = (entry.value.as_ref().unwrap(), Vec::new());
+        let mut note = |part: String| {
+            parts.push(part);
+            Ok(())
+        };
+        let read = match Value::read_with(value, &entry.overflow).unwrap() {
+            Value::List(list) => list.for_each(&mut |it| note(format!("{it:?}"))),
+            Value::Stream(stream) => stream.for_each(&mut |it| note(format!("{it:?}"))),
+            _ => Ok(()),
+        };
+        let mut out = FileWriter::new(Vec::new(), Flavor::Redis7).unwrap();
+        (out.convert_entry(0, b"k", None, value, &entry.overflow)).unwrap();
+        (
+            read,
+            parts,
+            out.finish().unwrap(),
+            entry.overflow.join(value),
+        )
+    };
+    let bytes = whole();
+    for limit in [0, 5, 40] {
+        let (mut file, mut overflows) = (File::open(&bytes[..]).unwrap(), 0);
+        file.overflow_beyond(limit, || Some(Box::new(std::io::Cursor::new(Vec::new()))));
+        for part in read(&bytes).unwrap() {
+            let (Part::Entry(whole), Ok(Some(Part::Entry(entry)))) = (part, file.next_part())
+            else {
+                panic!("there are only entries");
+            };
+            assert_eq!(content(&entry), content(&whole));
+            overflows += usize::from(!entry.overflow.is_empty());
+        }
+        assert!(overflows >= 2 && file.next_part().unwrap().is_none());
+    }
 }

@@ -1,5 +1,6 @@
 //! One shard as the threads of a node share it.
 
+pub(crate) mod readers;
 pub(crate) mod shared_keyspace;
 pub(crate) mod worker;
 
@@ -74,6 +75,8 @@ pub(crate) struct Cell {
     pub(crate) worker: Worker,
     /// The number of threads that wait for the end of a job.
     wanted: AtomicUsize,
+    /// A thread has found a job in its way since the last tick, and will try again soon.
+    pub(crate) is_tried: AtomicBool,
     /// [`Turn::memory_guard_bytes`]; 0 for none.
     pub(crate) memory_guard: AtomicUsize,
     /// [`Turn::refuses_for_memory`].
@@ -214,6 +217,7 @@ impl Cell {
             }),
             worker: Worker::default(),
             wanted: AtomicUsize::new(0),
+            is_tried: AtomicBool::new(false),
             memory_guard: AtomicUsize::new(0),
             refuses_for_memory: AtomicBool::new(false),
             subscribed: AtomicU64::new(0),
@@ -427,6 +431,7 @@ impl Cell {
     }
 
     pub(crate) fn tick(&self) {
+        self.is_tried.store(false, Ordering::SeqCst);
         self.ticked.store(true, Ordering::Relaxed);
         self.note_work();
     }
@@ -592,7 +597,7 @@ impl Cell {
             let status = turn.status();
             let learners = status.as_ref().map_or(0, ReplicaStatus::caught_up_learners);
             self.caught_up_learners.store(learners, Ordering::Relaxed);
-            if let Some(keyspace) = self.keyspace.read() {
+            if let Some(keyspace) = self.keyspace.read().filter(|it| !it.is_absent) {
                 let keys = keyspace.dbs().map(|db| keyspace.len(db)).sum();
                 self.keys.store(keys, Ordering::Relaxed);
             }
@@ -696,7 +701,7 @@ impl Outside for Surroundings<'_> {
     }
 
     fn is_keyspace_wanted(&self) -> bool {
-        self.cell.wanted.load(Ordering::SeqCst) > 0
+        self.cell.wanted.load(Ordering::SeqCst) > 0 || self.cell.is_tried.load(Ordering::SeqCst)
     }
 
     fn interest(&self) -> Interest {

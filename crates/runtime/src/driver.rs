@@ -1,10 +1,11 @@
 //! The queues, locks and sockets behind [`node::dispatch`].
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use base::{ReplicaId, ShardId};
 use keyspace::ShardState;
-use node::dispatch::{Driver, Storage};
+use node::dispatch::{Driver, Keyspaces, Storage};
 use node::transfer::Input;
 use node::wire::Parcel;
 use node::{ControlInput, FromPeer, Order, ReplayCost};
@@ -108,6 +109,38 @@ impl Driver for StoreDriver<'_> {
 
     fn purge_log(&mut self, shard: ShardId, replica: ReplicaId, index: u64) {
         self.log().purge(shard, replica, index);
+    }
+}
+
+impl Keyspaces for StoreDriver<'_> {
+    fn keyspaces(&self) -> Vec<ShardId> {
+        self.shards()
+    }
+
+    fn peek_keyspace<R>(
+        &mut self,
+        shard: ShardId,
+        work: impl FnOnce(&ShardState) -> R,
+    ) -> Option<R> {
+        self.cell(shard).keyspace.read().map(|it| work(&it))
+    }
+
+    fn try_keyspace<R>(
+        &mut self,
+        shard: ShardId,
+        work: impl FnOnce(&mut ShardState) -> R,
+    ) -> Option<R> {
+        let cell = self.cell(shard);
+        let result = cell.keyspace.write(work, |_| false);
+        if cell.is_tried.swap(result.is_none(), Ordering::SeqCst) && result.is_some() {
+            cell.note_work();
+            self.store.post_turn(shard.0 as usize);
+        }
+        result
+    }
+
+    fn ask_for_snapshot(&mut self, shard: ShardId) {
+        self.want_snapshot(shard);
     }
 }
 

@@ -3,6 +3,8 @@
 //! Each measurement is a [`Usage`]. It decides which large requests run ([`base::spare`]), when slow jobs start ([`job_gate`]),
 //! when freed memory is returned ([`purge`]), and how far the budget of clients shrinks. [`node::NodeMemory`] has the limits on data.
 
+pub(crate) mod defrag;
+pub(crate) mod huge_pages;
 pub(crate) mod job_gate;
 pub(crate) mod limit;
 pub(crate) mod purge;
@@ -85,6 +87,19 @@ impl Running {
 }
 
 impl Store {
+    /// The memory of the data that cannot spill; `None` without tiering.
+    pub fn pinned_bytes(&self) -> Option<u64> {
+        Some(self.tier_status()?.pinned_bytes())
+    }
+
+    /// It has the disk limit even before the shards run, because placement depends on that.
+    pub(crate) fn tier_status(&self) -> Option<meta::TierStatus> {
+        let mut empty = meta::TierStatus::default();
+        empty.disk.limit_bytes = self.config().tiering.disk_limit_bytes?;
+        self.running()
+            .map_or(Some(empty), |it| it.memory.tier_status())
+    }
+
     /// Keeps measuring the process, purges in a surge, and reports the resident memory. A `limit_bytes` of 0 means none.
     pub async fn watch_memory(&self, limit_bytes: usize, report: impl Fn(usize)) {
         loop {

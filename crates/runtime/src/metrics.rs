@@ -14,6 +14,7 @@ use crate::cell::Cell;
 /// Counts since the process started.
 pub static METRICS: Metrics = Metrics {
     fsync: Histogram::new(),
+    tier_read: Histogram::new(),
     commit: Histogram::new(),
     snapshot: Histogram::new(),
     snapshot_failures: AtomicU64::new(0),
@@ -29,6 +30,8 @@ pub static METRICS: Metrics = Metrics {
 pub struct Metrics {
     /// The syncs of the log.
     pub fsync: Histogram,
+    /// The reads of value segments.
+    pub tier_read: Histogram,
     commit: Histogram,
     snapshot: Histogram,
     snapshot_failures: AtomicU64,
@@ -197,8 +200,13 @@ impl Metrics {
     }
 
     /// Each with its name and description.
-    pub fn histograms(&self) -> [(&'static str, &'static str, &Histogram); 4] {
+    pub fn histograms(&self) -> [(&'static str, &'static str, &Histogram); 5] {
         [
+            (
+                "piccolo_tiering_read_duration_seconds",
+                "Time to read from a value segment.",
+                &self.tier_read,
+            ),
             (
                 "piccolo_wal_fsync_duration_seconds",
                 "Time to sync the write-ahead log.",

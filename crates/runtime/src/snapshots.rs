@@ -3,6 +3,7 @@
 //! One drives the [`Snapshotter`], the other [`Transfers`]. So neither waits for the other, and no core for either.
 
 pub(crate) mod saves;
+mod tiering;
 pub(crate) mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use base::{Clock, ShardId, lock};
-use node::transfer::Transfers;
 use node::{SnapshotFailure, SnapshotPolicy, SnapshotStep, Snapshotter};
 use tokio::sync::oneshot;
 use tracing::error;
@@ -53,7 +53,7 @@ struct Beginning {
     begun: oneshot::Sender<Begun>,
 }
 
-/// The two threads.
+/// The two threads, and those of [`tiering`].
 pub(crate) struct SnapshotThreads {
     demands: Arc<Demands>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -171,16 +171,17 @@ impl SnapshotThreads {
         snapshots: Arc<Snapshots<RealDisk>>,
         policy: SnapshotPolicy,
     ) -> std::io::Result<SnapshotThreads> {
-        let transfers = Transfers::new(Arc::clone(&snapshots), store.config().transfer);
-        let (transfers, sender) = TransferQueue::start(Arc::clone(&store), transfers)?;
+        let (transfers, sender) = TransferQueue::start(Arc::clone(&store), Arc::clone(&snapshots))?;
         let demands: Arc<Demands> = Arc::default();
+        let mut threads = tiering::start(&store, &snapshots, &demands)?;
         let shared = Arc::clone(&demands);
         let maker = std::thread::Builder::new()
             .name("snapshots".into())
             .spawn(move || run(&store, &snapshots, policy, &shared))?;
+        threads.extend([sender, maker]);
         Ok(SnapshotThreads {
             demands,
-            threads: Mutex::new(vec![sender, maker]),
+            threads: Mutex::new(threads),
             transfers,
         })
     }
@@ -239,6 +240,7 @@ impl SnapshotThreads {
         self.demands.stop();
         self.transfers.post(Job::Stop);
         for thread in lock(&self.threads).drain(..) {
+            thread.thread().unpark();
             if thread.join().is_err() {
                 error!("a snapshot thread panicked");
             }
@@ -253,7 +255,8 @@ fn run(
     demands: &Demands,
 ) {
     let (running, driver) = (store.wait_running(), &mut store.driver());
-    let mut snapshotter = Snapshotter::new(Arc::clone(snapshots), policy);
+    let mut snapshotter =
+        Snapshotter::new(Arc::clone(snapshots), Arc::clone(&running.tiering), policy);
     let mut waiters = BTreeMap::new();
     let open = |id| match snapshots.read(id) {
         Ok(reader) => Ok(DurableSnapshot { id, reader }),

@@ -106,12 +106,14 @@ impl Store {
             self.directory.get_or_init(|| directory.into()),
         ));
         crashes.follow_panics();
+        let options = wal::Options {
+            segment_size_bytes: config.segment_size_bytes,
+        };
+        crate::memory::huge_pages::allow(true);
         let mut recovered = startup::recover(
             &Arc::new(RealDisk),
             dirs,
-            wal::Options {
-                segment_size_bytes: config.segment_size_bytes,
-            },
+            (options, self.tiering_settings(random.draw())),
             SystemClock.monotonic(),
             &mut |shard, replica| shard::Config {
                 shard,
@@ -137,6 +139,7 @@ impl Store {
             },
             &mut |entry, rest| crashes.around(entry, rest),
         )?;
+        crate::memory::huge_pages::allow(false);
         let marker = UnsyncedMarker::place(
             &Arc::new(RealDisk),
             dirs,
@@ -215,6 +218,7 @@ impl Store {
             crashes,
             hash_seed: map.hash_seed,
             log,
+            tiering: recovered.tiering,
             saves: Saves::default(),
             monitor: crate::memory::Monitor::default(),
             jobs: crate::memory::job_gate::JobGate::default(),
@@ -223,7 +227,7 @@ impl Store {
             SnapshotThreads::start(Arc::clone(self), Arc::new(recovered.snapshots), policy)
                 .map_err(OpenError::Thread)?;
         self.set_running(running, threads);
-        Ok(())
+        crate::Defragmenter::start(self).map_err(OpenError::Thread)
     }
 }
 

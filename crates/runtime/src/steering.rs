@@ -344,6 +344,7 @@ impl Steering {
             refuses_writes: self.store.is_disk_full(),
             replicas: self.store.replica_statuses(),
             set_aside: usage.set_aside,
+            tier: self.store.tier_report(),
         }
     }
 

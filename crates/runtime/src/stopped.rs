@@ -13,11 +13,12 @@ use std::sync::Arc;
 use base::ShardId;
 use keyspace::ShardState;
 use meta::{ClusterMap, Role};
-use node::startup::{OpenError, StoppedNode, StoredReplica, read_snapshot};
+use node::startup::{Dirs, OpenError, StoppedNode, StoredReplica, read_snapshot};
 use thiserror::Error;
 use wal::{DataDir, Holder, ReadOnlyDisk, SnapshotId};
 
 pub use self::owners::Owners;
+use crate::Scratch;
 
 /// Why the directories cannot be read.
 #[derive(Debug, Error)]
@@ -47,9 +48,22 @@ pub enum StoppedError {
         /// The first and last index of each replica.
         ranges: Vec<(u64, u64)>,
     },
-    /// The receiver of a state has failed.
-    #[error("cannot write a temporary file (see TMPDIR)")]
+    /// The receiver of a state has failed, a temporary file cannot be written, or a value is damaged.
+    #[error(transparent)]
     Output(#[from] io::Error),
+}
+
+/// A lack of temporary space is not the fault of the path.
+fn failure(
+    error: OpenError,
+    path: &Path,
+    of_path: fn(PathBuf, Box<OpenError>) -> StoppedError,
+) -> StoppedError {
+    match error {
+        OpenError::TooLarge(text) => io::Error::other(text).into(),
+        OpenError::Replay(error) if error.kind() == io::ErrorKind::StorageFull => error.into(),
+        error => of_path(path.into(), error.into()),
+    }
 }
 
 fn listed(ranges: &[(u64, u64)]) -> String {
@@ -71,8 +85,9 @@ pub fn read_set_aside(path: &Path) -> Result<Option<(ShardId, u64, ShardState)>,
         return Ok(None);
     };
     let dir = Path::new(".").join(path).with_file_name("");
-    let state = read_snapshot(Arc::new(ReadOnlyDisk), &dir, id);
-    let state = state.map_err(|error| StoppedError::SetAside(path.into(), error.into()))?;
+    let store = Scratch::reading(&path.with_extension(wal::VALUES), 1)?;
+    let state = read_snapshot(Arc::new(ReadOnlyDisk), &dir, id, store(id.shard));
+    let state = state.map_err(|error| failure(error, path, StoppedError::SetAside))?;
     Ok(Some((id.shard, id.index, state)))
 }
 
@@ -229,9 +244,10 @@ impl StoppedCluster {
             if indexes.is_empty() {
                 continue;
             }
-            let unreadable =
-                |error: OpenError| StoppedError::Unreadable(path.clone(), error.into());
-            for (shard, state) in node.states_at(&indexes).map_err(unreadable)? {
+            let unreadable = |error| failure(error, path, StoppedError::Unreadable);
+            let store = Scratch::reading(&Dirs::of(path).values, self.shards.len())
+                .map_err(|it| unreadable(OpenError::Replay(it)))?;
+            for (shard, state) in node.states_at(&indexes, &store).map_err(unreadable)? {
                 decisions.extend(
                     state
                         .locks
@@ -246,7 +262,10 @@ impl StoppedCluster {
             }
         }
         for (shard, index, mut state) in open {
+            state.tier.may_block = true;
             coordinator::settle_stopped(&mut state, self.map.format(), &decisions);
+            state.tier.note_damage();
+            state.check_replay()?;
             visit(shard, index, state)?;
         }
         Ok(())

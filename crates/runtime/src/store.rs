@@ -5,7 +5,7 @@ pub(crate) mod directory;
 pub(crate) mod settings;
 
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use base::{Clock, NodeId, ShardId};
@@ -16,6 +16,7 @@ use node::transfer::Settings;
 use node::{Order, Outputs, ReadView, TurnConfig};
 
 use crate::Fsync;
+use crate::cell::readers::Readers;
 use crate::cell::shared_keyspace::{KeyspaceGuard, KeyspaceMetrics};
 use crate::cell::worker;
 use crate::cell::{Cell, ShardStatus, Taken};
@@ -60,6 +61,8 @@ pub struct Config {
     pub catch_up_bytes: usize,
     /// How snapshots travel.
     pub transfer: Settings,
+    /// Whether and how values go to disk. The store sets the seed and the memory limit itself.
+    pub tiering: node::tiering::Settings,
     /// Drawn at random; all chance on this node comes from it.
     pub random_seed: u64,
 }
@@ -69,12 +72,19 @@ pub struct Store {
     config: Config,
     clock: SystemClock,
     mailboxes: Vec<Mailbox>,
+    readers: Arc<Readers>,
     /// The first so many cores are awake anyway and take the turns.
     active_cores: AtomicUsize,
     running: OnceLock<Arc<Running>>,
     pub(crate) traffic: Traffic,
     /// The calls to and from other nodes.
     pub calls: Arc<Endpoint>,
+    /// Background defragmentation.
+    pub defrag: crate::Defragmenter,
+    pub(crate) purged_threads:
+        std::sync::Mutex<Vec<std::sync::mpsc::Sender<crate::memory::purge::Purge>>>,
+    /// Counts the keys that reads have found on the threads of their connections. The front end sets it.
+    pub local_hits: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     pub(crate) answerer: OnceLock<Answerer>,
     pub(crate) files: OpenFiles,
     /// The data directory, once it has been opened.
@@ -95,6 +105,7 @@ pub(crate) struct Running {
     pub(crate) hash_seed: u64,
     pub(crate) log: Arc<LogWriter>,
     pub(crate) memory: Arc<node::NodeMemory>,
+    pub(crate) tiering: Arc<node::tiering::Tiering<wal::RealDisk>>,
     pub(crate) saves: Saves,
     pub(crate) monitor: crate::memory::Monitor,
     pub(crate) jobs: crate::memory::job_gate::JobGate,
@@ -121,12 +132,16 @@ impl Store {
         assert!(config.cores > 0, "a store needs a core");
         Arc::new_cyclic(|store| Store {
             calls: Endpoint::new(config.node, SystemClock.now(), StoreLink(store.clone())),
+            readers: Store::readers(store.clone()),
             active_cores: AtomicUsize::new(1),
             mailboxes: (0..config.cores).map(|_| Mailbox::default()).collect(),
             config,
             clock: SystemClock,
             running: OnceLock::new(),
             traffic: Traffic::default(),
+            defrag: crate::Defragmenter::default(),
+            purged_threads: std::sync::Mutex::default(),
+            local_hits: OnceLock::new(),
             answerer: OnceLock::new(),
             contenders: coordinator::Contenders::default(),
             files: OpenFiles::default(),
@@ -135,6 +150,15 @@ impl Store {
             notices: Notices::default(),
             known: Arc::default(),
             forming: RwLock::new("the node is starting".into()),
+        })
+    }
+
+    fn readers(store: Weak<Store>) -> Arc<Readers> {
+        Readers::new(move |shard| {
+            if let Some(store) = store.upgrade() {
+                store.cell(shard).note_work();
+                store.post_turn(shard);
+            }
         })
     }
 
@@ -233,10 +257,11 @@ impl Store {
     }
 
     /// The keyspace of a shard, whether it is up to date or not: for estimates, not for clients' reads. `None` during a
-    /// long apply.
+    /// long apply, and while a received snapshot loads.
     pub fn read_for_status(&self, shard: usize) -> Option<ReadGuard<'_>> {
         let cell = self.running()?.cells.get(shard)?;
-        Some(cell.lease.read_stale(cell.keyspace.read()?, self.clock))
+        let keyspace = cell.keyspace.read().filter(|it| !it.is_absent)?;
+        Some(cell.lease.read_stale(keyspace, self.clock))
     }
 
     /// Whether the leaders of all shards answer requests with `BUSY`, as far as this node knows.
@@ -263,7 +288,11 @@ impl Store {
             if !is_wanted(shard) || status.applied == 0 || status.quarantined {
                 continue;
             }
-            let (metrics, of_shard) = (cell.keyspace.metrics(), counts.entry(shard).or_default());
+            let metrics = cell.keyspace.metrics();
+            if metrics.is_absent {
+                continue;
+            }
+            let of_shard = counts.entry(shard).or_default();
             for db in metrics.keys.dbs().filter(|db| metrics.keys[*db] > 0) {
                 let count = KeyCount {
                     keys: metrics.keys[db] as u64,
@@ -447,11 +476,16 @@ impl Store {
                 if let Some(job) = out.job.take() {
                     worker::start(running, shard, job);
                 }
+                if !out.fetches.is_empty() || !out.read_fetches.is_empty() {
+                    self.readers.submit(shard, out);
+                }
+                running.tiering.note_memory(running.memory.used_bytes());
                 self.hand_out_notices(cell.shard(), out);
                 // Before the responses: a client that has flushed waits for this.
                 running.log.drop_elsewhere(&mut out.discarded);
-                node::dispatch::outputs(&mut self.driver(), cell.shard(), out, told);
+                // The load of a snapshot waits for this.
                 running.log.drop_states_elsewhere(&mut out.replaced);
+                node::dispatch::outputs(&mut self.driver(), cell.shard(), out, told);
             },
         )
     }

@@ -43,7 +43,7 @@ pub use commands::redis_version;
 pub use coordinator::acl::Password;
 pub use coordinator::sentinel::Endpoints;
 pub use node::{AdminAnswer, ClusterFacts, Links, NodeFacts, PeerFacts, SentinelFacts};
-pub use ports::open_files::allow_clients;
+pub use ports::open_files::{allow_clients, reserve_files};
 pub use ports::port::Port;
 pub use server::Server;
 pub use server::listener::{Arrivals, Listener, serve, start_turns};

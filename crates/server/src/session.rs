@@ -280,6 +280,7 @@ impl Session {
             is_loading,
             monitored: self.shared.monitors.any(),
             silence: self.replies.silence,
+            caching: false,
             last: None,
             round: Round::new(&*server.core, &server.pool, still_valid),
         };

@@ -153,6 +153,17 @@ impl Settings {
         OutputLimits::of(self.known().get(output_limits::NAME))
     }
 
+    /// `None` if `activedefrag` is off.
+    pub(crate) fn defrag(&self) -> Option<runtime::DefragSettings> {
+        let number = |name| self.text_of(name).parse::<usize>().unwrap_or_default();
+        (self.text_of("activedefrag") == "yes").then(|| runtime::DefragSettings {
+            ignore_bytes: number("active-defrag-ignore-bytes"),
+            ignore_percent: number("active-defrag-threshold-lower"),
+            cpu_percent: ["active-defrag-cycle-min", "active-defrag-cycle-max"]
+                .map(|it| number(it) as u32),
+        })
+    }
+
     /// What clients must show, if anything.
     pub(crate) fn password(&self) -> Option<Password> {
         let known = self.known();

@@ -199,6 +199,7 @@ impl Shared {
             move |changes: &[Heard<'_>]| tracking.receive(changes),
         );
         let shared = Arc::downgrade(self);
+        self.store.defrag.configure(self.settings.defrag());
         self.store.set_settings_follower(move |newer| {
             if let Some(shared) = shared.upgrade() {
                 shared.follow_settings(newer);
@@ -260,6 +261,7 @@ impl Shared {
         } = self;
         let (overruled, inherited) = (settings.overrules_file(), settings.inherits_password());
         settings.follow(newer);
+        self.store.defrag.configure(settings.defrag());
         if settings.inherits_password() && !inherited {
             tracing::warn!(
                 "redis.password is not set on this node: clients need the cluster's password until it is removed \
@@ -397,6 +399,7 @@ impl Shared {
         let peak = self.metrics.memory_peak.load(Ordering::Relaxed);
         limit > 0
             && peak.max(self.metrics.memory_at_start()) > limit
+            && self.store().pinned_bytes().is_none_or(|it| it > limit)
             && self.metrics.memory_used().0 > limit
             && self.settings.text_of("maxmemory-policy") == "noeviction"
             && (self.metrics.memory_at_start() > limit
@@ -426,6 +429,10 @@ impl Shared {
 impl CoreServer {
     pub(crate) fn new(core: Rc<Core>, shared: &Arc<Shared>) -> Rc<CoreServer> {
         let stats = Arc::clone(&shared.metrics.cores[core.index()]);
+        shared.store.local_hits.get_or_init(|| {
+            let cores = shared.metrics.cores.clone();
+            Box::new(move || cores.iter().map(|it| it.hits()).sum())
+        });
         Rc::new(CoreServer {
             core,
             buffers: Buffers::default(),

@@ -85,6 +85,11 @@ impl Stats {
         self.calls.note_rejected(command);
     }
 
+    /// The keys that reads have found.
+    pub(crate) fn hits(&self) -> u64 {
+        read(&self.hits)
+    }
+
     /// Reads have looked for keys.
     pub(crate) fn note_lookups(&self, lookups: Lookups) {
         add(&self.hits, lookups.hits);

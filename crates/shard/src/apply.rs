@@ -1,24 +1,25 @@
 //! Applies committed entries to the keyspace.
 //!
-//! A turn applies commands until their estimated [`cost`] exceeds its allowance. The [`Batch`] then stops, between two
-//! commands or inside a script, and a worker finishes it ([`LongApply`](crate::LongApply)). The resulting state and
+//! A turn applies commands until their estimated [`cost`] exceeds its allowance, or one needs the disk. The [`Batch`] then stops,
+//! between two commands or inside a script, and a worker finishes it ([`LongApply`](crate::LongApply)). The resulting state and
 //! replies do not depend on where it stopped.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use base::{Db, Feature, ShardId, Timestamp};
+use commands::cold_reads::known_effort;
 use commands::cross::{self, Guard, Halt};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
 use commands::transient::SHORT_OF_MEMORY;
 use commands::{
     Applied, Command, Flags, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, Traits,
-    WriteContext, apply, attempt_script, cost, eviction, transient, watch,
+    WriteContext, apply, attempt_script, cold, cost, eviction, transient, watch,
 };
 use keyspace::{
     ALL_CHANGED, Budget, Class, Classes, Keyspace, Located, Lookups, NoTouch, Notice, ShardState,
-    Sought,
+    Sought, tier,
 };
 use raft::eraftpb::Entry;
 
@@ -147,13 +148,26 @@ pub(crate) fn replay(
         keyspace.slots.shard(),
     );
     let mut run = |batch: &mut Batch, mut allowance| {
-        batch.run(bytes, std::iter::empty(), &mut allowance, keyspace, effects)
+        with_disk(keyspace, |keyspace| {
+            batch.run(bytes, std::iter::empty(), &mut allowance, keyspace, effects)
+        })
     };
     if run(&mut batch, commands::SHORT_BYTES).is_none() {
         slow(&batch.applying(shard, bytes), &mut || {
             run(&mut batch, UNLIMITED).expect("the allowance is unlimited");
         });
     }
+    keyspace.tier.ahead = tier::Fetches::default();
+}
+
+/// Runs commands that may read cold values and spill others: those of a job or a replay.
+pub(crate) fn with_disk<R>(state: &mut ShardState, run: impl FnOnce(&mut ShardState) -> R) -> R {
+    tier::take_damage();
+    state.tier.may_block = true;
+    let result = run(state);
+    state.tier.may_block = false;
+    state.tier.note_damage();
+    result
 }
 
 /// The progress of one entry of commands.
@@ -260,7 +274,14 @@ impl Batch {
         effects: &mut Effects,
     ) -> Option<()> {
         applying::within(keyspace.slots.shard(), self.index, || {
-            self.run_commands(payload, forwarded, allowance, keyspace, effects)?;
+            if keyspace.tier.is_on() {
+                tier::take_damage();
+            }
+            let ran = self.run_commands(payload, forwarded, allowance, keyspace, effects);
+            if keyspace.tier.is_on() {
+                keyspace.tier.note_damage();
+            }
+            ran?;
             self.finish(keyspace, effects);
             Some(())
         })
@@ -382,14 +403,11 @@ impl Batch {
                         let (now, random) = (keyspace.stamp(), self.header.seed);
                         let context = ReadContext { db, now, random };
                         let read = |keyspace: &mut ShardState| {
-                            run(
-                                command,
-                                &args,
-                                keyspace,
-                                context,
-                                commands.no_touch,
-                                !is_pinned && keeps_replies,
-                            )
+                            let (no_touch, can_wait) =
+                                (commands.no_touch, !is_pinned && keeps_replies);
+                            cold::run_read(keyspace, command, &args, |keyspace| {
+                                run(command, &args, keyspace, context, no_touch, can_wait)
+                            })
                         };
                         match read(keyspace) {
                             reply if is_pinned && transient::is_refusal(&reply) => {
@@ -556,8 +574,8 @@ impl Batch {
     }
 }
 
-/// Deducts the cost of a call from `allowance`; `None` if that is too small.
-#[inline]
+/// Deducts the cost of a call from `allowance`; `None` if that is too small, or if the call needs the disk.
+#[inline(always)]
 fn charge(
     allowance: &mut usize,
     command: &Command,
@@ -566,6 +584,9 @@ fn charge(
     db: Db,
 ) -> Option<()> {
     if *allowance != UNLIMITED {
+        if keyspace.tier.is_on() && !cold::is_ready(command, args, keyspace, db) {
+            return None;
+        }
         *allowance = allowance.checked_sub(cost::of(command, args, keyspace, db))?;
     }
     Some(())
@@ -637,15 +658,7 @@ pub(crate) fn read_all(
             break;
         }
         let (command, db) = decode_read(&mut reads, &mut args);
-        // Only what looks at data may have to join the slow reads. Otherwise a lock queue would advance by one holder per slow read.
-        if *short_bytes != UNLIMITED
-            && !cross::protocol::reads_no_values(command)
-            && cross::blocked(keyspace, command, &args).is_none()
-        {
-            let left = Some(*short_bytes).filter(|left| *left > 0)?;
-            let effort = commands::effort(&command.spec, &args, keyspace, db);
-            *short_bytes = left.checked_sub(effort)?;
-        }
+        charge_read(short_bytes, command, &args, keyspace, db)?;
         let reply = run(
             command,
             &args,
@@ -665,13 +678,34 @@ pub(crate) fn read_all(
     Some(replies)
 }
 
+/// Deducts the effort of a read from `short_bytes`; `None` if that is too small.
+#[inline]
+pub(crate) fn charge_read(
+    short_bytes: &mut usize,
+    command: &Command,
+    args: &[&[u8]],
+    keyspace: &ShardState,
+    db: Db,
+) -> Option<()> {
+    // Only what looks at data may have to join the slow reads. Otherwise a lock queue would advance by one holder per slow read.
+    if *short_bytes != UNLIMITED
+        && !cross::protocol::reads_no_values(command)
+        && cross::blocked(keyspace, command, args).is_none()
+    {
+        let left = Some(*short_bytes).filter(|left| *left > 0)?;
+        let effort = commands::effort(&command.spec, args, keyspace, db);
+        *short_bytes = left.checked_sub(effort)?;
+    }
+    Some(())
+}
+
 /// How many bytes of the data they may look at.
 pub(crate) fn effort(commands: &Commands, keyspace: &ShardState) -> usize {
     let mut reads: &[u8] = &commands.reads;
     let (mut args, mut bytes) = (Vec::new(), 0_usize);
     while !reads.is_empty() {
         let (command, db) = decode_read(&mut reads, &mut args);
-        bytes = bytes.saturating_add(commands::effort(&command.spec, &args, keyspace, db));
+        bytes = bytes.saturating_add(known_effort(command, &args, keyspace, db).unwrap_or(0));
     }
     bytes
 }
@@ -697,22 +731,39 @@ fn run(
     no_touch: bool,
     can_wait: bool,
 ) -> Reply<'static> {
+    let before = Lookups::of_thread();
+    let reply = run_uncounted(command, args, keyspace, context, no_touch, can_wait);
+    (keyspace.metrics).note_lookups(Lookups::of_thread().since(before));
+    reply
+}
+
+/// Runs a read without adding its hits and misses to the metrics.
+#[inline]
+pub(crate) fn run_uncounted(
+    command: &Command,
+    args: &[&[u8]],
+    keyspace: &ShardState,
+    context: ReadContext,
+    no_touch: bool,
+    can_wait: bool,
+) -> Reply<'static> {
     let Handler::Read(run) = command.handler else {
         unreachable!("only reads are put among the reads");
     };
     if let Some(halt) = cross::blocked(keyspace, command, args) {
         return halt;
     }
+    if transient::loads_too_much(keyspace, command, context.db, args) {
+        return transient::NO_MEMORY;
+    }
     let _no_touch = (no_touch && !command.spec.has(Traits::TOUCHES)).then(NoTouch::begin);
-    let before = Lookups::of_thread();
-    let reply = transient::own_read(keyspace, command, run(keyspace, args, context), can_wait);
-    keyspace
-        .metrics
-        .note_lookups(Lookups::of_thread().since(before));
-    reply
+    transient::own_read(keyspace, command, run(keyspace, args, context), can_wait)
 }
 
-fn decode_read<'r>(reads: &mut &'r [u8], args: &mut Vec<&'r [u8]>) -> (&'static Command, Db) {
+pub(crate) fn decode_read<'r>(
+    reads: &mut &'r [u8],
+    args: &mut Vec<&'r [u8]>,
+) -> (&'static Command, Db) {
     args.clear();
     decode(reads, args).expect("it was encoded here, or checked when it came")
 }

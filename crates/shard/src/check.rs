@@ -5,19 +5,21 @@
 //! during a check has no result for it. Comparing the results is left to the node.
 
 use base::layout::{Last, Layout, Plain};
-use base::{layout, tagged};
+use base::{Feature, Format, layout, tagged};
 use keyspace::{ShardState, StateDigest};
 use meta::ReplicaDigest;
 
-/// An entry of a consistency check. Format 2 and later. The first two have the number of bytes to hash.
+/// An entry of a consistency check. Format 2 and later. All but the end have the number of bytes to hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CheckEntry {
     Begin(u32),
     Step(u32),
     End,
+    /// Begins a [digest of hashes](StateDigest::of_hashes). Format 4 and later.
+    BeginHashes(u32),
 }
 
-tagged!(CheckEntry, "consistency check", { 1 => Begin(bytes), 2 => Step(bytes), 3 => End });
+tagged!(CheckEntry, "consistency check", { 1 => Begin(bytes), 2 => Step(bytes), 3 => End, 4 => BeginHashes(bytes) });
 
 impl CheckEntry {
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
@@ -54,16 +56,20 @@ struct Running {
     begin: u64,
     step_bytes: u32,
     digest: StateDigest,
+    reads_values: bool,
 }
 
 impl Check {
     /// The entry for a leader to propose, once its previous one is applied.
-    pub(crate) fn next_entry(&mut self) -> Option<CheckEntry> {
+    pub(crate) fn next_entry(&mut self, format: Format) -> Option<CheckEntry> {
         let begun = self.running.as_ref().map(|running| running.begin);
         let begun = begun.or(self.last.map(|last| last.begin));
         let requested = self.requested.take();
         if let Some(request) = requested.filter(|request| begun <= Some(request.after)) {
-            return Some(CheckEntry::Begin(request.step_bytes));
+            return Some(match format.has(Feature::Tiering) {
+                true => CheckEntry::BeginHashes(request.step_bytes),
+                false => CheckEntry::Begin(request.step_bytes),
+            });
         }
         let running = self.running.as_ref()?;
         let step_bytes = requested.map_or(0, |request| request.step_bytes);
@@ -74,14 +80,28 @@ impl Check {
     }
 
     pub(crate) fn apply(&mut self, index: u64, entry: CheckEntry, keyspace: &mut ShardState) {
+        let reads_values = match entry {
+            CheckEntry::Begin(_) => true,
+            CheckEntry::Step(_) => self.running.as_ref().is_some_and(|it| it.reads_values),
+            _ => false,
+        };
+        // A check from before an upgrade would block on the disk. The next one takes hashes.
+        if reads_values && keyspace.tier.is_on() {
+            self.running = None;
+            return;
+        }
         match (entry, &mut self.running) {
-            (CheckEntry::Begin(step_bytes), running) => {
-                let mut digest = StateDigest::begin(keyspace);
+            (CheckEntry::Begin(step_bytes) | CheckEntry::BeginHashes(step_bytes), running) => {
+                let mut digest = match entry {
+                    CheckEntry::Begin(_) => StateDigest::begin(keyspace),
+                    _ => StateDigest::of_hashes(keyspace),
+                };
                 digest.step(keyspace, step_bytes as usize);
                 *running = Some(Running {
                     begin: index,
                     step_bytes,
                     digest,
+                    reads_values,
                 });
             }
             (CheckEntry::Step(step_bytes), Some(running)) => {
@@ -102,5 +122,36 @@ impl Check {
 
     pub(crate) fn last(&self) -> Option<ReplicaDigest> {
         self.last
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyspace::tier::testing::MemoryStore;
+
+    use super::*;
+
+    #[test]
+    fn a_check_of_an_older_format_ends_when_tiering_begins() {
+        for (begin, has_result) in [
+            (CheckEntry::Begin(1), false),
+            (CheckEntry::BeginHashes(1), true),
+        ] {
+            let (mut check, mut state) = (Check::default(), ShardState::new(1));
+            for key in 0..9 {
+                state.set(
+                    base::Db::default(),
+                    &[key],
+                    b"value",
+                    keyspace::Expiry::Clear,
+                );
+            }
+            check.apply(1, begin, &mut state);
+            let store = MemoryStore::attach(&mut state);
+            state.relieve().unwrap();
+            check.apply(2, CheckEntry::Step(u32::MAX), &mut state);
+            check.apply(3, CheckEntry::End, &mut state);
+            assert_eq!((store.reads(), check.last().is_some()), (0, has_result));
+        }
     }
 }

@@ -3,6 +3,7 @@
 use base::{Db, NodeId, ReplicaId};
 use bytes::Bytes;
 use commands::Reply;
+use keyspace::tier::Fetch;
 use keyspace::{Discarded, Notice, ShardState};
 use meta::{Outcome, Rejected};
 
@@ -25,6 +26,10 @@ pub struct Effects {
     pub mark: Option<Mark>,
     /// The log need not keep the entries of this replica up to that index: they are durable, and in a snapshot that is.
     pub purged: Option<(ReplicaId, u64)>,
+    /// Disk reads that the log needs, for other threads. A turn follows each.
+    pub fetches: Vec<Fetch>,
+    /// The same for reads outside the log.
+    pub read_fetches: Vec<Fetch>,
     /// Answers for those who wait.
     pub responses: Vec<Response>,
     /// What became of requests that this node had forwarded to another leader, by their ids: the entries that hold them
@@ -36,8 +41,8 @@ pub struct Effects {
     pub passed_over: bool,
     /// What a flush left behind. Dropping it can take long, so it is best dropped elsewhere.
     pub discarded: Vec<Discarded>,
-    /// The keyspace that a snapshot from another replica has replaced, to be dropped elsewhere too.
-    pub replaced: Option<Box<ShardState>>,
+    /// States that were replaced or not needed, to be dropped elsewhere too.
+    pub replaced: Vec<ShardState>,
     /// Messages for the replicas on other nodes, each for [`Shard::step`](crate::Shard::step) there. One
     /// that is lost does no harm. Each is its two parts joined; the second is empty, or a large entry that the log shares.
     pub messages: Vec<(NodeId, Vec<u8>, Bytes)>,

@@ -102,6 +102,15 @@ impl InFlight {
         self.bytes
     }
 
+    /// The requests of an entry that was proposed here in that term.
+    pub(crate) fn requests(&self, term: u64, index: u64) -> &[Request] {
+        let found = (self.proposed).binary_search_by_key(&(term, index), |it| (it.term, it.index));
+        match found.map(|at| &self.proposed[at].waiting) {
+            Ok(Waiting::Requests(requests)) => requests,
+            _ => &[],
+        }
+    }
+
     /// Who made that entry, if it was proposed here. It is committed, so entries of earlier terms at its
     /// index or behind it are void for certain: in no log do terms descend. Those who wait for them are
     /// refused.

@@ -6,10 +6,11 @@ use commands::watch::Watch;
 use keyspace::{Discarded, ShardState};
 use raft::eraftpb::Entry;
 
-use crate::apply::{Batch, UNLIMITED, read_all};
+use crate::apply::{Batch, UNLIMITED, with_disk};
 use crate::applying::Applying;
 use crate::effects::Effects;
 use crate::origins::Forwarded;
+use crate::reads::{Attempted, attempt};
 use crate::request::{Commands, Request};
 use crate::trial::Trial;
 
@@ -21,6 +22,9 @@ pub enum Job {
     Apply(Box<LongApply>),
     /// Likewise.
     Trial(Box<Trial>),
+    /// Returns the result of a job that has met damage. The keyspace stays withdrawn for the turn in between, which quarantines
+    /// the replica before any other thread can read it.
+    Release(Box<JobDone>),
 }
 
 /// The result of a [`Job`], for [`Shard::finish_job`](crate::Shard::finish_job).
@@ -32,12 +36,24 @@ pub(crate) enum Done {
     Tried(Box<Trial>),
     /// A trial was taken back.
     Undone(Vec<Discarded>),
+    /// The job has met damage, with this cause.
+    Damaged(Box<JobDone>, String),
 }
 
 impl JobDone {
-    /// Whether the keyspace holds the changes of a trial. Then nothing but the next job may use it.
+    /// Whether the keyspace holds the changes of a trial, or of commands that have met damage. Then nothing but the next job may use it.
     pub fn is_open(&self) -> bool {
         matches!(&self.0, Done::Tried(trial) if trial.open.is_some())
+            || matches!(self.0, Done::Damaged(..))
+    }
+
+    /// Runs a job that changes the keyspace.
+    fn of(keyspace: &mut ShardState, job: impl FnOnce(&mut ShardState) -> JobDone) -> JobDone {
+        let done = with_disk(keyspace, job);
+        match &keyspace.tier.damage {
+            Some(damage) => JobDone(Done::Damaged(Box::new(done), damage.cause.clone())),
+            None => done,
+        }
     }
 }
 
@@ -47,7 +63,8 @@ impl Job {
         match self {
             Job::Read(reads) => reads.run(keyspace),
             Job::Apply(entry) => entry.run(keyspace),
-            Job::Trial(trial) => trial.run(keyspace),
+            Job::Trial(trial) => JobDone::of(keyspace, |keyspace| trial.run(keyspace)),
+            Job::Release(done) => *done,
         }
     }
 }
@@ -72,7 +89,11 @@ impl LongApply {
     }
 
     /// Applies it.
-    pub fn run(mut self: Box<Self>, keyspace: &mut ShardState) -> JobDone {
+    pub fn run(self: Box<Self>, keyspace: &mut ShardState) -> JobDone {
+        JobDone::of(keyspace, |keyspace| self.finish(keyspace))
+    }
+
+    fn finish(mut self: Box<Self>, keyspace: &mut ShardState) -> JobDone {
         let forwarded = self.forwarded.iter();
         let forwarded = forwarded.map(|(before, id, commands)| (*before, *id, commands));
         let (payload, mut allowance) = (&self.entry.data, UNLIMITED);
@@ -95,7 +116,7 @@ pub struct LongReads {
 /// What [`LongReads`] gave.
 #[derive(Debug)]
 pub(crate) struct LongReadsDone {
-    pub(crate) answers: Vec<(Request, Vec<Reply<'static>>)>,
+    pub(crate) answers: Vec<(Request, Attempted)>,
     /// The requests that have not run, because the replies to the others are large.
     pub(crate) rest: Vec<(Request, Timestamp)>,
     pub(crate) term: Option<u64>,
@@ -127,20 +148,19 @@ impl LongReads {
         const REPLY_BYTES: usize = 16 << 20;
         let (mut requests, mut answers, mut bytes) = (self.requests.into_iter(), Vec::new(), 0);
         while bytes < REPLY_BYTES
-            && let Some((request, now)) = requests.next()
+            && let Some((mut request, now)) = requests.next()
         {
             let now = now.max(keyspace.stamp());
-            let mut unlimited = UNLIMITED;
-            let replies = read_all(
-                &request.commands,
-                keyspace,
-                now,
-                self.random,
-                &mut unlimited,
-            );
-            let replies = replies.expect("nothing is as long as that");
-            bytes += replies.iter().map(Reply::memory_bytes).sum::<usize>();
-            answers.push((request, replies));
+            let attempted = attempt(&mut request.commands, keyspace, (now, self.random), None);
+            bytes += match &attempted {
+                Attempted::Done(replies, _) | Attempted::Damaged(replies) => {
+                    replies.iter().map(Reply::memory_bytes).sum()
+                }
+                Attempted::Cold(fetches) => fetches.iter().map(|it| it.size_bytes()).sum(),
+                Attempted::Blocks => 0,
+                Attempted::Long => unreachable!("a job has no allowance"),
+            };
+            answers.push((request, attempted));
         }
         JobDone(Done::Read(LongReadsDone {
             answers,

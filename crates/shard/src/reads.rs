@@ -13,12 +13,17 @@
 //! A leader that has asked another to take over has no lease for the rest of its term: the other is
 //! elected without regard to it, maybe much later, when the message arrives at last.
 
+mod attempt;
+mod cold;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use base::Timestamp;
 use commands::Reply;
 
+pub(crate) use self::attempt::{Attempted, attempt};
+pub(crate) use self::cold::Cold;
 use crate::config::Config;
 use crate::request::Request;
 
@@ -54,6 +59,9 @@ pub(crate) struct Reads {
     /// Those that may run, and take so long that this is to happen elsewhere, with the time by which they are to
     /// judge expiry at least.
     pub(crate) long: Vec<(Request, Timestamp)>,
+    /// Those that a follower has yet to attempt.
+    pub(crate) fresh_stale: Vec<(Request, Timestamp)>,
+    pub(crate) cold: cold::ColdReads,
     /// Those that a follower runs as a job, with the time at which they judge expiry.
     pub(crate) stale: Vec<(Request, Timestamp)>,
     /// Those that wait for a transaction's locks, each with the time at which it is answered regardless.
@@ -144,6 +152,7 @@ impl Reads {
             self.long
                 .drain(..)
                 .chain(self.stale.drain(..))
+                .chain(self.fresh_stale.drain(..))
                 .map(|(request, _)| request),
         );
         all.extend(self.parked.drain(..).map(|(request, _)| request));
@@ -151,6 +160,8 @@ impl Reads {
         for (_, requests) in self.confirmed.drain(..).chain(self.waiting.drain(..)) {
             all.extend(requests);
         }
+        all.extend(self.cold.take_all());
+        all.iter_mut().for_each(|it| it.commands.cold = None);
         all
     }
 
@@ -162,6 +173,8 @@ impl Reads {
             && self.unsettled.is_empty()
             && self.long.is_empty()
             && self.stale.is_empty()
+            && self.fresh_stale.is_empty()
+            && self.cold.is_empty()
             && self.parked.is_empty()
     }
 }

@@ -26,6 +26,8 @@ pub struct Recovery {
     keyspace: ShardState,
     map: Option<ClusterMap>,
     applied: u64,
+    /// The last entry before the first that has met damage.
+    sound_index: u64,
     term_starts: meta::TermStarts,
     /// The log goes on from another entry than the snapshot's last: it was written before the snapshot
     /// came from another replica, and what follows contradicts it.
@@ -72,6 +74,11 @@ pub enum RecoveryError {
         /// The entry of the newest snapshot.
         found: u64,
     },
+    /// An I/O error has kept the only voter from replaying a write. If it passed, the old value would be served.
+    #[error(
+        "an I/O error prevents the replay of a write ({0}); start again, or if the error stays, replace that file in `values` with a copy that has zeros for the unreadable blocks"
+    )]
+    Unreadable(String),
     /// The replica was removed from this node.
     #[error("the log records the removal of this replica, but its snapshot still exists")]
     Removed,
@@ -94,6 +101,7 @@ impl Recovery {
             keyspace,
             map: snapshot.map.clone(),
             applied: snapshot.index,
+            sound_index: snapshot.index,
             term_starts: snapshot.term_starts.clone(),
             diverged: false,
             gap: None,
@@ -121,6 +129,11 @@ impl Recovery {
     pub fn set_keyspace(&mut self, keyspace: ShardState) {
         assert_eq!(self.replayed.entries, 0, "no entry was replayed yet");
         self.keyspace = keyspace;
+    }
+
+    /// The state so far. Only where its values are stored may be changed.
+    pub fn keyspace_mut(&mut self) -> &mut ShardState {
+        &mut self.keyspace
     }
 
     /// Takes the next record of this replica.
@@ -230,6 +243,13 @@ impl Recovery {
             hard_state.vote = 0;
         }
         let leads = shard::is_sole_voter(self.log.membership(), self.config.replica);
+        let tier = &self.keyspace.tier;
+        if leads
+            && let Some((damage, store)) = tier.damage.as_ref().zip(tier.store.as_ref())
+            && store.counters().io_errors() > 0
+        {
+            return Err(RecoveryError::Unreadable(damage.cause.clone()));
+        }
         if leads {
             hard_state.term += 1;
             hard_state.vote = 0;
@@ -254,6 +274,7 @@ impl Recovery {
         let mut shard = Shard::start(self.config, self.log, self.applied, stamp, self.map, now);
         shard.note_untold(untold);
         shard.restore_terms(self.term_starts);
+        shard.note_replayed_damage(&mut self.keyspace, self.sound_index);
         Ok((shard, self.keyspace))
     }
 
@@ -316,6 +337,9 @@ impl Recovery {
                 }
             }
             self.applied = entry.index;
+            if self.keyspace.tier.damage.is_none() {
+                self.sound_index = entry.index;
+            }
             self.term_starts.note(entry.index, entry.term);
             self.log.compact(self.applied);
         }

@@ -14,7 +14,7 @@ use commands::log::{LogError, decode};
 use commands::messages::{PUBLISH, QUEUED, RELAY};
 use commands::watch::{ASK, Question};
 use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth, returned};
-use keyspace::{Keyspace, ShardState};
+use keyspace::{Keyspace, ShardState, tier};
 use thiserror::Error;
 
 use crate::Priority;
@@ -199,6 +199,8 @@ pub struct Fields {
     pub(crate) confirmed: Option<u64>,
     hang_up: Option<HangUp>,
     pub(crate) caller: Caller,
+    /// Present while a replica fetches values for a request that only reads.
+    pub(crate) cold: Option<Box<crate::reads::Cold>>,
 }
 
 impl Fields {
@@ -217,6 +219,7 @@ impl Fields {
         stale: false,
         confirmed: None,
         hang_up: None,
+        cold: None,
         caller: Caller {
             scripts: None,
             marks_writes: None,
@@ -319,6 +322,21 @@ fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
 #[inline]
 fn may_amplify(command: &Command, args: &[&[u8]]) -> bool {
     growth::is_predicted(command, args) || returned::is_predicted(command, args)
+}
+
+/// A leader's estimate for a call. If it needs values from the disk, it is at least their size.
+fn estimate(
+    keyspace: &Keyspace,
+    (command, db, args): (&Command, Db, &[&[u8]]),
+    predict: impl Fn(&Keyspace, &Command, Db, &[&[u8]]) -> usize,
+) -> usize {
+    if !keyspace.tier.is_on() {
+        return predict(keyspace, command, db, args);
+    }
+    let mut bytes = 0;
+    let missed = tier::attempt(|| bytes = predict(keyspace, command, db, args)).err();
+    tier::take_damage();
+    bytes.max(missed.iter().flatten().map(tier::Fetch::size_bytes).sum())
 }
 
 impl Commands {
@@ -605,7 +623,7 @@ impl Commands {
         let mut bytes = 0;
         if self.amplifies {
             self.for_each_write(|command, db, args| {
-                match growth::predict(keyspace, command, db, args) {
+                match estimate(keyspace, (command, db, args), growth::predict) {
                     // It will be refused.
                     usize::MAX => {}
                     more => bytes += more,
@@ -621,7 +639,7 @@ impl Commands {
         let mut bytes = 0;
         if self.amplifies {
             self.for_each_write(|command, db, args| {
-                bytes += returned::predict(keyspace, command, db, args);
+                bytes += estimate(keyspace, (command, db, args), returned::predict);
             });
         }
         bytes
@@ -763,6 +781,7 @@ impl Commands {
             stale: false,
             confirmed,
             hang_up: None,
+            cold: None,
             caller,
         }))
     }
@@ -787,6 +806,7 @@ impl Commands {
         Commands::of(Fields {
             hang_up: self.hang_up.clone(),
             caller: self.caller.clone(),
+            cold: None,
             writes: Writes::default(),
             reads: self.reads.clone(),
             order: self.order.clone(),
@@ -841,6 +861,7 @@ impl Commands {
         it.stale = false;
         it.confirmed = None;
         it.hang_up = None;
+        it.cold = None;
         it.caller = Caller::default();
     }
 }

@@ -2,6 +2,7 @@
 
 mod apply_ahead;
 mod caretaker;
+mod damage;
 mod disks;
 mod filling;
 mod follower_reads;
@@ -9,6 +10,7 @@ mod lost_tail;
 mod lost_voters;
 mod members;
 mod messages;
+mod prefetch;
 mod proposals;
 mod purge_delay;
 mod reading;
@@ -20,6 +22,7 @@ mod stored;
 mod tests;
 mod thrift;
 mod trials;
+mod unloading;
 mod window;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -89,6 +92,8 @@ pub struct Shard {
     check: Check,
     /// See [`Shard::quarantine`].
     is_quarantined: bool,
+    damaged: damage::Damaged,
+    prefetch: prefetch::Prefetch,
     caretaker: caretaker::Caretaker,
     tail: lost_tail::LostTail,
     /// During a [recovery](Shard::recover).
@@ -120,6 +125,7 @@ pub struct Shard {
     /// For how long they refuse their votes, as they told.
     elections: BTreeMap<u64, Duration>,
     snapshots: snapshots::Snapshots,
+    unloaded: Option<unloading::Unloaded>,
     filling: filling::Filling,
     purge_delay: purge_delay::PurgeDelay,
     /// What may be kept of the log on the disk for those that are being filled.
@@ -220,6 +226,8 @@ impl Shard {
             watch: Watch::default(),
             check: Check::default(),
             is_quarantined: false,
+            damaged: damage::Damaged::default(),
+            prefetch: prefetch::Prefetch::default(),
             caretaker: caretaker::Caretaker::default(),
             tail: lost_tail::LostTail::default(),
             lost_voters: None,
@@ -239,6 +247,7 @@ impl Shard {
             promoting: None,
             elections: BTreeMap::new(),
             snapshots: snapshots::Snapshots::default(),
+            unloaded: None,
             filling: filling::Filling::default(),
             purge_delay: purge_delay::PurgeDelay::default(),
             catch_up_bytes: Shard::CATCH_UP_BYTES,
@@ -390,7 +399,7 @@ impl Shard {
         self.pacing.tick();
         self.record_standby_commit(effects);
         // Entries behind a long apply may well be committed.
-        let will_learn = self.is_leader() || self.is_applying();
+        let will_learn = self.is_leader() || self.is_applying() || self.awaits_values();
         self.in_flight
             .tick(now, will_learn, self.config.patience, effects);
     }
@@ -529,7 +538,7 @@ impl Shard {
 
     /// Whether [`Shard::apply`] has something to do.
     pub fn has_committed(&self) -> bool {
-        !self.committed.is_empty()
+        !self.committed.is_empty() && self.has_state()
             || self.snapshots.is_durable(self.persisted)
             || matches!(self.trial, trials::Stage::Ready(..))
     }
@@ -553,7 +562,7 @@ impl Shard {
     /// of a session here that was forwarded under that id, if it is still to be answered.
     ///
     /// Once the [cost](commands::cost) of the commands exceeds `allowance`, returns the rest of the current entry as a
-    /// job. With `usize::MAX` it never does.
+    /// job. With `usize::MAX` it does so only for a value that is not in memory.
     ///
     /// # Panics
     /// If a committed entry cannot be read: the shard must not go on with a state that differs from
@@ -573,7 +582,12 @@ impl Shard {
         keyspace.metrics.answers_clients = self.is_leader();
         let data_bytes = keyspace.data_bytes();
         let mut job = None;
-        while let Some(entry) = self.committed.pop() {
+        if keyspace.tier.is_on() {
+            allowance = allowance.min(crate::apply::UNLIMITED - 1);
+        }
+        while !self.awaits_values()
+            && let Some(entry) = self.committed.pop()
+        {
             let waiting = self.in_flight.take(entry.index, entry.term, effects);
             match entry::content(&entry) {
                 Content::Nothing => {
@@ -650,6 +664,7 @@ impl Shard {
                 self.finish_apply(*job, keyspace, effects);
             }
             Done::Tried(trial) => self.finish_trial(trial, effects),
+            Done::Damaged(..) => unreachable!("it is open"),
             Done::Undone(mut discarded) => effects.discarded.append(&mut discarded),
         }
         self.watch.reset(false);
@@ -682,6 +697,12 @@ impl Shard {
         if self.commit_unrecorded && keyspace.data_bytes() + FREED_BYTES < data_bytes {
             self.record_hard_state(effects);
             effects.mark = Some(self.handed_out);
+        }
+        if keyspace.tier.is_on() {
+            self.read_ahead(keyspace, effects);
+            if let Some(damage) = keyspace.tier.damage.take() {
+                self.note_applied_damage(damage.cause, effects);
+            }
         }
         if self.is_quarantined {
             // Replies computed from this state must not reach a client.
@@ -725,6 +746,9 @@ impl Shard {
     /// It still votes, stores entries and passes them on (`caretaker.rs`), so the shard keeps its quorum until the replica is replaced.
     pub fn quarantine(&mut self, effects: &mut Effects) {
         self.is_quarantined = true;
+        if let Some(report) = &mut self.damaged.report {
+            report.sound_index = 0;
+        }
         if self.raft.raft.state != StateRole::Follower {
             let term = self.term();
             self.raft.raft.become_follower(term, 0);
@@ -756,9 +780,13 @@ impl Shard {
     }
 
     /// The state of the keyspace right now is that after this entry. None from when Raft has gone on from a
-    /// snapshot until the keyspace follows: the log no longer knows the entry then. None during a long apply too.
+    /// snapshot until the keyspace follows: the log no longer knows the entry then. None during a long apply too,
+    /// without a state, and until a quarantine for damage is durable.
     pub fn snapshot_meta(&self) -> Option<SnapshotMeta> {
-        if self.is_installing() || self.is_applying() {
+        if self.is_installing() || self.is_applying() || !self.has_state() {
+            return None;
+        }
+        if self.withholds_snapshots() {
             return None;
         }
         let log = self.raft.store();
@@ -776,7 +804,7 @@ impl Shard {
     /// Whether a snapshot made now would hold more than the newest one.
     pub fn has_outgrown_snapshot(&self) -> bool {
         let newest = self.raft.store().snapshot_offer();
-        newest.is_none_or(|newest| newest.index < self.applied)
+        newest.is_none_or(|newest| newest.index < self.applied) && !self.withholds_snapshots()
     }
 
     /// The last entry that the newest snapshot covers; 0 without one.

@@ -182,6 +182,24 @@ pub struct Node {
     pub slow: Option<String>,
     /// Whether it is so slow that it fails its readiness probes.
     pub sick: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tiering: Option<Tiering>,
+}
+
+/// Where the data of a node with tiering is. Rates and counts are since its start.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Tiering {
+    pub hot_bytes: u64,
+    pub pinned_bytes: u64,
+    pub cold_bytes: u64,
+    pub disk_bytes: u64,
+    pub disk_limit_bytes: u64,
+    pub disk_full: bool,
+    pub used_ratio: f64,
+    pub hit_rate: Option<f64>,
+    pub read_mean_us: Option<u64>,
+    pub damaged_reads: u64,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]

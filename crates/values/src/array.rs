@@ -10,6 +10,7 @@ mod tree;
 
 use std::ops::RangeInclusive;
 
+use base::defrag::{Defrag, Walk};
 use base::{Feature, varint};
 use rdb::{Corrupt, TypeTag, Writer};
 
@@ -155,6 +156,10 @@ impl Value for Array {
 
     fn share(&self) -> Box<dyn Value> {
         Box::new(self.clone())
+    }
+
+    fn defrag_parts(&mut self, walk: &mut Walk<'_>) {
+        self.root.defrag(walk);
     }
 
     fn is_vacant(&self) -> bool {

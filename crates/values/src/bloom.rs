@@ -155,3 +155,5 @@ impl Bloom {
         bits.write(offset, chunk);
     }
 }
+
+base::defrag_fields!(Bloom: header, arrays);

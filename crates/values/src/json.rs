@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use base::Feature;
+use base::defrag::{Defrag, Walk};
 use json::codec::pieces::{self, Loader};
 use json::codec::{Builder, Built, cbor, text};
 use json::{Error, Kind, Node, Number};
@@ -63,6 +64,10 @@ impl Value for Document {
 
     fn share(&self) -> Box<dyn Value> {
         Box::new(self.clone())
+    }
+
+    fn defrag_parts(&mut self, walk: &mut Walk<'_>) {
+        self.root.defrag(walk);
     }
 
     fn is_vacant(&self) -> bool {

@@ -11,6 +11,7 @@ pub mod murmur;
 use std::any::Any;
 
 use base::Feature;
+use base::defrag::{Defrag, Walk};
 use rdb::{Corrupt, Reader, TypeTag, Writer};
 
 /// Every extension type.
@@ -59,6 +60,9 @@ pub trait Value: Any + Send + Sync {
     /// A copy in constant time, for a snapshot, a script's rollback or `COPY`. A later change copies only the parts that it touches.
     fn share(&self) -> Box<dyn Value>;
 
+    /// Walks its allocations, as [`Defrag::defrag`] does.
+    fn defrag_parts(&mut self, walk: &mut Walk<'_>);
+
     /// Whether no key can hold it: it has lost its last element, or lacks some of its pieces.
     fn is_vacant(&self) -> bool;
 
@@ -96,6 +100,15 @@ pub trait Value: Any + Send + Sync {
 impl Clone for Box<dyn Value> {
     fn clone(&self) -> Box<dyn Value> {
         self.share()
+    }
+}
+
+impl Defrag for Box<dyn Value> {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        if walk.picks(&raw const **self, size_of_val(&**self)) {
+            *self = self.share();
+        }
+        self.defrag_parts(walk);
     }
 }
 

@@ -20,6 +20,22 @@ pub trait Disk: Send + Sync + 'static {
     /// Those of the system; `NotFound` when there is none.
     fn open(&self, path: &Path) -> io::Result<Self::File>;
 
+    /// Opens a file for reads at random places, without the system's read-ahead.
+    ///
+    /// # Errors
+    /// Those of [`Disk::open`].
+    fn open_to_read(&self, path: &Path) -> io::Result<Self::File> {
+        self.open(path)
+    }
+
+    /// Gives a file that never changes a second name, which must be free, or else copies it. Durable only after [`Disk::sync_dir`].
+    ///
+    /// # Errors
+    /// Those of the system.
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        copy(&self.open(from)?, &self.create(to)?)
+    }
+
     /// Makes an empty file, in place of one of that name if there is one.
     ///
     /// # Errors
@@ -104,6 +120,21 @@ pub trait DiskFile: Send + Sync + 'static {
     fn allocate(&self, _length: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
+
+    /// Advises the system to drop the file's clean pages from its cache, and to begin writing the others.
+    fn drop_cache(&self) {}
+
+    /// Advises the system that this range will be read soon.
+    fn read_ahead(&self, _offset: u64, _length: u64) {}
+}
+
+fn copy(from: &impl DiskFile, to: &impl DiskFile) -> io::Result<()> {
+    let (mut buffer, mut offset) = (vec![0; 256 << 10], 0);
+    while let count @ 1.. = from.read_at(&mut buffer, offset)? {
+        to.write_at(&buffer[..count], offset)?;
+        offset += count as u64;
+    }
+    to.sync()
 }
 
 /// The file system of this machine.
@@ -115,6 +146,20 @@ impl Disk for RealDisk {
 
     fn open(&self, path: &Path) -> io::Result<File> {
         OpenOptions::new().read(true).write(true).open(path)
+    }
+
+    fn open_to_read(&self, path: &Path) -> io::Result<File> {
+        let file = File::open(path)?;
+        #[cfg(target_os = "linux")]
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random).ok();
+        Ok(file)
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        match fs::hard_link(from, to) {
+            Err(_) if !to.try_exists()? => copy(&self.open(from)?, &self.create(to)?),
+            linked => linked,
+        }
     }
 
     fn create(&self, path: &Path) -> io::Result<File> {
@@ -204,5 +249,21 @@ impl DiskFile for File {
     fn allocate(&self, length: u64) -> io::Result<()> {
         let flags = rustix::fs::FallocateFlags::empty();
         Ok(rustix::fs::fallocate(self, flags, 0, length)?)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn drop_cache(&self) {
+        rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed).ok();
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_ahead(&self, offset: u64, length: u64) {
+        rustix::fs::fadvise(
+            self,
+            offset,
+            length.try_into().ok(),
+            rustix::fs::Advice::WillNeed,
+        )
+        .ok();
     }
 }

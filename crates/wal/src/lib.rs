@@ -58,7 +58,8 @@ pub use record::{Body, Record, RecordError};
 pub use records::Records;
 pub use recovery::{Progress, Recovery, TornTail};
 pub use snapshot::{
-    SET_ASIDE, SealedSnapshot, SnapshotError, SnapshotId, SnapshotReader, SnapshotWriter, Snapshots,
+    SET_ASIDE, SealedSnapshot, SegmentRef, SnapshotError, SnapshotId, SnapshotReader,
+    SnapshotWriter, Snapshots, VALUES, segment_path,
 };
 pub use stock::Upkeep;
 pub use wal::{Carry, LogPosition, MAX_APPEND_BYTES, Options, Pin, RoomOnDisk, SyncJob, Wal};

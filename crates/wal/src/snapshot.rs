@@ -1,19 +1,23 @@
 //! Snapshot files: written once, under a temporary name until they are complete and durable.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use base::{ReplicaId, ShardId};
+use base::{ReplicaId, ShardId, lock};
 
 use crate::Disk;
 use crate::error::is_full;
 use crate::segment::is_temporary;
 
 mod reader;
+mod segments;
 mod writer;
 
 pub use reader::SnapshotReader;
+use segments::Pins;
+pub use segments::{SegmentRef, VALUES, segment_path};
 pub use writer::{SealedSnapshot, SnapshotWriter};
 
 /// The directory beside that of the snapshots to which [`Snapshots::set_aside`] copies. Only an operator removes its files.
@@ -76,7 +80,8 @@ pub enum SnapshotError {
 }
 
 impl SnapshotError {
-    fn io(operation: &'static str, path: &Path, source: io::Error) -> SnapshotError {
+    /// [`SnapshotError::NoRoom`] or [`SnapshotError::Io`], by the cause.
+    pub fn io(operation: &'static str, path: &Path, source: io::Error) -> SnapshotError {
         if is_full(&source) {
             SnapshotError::NoRoom {
                 path: path.to_owned(),
@@ -146,7 +151,8 @@ impl SnapshotId {
 /// | 4 | CRC-32C of the above: the seed of all checksums that follow |
 ///
 /// Then the chunks, of [`SnapshotReader::CHUNK_BYTES`] each but for a shorter last one, which is not
-/// empty: their bytes, and a CRC-32C of the number of the chunk (8 bytes) and of them. Then the trailer:
+/// empty: their bytes, and a CRC-32C of the number of the chunk (8 bytes) and of them. Then the list of
+/// [segments](SegmentRef), which only a snapshot with cold values has. Then the trailer:
 /// the length of all that was written (8 bytes), a CRC-32C of it (4) and one of this length and that checksum (4).
 struct Header(SnapshotId);
 
@@ -189,6 +195,7 @@ fn chunk_crc(seed: u32, number: u64, bytes: &[u8]) -> u32 {
 pub struct Snapshots<D: Disk> {
     disk: Arc<D>,
     dir: PathBuf,
+    pins: Arc<Mutex<Pins>>,
 }
 
 impl<D: Disk> Snapshots<D> {
@@ -202,13 +209,11 @@ impl<D: Disk> Snapshots<D> {
         let snapshots = Snapshots {
             disk,
             dir: dir.to_owned(),
+            pins: Arc::default(),
         };
         snapshots.remove_where(is_temporary)?;
         // A process that was killed may have left names that a power cut can still undo.
-        snapshots
-            .disk
-            .sync_dir(dir)
-            .map_err(|e| SnapshotError::io("sync", dir, e))?;
+        snapshots.sync()?;
         Ok(snapshots)
     }
 
@@ -231,7 +236,7 @@ impl<D: Disk> Snapshots<D> {
     /// # Errors
     /// [`SnapshotError::NoRoom`], [`SnapshotError::Io`].
     pub fn create(&self, id: SnapshotId) -> Result<SnapshotWriter<D>, SnapshotError> {
-        SnapshotWriter::create(&self.disk, &self.dir, id)
+        SnapshotWriter::create(&self.disk, &self.dir, id, &self.pins)
     }
 
     /// Opens a finished one. Its header, trailer and size are checked here, each chunk when it is
@@ -240,17 +245,84 @@ impl<D: Disk> Snapshots<D> {
     /// # Errors
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Version`], [`SnapshotError::Io`].
     pub fn read(&self, id: SnapshotId) -> Result<SnapshotReader<D>, SnapshotError> {
-        SnapshotReader::open(&*self.disk, self.dir.join(id.file_name()), id)
+        // The file may be removed while it is being opened.
+        let mut pins = lock(&self.pins);
+        let before = pins.files.get(&id).into_iter().flatten();
+        let before = Vec::from_iter(before.map(|list| Arc::new(list.to_vec())));
+        before.iter().for_each(|list| pins.add_reader(list));
+        drop(pins);
+        let reader = SnapshotReader::open(&*self.disk, self.dir.join(id.file_name()), id)?;
+        lock(&self.pins).add_reader(&reader.segments);
+        Ok(reader)
     }
 
-    /// Copies a finished one into [`SET_ASIDE`], and returns the path of the copy.
+    /// Reads which segments the files of an earlier process name. Nothing else may use the folder meanwhile.
+    ///
+    /// # Errors
+    /// Those of [`Snapshots::read`].
+    pub fn pin_segments(&self) -> Result<(), SnapshotError> {
+        // Files that were removed before this must not come back.
+        self.sync()?;
+        for id in self.list()? {
+            let reader = self.read(id)?;
+            lock(&self.pins).set_file(id, &Arc::new(reader.segments().to_vec()));
+        }
+        Ok(())
+    }
+
+    /// The segments that must not be deleted: with their shard if a file names them, and without if only an open reader does.
+    /// It does no I/O.
+    pub fn pinned_segments(&self) -> BTreeMap<u64, Option<ShardId>> {
+        lock(&self.pins).all()
+    }
+
+    /// The segments that an open reader names.
+    pub fn segments_in_use(&self) -> std::collections::BTreeSet<u64> {
+        let lists = Vec::from_iter(
+            lock(&self.pins)
+                .readers
+                .iter()
+                .filter_map(|it| it.upgrade()),
+        );
+        lists
+            .iter()
+            .flat_map(|list| list.iter().map(|it| it.id))
+            .collect()
+    }
+
+    fn sync(&self) -> Result<(), SnapshotError> {
+        (self.disk.sync_dir(&self.dir)).map_err(|e| SnapshotError::io("sync", &self.dir, e))
+    }
+
+    fn link_segments(&self, segments: &[SegmentRef], to: &Path) -> io::Result<()> {
+        self.disk.create_dir(to)?;
+        for SegmentRef { id, .. } in segments {
+            let (from, to) = (
+                segment_path(&self.dir.with_file_name(VALUES), *id),
+                segment_path(to, *id),
+            );
+            // An earlier attempt may have left a part of a copy.
+            self.disk.remove(&to).ok();
+            self.disk.link(&from, &to)?;
+        }
+        self.disk.sync_dir(to)
+    }
+
+    /// Copies a finished one into [`SET_ASIDE`], and returns the path of the copy. Its segments are linked into the directory
+    /// of that name with the extension `values`.
     ///
     /// # Errors
     /// Those of reading and of writing one.
     pub fn set_aside(&self, id: SnapshotId) -> Result<PathBuf, SnapshotError> {
         let dir = self.dir.with_file_name(SET_ASIDE);
         let mut reader = self.read(id)?;
+        if !reader.segments.is_empty() {
+            let to = dir.join(id.file_name()).with_extension(VALUES);
+            (self.link_segments(&reader.segments, &to))
+                .map_err(|e| SnapshotError::io("fill", &to, e))?;
+        }
         let mut writer = Snapshots::open(Arc::clone(&self.disk), &dir)?.create(id)?;
+        writer.set_segments(reader.segments.to_vec());
         let mut copy = || {
             while let Some(chunk) = reader.next_chunk()? {
                 writer.write(chunk)?;
@@ -298,10 +370,16 @@ impl<D: Disk> Snapshots<D> {
 
     fn remove_where(&self, unwanted: impl Fn(&str) -> bool) -> Result<(), SnapshotError> {
         for name in self.names()?.iter().filter(|name| unwanted(name)) {
-            let path = self.dir.join(name);
+            let (path, id) = (self.dir.join(name), SnapshotId::parse_file_name(name));
+            let pinned = id.and_then(|id| Some((id, lock(&self.pins).files.get(&id)?.clone())));
             self.disk
                 .remove(&path)
                 .map_err(|e| SnapshotError::io("remove", &path, e))?;
+            if let Some((id, lists)) = pinned {
+                // A power cut must not bring it back without its segments.
+                self.sync()?;
+                lock(&self.pins).remove_file(id, &lists);
+            }
         }
         Ok(())
     }

@@ -11,7 +11,9 @@ import { decode } from './text.js';
  * @typedef {{ id: string, name: string, address: string, redis?: string, version?: string, state: string | null,
  *   alive: boolean, round_trip_us?: number, replicas?: number, shards_led?: number, memory_bytes?: number,
  *   disk_free_bytes?: number, disk_total_bytes?: number, refuses_writes?: boolean, zone?: string | null,
- *   data_bytes?: number, down_since_unix_ms?: number | null, slow?: string | null, sick?: boolean | null }} Member
+ *   data_bytes?: number, down_since_unix_ms?: number | null, slow?: string | null, sick?: boolean | null, tiering?: Tiering }} Member
+ * @typedef {{ hot_bytes: number, pinned_bytes: number, cold_bytes: number, disk_bytes: number, disk_limit_bytes: number,
+ *   used_ratio: number, hit_rate: number | null, read_mean_us: number | null, damaged_reads: number }} Tiering
  * @typedef {{ node: string, name: string | null, alive: boolean, lag: number | null, quarantined: boolean | null,
  *   forked: boolean | null, stuck: boolean }} Replica
  * @typedef {{ result: string, age_seconds: number }} Check

@@ -77,6 +77,13 @@ export const METRICS = {
   clients: { ...SUMMED, title: 'Clients', unit: 'connections', series: { Connected: sum('clients') } },
 };
 
+/** @type {Metric[]} For clusters with tiering. */
+export const TIERING_METRICS = [
+  { ...SUMMED, title: 'Tiers', unit: 'with replicas', format: bytes, series: { Memory: sum('memory'), Cold: sum('cold'), Files: sum('segment_files') } },
+  { ...SUMMED, ...SHARE, title: 'Hit rate', unit: 'reads', series: { 'From memory': weightedMean('hit_rate', 'lookups') } },
+  { ...SLOWEST, title: 'Disk read time', unit: 'mean', series: { Values: highest('disk_read') } },
+];
+
 /** @type {Metric[]} For clusters with several shards. */
 export const CROSS_SHARD_METRICS = [
   { ...SUMMED, ...SHARE, title: 'Across shards', unit: 'share', series: { Commands: weightedMean('cross_shard', 'reads', 'writes') } },

@@ -117,10 +117,11 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
         ]);
         let mut by_name = Vec::from_iter(&status.nodes);
         by_name.sort_by_cached_key(|node| natural_order(&node.name));
-        for node in by_name {
+        for node in &by_name {
             nodes.add(node_cells(node));
         }
         nodes.write(out)?;
+        write_tiers(out, &by_name)?;
     }
     if !status.shards.is_empty() {
         writeln!(out)?;
@@ -133,6 +134,41 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
         shards.write(out)?;
     }
     Ok(())
+}
+
+/// The rows are indented, because scripts take each line that starts with a node's name for a member.
+fn write_tiers(out: &mut dyn Write, nodes: &[&Node]) -> io::Result<()> {
+    if nodes.iter().all(|node| node.tiering.is_none()) {
+        return Ok(());
+    }
+    let mut table = Table::new(&[
+        "tiering",
+        "hot",
+        "cold",
+        "files",
+        "limit",
+        "used",
+        "hit rate",
+        "disk read",
+        "damaged",
+    ]);
+    let percent = |ratio: f64| format!("{:.1} %", 100.0 * ratio);
+    for node in nodes {
+        let Some(it) = &node.tiering else { continue };
+        table.add(vec![
+            format!("  {}", node.name),
+            size(it.hot_bytes),
+            size(it.cold_bytes),
+            size(it.disk_bytes),
+            size(it.disk_limit_bytes),
+            percent(it.used_ratio),
+            known(it.hit_rate.map(percent)),
+            known(it.read_mean_us.map(Duration::from_micros).map(time)),
+            it.damaged_reads.to_string(),
+        ]);
+    }
+    writeln!(out)?;
+    table.write(out)
 }
 
 /// What the state does not say: that it is as good as it can be with so few nodes, which is not as good as it should be.

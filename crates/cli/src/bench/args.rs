@@ -40,6 +40,14 @@ pub struct BenchArgs {
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
     pub keys: u64,
 
+    /// Draw keys by Zipf's law instead of uniformly: of a million, the hottest thousand get half of the requests
+    #[arg(long)]
+    pub zipf: bool,
+
+    /// Selects the sequence of keys; a run that repeats a seed may find its keys cached
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub seed: u32,
+
     /// Do not preload the keys: GETs miss and SETs create keys
     #[arg(long)]
     pub no_fill: bool,

@@ -170,6 +170,8 @@ impl Batch {
 pub(crate) enum Keys {
     /// Any of the first `count`, each as likely as the others, for ever.
     Random { rng: Rng, count: u64 },
+    /// The same by Zipf's law: the first `k` ranks get `ln(k + 1) / ln(count + 1)` of the draws.
+    Zipf { rng: Rng, count: u64 },
     /// Each once, in order.
     Sequence { next: u64, end: u64 },
 }
@@ -178,6 +180,14 @@ impl Keys {
     /// The same seed gives the same keys.
     pub(crate) fn random(count: u64, seed: u64) -> Keys {
         Keys::Random {
+            rng: Rng::new(seed),
+            count,
+        }
+    }
+
+    /// All seeds have the same hot keys.
+    pub(crate) fn zipf(count: u64, seed: u64) -> Keys {
+        Keys::Zipf {
             rng: Rng::new(seed),
             count,
         }
@@ -197,6 +207,14 @@ impl Keys {
                 // The upper half of the product is uniform below `count`: its bias is below 10^12 / 2^64. It
                 // depends on the upper bits of the number, the coin on the lowest one.
                 let key = (u128::from(random) * u128::from(*count)) >> 64;
+                Some((key as u64, random & 1 == 1))
+            }
+            Keys::Zipf { rng, count } => {
+                /// A prime above any count. It scatters the ranks, so that hot keys are no neighbours on disk.
+                const SCATTER: u128 = (1 << 61) - 1;
+                let random = rng.draw();
+                let rank = ((*count + 1) as f64).powf(random as f64 / u64::MAX as f64) as u64;
+                let key = u128::from(rank) * SCATTER % u128::from(*count);
                 Some((key as u64, random & 1 == 1))
             }
             Keys::Sequence { next, end } => {
@@ -319,6 +337,16 @@ mod tests {
         assert!((400..600).contains(&gets), "{gets}");
         batch.stop();
         assert_eq!(batch.next(), None);
+    }
+
+    #[test]
+    fn nine_of_999_zipf_keys_get_a_third_of_the_draws() {
+        let (mut keys, mut seen) = (Keys::zipf(999, 42), [0_u32; 999]);
+        for _ in 0..90_000 {
+            seen[keys.next().unwrap() as usize] += 1;
+        }
+        seen.sort_unstable();
+        assert!(seen[0] > 0 && seen[990..].iter().sum::<u32>().abs_diff(30_000) < 1000);
     }
 
     #[test]

@@ -142,7 +142,9 @@ impl<W: Write> Exporter<'_, W> {
             _ => None,
         };
         let value = rdb::open(payload).context("received a corrupt value")?;
-        let losses = self.file.convert_entry(db, key, expires_at, value)?;
+        let losses =
+            self.file
+                .convert_entry(db, key, expires_at, value, &rdb::Overflow::default())?;
         count_key(&mut self.tally, key, payload.len(), &losses);
         Ok(())
     }

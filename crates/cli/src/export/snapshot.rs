@@ -8,11 +8,12 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use rdb::{File, FileError, FileWriter, Flavor, Part, auxiliary};
+use rdb::{File, FileError, FileWriter, Flavor, Overflow, Part, auxiliary};
 use resp::client::request;
 
 use super::{BUFFER_BYTES, Exported, count_key};
 use crate::control::{Target, refused};
+use crate::import::source::keep_long_values;
 use crate::link::{Patience, may_pass};
 use crate::progress::Progress;
 use crate::stream::Stream;
@@ -20,6 +21,9 @@ use crate::stream::Stream;
 /// The node is silent while it counts the elements of a large collection.
 const READ_TIMEOUT: Duration = Duration::from_secs(600);
 const LINE_BYTES_MAX: u64 = 64 << 10;
+
+/// By key.
+type Payloads = BTreeMap<Vec<u8>, (Vec<u8>, Overflow)>;
 
 /// A connection on which the file is about to arrive.
 pub(crate) struct Download {
@@ -66,17 +70,13 @@ impl Download {
         }
     }
 
-    /// What `DUMP` would return for those of the keys that exist.
+    /// What `DUMP` would return for those of the keys that exist, each with the nodes that it lacks.
     ///
     /// # Errors
     /// The file is incomplete or damaged.
-    pub(crate) fn payloads(
-        self,
-        db: u64,
-        keys: &BTreeSet<&[u8]>,
-    ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    pub(crate) fn payloads(self, db: u64, keys: &BTreeSet<&[u8]>) -> Result<Payloads> {
         let (mut file, mut payloads) = (File::open(self.input)?, BTreeMap::new());
-        file.keep_long_values();
+        keep_long_values(&mut file);
         while let Some(part) = file.next_part().context("cannot read an export")? {
             if let Part::Entry(entry) = part
                 && entry.db == db
@@ -84,7 +84,7 @@ impl Download {
                 && let Ok(mut value) = entry.value
             {
                 rdb::seal(&mut value, rdb::VERSION_READ);
-                payloads.insert(entry.key, value);
+                payloads.insert(entry.key, (value, entry.overflow));
             }
         }
         Ok(payloads)
@@ -158,7 +158,7 @@ fn read_file(
 ) -> Result<Exported> {
     let mut file = File::open(input)?;
     match converted {
-        Some(_) => file.keep_long_values(),
+        Some(_) => keep_long_values(&mut file),
         None => file.skip_values(),
     }
     let mut exported = Exported {
@@ -183,7 +183,13 @@ fn read_file(
                     let value = entry
                         .value
                         .map_err(|foreign| anyhow!("unexpected {foreign}"))?;
-                    losses = out.convert_entry(entry.db, &entry.key, entry.expires_at, &value)?;
+                    losses = out.convert_entry(
+                        entry.db,
+                        &entry.key,
+                        entry.expires_at,
+                        &value,
+                        &entry.overflow,
+                    )?;
                 }
                 let bytes = entry.value_bytes as usize + rdb::FOOTER_BYTES;
                 count_key(tally, &entry.key, bytes, &losses);

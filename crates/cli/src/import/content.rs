@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use rdb::{Corrupt, StreamPart, Value};
+use rdb::{Corrupt, Overflow, StreamPart, Value};
 
 /// Equal for equal values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,10 +23,14 @@ fn add(sum: &mut u64, part: impl Hash) -> Result<(), Corrupt> {
 
 impl Content {
     /// Leaves out hash fields that expire by `cutoff`, in Unix milliseconds; `None` if no field remains.
-    pub(super) fn of(value: &[u8], cutoff: u64) -> Result<Option<Content>, Corrupt> {
+    pub(super) fn of(
+        value: &[u8],
+        overflow: &Overflow,
+        cutoff: u64,
+    ) -> Result<Option<Content>, Corrupt> {
         let mut content = Content::default();
         let sum = &mut content.value;
-        match Value::read(value)? {
+        match Value::read_with(value, overflow)? {
             // A HyperLogLog's header caches its last count.
             Value::String(string) => match string
                 .strip_prefix(b"HYLL")

@@ -5,8 +5,9 @@ use std::fs;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use base::ShardId;
+use platform::temporary::TemporaryFile;
 
 use super::ImportArgs;
 use super::files::Files;
@@ -107,14 +108,14 @@ pub(super) fn replay(
     indexes: &BTreeMap<ShardId, u64>,
     transcode: Transcode<'_>,
 ) -> Result<Files> {
-    let file = tempfile::tempfile().context("cannot create a temporary file (see TMPDIR)")?;
-    let Transcoded { shards, gaps } = transcode(paths, indexes, &mut BufWriter::new(&file))?;
+    let mut file = TemporaryFile::create()?;
+    let Transcoded { shards, gaps } = transcode(paths, indexes, &mut BufWriter::new(&mut file))?;
     let name = match names {
         [name] => name.clone(),
         _ if paths.iter().all(|it| it.is_file()) => format!("{} files", paths.len()),
         _ => format!("{} data directories", paths.len()),
     };
-    let mut files = Files::of_rdb(name, file)?;
+    let mut files = Files::of_rdb(name, file.into_file()?)?;
     for (shard, origin) in &shards {
         let name = format!("shard {}", shard.0);
         let Some(origin) = origin else {

@@ -1,8 +1,9 @@
 //! Reads values with `DUMP`. Those that are too large for a Piccolo node's reply are taken from an export instead.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
+use rdb::Overflow;
 use resp::Value;
 use resp::client::request;
 
@@ -12,19 +13,22 @@ use crate::export::snapshot::Download;
 use crate::link::Link;
 use crate::progress;
 
+/// The nodes that the payloads of some keys lack.
+pub(super) type Overflows = BTreeMap<Vec<u8>, Overflow>;
+
 /// Sends reads, which may be one transaction, and returns their replies.
 pub(super) fn ask(
     link: &mut Link<'_>,
     server: &Target,
     db: u64,
     commands: &[Vec<&[u8]>],
-) -> Result<Vec<Value>> {
-    let mut bytes = Vec::new();
+) -> Result<(Vec<Value>, Overflows)> {
+    let (mut bytes, mut overflows) = (Vec::new(), Overflows::new());
     commands.iter().for_each(|words| request(&mut bytes, words));
     // A reply above the output buffer limit closes the connection.
     let replies = link.ask_once(db, &bytes, commands.len());
     if let Some(replies) = replies.filter(|replies| !replies.iter().any(lacks_memory)) {
-        return Ok(replies);
+        return Ok((replies, overflows));
     }
     let (keys, mut usage) = (
         Vec::from_iter(commands.iter().filter_map(|words| dumped(words))),
@@ -48,9 +52,13 @@ pub(super) fn ask(
         }) {
         download.payloads(db, &large)?
     } else {
-        return Ok(link.ask(db, &bytes, commands.len())?.replies);
+        return Ok((link.ask(db, &bytes, commands.len())?.replies, overflows));
     };
-    let exported = Vec::from_iter(commands.iter().map(|words| payloads.remove(dumped(words)?)));
+    let exported = Vec::from_iter(commands.iter().map(|words| {
+        let (key, (payload, overflow)) = payloads.remove_entry(dumped(words)?)?;
+        overflows.insert(key, overflow);
+        Some(payload)
+    }));
     bytes.clear();
     for (words, payload) in commands.iter().zip(&exported) {
         match payload {
@@ -70,7 +78,7 @@ pub(super) fn ask(
             _ => {}
         }
     }
-    Ok(replies)
+    Ok((replies, overflows))
 }
 
 fn dumped<'w>(words: &[&'w [u8]]) -> Option<&'w [u8]> {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use base::{Db, DbSet};
-use rdb::{File, Foreign, Part, TypeTag};
+use rdb::{File, Foreign, Overflow, Part, TypeTag};
 
 use super::batches::Batches;
 use super::clocks::{self, EARLY_FIELDS, EARLY_KEYS};
@@ -190,7 +190,7 @@ impl<'s> Replay<'s> {
         before: u64,
     ) -> Result<()> {
         let mut file = Side::Source.of(File::open(input).context("cannot read the snapshot"))?;
-        file.keep_long_values();
+        super::source::keep_long_values(&mut file);
         file.keep_only_tags(super::types::is_known);
         while let Some(part) =
             Side::Source.of(file.next_part().context("cannot read the snapshot"))?
@@ -208,11 +208,17 @@ impl<'s> Replay<'s> {
                 }
                 Part::Entry(entry) => match self.storable(&entry.key, entry.value)? {
                     Err(foreign) => self.batches.refuse(&foreign.to_string(), &entry.key),
-                    Ok(value) if is_large(&value) => {
-                        self.load_large(entry.db as u8, &entry.key, &value, entry.expires_at)?;
+                    Ok(value) if is_large(&value, &entry.overflow) => {
+                        self.load_large(
+                            entry.db as u8,
+                            &entry.key,
+                            &value,
+                            &entry.overflow,
+                            entry.expires_at,
+                        )?;
                     }
                     Ok(mut payload) => {
-                        self.count(&entry.key, &payload, entry.expires_at);
+                        self.count(&entry.key, &payload, &entry.overflow, entry.expires_at);
                         rdb::seal(&mut payload, rdb::VERSION_READ);
                         // Keys that have expired come along: a later write may extend them. 0 would mean no expiry.
                         let expires_at = entry.expires_at.map_or(0, |at| at.max(1)).to_string();
@@ -250,14 +256,15 @@ impl<'s> Replay<'s> {
     }
 
     /// Counts a key of a snapshot as stored, expired or lost.
-    fn count(&mut self, key: &[u8], value: &[u8], expires_at: Option<u64>) {
+    fn count(&mut self, key: &[u8], value: &[u8], overflow: &Overflow, expires_at: Option<u64>) {
         let (clocks, ends_at) = (self.batches.clocks, clocks::end_of(expires_at, value));
         if ends_at <= clocks.now() {
             self.tally.expired += 1;
         } else if !self.can_settle && clocks.is_early(ends_at) {
             self.batches.refuse(EARLY_KEYS, key);
         } else {
-            self.tally.add_key(value.len() + rdb::FOOTER_BYTES);
+            self.tally
+                .add_key(value.len() + overflow.size_bytes() + rdb::FOOTER_BYTES);
             if !self.can_settle && clocks.has_early_fields(value) {
                 self.batches.refuse(EARLY_FIELDS, key);
             }
@@ -270,10 +277,11 @@ impl<'s> Replay<'s> {
         db: u8,
         key: &[u8],
         value: &[u8],
+        overflow: &Overflow,
         expires_at: Option<u64>,
     ) -> Result<()> {
         self.batches.push(db, &[b"UNLINK", key]);
-        let split = split(key, value, &mut |words| {
+        let split = split(key, value, overflow, &mut |words| {
             self.batches.push(db, words);
             match self.batches.is_full_of_keys() {
                 true => self.commit(false),
@@ -290,7 +298,7 @@ impl<'s> Replay<'s> {
             self.batches
                 .push(db, &[b"PEXPIREAT", key, at.max(1).to_string().as_bytes()]);
         }
-        self.count(key, value, expires_at);
+        self.count(key, value, overflow, expires_at);
         Ok(())
     }
 

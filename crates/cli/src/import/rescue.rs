@@ -75,15 +75,35 @@ pub(super) fn read(
 
 fn copy(node: &Target, path: &Path) -> Result<()> {
     let mut control = Control::connect(node)?;
+    // The complete copies, each with the temporary space that it takes.
+    let mut copies = BTreeMap::new();
+    // These never change, and may take long to copy.
+    let holds_values = |file: &(String, u64)| file.0.starts_with("values/");
     for _ in 0..ATTEMPTS {
+        let mut fetch = |control: &mut Control, file: &(String, u64)| {
+            if !copies.contains_key(file) {
+                copies.insert(file.clone(), copy_file(control, file, path)?);
+            }
+            Ok(())
+        };
+        let mut values = list(&mut control)?.into_iter().filter(holds_values);
+        // One may be deleted by now. Any other error recurs below.
+        values.try_for_each(|it| fetch(&mut control, &it)).ok();
         let listed = list(&mut control)?;
-        let copied = (listed.iter()).try_for_each(|it| copy_file(&mut control, it, path));
-        // A segment is renamed before it is used again.
+        let copied = listed.iter().try_for_each(|it| fetch(&mut control, it));
+        // A segment of the log is renamed before it is used again.
         let now = list(&mut control)?;
         if listed.iter().all(|it| now.contains(it)) {
             return copied;
         }
-        fs::remove_dir_all(path)?;
+        let is_stale = |it: &(String, u64)| !(holds_values(it) && now.contains(it));
+        for file in listed.iter().chain(copies.keys()).filter(|it| is_stale(it)) {
+            if path.join(&file.0).exists() {
+                fs::remove_file(path.join(&file.0))?;
+            }
+        }
+        let stale = copies.extract_if(.., |it, _| is_stale(it));
+        platform::temporary::release(stale.map(|it| it.1).sum());
     }
     bail!("they keep changing; stop the applications, and try again")
 }
@@ -105,8 +125,9 @@ fn list(control: &mut Control) -> Result<Vec<(String, u64)>> {
     files.context("the list of files is malformed")
 }
 
-fn copy_file(control: &mut Control, (name, length): &(String, u64), root: &Path) -> Result<()> {
-    let path = root.join(name);
+/// Returns the temporary space that it has reserved.
+fn copy_file(control: &mut Control, (name, length): &(String, u64), root: &Path) -> Result<u64> {
+    let (path, mut reserved) = (root.join(name), 0);
     let failed = || format!("cannot write {} (see TMPDIR)", path.display());
     fs::create_dir_all(path.parent().unwrap_or(root)).with_context(failed)?;
     let file = File::create(&path).with_context(failed)?;
@@ -127,8 +148,10 @@ fn copy_file(control: &mut Control, (name, length): &(String, u64), root: &Path)
             "{name} has changed its length"
         );
         if bytes.iter().any(|byte| *byte != 0) {
+            platform::temporary::reserve(wanted)?;
+            reserved += wanted;
             file.write_all_at(&bytes, offset).with_context(failed)?;
         }
     }
-    Ok(())
+    Ok(reserved)
 }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use base::Timestamp;
 use clap::Args;
+use platform::temporary::TemporaryFile;
 use resp::Value;
 
 use super::files::Files;
@@ -78,7 +79,7 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
         }
     }
     let name = format!("{} at {}", args.archive.url, shown(time));
-    let export = |file: &File| {
+    let export = |file: &mut dyn Write| {
         progress::note(&format!("reading {name}"));
         write_file(&*archive, args, bytes, file)
     };
@@ -95,9 +96,9 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
     }
     let target = Side::Target.of(args.node.target())?;
     check_target(&target, args)?;
-    let file = tempfile::tempfile().context("cannot create a temporary file (see TMPDIR)")?;
-    Side::Source.of(export(&file))?;
-    let files = Side::Source.of(Files::of_rdb(name.clone(), file))?;
+    let mut file = TemporaryFile::create()?;
+    Side::Source.of(export(&mut file))?;
+    let files = Side::Source.of(Files::of_rdb(name.clone(), file.into_file()?))?;
     let has_config = args.pattern.is_none();
     let select =
         |field: &Option<Vec<u8>>, name| config::select(field.as_deref(), field.is_some(), name);
@@ -129,7 +130,12 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
     report.print(args.node.json, has_config, start)
 }
 
-fn write_file(archive: &dyn Archive, args: &RestoreArgs, bytes: u64, file: &File) -> Result<()> {
+fn write_file(
+    archive: &dyn Archive,
+    args: &RestoreArgs,
+    bytes: u64,
+    file: &mut dyn Write,
+) -> Result<()> {
     let state = RefCell::new((Progress::new(bytes), 0));
     let show = |bytes| {
         let (progress, read) = &mut *state.borrow_mut();
@@ -143,7 +149,11 @@ fn write_file(archive: &dyn Archive, args: &RestoreArgs, bytes: u64, file: &File
 }
 
 /// Has the file appear whole or not at all. Returns its size.
-fn save(path: &Path, replaces: bool, write: impl FnOnce(&File) -> Result<()>) -> Result<u64> {
+fn save(
+    path: &Path,
+    replaces: bool,
+    write: impl FnOnce(&mut dyn Write) -> Result<()>,
+) -> Result<u64> {
     let shown = path.display();
     ensure!(
         replaces || !path.exists(),
@@ -153,7 +163,7 @@ fn save(path: &Path, replaces: bool, write: impl FnOnce(&File) -> Result<()>) ->
     let directory = directory.unwrap_or(Path::new("."));
     let unwritable = || format!("cannot write {shown}");
     let file = tempfile::NamedTempFile::new_in(directory).with_context(unwritable)?;
-    write(file.as_file())?;
+    write(&mut file.as_file())?;
     file.as_file().sync_all().with_context(unwritable)?;
     let file = file.persist(path).with_context(unwritable)?;
     File::open(directory)?.sync_all()?;

@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::io::Read;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, SyncSender};
 
 use anyhow::{Context, Result, bail};
-use rdb::{File, Part};
+use platform::temporary::{self, TemporaryFile};
+use rdb::{File, Overflow, Part};
 use resp::Value;
 
 use super::files::Files;
@@ -23,6 +25,9 @@ use crate::url::{Scheme, Url};
 pub(super) const PIECE_KEYS: usize = 500;
 pub(super) const PIECE_BYTES: usize = 1 << 20;
 pub(super) const SCALE_MAX: usize = 4;
+
+/// A list or stream that takes more than this fraction of the memory limit goes to a temporary file.
+const OVERFLOW_DIVISOR: u64 = 32;
 
 /// The reason under which [`Part::MemberTtls`] is listed.
 pub(super) const MEMBER_TTLS: &str = "KeyDB's TTLs of members, which now never expire, in keys";
@@ -68,6 +73,7 @@ pub(crate) struct Entry {
     /// In Unix milliseconds.
     pub(crate) expires_at: Option<u64>,
     pub(crate) value: Vec<u8>,
+    pub(crate) overflow: Overflow,
 }
 
 /// See the module.
@@ -328,6 +334,15 @@ impl Pieces<'_> {
     }
 }
 
+/// Has a file yield values of any size.
+pub(crate) fn keep_long_values(file: &mut File<impl Read>) {
+    file.keep_long_values();
+    let bytes = temporary::memory_bytes() / OVERFLOW_DIVISOR;
+    file.overflow_beyond(bytes as usize, || {
+        Some(Box::new(TemporaryFile::create().ok()?))
+    });
+}
+
 /// What a file yields.
 pub(super) enum Piece<'p> {
     Work(Work),
@@ -345,7 +360,7 @@ pub(super) fn read_entries(
         return Ok(());
     };
     let mut file = File::open(part.read()?)?;
-    file.keep_long_values();
+    keep_long_values(&mut file);
     file.keep_only_tags(super::types::is_known);
     // An export is in the order of the slots, and changes the database at nearly every key.
     let (mut pending, mut keys, mut bytes) = (BTreeMap::<u64, Vec<Entry>>::new(), 0, 0);
@@ -380,11 +395,12 @@ pub(super) fn read_entries(
                 continue;
             }
         };
-        (keys, bytes) = (keys + 1, bytes + value.len());
+        (keys, bytes) = (keys + 1, bytes + entry.value_bytes as usize);
         pending.entry(entry.db).or_default().push(Entry {
             key: entry.key,
             expires_at: entry.expires_at,
             value,
+            overflow: entry.overflow,
         });
         if keys == size * PIECE_KEYS || bytes > size * PIECE_BYTES {
             (keys, bytes, size) = (0, 0, factor());

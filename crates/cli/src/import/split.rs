@@ -1,7 +1,7 @@
 //! Splits a value that is too large for one `RESTORE` into ordinary commands that build it.
 
 use anyhow::Result;
-use rdb::{Corrupt, Id, StreamPart, StreamState, Value, Writer};
+use rdb::{Corrupt, Id, Overflow, StreamPart, StreamState, Value, Writer};
 
 /// A node with 128 MiB of memory restores a value of this size at once.
 pub(super) const WHOLE_BYTES_MAX: usize = 16 << 20;
@@ -18,23 +18,29 @@ type Emit<'e> = dyn FnMut(&[&[u8]]) -> Result<()> + 'e;
 type Visited = Result<(), Corrupt>;
 
 /// Whether a value should be split, for its size as it is or decompressed.
-pub(super) fn is_large(value: &[u8]) -> bool {
+pub(super) fn is_large(value: &[u8], overflow: &Overflow) -> bool {
     let mut left = WHOLE_BYTES_MAX;
     let mut measure = |words: &[&[u8]]| {
         let bytes = words.iter().map(|word| word.len()).sum();
         left = left.checked_sub(bytes).ok_or(rdb::TOO_LARGE)?;
         Ok(())
     };
-    value.len() > WHOLE_BYTES_MAX
+    !overflow.is_empty()
+        || value.len() > WHOLE_BYTES_MAX
         || value.len() > UNMEASURED_BYTES_MAX
-            && Commands::new(b"", &mut measure).value(value) == Err(rdb::TOO_LARGE)
+            && Commands::new(b"", &mut measure).value(value, overflow) == Err(rdb::TOO_LARGE)
 }
 
 /// Emits the commands that build `value` under `key`, which must not exist. Each must run once, in order.
 ///
 /// # Errors
 /// Those of `emit`. The inner error is that of a malformed value, of which a part may have been emitted.
-pub(super) fn split(key: &[u8], value: &[u8], emit: &mut Emit<'_>) -> Result<Visited> {
+pub(super) fn split(
+    key: &[u8],
+    value: &[u8],
+    overflow: &Overflow,
+    emit: &mut Emit<'_>,
+) -> Result<Visited> {
     let mut failure = None;
     let mut visit = |words: &[&[u8]]| {
         emit(words).map_err(|error| {
@@ -42,7 +48,7 @@ pub(super) fn split(key: &[u8], value: &[u8], emit: &mut Emit<'_>) -> Result<Vis
             Corrupt("interrupted")
         })
     };
-    let visited = Commands::new(key, &mut visit).value(value);
+    let visited = Commands::new(key, &mut visit).value(value, overflow);
     failure.map_or(Ok(visited), Err)
 }
 
@@ -96,8 +102,8 @@ impl<'c, V: FnMut(&[&[u8]]) -> Visited> Commands<'c, V> {
         }
     }
 
-    fn value(&mut self, value: &[u8]) -> Visited {
-        match Value::read(value)? {
+    fn value(&mut self, value: &[u8], overflow: &Overflow) -> Visited {
+        match Value::read_with(value, overflow)? {
             Value::String(string) => {
                 // Backwards, so that the string is allocated once.
                 let mut chunks = string.chunks(COMMAND_BYTES).enumerate().rev();

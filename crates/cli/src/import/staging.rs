@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use base::Slot;
+use rdb::Overflow;
 use resp::Value;
 use resp::client::request;
 
@@ -86,6 +87,7 @@ impl<'a, 's> Staging<'a, 's> {
     pub(super) fn load(
         mut self,
         value: &[u8],
+        overflow: &Overflow,
         expiry: impl Fn() -> Option<(&'static str, u64)>,
     ) -> Result<Result<bool, Setback>> {
         let random = getrandom::u64().map_err(|error| anyhow!("no random numbers: {error}"))?;
@@ -93,7 +95,7 @@ impl<'a, 's> Staging<'a, 's> {
         let mut build = || {
             self.push(&[b"UNLINK", &name]);
             self.execute(&name)?;
-            let split = split(&name, value, &mut |words| {
+            let split = split(&name, value, overflow, &mut |words| {
                 let bytes: usize = words.iter().map(|word| word.len()).sum();
                 if self.commands.0.len() + bytes > TRANSACTION_BYTES {
                     self.advance(&name, &name)?;

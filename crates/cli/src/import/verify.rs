@@ -11,6 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail};
+use rdb::Overflow;
 use resp::Value;
 use serde_json::json;
 
@@ -92,6 +93,7 @@ pub(super) struct Found {
     pub(super) expires_at: Option<u64>,
     /// `None` for a type that the target cannot hold.
     pub(super) value: Option<Vec<u8>>,
+    pub(super) overflow: Overflow,
 }
 
 pub(super) fn now_millis() -> u64 {
@@ -103,7 +105,7 @@ pub(super) fn now_millis() -> u64 {
 fn difference(source: Option<&Found>, target: Option<&Found>, slack: u64) -> Option<&'static str> {
     let tolerance = TOLERANCE_MILLIS + slack;
     let cutoff = now_millis() + TOLERANCE_MILLIS;
-    let content = |found: &Found| Content::of(found.value.as_ref()?, cutoff).ok();
+    let content = |found: &Found| Content::of(found.value.as_ref()?, &found.overflow, cutoff).ok();
     let is_expiring = |found: &Found| {
         found.expires_at.is_some_and(|at| at <= cutoff) || content(found) == Some(None)
     };
@@ -113,7 +115,7 @@ fn difference(source: Option<&Found>, target: Option<&Found>, slack: u64) -> Opt
         (None, Some(found)) => return (!is_expiring(found)).then_some(EXTRA),
         (Some(source), Some(target)) => (source, target),
     };
-    if source.value != target.value {
+    if source.value != target.value || !source.overflow.is_empty() || !target.overflow.is_empty() {
         let (Some(ours), Some(theirs)) = (content(source), content(target)) else {
             return Some("different values");
         };
@@ -159,12 +161,12 @@ impl<'s> Reader<'s> {
     }
 
     /// Sends reads until none is refused.
-    fn ask(&mut self, db: u64, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>> {
+    fn ask(&mut self, db: u64, commands: &[Vec<&[u8]>]) -> Result<(Vec<Value>, dumps::Overflows)> {
         let mut patience = Patience::new(self.stop);
         loop {
-            let replies = self
-                .side
-                .of(dumps::ask(&mut self.link, self.server, db, commands))?;
+            let (replies, overflows) =
+                self.side
+                    .of(dumps::ask(&mut self.link, self.server, db, commands))?;
             let error = replies
                 .iter()
                 .zip(commands)
@@ -173,7 +175,7 @@ impl<'s> Reader<'s> {
                     _ => None,
                 });
             let Some((text, command)) = error else {
-                return Ok(replies);
+                return Ok((replies, overflows));
             };
             let error = refused(&self.server.to_string(), &command, text);
             let is_passing = may_pass(text) || text.starts_with("UNCERTAIN");
@@ -200,7 +202,7 @@ impl<'s> Reader<'s> {
             commands.insert(0, vec![b"MULTI"]);
             commands.push(vec![b"EXEC"]);
         }
-        let mut replies = self.ask(db, &commands)?;
+        let (mut replies, mut overflows) = self.ask(db, &commands)?;
         if is_atomic && let Some(Value::Array(results)) = replies.pop() {
             replies = results;
         }
@@ -212,7 +214,7 @@ impl<'s> Reader<'s> {
                 .ok(),
             _ => None,
         };
-        let found = |[ttl, payload]: &[Value; 2]| {
+        let found = |(key, [ttl, payload]): (&Vec<u8>, &[Value; 2])| {
             let (&Value::Integer(ttl), Value::Bulk(payload)) = (ttl, payload) else {
                 return None;
             };
@@ -220,11 +222,12 @@ impl<'s> Reader<'s> {
             Some(Found {
                 expires_at: u64::try_from(ttl).ok().map(|ttl| now.saturating_add(ttl)),
                 value: value.map(Vec::from),
+                overflow: overflows.remove(key).unwrap_or_default(),
             })
         };
         match &replies[..] {
             [before, pairs @ .., after] if pairs.len() == 2 * keys.len() => Ok(Page {
-                found: pairs.as_chunks().0.iter().map(found).collect(),
+                found: keys.iter().zip(pairs.as_chunks().0).map(found).collect(),
                 offsets: [before, after].map(|info| offset(info).unwrap_or(0)),
             }),
             _ => self
@@ -370,7 +373,7 @@ impl Verifier<'_, '_> {
                 keys.iter().for_each(|key| self.comparison.add(EXTRA, key));
                 continue;
             }
-            let replies = keys.into_iter().zip(source.ask(db, &commands)?);
+            let replies = keys.into_iter().zip(source.ask(db, &commands)?.0);
             let absent = replies.filter(|(_, reply)| *reply == Value::Integer(0));
             let absent: Vec<_> = absent.map(|(key, _)| key.clone()).collect();
             self.compare(index, db, &absent)?;
@@ -533,6 +536,7 @@ pub(super) fn file(files: &Files, target: &Target) -> Result<Comparison> {
                     let ours = Found {
                         expires_at: entry.expires_at,
                         value: Some(entry.value),
+                        overflow: entry.overflow,
                     };
                     extra = extra.saturating_sub(theirs.is_some().into());
                     comparison.keys += 1;

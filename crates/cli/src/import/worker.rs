@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Result, anyhow, bail};
 use base::lock;
-use rdb::TypeTag;
+use rdb::{Overflow, TypeTag};
 use resp::Value;
 use resp::client::request;
 
@@ -51,6 +51,7 @@ struct Item {
     key: Vec<u8>,
     expiry: Expiry,
     payload: Vec<u8>,
+    overflow: Overflow,
     /// It may have been restored already.
     in_doubt: bool,
 }
@@ -181,6 +182,7 @@ impl<'s> Worker<'s> {
                     Item {
                         key: entry.key,
                         expiry: entry.expires_at.map_or(Expiry::Never, Expiry::At),
+                        overflow: entry.overflow,
                         payload,
                         in_doubt: false,
                     }
@@ -277,11 +279,11 @@ impl<'s> Worker<'s> {
 
     /// Counts a key that the target has accepted.
     fn note_stored(&mut self, db: u64, item: &Item, tally: &mut Tally) {
-        let record = item.record(db, item.payload.len(), self.clocks);
+        let record = item.record(db, item.size_bytes(), self.clocks);
         if self.clocks.has_early_fields(item.value()) && !self.clocks.is_early(record.ends_at) {
             tally.refuse(EARLY_FIELDS, &item.key);
         }
-        tally.add_key(item.payload.len());
+        tally.add_key(item.size_bytes());
         self.records.push(record);
     }
 
@@ -301,7 +303,7 @@ impl<'s> Worker<'s> {
         let reads = keys
             .iter()
             .flat_map(|key| [vec![b"PTTL", &key[..]], vec![b"DUMP", &key[..]]]);
-        let mut replies = dumps::ask(
+        let (mut replies, mut overflows) = dumps::ask(
             source,
             &self.sources[server].target,
             db,
@@ -327,6 +329,7 @@ impl<'s> Worker<'s> {
             };
             match rdb::adopt(payload)? {
                 Ok(payload) => items.push(Item {
+                    overflow: overflows.remove(&key).unwrap_or_default(),
                     key,
                     expiry,
                     payload,
@@ -353,7 +356,7 @@ impl<'s> Worker<'s> {
         let clocks = self.clocks;
         for _ in (0..STAGING_ATTEMPTS).take_while(|_| !item.has_expired(clocks)) {
             let staging = Staging::new(&mut self.target, self.stop, db, &item.key, self.replace);
-            match staging.load(item.value(), expiry)? {
+            match staging.load(item.value(), &item.overflow, expiry)? {
                 Err(Setback::Disturbed) => {}
                 outcome => return Ok(outcome),
             }
@@ -392,18 +395,20 @@ impl<'s> Worker<'s> {
         if !self.replace {
             present = self.take_present(db, &mut items)?;
         }
-        for item in Vec::from_iter(items.extract_if(.., |item| is_large(item.value()))) {
+        for item in
+            Vec::from_iter(items.extract_if(.., |item| is_large(item.value(), &item.overflow)))
+        {
             match self.stage(db, &item)? {
                 Ok(true) => self.note_stored(db, &item, tally),
                 Ok(false) => present.push(item),
                 Err(_) if item.ends_at(self.clocks) <= self.clocks.now() => tally.expired += 1,
                 // RESTORE needs other permissions, and may cross `maxmemory`.
-                Err(setback) if item.payload.len() <= rdb::STRING_BYTES_MAX => {
+                Err(setback) if item.can_go_at_once() => {
                     let key = shown(&item.key);
                     progress::note(&format!(
                         "warning: sending {key} at once, because its pieces were {setback}"
                     ));
-                    items.push(item);
+                    items.push(item.into_whole()?);
                 }
                 Err(setback) => tally.refuse(&setback.to_string(), &item.key),
             }
@@ -475,7 +480,31 @@ impl Item {
         };
         let value = rdb::open_value(&self.payload).ok().and_then(Result::ok);
         let value = value.map(Vec::from);
-        (self.key, Found { expires_at, value })
+        let found = Found {
+            expires_at,
+            value,
+            overflow: self.overflow,
+        };
+        (self.key, found)
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.payload.len() + self.overflow.size_bytes()
+    }
+
+    /// Whether one `RESTORE` can take it. That needs two copies in memory.
+    fn can_go_at_once(&self) -> bool {
+        self.size_bytes() <= rdb::STRING_BYTES_MAX
+            && self.overflow.size_bytes() as u64 <= platform::temporary::memory_bytes() / 4
+    }
+
+    /// Moves its overflow into the payload.
+    fn into_whole(mut self) -> Result<Item> {
+        if !self.overflow.is_empty() {
+            self.payload = std::mem::take(&mut self.overflow).join(self.value())?;
+            rdb::seal(&mut self.payload, rdb::VERSION_READ);
+        }
+        Ok(self)
     }
 
     fn value(&self) -> &[u8] {

@@ -97,8 +97,10 @@ pub fn of_staged(keyspace: &Keyspace, commands: &[u8], decode: Decode) -> usize 
             Growth::Delete => {
                 for key in keys.map(|key| args[key]) {
                     let freed = size_of_key(keyspace, &sizes, db, key);
-                    sizes.insert((db, key), 0);
-                    added = added.saturating_sub(freed);
+                    // A value that the transaction has not written may be cold.
+                    if sizes.insert((db, key), 0).is_some() || keyspace.budget().tier.is_none() {
+                        added = added.saturating_sub(freed);
+                    }
                 }
                 continue;
             }
@@ -177,7 +179,7 @@ fn of_call<'a>(
     let size = |key: &[u8]| size_of_key(keyspace, sizes, db, key);
     let extend = |end: fn(&[&[u8]], usize) -> Option<usize>| {
         let entry = keyspace.entry(db, args[1]);
-        let stored = || entry.map_or(Some(0), |entry| entry.string().map(<[u8]>::len));
+        let stored = || entry.map_or(Some(0), |entry| entry.string_len());
         let len = sizes.get(&(db, args[1])).copied().or_else(stored)?;
         let end = end(args, len).filter(|&end| end <= STRING_BYTES_MAX)?;
         match end > len.max(keyspace.budget().string_bytes) {

@@ -1,7 +1,7 @@
 //! The memory of the reply to a write, by its record's [`Returns`]. That reply cannot be dropped, so the write must wait or be refused.
 
 use base::Db;
-use keyspace::{Entry, Keyspace, View};
+use keyspace::{Entry, Keyspace, Kind, View};
 
 use crate::argument::{is, parse_integer};
 use crate::reply::ELEMENT_BYTES;
@@ -36,9 +36,7 @@ pub fn predict(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -
         bytes
     } else if returns_string(command, args) {
         let entry = keyspace.entry(db, args[1]);
-        entry
-            .and_then(|entry| entry.string())
-            .map_or(0, <[u8]>::len)
+        entry.and_then(|entry| entry.string_len()).unwrap_or(0)
     } else {
         by_pop(keyspace, command, db, args)
     }
@@ -56,7 +54,11 @@ pub fn by_pop(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) ->
 
 /// The memory of a reply with up to `count` average elements of a value.
 pub fn of_elements(keyspace: &Keyspace, entry: Entry<'_>, count: usize) -> usize {
-    let (len, parts) = match keyspace.view(entry) {
+    let view = match entry.kind() {
+        Kind::String => View::String(b""),
+        _ => keyspace.view(entry),
+    };
+    let (len, parts) = match view {
         View::String(_) => (1, 1),
         View::List(list) => (list.len(), 1),
         View::Set(set) => (set.len(), 1),

@@ -3,9 +3,10 @@
 //! Both can be far larger than the arguments and the data, since a call may name one value many times. Handlers check them before they
 //! copy or change anything. In an entry, the limits follow from its budget. Other reads go by the node's free memory.
 
-use base::Feature;
+use base::{Db, Feature};
 use keyspace::{Budget, Element, Keyspace, ShardState};
 
+use crate::estimate::cold;
 use crate::reply::{ELEMENT_BYTES, LEAST_BYTES, NO_MEMORY, Reply, TOO_LONG};
 use crate::spec::{Command, Traits};
 
@@ -56,11 +57,11 @@ pub fn last_resort_bytes(keyspace: &Keyspace) -> usize {
 }
 
 /// Runs a read of an entry again that was refused for its memory, because a later write may remove what it reads. Its limit covers
-/// half of the node's free memory, or all data of the shard.
+/// half of the node's free memory, or all data that the shard has in memory.
 #[cold]
 pub fn read_again<R>(state: &mut ShardState, read: impl FnOnce(&mut ShardState) -> R) -> R {
     let of_node = last_resort_bytes(state) / 2 + LEAST_BYTES / 2;
-    let of_shard = state.data_bytes() + LEAST_BYTES;
+    let of_shard = state.resident_data_bytes() + LEAST_BYTES;
     within(state, of_node.max(of_shard), read)
 }
 
@@ -71,7 +72,7 @@ pub fn transaction_limit(keyspace: &Keyspace) -> usize {
 
 /// The limit of a read that a transaction across shards was admitted with: it must succeed, unless that would end the process.
 pub fn admitted_limit(keyspace: &Keyspace) -> usize {
-    last_resort_bytes(keyspace).max(keyspace.data_bytes() + LEAST_BYTES)
+    last_resort_bytes(keyspace).max(keyspace.resident_data_bytes() + LEAST_BYTES)
 }
 
 /// Runs `work` with a [`limit`] of that many bytes.
@@ -102,6 +103,43 @@ pub fn check(keyspace: &Keyspace, count: usize, bytes: usize) -> Result<(), Repl
         true => Ok(()),
         false => Err(NO_MEMORY),
     }
+}
+
+/// Refuses a call that would borrow at least that many bytes from values which may be cold, before it loads them. In an entry,
+/// this does not depend on where they are.
+#[inline]
+pub fn check_loaded(
+    keyspace: &Keyspace,
+    bytes: impl FnOnce() -> usize,
+) -> Result<(), Reply<'static>> {
+    let may_be_cold = match keyspace.is_applying() {
+        true => keyspace.budget().tier.is_some(),
+        false => keyspace.tier.is_on(),
+    };
+    if !may_be_cold {
+        return Ok(());
+    }
+    check(keyspace, 0, bytes())
+}
+
+/// Whether a call in an entry must be refused, because it needs several values at once that may be cold and do not fit together.
+#[inline]
+pub fn loads_too_much(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -> bool {
+    keyspace.budget().tier.is_some() && has_large_sources(keyspace, command, db, args)
+}
+
+#[inline(never)]
+fn has_large_sources(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -> bool {
+    // Such a write would be refused in the middle of a commit across shards.
+    let has_budget_at_commit =
+        command.handler.is_write() && at_commit(command, Budget::UNLIMITED).is_some();
+    if has_budget_at_commit {
+        return false;
+    }
+    let sources = cold::sources(command, args, keyspace, db);
+    let bytes = || sources.iter().filter_map(|it| it.spillable_bytes()).sum();
+    // One value is loaded whatever its size.
+    sources.len() > 1 && check_loaded(keyspace, bytes).is_err()
 }
 
 /// Refuses a copy of these elements.

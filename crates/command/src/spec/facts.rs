@@ -74,6 +74,23 @@ pub enum Reach {
     Of(Estimate),
 }
 
+/// The values that a call and its estimates read; see [`crate::estimate::cold`]. It never changes a result.
+#[derive(Clone, Copy, Debug)]
+pub enum Loads {
+    /// Those of its keys, unless it only overwrites them or its [`Shortcut`] ignores them.
+    Keys,
+    /// None.
+    Nothing,
+    /// Any.
+    Unknown,
+    /// As `Keys` if this holds for the arguments, and otherwise none.
+    If(ByCall<bool>),
+    /// As `Keys`, but only some parts of lists and streams. This loads them, or returns false if they are too many.
+    Parts(Estimate<bool>),
+    /// This loads all of them, or returns false.
+    Of(Estimate<bool>),
+}
+
 /// What a script pays for a call, beside its arguments and the work that the handler counts. It is part of the format.
 #[derive(Clone, Copy, Debug)]
 pub enum Steps {

@@ -151,7 +151,7 @@ impl KeySpec {
     }
 
     /// The indices of the keys.
-    pub(super) fn positions(&self, args: &[&[u8]]) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn positions(&self, args: &[&[u8]]) -> impl Iterator<Item = usize> + use<> {
         let (first, count, step) = self.span(args);
         (0..count).map(move |nth| first + nth * step)
     }

@@ -3,7 +3,7 @@
 use base::{Db, Format, Timestamp};
 use keyspace::{Discarded, ShardState};
 
-use super::{Cost, Estimate, Flags, Spec};
+use super::{Cost, Estimate, Flags, Loads, Spec};
 use crate::reply::Reply;
 
 /// A command's number in the log. It never changes and is never used again for another one.
@@ -37,6 +37,12 @@ impl Command {
     /// The same with a rule for its cost.
     pub const fn costing(mut self, estimate: Estimate) -> Command {
         self.spec.cost = Cost::Of(estimate);
+        self
+    }
+
+    /// The same with a rule for the values that it reads.
+    pub const fn loading(mut self, loads: Loads) -> Command {
+        self.spec.loads = loads;
         self
     }
 
@@ -77,6 +83,7 @@ pub const fn internal(id: u16, name: &'static str, arity: i16, handler: Handler)
         name,
         arity,
         flags,
+        loads: Loads::Unknown,
         ..Spec::EMPTY
     }
     .command(id, handler)

@@ -4,7 +4,7 @@
 //! A probe carries a token of its client. The leader reserves an element for the token when the probe returns, so that one
 //! element wakes one client, until the client releases it or probes again.
 
-use command::{Command, Cost, Flags, Handler, Reply, Spec, WriteContext};
+use command::{Command, Cost, Flags, Handler, Loads, Reply, Spec, WriteContext};
 use datatypes::streams::blocking as streams;
 use keyspace::{Keyspace, Kind};
 
@@ -41,6 +41,7 @@ pub static READY_IN_GROUP: Command = Spec {
     arity: -7,
     flags: FLAGS,
     cost: Cost::CountedOrAll,
+    loads: Loads::Of(|args, _, _| streams::min_idle(args).is_none()),
     waits: |args| streams::wait(args, true),
     ..Spec::EMPTY
 }

@@ -15,7 +15,7 @@ use command::estimate::{growth, returned};
 use command::reply::OOM;
 use command::spec::{runs_script, spans_keyspace};
 use command::split::Split;
-use command::{Command, Growth, Handler, codec, internal};
+use command::{Command, Growth, Handler, Loads, codec, internal};
 use keyspace::{
     Claim, Holder, KeyMark, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Version, Vote,
 };
@@ -23,6 +23,7 @@ use keyspace::{
 use super::commit::Ballot;
 use super::protocol::{self, MALFORMED, number, time};
 use super::{Outcome, decode, receipts};
+use crate::cold::{Run, Sequence, is_blind};
 use crate::locks::Halt;
 use crate::transaction;
 
@@ -35,6 +36,8 @@ const RECENT: Duration = Duration::from_millis(250);
 /// The limit of the replies to a batch: on all its shards, and on one of them.
 const REPLY_BYTES: usize = 256 << 20;
 const SHARD_REPLY_BYTES: usize = 8 << 20;
+/// With tiering, a vote loads at most this much.
+const LOADED_BYTES: usize = 32 << 20;
 /// A command that pads a string by more runs alone.
 const EXTENSION_BYTES: usize = 8 << 20;
 /// Nothing is evicted while a batch runs, so its padding may exceed the room in a cache only by this much.
@@ -46,7 +49,9 @@ pub static STAGE: Command = {
         Handler::Write(|state, args, _| stage(state, args[1]).map_or(MALFORMED, Outcome::reply));
     let mut command = internal(624, "batch-stage", 2, handler).costing(protocol::decoding);
     command.spec.growth = Growth::Of(|args, _| growth_of(args[1]));
-    command
+    command.loading(Loads::Of(|args, state, _| {
+        warm(args[1], state) != Some(false)
+    }))
 };
 
 pub(super) const COMMANDS: [&Command; 2] = [&STAGE, &READ];
@@ -79,7 +84,7 @@ pub enum Verdict {
     Locked,
     /// The unit needs the checks or the waits of a request of its own.
     Alone,
-    /// So do the units behind it, most likely: they are large, or memory is short.
+    /// So do the units behind it, most likely: they are large or on disk, or memory is short.
     Unbatched,
     /// The coordinator has waited for the shard in vain.
     Silent,
@@ -202,6 +207,46 @@ pub(super) fn growth_of(mut argument: &[u8]) -> usize {
     number(&mut argument).map_or(0, |bytes| bytes.min(RESERVED_BYTES_MAX) as usize)
 }
 
+/// Loads the values of the commands in the argument of [`STAGE`], for the vote and for the commit that follows it.
+fn warm(mut argument: &[u8], state: &ShardState) -> Option<bool> {
+    let bytes = &mut argument;
+    let Head { table, .. } = Head::decode(bytes)?;
+    let (mut sequence, mut args) = (Sequence::new(state, Run::Voted), Vec::new());
+    let mut count = entries(table).filter(|(_, is_watched)| !is_watched);
+    while count.next().is_some()
+        && let Some((command, db)) = decode(bytes, &mut args)
+    {
+        sequence.add(command, &args, db);
+    }
+    Some(sequence.is_bounded)
+}
+
+/// What precedes the commands in [`Units::stage_argument`].
+struct Head<'a> {
+    id: TransactionId,
+    timeout_ms: u64,
+    until: Timestamp,
+    shards: Vec<ShardId>,
+    table: &'a [u8],
+    watched: &'a [u8],
+}
+
+impl<'a> Head<'a> {
+    fn decode(bytes: &mut &'a [u8]) -> Option<Head<'a>> {
+        number(bytes)?;
+        Some(Head {
+            id: TransactionId::decode(bytes)?,
+            timeout_ms: number(bytes)?,
+            until: time(bytes)?,
+            shards: (0..number(bytes)?)
+                .map(|_| number(bytes)?.try_into().ok().map(ShardId))
+                .collect::<Option<_>>()?,
+            table: varint::take_bytes(bytes).ok()?,
+            watched: varint::take_bytes(bytes).ok()?,
+        })
+    }
+}
+
 /// The staged commands of the units that pass `keeps`. `units` has the number of each command's unit and its length.
 pub(super) fn retained(
     mut staged: &[u8],
@@ -240,6 +285,8 @@ struct Staging<'s> {
     growth_bytes: usize,
     reply_bytes: usize,
     reply_limit: usize,
+    /// The size of the values that may be cold, also of units that were refused later.
+    loaded_bytes: usize,
     /// Before the current unit.
     before: Totals,
     horizon: Timestamp,
@@ -329,6 +376,13 @@ impl Staging<'_> {
                 false => Mode::Shared,
             };
             self.mark(key, mode)?;
+            if self.state.budget().tier.is_some() && !is_blind(command, args) {
+                let entry = self.state.entry(db, key);
+                self.loaded_bytes += entry.and_then(|it| it.spillable_bytes()).unwrap_or(0);
+            }
+        }
+        if self.loaded_bytes > LOADED_BYTES {
+            return Err(Verdict::Unbatched);
         }
         let mut extension = 0;
         if matches!(spec.growth, Growth::Extend(_)) {
@@ -368,12 +422,15 @@ impl Staging<'_> {
 
 fn stage(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
     let bytes = &mut bytes;
-    number(bytes)?;
-    let (id, timeout_ms, until) = (TransactionId::decode(bytes)?, number(bytes)?, time(bytes)?);
-    let shards = (0..number(bytes)?).map(|_| number(bytes)?.try_into().ok().map(ShardId));
-    let shards: Vec<ShardId> = shards.collect::<Option<_>>()?;
-    let table = varint::take_bytes(bytes).ok()?;
-    let mut watched = transaction::watched(varint::take_bytes(bytes).ok()?);
+    let Head {
+        id,
+        timeout_ms,
+        until,
+        shards,
+        table,
+        watched,
+    } = Head::decode(bytes)?;
+    let mut watched = transaction::watched(watched);
     if shards.is_empty() || state.locks.holder(id).is_some() {
         return None;
     }
@@ -390,6 +447,7 @@ fn stage(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
         growth_bytes: 0,
         reply_bytes: 0,
         reply_limit: SHARD_REPLY_BYTES.min(REPLY_BYTES / shards.len()),
+        loaded_bytes: 0,
         before: Totals::default(),
         horizon: Timestamp::from_millis(since.max(until).millis().saturating_add(EXPIRY_MARGIN_MS)),
         expires_at: state.time_limit(),

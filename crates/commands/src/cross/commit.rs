@@ -15,7 +15,7 @@ use std::ops::Range;
 use base::{Feature, ShardId, Timestamp, varint};
 use command::argument::owned;
 use command::spec::spans_keyspace;
-use command::{Applied, Command, Handler, Reply, internal};
+use command::{Applied, Command, Handler, Loads, Reply, internal};
 use keyspace::{Decision, Holder, ShardState, TransactionId, Vote};
 
 use super::batch::{self, Verdict};
@@ -36,7 +36,8 @@ pub static RUN: Command = internal(
     2,
     Handler::Flush(|state, args, _| run(state, args[1], true)),
 )
-.costing(protocol::commit_cost);
+.costing(protocol::commit_cost)
+.loading(protocol::OF_STAGED);
 /// Takes [`protocol::ids_argument`] with one id, and returns a [`Standing`].
 pub static SEAL: Command = internal(
     622,
@@ -46,7 +47,8 @@ pub static SEAL: Command = internal(
         let id = protocol::ids(args[1]).next();
         id.map_or(MALFORMED, |id| seal(state, id).reply())
     }),
-);
+)
+.loading(Loads::Nothing);
 /// Takes [`protocol::ids_argument`]. Without ids, it shows that the shard takes writes.
 pub static DONE: Command = internal(
     623,
@@ -56,7 +58,8 @@ pub static DONE: Command = internal(
         protocol::ids(args[1]).for_each(|id| drop(state.forget(id)));
         Reply::Ok
     }),
-);
+)
+.loading(Loads::Nothing);
 
 pub(super) const COMMANDS: [&Command; 3] = [&RUN, &SEAL, &DONE];
 

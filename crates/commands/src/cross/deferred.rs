@@ -51,9 +51,9 @@ pub(super) fn is_large(entry: Entry<'_>) -> bool {
 
 impl Deferred {
     pub(super) fn new(from: Db, entry: Entry<'_>) -> Deferred {
-        let value = match entry.string() {
-            Some(base) => Value::String(Text {
-                len: base.len(),
+        let value = match entry.string_len() {
+            Some(len) => Value::String(Text {
+                len,
                 pages: BTreeMap::new(),
             }),
             None if entry.kind() == Kind::List => Value::List(Default::default()),
@@ -62,7 +62,7 @@ impl Deferred {
         Deferred {
             value,
             from,
-            copy_bytes: entry.string().map_or(0, <[u8]>::len),
+            copy_bytes: entry.string_len().unwrap_or(0),
             writes: Vec::new(),
         }
     }

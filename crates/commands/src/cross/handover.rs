@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 use base::{Db, Feature, KeyFilter, ShardId, Slot, SlotMap, SlotRange, varint};
 use command::argument::owned;
-use command::{Command, Flags, Handler, Reach, Reply, codec, internal};
+use command::{Command, Flags, Handler, Loads, Reach, Reply, codec, internal};
 use keyspace::{
     Claim, Decision, Departure, Digest, Holder, PageCursor, Pages, Phase, ShardState, TransactionId,
 };
@@ -41,6 +41,8 @@ const NOT_OWNER: Reply<'static> = Reply::refusal("ERR the slots have moved alrea
 /// The reply of [`PAGE`] once recovery has ended the move's transaction.
 pub const LOCK_LOST: Reply<'static> = Reply::refusal("ERR the lock of the slots has timed out");
 const INCOMPLETE: Reply<'static> = Reply::refusal("ERR the copy of the slots is incomplete");
+const UNREADABLE: Reply<'static> =
+    Reply::refusal("ERR a value of the slots cannot be read from the disk");
 /// The reply of a target that must get the function libraries first.
 pub const LACKS_LIBRARIES: Reply<'static> =
     Reply::refusal("ERR the target shard lacks the latest function libraries");
@@ -56,6 +58,10 @@ const SMALL_PAGE_BYTES: usize = 16 << 10;
 /// The [cost](command::estimate::cost) of freeing one key.
 pub(crate) const FREED_KEY: usize = 128;
 
+/// A page of a batch that goes to disk is staged by a job.
+const STAGING: Loads =
+    Loads::Of(|args, state, _| !state.staging.uses_disk(&state.tier, args[3].len()));
+
 /// Takes [`survey_argument`] and returns a [`Survey`].
 pub static SURVEY: Command = internal(
     461,
@@ -69,7 +75,8 @@ pub static LEAVE: Command = internal(
     "slots-leave",
     3,
     Handler::Write(|state, args, _| leave(state, args).unwrap_or(MALFORMED)),
-);
+)
+.loading(Loads::Nothing);
 /// Takes [`Batch::encode`], [`Pass::encode`] and a [`PageCursor`]. Returns the page; then the next cursor, or null and the
 /// [`Departure`].
 pub static PAGE: Command = {
@@ -77,7 +84,9 @@ pub static PAGE: Command = {
     let mut command = internal(463, "slots-page", 4, handler);
     // The comparison of a large value must not hold up heartbeats.
     command.spec.flags = Flags::READONLY;
-    command.spec.reach = Reach::Of(|_, state, _| state.frozen_bytes());
+    command.spec.reach = Reach::Of(|args, state, _| {
+        read_pass(args[2]).map_or(0, |(_, phase)| state.page_effort(phase))
+    });
     command
 };
 /// Takes [`Batch::encode`]; the page's number, and 1 if it is of the early pass, which older nodes ignore; and the page.
@@ -86,7 +95,8 @@ pub static STAGE: Command = internal(
     "slots-stage",
     4,
     Handler::Write(|state, args, _| stage(state, args).unwrap_or(MALFORMED)),
-);
+)
+.loading(STAGING);
 /// Takes [`Batch::encode`]; the numbers of early and of staged pages; the last page; and the [`Departure`]. Returns a [`Outcome`]
 /// whose one reply is the number of keys, or halts.
 pub static ACCEPT: Command = internal(
@@ -95,7 +105,8 @@ pub static ACCEPT: Command = internal(
     5,
     Handler::Write(|state, args, _| accept(state, args).unwrap_or(MALFORMED)),
 )
-.costing(|args, state, _| (state.staging.bytes() + args[3].len()).saturating_mul(4));
+.costing(|args, state, _| (state.staging.bytes() + args[3].len()).saturating_mul(4))
+.loading(STAGING);
 /// Takes [`Batch::encode`]. Only [`LEAVE`] stages it.
 pub(super) static DROP: Command = internal(
     466,
@@ -111,7 +122,8 @@ pub(super) static DROP: Command = internal(
 )
 .costing(|args, state, _| {
     Batch::decode(args[1]).map_or(0, |(batch, _)| state.keys_in(batch.range) * FREED_KEY)
-});
+})
+.loading(Loads::Nothing);
 /// Takes a [`Survey::scripts`] and a byte. Returns the loaded scripts that this lacks, and unless the byte is 0 also those that
 /// came with a call: for each a byte that is 1 if it is loaded, its digest, and its text behind its length.
 pub static SCRIPTS: Command = internal(
@@ -126,7 +138,8 @@ pub static KEEP_SCRIPTS: Command = internal(
     "slots-keep-scripts",
     2,
     Handler::Write(|state, args, _| keep_scripts(state, args[1]).unwrap_or(MALFORMED)),
-);
+)
+.loading(Loads::Nothing);
 
 pub(super) const COMMANDS: [&Command; 7] = [
     &SURVEY,
@@ -346,23 +359,32 @@ impl Pass {
     }
 }
 
+/// The size of a page and the phase, from [`Pass::encode`].
+fn read_pass(mut bytes: &[u8]) -> Option<(usize, Phase)> {
+    let page_bytes = size(&mut bytes)?;
+    let phase = match (number(&mut bytes)?, number(&mut bytes)) {
+        (0, _) => Phase::Early,
+        (_, Some(since)) => Phase::Since(since),
+        (_, None) => Phase::Whole,
+    };
+    Some((page_bytes, phase))
+}
+
 fn page(state: &ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
-    let ((Batch { id, range, .. }, keys), pass) = (Batch::decode(args[1])?, &mut { args[2] });
-    let (page_bytes, is_locked, since) = (size(pass)?, number(pass)? != 0, number(pass));
-    if is_locked && !state.locks.is_granted(id) {
+    let (Batch { id, range, .. }, keys) = Batch::decode(args[1])?;
+    let (page_bytes, phase) = read_pass(args[2])?;
+    if phase != Phase::Early && !state.locks.is_granted(id) {
         return Some(LOCK_LOST);
     }
     // Another attempt may have been ahead in the queue.
     if !(state.slots.map()).owns_all(state.slots.shard(), range, &keys) {
         return Some(NOT_OWNER);
     }
-    let phase = match since {
-        _ if !is_locked => Phase::Early,
-        Some(since) => Phase::Since(since),
-        None => Phase::Whole,
-    };
     let cursor = PageCursor::decode(args[3])?;
     let (page, next) = state.page(range, &keys, phase, cursor, page_bytes);
+    if keyspace::tier::has_missed(state) {
+        return Some(UNREADABLE);
+    }
     let mut parts = vec![Reply::Bulk(page.into())];
     match next {
         Some(next) => parts.push(owned(next.encode())),
@@ -398,9 +420,7 @@ fn stage(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
     if !state.staging.stage(batch.id.nonce, page, args[3]) {
         return Some(INCOMPLETE);
     }
-    if is_early {
-        state.decode_staged();
-    }
+    state.decode_staged(is_early);
     Some(Reply::Ok)
 }
 

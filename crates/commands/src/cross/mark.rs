@@ -2,7 +2,7 @@
 
 use base::{PerDb, SlotMap, Timestamp, varint};
 use command::argument::owned;
-use command::{Command, Handler, Reply, internal};
+use command::{Command, Handler, Loads, Reply, internal};
 use keyspace::{LogPosition, ShardState, TransactionId};
 
 use super::protocol::{self, MALFORMED, number, time};
@@ -20,7 +20,8 @@ pub static MARK: Command = internal(
         let id = protocol::ids(args[1]).next();
         id.map_or(MALFORMED, |id| Mark::take(state, id, context.now).reply())
     }),
-);
+)
+.loading(Loads::Nothing);
 
 /// A shard at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use base::Db;
 use command::argument::owned;
-use command::{Command, Handler, Reply, codec, internal};
+use command::{Command, Handler, Loads, Reply, codec, internal};
 
 use crate::internal::put::PUT;
 use crate::scripts;
@@ -18,7 +18,8 @@ pub static SOURCE: Command = internal(
     Handler::Read(|state, args, _| {
         scripts::cached(state, args[1]).map_or(Reply::Null, |text| owned(&text[..]))
     }),
-);
+)
+.loading(Loads::Nothing);
 
 /// Takes a command of a pipeline or transaction from the front of `bytes`; `args` then holds its name and arguments.
 pub fn decode<'a>(

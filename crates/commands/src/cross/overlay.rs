@@ -17,6 +17,7 @@ use super::atomic_import::as_on_replica;
 use super::deferred::{self, Deferred};
 use super::keys_of;
 use super::step::{Pending, Stop};
+use crate::cold_reads::read_nested;
 
 /// Runs commands without changing the shard. `B` borrows the shard's state, except between two steps.
 pub(super) struct Overlay<B> {
@@ -372,5 +373,12 @@ fn read(
     let Handler::Read(run) = command.handler else {
         unreachable!("the caller has looked")
     };
-    run(state, args, context.for_read()).into_owned_within(|| transient::limit(state))
+    let read = |keys: &ShardState| {
+        run(keys, args, context.for_read()).into_owned_within(|| transient::limit(state))
+    };
+    // A vote may depend on the reply.
+    match state.is_applying() {
+        true => read(state),
+        false => read_nested(state, (command, context.db, args), read),
+    }
 }

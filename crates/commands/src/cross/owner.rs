@@ -6,7 +6,7 @@
 
 use base::{Feature, ShardId, Slot, SlotMap, SlotRange, varint};
 use command::split::Split;
-use command::{Command, Handler, Reply, internal};
+use command::{Command, Handler, Loads, Reply, internal};
 use datatypes::keys::scan::parse_cursor;
 use keyspace::{Keyspace, ShardState, TransactionId};
 
@@ -26,7 +26,8 @@ pub static EXPECT: Command = internal(
     "expect",
     2,
     Handler::Read(|state, args, _| contradict(state, args[1]).unwrap_or(Reply::Ok)),
-);
+)
+.loading(Loads::Nothing);
 
 /// What a map says about one shard: the map's number of shards as a varint, then [`SlotMap::encode_share`].
 pub fn belief(slots: &SlotMap, shard: ShardId) -> Vec<u8> {

@@ -18,7 +18,9 @@
 use base::{Db, DbSet, Feature, ShardId, Timestamp, varint};
 use command::estimate::growth;
 use command::reply::NO_MEMORY;
-use command::{Applied, Command, Flags, Growth, Handler, ReadContext, Reply, apply, internal};
+use command::{
+    Applied, Command, Flags, Growth, Handler, Loads, ReadContext, Reply, apply, internal,
+};
 use keyspace::{
     Claim, Decision, Holder, Locks, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Vote,
 };
@@ -29,6 +31,7 @@ use super::mark::MARK;
 use super::owner::{self, EXPECT};
 use super::work::{self, Work};
 use super::{Outcome, batch, decode, keys_of, staged};
+use crate::cold::{Run, Sequence};
 use crate::internal::libraries::GENERATION;
 use crate::locks::Halt;
 use crate::messages::BARRIER;
@@ -45,8 +48,16 @@ const fn proposing(mut command: Command) -> Command {
     command.spec.growth = Growth::Of(|args, keyspace| {
         proposed(args[1]).map_or(0, |commands| growth::of_staged(keyspace, commands, decode))
     });
-    command
+    command.loading(Loads::Of(|args, state, _| {
+        proposed(args[1]).is_none_or(|ops| Sequence::new(state, Run::Voted).warm(ops, decode))
+    }))
 }
+
+/// For a command that runs the staged commands of the transaction whose id it begins with.
+pub(super) const OF_STAGED: Loads = Loads::Of(|args, state, _| {
+    let holder = ids(args[1]).next().and_then(|id| state.locks.holder(id));
+    holder.is_none_or(|it| Sequence::new(state, Run::Staged).warm(&it.staged, decode))
+});
 
 /// Takes [`lock_argument`] and returns a vote.
 pub static LOCK: Command = internal(
@@ -55,7 +66,8 @@ pub static LOCK: Command = internal(
     2,
     Handler::Write(|state, args, _| or_malformed(lock(state, args[1]))),
 )
-.costing(decoding);
+.costing(decoding)
+.loading(Loads::Nothing);
 /// Takes [`ids_argument`] with one id, and returns a vote.
 pub static RENEW: Command = internal(
     441,
@@ -68,7 +80,8 @@ pub static RENEW: Command = internal(
         }
         .reply()
     }),
-);
+)
+.loading(Loads::Nothing);
 /// Takes a [`Proposal`] and returns a vote. Its replies hold the shard's part of [`Terms::expires_at`], if it has one.
 pub static PREPARE: Command = proposing(internal(
     422,
@@ -92,7 +105,8 @@ pub static COMMIT: Command = internal(
     2,
     Handler::Flush(|state, args, _| commit(state, args[1], true)),
 )
-.costing(commit_cost);
+.costing(commit_cost)
+.loading(OF_STAGED);
 /// Takes [`ids_argument`].
 pub static RELEASE: Command = internal(
     425,
@@ -102,14 +116,16 @@ pub static RELEASE: Command = internal(
         ids(args[1]).for_each(|id| drop(state.unlock(id)));
         Reply::Ok
     }),
-);
+)
+.loading(Loads::Nothing);
 /// Takes [`ids_argument`] with one id.
 pub static RESOLVE: Command = internal(
     426,
     "resolve",
     2,
     Handler::Write(|state, args, _| or_malformed(resolve(state, args[1]))),
-);
+)
+.loading(Loads::Nothing);
 /// Takes [`ids_argument`].
 pub static FORGET: Command = internal(
     427,
@@ -120,21 +136,24 @@ pub static FORGET: Command = internal(
         Reply::Ok
     }),
 )
-.costing(decoding);
+.costing(decoding)
+.loading(Loads::Nothing);
 /// Returns the transactions that are here. Its argument is empty, a [`writers_argument`] or a [`blockers_argument`].
 pub static HOLDING: Command = internal(
     428,
     "holding",
     2,
     Handler::Read(|state, args, _| Outcome::Holders(holding(&state.locks, args[1])).reply()),
-);
+)
+.loading(Loads::Nothing);
 /// Takes [`await_argument`].
 pub static AWAIT: Command = internal(
     429,
     "await",
     2,
     Handler::Read(|state, args, context| or_malformed(awaited(state, args[1], context))),
-);
+)
+.loading(Loads::Nothing);
 /// Takes a [`Proposal`] and returns a vote.
 pub static VALIDATE: Command = internal(
     431,
@@ -148,7 +167,8 @@ pub static VALIDATE: Command = internal(
                 .unwrap_or(Outcome::Yes(context.now, Vec::new()))
         }))
     }),
-);
+)
+.loading(Loads::Nothing);
 
 pub(super) const COMMANDS: [&Command; 11] = [
     &LOCK, &RENEW, &PREPARE, &DECIDE, &COMMIT, &RELEASE, &RESOLVE, &FORGET, &HOLDING, &AWAIT,

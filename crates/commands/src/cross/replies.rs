@@ -10,16 +10,18 @@ use command::estimate::{growth, returned, transient};
 use command::reply::{ELEMENT_BYTES, NO_MEMORY, OOM};
 use command::spec::spans_keyspace;
 use command::split::Split;
-use command::{Command, Growth, Handler, Reach, Reply, Role, internal};
-use keyspace::{Keyspace, NoTouch, ShardState};
+use command::{Command, Growth, Handler, Loads, Reach, Reply, Role, internal};
+use keyspace::{Keyspace, Kind, NoTouch, ShardState};
 
 use super::overlay::Overlay;
 use super::step::BYTES_MAX;
 use super::{decode, keys_of, work};
+use crate::cold;
 
 /// The first command on each shard of a transaction that stands for a stretch of a pipeline. It has no effect. Its argument is the
 /// limit of the shard's replies, as a little-endian u64.
-pub static STRETCH: Command = internal(620, "stretch", 2, Handler::Read(|_, _, _| Reply::Ok));
+pub static STRETCH: Command =
+    internal(620, "stretch", 2, Handler::Read(|_, _, _| Reply::Ok)).loading(Loads::Nothing);
 
 const TOO_LARGE: Reply<'static> = Reply::refusal(
     "ERR the replies of the transaction exceed 192 MiB on one shard; nothing was written; split it up",
@@ -53,12 +55,17 @@ pub(super) fn admit(
         return Err(OOM);
     }
     let limit = of_stretch.unwrap_or(BYTES_MAX);
-    // At the commit, nothing refuses a pop.
-    let mut pops_fit = true;
+    // The estimates count the elements of collections.
+    cold::check_together(state, (ops, decode), |command, args, entry| {
+        entry.kind() != Kind::String && returned::may_hold_data(command, args)
+    })?;
+    // At the commit, nothing refuses a pop or the sources of a write.
+    let mut all_fit = true;
     work::for_each(ops, |command, db, args| {
-        pops_fit &= transient::fits(state, returned::by_pop(state, command, db, args));
+        all_fit &= transient::fits(state, returned::by_pop(state, command, db, args))
+            && !(command.handler.is_write() && transient::loads_too_much(state, command, db, args));
     });
-    if !pops_fit {
+    if !all_fit {
         return Err(NO_MEMORY);
     }
     if estimate(state, ops) <= limit.min(transient::limit(state)) {
@@ -66,6 +73,9 @@ pub(super) fn admit(
     }
     let memory_limit = transient::transaction_limit(state);
     transient::within(state, memory_limit, |state| {
+        cold::check_together(state, (ops, decode), |command, args, _| {
+            !cold::is_blind(command, args)
+        })?;
         rehearse(state, ops, (time, seed), (limit, memory_limit))
     })
 }
@@ -157,6 +167,52 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_vote_refuses_more_cold_values_than_fit() {
+        let (mut state, db) = (ShardState::new(1), base::Db::default());
+        let store = keyspace::tier::testing::MemoryStore::attach(&mut state);
+        let keys = Vec::from_iter((0..70).map(|it| it.to_string()));
+        for key in &keys {
+            let fill = state.change_hash(db, key.as_bytes(), keyspace::Absent::Make, |it| {
+                it.set(b"f", &vec![0; 1 << 20]);
+            });
+            fill.unwrap();
+        }
+        state.relieve().unwrap();
+        state.set_format(base::Format::LATEST);
+        let budget = keyspace::Budget {
+            hard_bytes: state.data_bytes() + (1 << 20),
+            tier: Some(keyspace::TierBudget {
+                refuse_bytes: usize::MAX,
+                evict_bytes: usize::MAX,
+                spillable_bytes: state.tier_sizes().spillable,
+                is_disk_limit: false,
+            }),
+            ..keyspace::Budget::UNLIMITED
+        };
+        state.set_budget(budget);
+        let each = |call: &str| String::from_iter(keys.iter().map(|it| call.replace('#', it)));
+        for (calls, fits) in [
+            (each("hget # g;"), false),
+            (format!("dbsize;{}", each("hset # g 1;")), false),
+            (format!("sunionstore d{}", each(" #")), false),
+            (each("hset # g 1;"), true),
+        ] {
+            let mut ops = Vec::new();
+            for call in calls.split_terminator(';') {
+                let args = Vec::from_iter(call.split(' ').map(str::as_bytes));
+                crate::log::encode(
+                    &mut ops,
+                    crate::by_name(args[0]).unwrap().id,
+                    db,
+                    &args[1..],
+                );
+            }
+            let admitted = admit(&mut state, &ops, (Timestamp::ZERO, 0), 0);
+            assert_eq!((admitted.is_ok(), store.reads()), (fits, 0), "{calls:.20}");
+        }
+    }
 
     #[test]
     fn the_nulls_of_a_range_count() {

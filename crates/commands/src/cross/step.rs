@@ -56,6 +56,7 @@ pub static STEP: Command = Spec {
     arity: 2,
     flags: Flags::READONLY,
     reach: Reach::Of(|args, state, _| effort(args[1], state).unwrap_or(0)),
+    loads: command::Loads::Unknown,
     ..Spec::EMPTY
 }
 .command(
@@ -66,6 +67,12 @@ pub static STEP: Command = Spec {
             .unwrap_or(MALFORMED)
     }),
 );
+
+/// Whether a read can run again after a miss. A step that continues a kept state has used that up.
+pub fn may_repeat(command: &Command, args: &[&[u8]]) -> bool {
+    command.id != STEP.id
+        || !Step::decode(args[1]).is_some_and(|it| matches!(it.mode, Mode::Keep(1..)))
+}
 
 impl Work {
     /// The commands, for [`Step::ops`].

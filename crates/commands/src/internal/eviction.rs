@@ -5,7 +5,7 @@
 //! says otherwise. Format 2 leaders do not set that flag: their entries carry a budget, which [`admit`] enforces.
 
 use command::{
-    Command, Cost, Flags, Handler, KeyFlags, KeySpec, Reply, Spec, WriteContext, internal,
+    Command, Cost, Flags, Handler, KeyFlags, KeySpec, Loads, Reply, Spec, WriteContext, internal,
 };
 use keyspace::ShardState;
 
@@ -18,13 +18,14 @@ pub static EVICT: Command = Spec {
     arity: -2,
     flags: Flags::WRITE,
     keys: &[KeySpec::range(1, -1, 1, KeyFlags::RM)],
+    loads: command::Loads::Nothing,
     cost: Cost::Freeing,
     ..Spec::EMPTY
 }
 .command(282, Handler::Write(evict));
 
 /// The shard is full, or is not: [`YES`] or [`NO`].
-pub static FULL: Command = internal(283, "full", 2, Handler::Write(full));
+pub static FULL: Command = internal(283, "full", 2, Handler::Write(full)).loading(Loads::Nothing);
 
 /// Argument of [`FULL`].
 pub const YES: &[u8] = b"1";

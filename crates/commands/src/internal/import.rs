@@ -22,12 +22,13 @@ use command::estimate::cost;
 use command::routing::Part;
 use command::split::{Gather, Split};
 use command::{
-    Applied, Categories, Command, Cost, Flags, Growth, Handler, KeyFlags, Reply, Role, Spec,
+    Applied, Categories, Command, Cost, Flags, Growth, Handler, KeyFlags, Loads, Reply, Role, Spec,
     Traits, WriteContext, flushes,
 };
 use keyspace::{Discarded, Import, Keyspace, ShardState};
 
 use super::put::PUT;
+use crate::cold::{Run, Sequence};
 use crate::scripts::INDEX;
 use crate::scripts::speculation::{CACHE, PUBLISH};
 
@@ -38,6 +39,7 @@ pub static IMPORT: Command = Spec {
     flags: Flags::WRITE,
     split: Split::ByCommand,
     cost: Cost::Of(cost),
+    loads: Loads::Of(warm),
     growth: Growth::Of(|args, _| commands(args).iter().map(|command| command.len()).sum()),
     ..Spec::EMPTY
 }
@@ -168,6 +170,19 @@ pub fn parts<'a>(args: &[&'a [u8]], slots: &SlotMap, format: Format) -> Vec<Part
 pub(crate) fn key_groups(command: &Command) -> Option<usize> {
     let spec = &command.spec;
     spec.has(Traits::DIVISIBLE).then(|| spec.keys[0].step())
+}
+
+/// Loads the values that a batch needs.
+fn warm(args: &[&[u8]], state: &ShardState, _: Db) -> bool {
+    let (mut sequence, mut words) = (Sequence::new(state, Run::Staged), Vec::new());
+    for encoded in commands(args) {
+        if let Some(db) = decode(encoded, &mut words)
+            && let Some(command) = known(&words, state.format()).or_else(|| staged(&words))
+        {
+            sequence.add(command, &words, db);
+        }
+    }
+    sequence.is_bounded
 }
 
 /// See [`cost::of`].

@@ -7,26 +7,29 @@ use std::collections::BTreeMap;
 use base::Feature;
 use base::field::{DecodeError, Fields, put_record, put_u64};
 use command::argument::{Outcome, SYNTAX, is, owned};
-use command::{Command, Handler, Reply, WriteContext, internal, writes};
+use command::{Command, Handler, Loads, Reply, WriteContext, internal, writes};
 use keyspace::ShardState;
 
 use crate::scripts::functions::function_names;
 
 /// Raises shard 0's generation above the u64 in its argument, or above 0, and returns it as an integer.
-pub static ADVANCE: Command = internal(400, "libraries-advance", -1, writes!(advance));
+pub static ADVANCE: Command =
+    internal(400, "libraries-advance", -1, writes!(advance)).loading(Loads::Nothing);
 /// Replaces all libraries with the state in its argument, if that has a later generation.
 ///
 /// Its arguments may instead be two generations as u64, a name and a source. If the shard has the first generation, that library
 /// brings it to the second. The reply is null if the shard is still behind. From format 3 on, [`DELETE`], two generations and a
 /// name remove a library in the same way; earlier formats refuse that.
-pub static ADOPT: Command = internal(401, "libraries-adopt", -1, writes!(adopt));
+pub static ADOPT: Command =
+    internal(401, "libraries-adopt", -1, writes!(adopt)).loading(Loads::Nothing);
 /// Returns the state.
 pub static STATE: Command = internal(
     402,
     "libraries-state",
     -1,
     Handler::Read(|state, _, _| encode_state(state)),
-);
+)
+.loading(Loads::Nothing);
 /// Returns the generation as an integer. Given an earlier generation, a shard with a [copy](keyspace::Scripts::is_copy) returns the
 /// state instead; nodes before 0.4.0 ignore the argument.
 pub static GENERATION: Command = internal(
@@ -40,7 +43,8 @@ pub static GENERATION: Command = internal(
             _ => Reply::Integer(generation.cast_signed()),
         }
     }),
-);
+)
+.loading(Loads::Nothing);
 
 /// See [`ADOPT`]. It is shorter than a generation.
 pub const DELETE: &[u8] = b"delete";

@@ -6,7 +6,7 @@ use base::layout::{Layout, List, Plain};
 use base::usage::StemSizes;
 use base::{Feature, Prefix, SlotMap, SlotRange, varint};
 use command::argument::{Outcome, SYNTAX, owned};
-use command::{Command, Handler, Reply, WriteContext, internal, writes};
+use command::{Command, Handler, Loads, Reply, WriteContext, internal, writes};
 use keyspace::{Holder, ShardLimit, ShardState};
 
 /// One call of [`SIZES`] looks at about this many entries.
@@ -16,7 +16,8 @@ const VISITS: usize = 8192;
 /// concerns the shards beyond the limit, and otherwise 0.
 ///
 /// From format 4 on, a slot map may follow for the shard to [adopt](keyspace::SlotOwnership::adopt). It returns 0 until it has.
-pub static LIMIT: Command = internal(480, "shard-limit", -1, writes!(limit));
+pub static LIMIT: Command =
+    internal(480, "shard-limit", -1, writes!(limit)).loading(Loads::Nothing);
 /// Takes a slot. Returns the memory in use, and then the sizes of some slots from that one on, at least one.
 ///
 /// From format 3 on, a [`List`] of prefixes may follow. The reply is then a pair: those sizes, and the [`StemSizes`] of the same
@@ -71,7 +72,10 @@ fn sizes(state: &ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
         None => None,
     };
     let (mut out, mut visited, mut stems) = (Vec::new(), 0, StemSizes::default());
-    varint::put(&mut out, state.memory_used() as u64);
+    varint::put(
+        &mut out,
+        (state.memory_used() + state.tier_sizes().saved) as u64,
+    );
     for slot in SlotRange::new(first, SlotRange::ALL.last.number())?.slots() {
         let (bytes, visits) = state.slot_bytes(slot, |key, bytes| {
             if let Some(known) = &known {

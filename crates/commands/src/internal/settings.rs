@@ -6,17 +6,18 @@
 
 use base::{Db, Feature};
 use command::argument::{Outcome, SYNTAX, parse_integer};
-use command::{Command, Reply, WriteContext, internal, writes};
+use command::{Command, Loads, Reply, WriteContext, internal, writes};
 use keyspace::{Settings, SettingsFull, ShardState};
 
 /// Changes settings, all or none. The arguments are pairs of a name and what [`text`] or [`NOTHING`] gives; the reply is all
 /// settings as [`Settings::encode`] writes them. With [`IF_VERSION`] as the first name, the text is the version that the settings
 /// must have; if it is another one nothing changes, and the reply is an array with all settings. From format 3 on, the reply at
 /// the right version is `OK`, because the caller can work out the result, and [`OR_IF_TEXT`] may follow.
-pub static CONFIGURE: Command = internal(280, "configure", -3, writes!(configure));
+pub static CONFIGURE: Command =
+    internal(280, "configure", -3, writes!(configure)).loading(Loads::Nothing);
 
 /// Tells a shard the settings that matter to data: [`Settings::of_data`], encoded.
-pub static ADOPT: Command = internal(281, "adopt", 2, writes!(adopt));
+pub static ADOPT: Command = internal(281, "adopt", 2, writes!(adopt)).loading(Loads::Nothing);
 
 /// In the place of a text: what was set under the name is forgotten.
 pub const NOTHING: &[u8] = b"";

@@ -13,9 +13,11 @@ use command::{
 };
 use datatypes::streams::blocking::is_refused_in_script;
 use datatypes::{geo, sort};
+use keyspace::tier::peek;
 use keyspace::{Discarded, ShardState};
 use script::{Error, Heap, Host, Value};
 
+use super::backlog::Popped;
 use super::counts::Counts;
 use super::flags::ScriptFlags;
 use super::functions::RunningFunction;
@@ -23,6 +25,8 @@ use super::speculation::{self, Manner, Speculated};
 use super::steps::Charge;
 use super::watch::{self, Watched};
 use super::{INDEX, reply, server_commands};
+use crate::cold;
+use crate::cold_reads::read_nested;
 use crate::format1;
 use crate::locks::{self, Halt};
 use crate::messages::Published;
@@ -65,7 +69,7 @@ pub(crate) struct Running<'k> {
     reply: Reply<'static>,
     /// What its commands may still cost, during a first [attempt](super::attempt).
     pub(super) allowance: Option<usize>,
-    /// The last call was not executed, because it costs more.
+    /// The last call was not executed, because it costs more or needs the disk.
     pub(super) is_over_allowance: bool,
     /// Why the last call ended the script.
     pub(super) halt: Option<Halt>,
@@ -76,6 +80,7 @@ pub(crate) struct Running<'k> {
     /// Set while it runs in a job.
     pub(super) watched: Option<Watched>,
     counts: Counts,
+    popped: Option<Box<Popped>>,
 }
 
 /// A budget that a call can exceed. The interpreter enforces the others.
@@ -94,6 +99,7 @@ pub(super) struct Progress {
     published_bytes: usize,
     shown_bytes: usize,
     counts: Counts,
+    popped: Option<Box<Popped>>,
     discarded: Option<Discarded>,
 }
 
@@ -260,6 +266,7 @@ impl<'k> Running<'k> {
             speculated: None,
             watched: None,
             counts: Counts::default(),
+            popped: None,
         }
     }
 
@@ -333,6 +340,7 @@ impl<'k> Running<'k> {
             published_bytes: self.published_bytes,
             shown_bytes: self.shown_bytes,
             counts: std::mem::take(&mut self.counts),
+            popped: self.popped.take(),
             discarded: self.discarded.take(),
         }
     }
@@ -344,6 +352,7 @@ impl<'k> Running<'k> {
             published_bytes: self.published_bytes,
             shown_bytes: self.shown_bytes,
             counts: self.counts,
+            popped: self.popped,
             discarded: self.discarded,
         } = progress;
     }
@@ -355,6 +364,12 @@ impl<'k> Running<'k> {
     /// Whether its writes go to the shard's own keyspace.
     pub(super) fn changes_state(&self) -> bool {
         matches!(self.access, Access::Write(_))
+    }
+
+    /// Whether it runs outside the log and has seen a wrong value, so that its result is discarded.
+    #[inline]
+    fn has_missed(&self) -> bool {
+        !self.changes_state() && keyspace::tier::has_missed(self.state())
     }
 
     /// The memory that is free for the script.
@@ -382,6 +397,9 @@ impl<'k> Running<'k> {
 
     /// Adds the calls to the statistics, unless another replica answers the client. `reply` is the script's.
     pub(super) fn report_calls(&mut self, reply: &Reply<'_>) {
+        if self.has_missed() {
+            return;
+        }
         let mut counts = std::mem::take(&mut self.counts);
         if let Some(sample) = counts.sample.take().filter(|_| self.halt.is_none()) {
             self.state().metrics.script_keys.record(*sample);
@@ -482,6 +500,10 @@ impl<'k> Running<'k> {
         if !has_room && apply::is_refused(self.state(), command) {
             return Err(OOM.into());
         }
+        if self.state().tier.is_on() && !self.prepare_values(command, args) {
+            self.is_over_allowance = true;
+            return Ok(());
+        }
         if let Some(allowance) = self.allowance {
             let cost = cost::of(command, args, self.state(), self.context.db);
             self.is_over_allowance |= cost > allowance;
@@ -504,6 +526,9 @@ impl<'k> Running<'k> {
                     return Err(self.end_at(Limit::NodeMemory, steps));
                 }
                 self.has_written |= command.handler.is_write();
+                if state.tier.is_on() {
+                    self.popped = Popped::of(command, args, &reply).or(self.popped.take());
+                }
                 // Later flushes are freed here, or a loop of them would keep everything that it ever wrote.
                 if self.discarded.is_none() {
                     self.discarded = discarded.map(|first| *first);
@@ -514,7 +539,13 @@ impl<'k> Running<'k> {
                 let Handler::Read(run) = command.handler else {
                     unreachable!("writes were refused");
                 };
-                run(state, args, context.for_read()).into_owned_within(|| state.free_memory() / 3)
+                read_nested(state, (command, context.db, args), |state| {
+                    if transient::loads_too_much(state, command, context.db, args) {
+                        return NO_MEMORY;
+                    }
+                    run(state, args, context.for_read())
+                        .into_owned_within(|| state.free_memory() / 3)
+                })
             }
         };
         *steps +=
@@ -523,6 +554,19 @@ impl<'k> Running<'k> {
             Reply::Error(refusal) => Err(refusal.clone().into_owned()),
             _ => Ok(()),
         }
+    }
+
+    /// Reads ahead for later scripts. False if the call or its charge needs the disk during a first attempt.
+    #[inline(never)]
+    fn prepare_values(&mut self, command: &Command, args: &[&[u8]]) -> bool {
+        let (Access::Write(state), context) = (&mut self.access, self.context) else {
+            return true;
+        };
+        (self.popped).take_if(|it| it.read_ahead(command, args, state, context.db).is_some());
+        self.allowance.is_none()
+            || state.tier.may_block
+            || cold::is_ready(command, args, state, context.db)
+                && peek(|| Charge::start(&command.spec, args, state, context)).is_some()
     }
 
     fn run_remote(
@@ -727,6 +771,9 @@ impl Host for Running<'_> {
             Some(command) => self.run(command, args, steps),
             None => self.run_own(args, steps),
         };
+        if self.has_missed() {
+            return Err(self.end_at(Limit::NodeMemory, steps));
+        }
         if !self.is_over_allowance && self.halt.is_none() {
             self.counts.end(outcome.as_ref().err().map(String::as_str));
         }

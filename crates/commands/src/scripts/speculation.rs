@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use base::Format;
-use command::{Command, Handler, Reply, internal};
+use command::{Command, Handler, Loads, Reply, internal};
 use script::{Failure, Host, Interpreter, Limits, Value};
 
 use super::functions::RunningFunction;
@@ -105,7 +105,8 @@ pub(crate) static CACHE: Command = internal(
         super::cache(state, args[1]);
         Reply::Ok
     }),
-);
+)
+.loading(Loads::Nothing);
 
 /// Sends a script's message. Its arguments are `publish` or `spublish`, the channel and the message.
 pub(crate) static PUBLISH: Command = internal(
@@ -116,4 +117,5 @@ pub(crate) static PUBLISH: Command = internal(
         Published::new(args[1] == SHARDED.as_bytes(), args[2], args[3]).record(state);
         Reply::Ok
     }),
-);
+)
+.loading(Loads::Nothing);

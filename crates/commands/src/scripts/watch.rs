@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base::{Feature, Format, Timestamp, lock};
 use command::argument::is;
-use command::{Command, Handler, Reply, Role, Spec, internal};
+use command::{Command, Handler, Loads, Reply, Role, Spec, internal};
 use keyspace::ShardState;
 use script::Interrupt;
 
@@ -92,7 +92,8 @@ pub static ASK: Command = internal(
         Some(Question::End(seed)) if state.speculations.kill(seed) => Reply::Ok,
         _ => Reply::Null,
     }),
-);
+)
+.loading(Loads::Nothing);
 
 /// A script that goes from shard to shard makes none of them busy. It can be killed after this time.
 const KILLABLE_AFTER_MS: u64 = 5000;

@@ -15,7 +15,7 @@ pub(crate) struct InProcess {
     pub(crate) keyspace: ShardState,
     /// The clock: the stamp of writes and the time of reads.
     pub(crate) now: Timestamp,
-    db: Db,
+    pub(crate) db: Db,
     /// The version of the protocol, 2 or 3.
     pub(crate) protocol: u8,
     calls: u64,

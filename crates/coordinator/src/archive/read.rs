@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Format, ShardId, Timestamp};
 use commands::cross::mark::Mark;
-use keyspace::{ShardState, StateDigest};
+use keyspace::tier::Store;
+use keyspace::{ShardState, SnapshotError, StateDigest};
 use node::startup::{LoadError, SnapshotDecoder};
 use shard::Replay;
 
@@ -18,6 +20,9 @@ use super::{ArchiveError, Objects, Result, retention};
 
 /// See [`last_dated_before`].
 const AS_CLOSE: Duration = Duration::from_secs(30);
+
+/// Returns the store to which one replayed state spills, if any. Its failure is no fault of the archive.
+pub type Scratch<'s> = &'s dyn Fn() -> Option<Arc<dyn Store>>;
 
 /// A point that exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,9 +151,10 @@ pub async fn restore(
     objects: &impl Objects,
     point: &ShardPoint,
     time: Timestamp,
+    scratch: Scratch<'_>,
     progress: &dyn Fn(usize),
 ) -> Result<ShardState> {
-    let mut reader = ShardReader::new(objects, point.shard, progress).await?;
+    let mut reader = ShardReader::new(objects, point.shard, scratch, progress).await?;
     let target = Target::of(point, time, Rc::new(point.base.clone()));
     // Before the base, which may take long.
     let path = reader.path(point.base.position.index, &target).await?;
@@ -179,6 +185,7 @@ pub struct Verified {
 /// The store is unavailable.
 pub async fn verify(
     objects: &impl Objects,
+    scratch: Scratch<'_>,
     progress: &dyn Fn(usize),
     visit: &mut dyn FnMut(ShardId, &Replay),
 ) -> Result<Verified> {
@@ -220,7 +227,7 @@ pub async fn verify(
         }
     }
     for (shard, targets) in shards {
-        let mut reader = ShardReader::new(objects, shard, progress).await?;
+        let mut reader = ShardReader::new(objects, shard, scratch, progress).await?;
         let mut runs = targets.chunk_by(|a, b| a.base == b.base).peekable();
         let mut expected = None;
         while let Some(run) = runs.next() {
@@ -301,6 +308,7 @@ type Log = (String, LogName);
 struct ShardReader<'r, O> {
     objects: &'r O,
     shard: ShardId,
+    scratch: Scratch<'r>,
     progress: &'r dyn Fn(usize),
     periods: Vec<Timestamp>,
     listed: BTreeSet<Timestamp>,
@@ -309,10 +317,16 @@ struct ShardReader<'r, O> {
 }
 
 impl<'r, O: Objects> ShardReader<'r, O> {
-    async fn new(objects: &'r O, shard: ShardId, progress: &'r dyn Fn(usize)) -> Result<Self> {
+    async fn new(
+        objects: &'r O,
+        shard: ShardId,
+        scratch: Scratch<'r>,
+        progress: &'r dyn Fn(usize),
+    ) -> Result<Self> {
         Ok(ShardReader {
             objects,
             shard,
+            scratch,
             progress,
             periods: format::periods(objects, DATA).await?,
             listed: BTreeSet::new(),
@@ -374,7 +388,7 @@ impl<'r, O: Objects> ShardReader<'r, O> {
         &self,
         names: impl Iterator<Item = String> + Clone,
         mut begun: Option<&mut Prefetch<'r, O>>,
-        mut take: impl FnMut(usize, &[u8]) -> Result<(), String>,
+        mut take: impl FnMut(usize, &[u8]) -> Result<()>,
     ) -> Result<()> {
         let mut own = Prefetch::new(self.objects, names.clone());
         for (at, name) in names.enumerate() {
@@ -382,16 +396,23 @@ impl<'r, O: Objects> ShardReader<'r, O> {
                 Some(begun) => begun.get(&name).await?,
                 None => own.get(&name).await?,
             };
-            take(at, &content).map_err(|reason| ArchiveError::Unreadable(name, reason))?;
+            take(at, &content)?;
             (self.progress)(content.len());
         }
         Ok(())
     }
 
     async fn load(&self, base: &Base) -> Result<Replay> {
-        let mut decoder = SnapshotDecoder::default();
+        let mut decoder = SnapshotDecoder::with_store((self.scratch)());
         let parts = (0..base.parts).map(|number| base.part(number));
-        let feed = |_, part: &[u8]| decoder.feed(part).map_err(|error| error.to_string());
+        let feed = |at: usize, part: &[u8]| {
+            decoder.feed(part).map_err(|error| match error {
+                LoadError::Content(SnapshotError::TooLarge(text) | SnapshotError::Tier(text)) => {
+                    ArchiveError::Unavailable(text)
+                }
+                _ => ArchiveError::Unreadable(base.part(at as u32), error.to_string()),
+            })
+        };
         self.fetch(parts, None, feed).await?;
         let unreadable = |reason| ArchiveError::Unreadable(base.part(0), reason);
         let finished = decoder.finish();
@@ -416,14 +437,21 @@ impl<'r, O: Objects> ShardReader<'r, O> {
     ) -> Result<()> {
         let apply = |at: usize, content: &[u8]| {
             let name = path[at].1;
-            let entries = format::decode_entries(name, content).ok_or("it is malformed")?;
+            let unreadable =
+                |reason: &str| ArchiveError::Unreadable(path[at].0.clone(), reason.into());
+            let entries = format::decode_entries(name, content)
+                .ok_or_else(|| unreadable("it is malformed"))?;
             let mut before = name.after.position();
             for (position, payload) in entries {
                 if position.index > replay.position.index {
                     if before != replay.position {
-                        return Err("it does not continue the entries before it".into());
+                        return Err(unreadable("it does not continue the entries before it"));
                     }
                     replay.apply(position, payload);
+                    replay
+                        .state
+                        .check_replay()
+                        .map_err(super::upload::unavailable)?;
                     visit(replay);
                 }
                 before = position;
@@ -519,7 +547,7 @@ fn last_of(replay: &Replay) -> EntryId {
 }
 
 fn digest(state: &mut ShardState) -> u64 {
-    let mut digest = StateDigest::begin(state);
+    let mut digest = StateDigest::of_hashes(state);
     while !digest.is_complete() {
         digest.step(state, usize::MAX);
     }

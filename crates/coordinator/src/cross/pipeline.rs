@@ -535,7 +535,7 @@ impl Run<'_> {
         calls: &[Call<'_>],
         queues: bool,
     ) -> Result<(), End> {
-        let outcome = super::transaction::run_stretch(context, calls, queues).await;
+        let outcome = super::transaction::run_stretch(context, calls, queues.into()).await;
         if outcome.is_ok() {
             (self.halts, context.waits) = (0, 0);
         }

@@ -104,17 +104,17 @@ pub(super) async fn run<H: Host>(
     Err(Refusal::Busy)
 }
 
-/// Tries a stretch of a pipeline as one transaction, once. If it `queues`, it waits for the locks on the keys that it names, but only
-/// briefly: others may wait for those that it has.
+/// Tries a stretch of a pipeline as one transaction, once. Unless `queue_waits` is 0, it queues for the locks on the keys that it names,
+/// but only for that many [waits](super::WAITS_MAX): others may wait for those that it has.
 pub(super) async fn run_stretch<H: Host>(
     context: &mut Context<'_, H>,
     calls: &[Call<'_>],
-    queues: bool,
+    queue_waits: u32,
 ) -> Result<Vec<Reply<'static>>, Failure> {
     let (mut transaction, waits) = (Transaction::new(&[]), context.waits);
-    if queues {
+    if queue_waits > 0 {
         transaction.claim_named_keys(calls, &context.slots);
-        context.waits = super::WAITS_MAX - 1;
+        context.waits = super::WAITS_MAX - queue_waits;
     }
     context.is_stretch = true;
     let outcome = transaction.attempt(context, || Body::of(calls)).await;

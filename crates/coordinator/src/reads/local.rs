@@ -5,7 +5,7 @@
 //! 3. The commands run in order. A key that still has its version had that value when step 2 began, so all such reads share
 //!    that moment. A read of a changed key is later, and only reads of the same shard may follow it.
 //!
-//! The remaining commands start over, or go to the leaders.
+//! The remaining commands start over, or go to the leaders. After a cold value they start over, and step 2 also [fetches](Prefetch) theirs.
 //!
 //! Steps 1 and 3 hold the views of all the batch's shards. They open them in ascending order, so that no two threads wait for
 //! each other's writers.
@@ -13,14 +13,17 @@
 use std::ops::{Deref, Range};
 
 use base::{Db, ShardId, SlotMap, Timestamp};
+use commands::cold_reads::{known_effort, try_read};
 use commands::cross::{halts_local_read, runs_script};
 use commands::split::{self, Gather, Part, Route, Split};
-use commands::{Command, Handler, ReadContext, Reply, SHORT_BYTES, effort, hangs_on_clock};
-use keyspace::{Keyspace, Located, ShardState, Sought, Version};
+use commands::{Command, Handler, ReadContext, Reply, SHORT_BYTES, hangs_on_clock};
+use keyspace::{Keyspace, Located, Lookups, ShardState, Sought, Version};
 
+use super::prefetch::Prefetch;
 use super::read_index::{ReadHost, ReadIndex, ReadIndexes, Source, execute, needs_leader};
+use crate::host::join;
 use crate::round::no_touch;
-use crate::{Freshness, Replicas, View};
+use crate::{Freshness, Host, Replicas, View};
 
 /// After so many attempts that met changed keys, the rest of a batch goes to the leaders.
 const CONFLICTS_MAX: u32 = 3;
@@ -48,6 +51,9 @@ pub(crate) struct LocalReads {
     routes: Vec<Option<ShardId>>,
     /// The versions of its keys in the order of the commands and their parts, unless there is one shard.
     versions: Vec<Version>,
+    prefetch: Option<Box<Prefetch>>,
+    /// An attempt has met a cold value.
+    pub(crate) is_cold: bool,
 }
 
 /// A key with its shard and database.
@@ -61,10 +67,10 @@ struct Calls<'b> {
 
 /// A command, or its part for one shard.
 #[derive(Clone, Copy)]
-struct Call<'c> {
-    command: &'static Command,
-    db: Db,
-    args: &'c [&'c [u8]],
+pub(super) struct Call<'c> {
+    pub(super) command: &'static Command,
+    pub(super) db: Db,
+    pub(super) args: &'c [&'c [u8]],
 }
 
 impl<'b> Calls<'b> {
@@ -123,7 +129,7 @@ impl<'c> Call<'c> {
         }
     }
 
-    fn with(self, part: &'c Part<'c>) -> Call<'c> {
+    pub(super) fn with(self, part: &'c Part<'c>) -> Call<'c> {
         let args = &part.args;
         Call { args, ..self }
     }
@@ -133,7 +139,7 @@ impl LocalReads {
     /// Forgets the batch and keeps the memory.
     pub(crate) fn clear(&mut self) {
         const KEPT: usize = 1024;
-        self.conflicts = 0;
+        (self.conflicts, self.prefetch, self.is_cold) = (0, None, false);
         self.sources.clear();
         self.routes.clear();
         self.routes.shrink_to(KEPT);
@@ -158,23 +164,53 @@ impl LocalReads {
         };
         loop {
             if !self.sources.is_empty() {
-                let planned = reads.replies.len() + self.routes.len();
-                if self.serve(&calls, &mut reads, replicas).is_none() {
+                let (before, mut has_missed) = (reads.replies.len(), false);
+                let served = self.serve(&calls, &mut reads, replicas, &mut has_missed);
+                self.is_cold |= has_missed;
+                if served.is_some() {
+                    self.conflicts += u32::from(reads.replies.len() < before + self.routes.len());
+                } else if has_missed
+                    && reads.replies.iter().map(Reply::size_bytes).sum::<usize>() < SHORT_BYTES
+                {
+                    self.conflicts +=
+                        u32::from(reads.replies.len() == before && self.prefetch.is_some());
+                    // Without a plan, the value has just arrived, or is damaged or too large.
+                    self.conflicts += u32::from(!self.plan_prefetch(&calls, &reads, replicas));
+                } else {
                     self.back_off(replicas, indexes);
                     return false;
                 }
-                self.conflicts += u32::from(reads.replies.len() < planned);
-                if reads.replies.len() == calls.calls.len() || self.conflicts == CONFLICTS_MAX {
+                if reads.replies.len() == calls.calls.len() || self.conflicts >= CONFLICTS_MAX {
                     return false;
                 }
             }
             if self.begin(&calls, &reads, replicas, indexes).is_none() {
                 return false;
             }
-            if self.sources.iter().any(|source| source.leader.is_some()) {
+            if self.sources.iter().any(|source| source.leader.is_some())
+                || self.prefetch.as_ref().is_some_and(|it| !it.is_submitted())
+            {
                 return true;
             }
         }
+    }
+
+    /// As [`LocalReads::advance`] for a stale pipeline, which goes from shard to shard afterwards: it only loads its cold values.
+    pub(crate) fn warm(&mut self, reads: &Reads<'_>, replicas: &impl Replicas) -> bool {
+        let is_first = self.prefetch.is_none();
+        // The second plan loads what the first has fetched.
+        Calls::decode(reads.bytes).is_some_and(|calls| self.plan_prefetch(&calls, reads, replicas))
+            && is_first
+    }
+
+    fn plan_prefetch(
+        &mut self,
+        calls: &Calls<'_>,
+        reads: &Reads<'_>,
+        replicas: &impl Replicas,
+    ) -> bool {
+        self.prefetch = Prefetch::plan(calls.from(reads.replies.len()), reads.slots, replicas);
+        self.prefetch.is_some()
     }
 
     /// Step 1, and step 2 for the shards that this node leads. `None` if the commands go to the leaders.
@@ -195,6 +231,7 @@ impl LocalReads {
         shards.dedup();
         // On the leader of a single shard, the round has tried already.
         if let [only] = shards[..]
+            && self.prefetch.is_none()
             && (!indexes.pays_for(self.routes.len()) || replicas.leads(only))
         {
             return None;
@@ -287,8 +324,17 @@ impl LocalReads {
     }
 
     /// Step 2 for the other shards.
-    pub(crate) async fn confirm(&mut self, host: &impl ReadHost, indexes: &ReadIndexes) {
-        indexes.reach(host, &mut self.sources).await;
+    pub(crate) async fn confirm(&mut self, host: &(impl Host + ReadHost), indexes: &ReadIndexes) {
+        match self.prefetch.as_mut().filter(|it| !it.is_submitted()) {
+            None => indexes.reach(host, &mut self.sources).await,
+            Some(prefetch) => {
+                Box::pin(join(
+                    prefetch.submit(host),
+                    indexes.reach(host, &mut self.sources),
+                ))
+                .await;
+            }
+        }
     }
 
     /// Step 3. `None` if another attempt would get no further.
@@ -297,6 +343,7 @@ impl LocalReads {
         calls: &Calls<'_>,
         reads: &mut Reads<'_>,
         replicas: &R,
+        has_missed: &mut bool,
     ) -> Option<()> {
         let view = |source: &Source| {
             let view = replicas.read(source.shard, Freshness::Stale);
@@ -310,6 +357,7 @@ impl LocalReads {
         let mut reader = Reader {
             versions: &self.versions,
             no_touch: reads.no_touch,
+            has_missed,
             effort: 0,
             reply_room: match views.len() {
                 1 => REPLY_BYTES,
@@ -322,6 +370,7 @@ impl LocalReads {
         reads.replies.reserve(self.routes.len());
         let mut located = [Located::NONE; Keyspace::PREFETCHED];
         for (done, (call, route)) in calls.from(first).zip(&self.routes).enumerate() {
+            let before = Lookups::of_thread();
             let reply = match *route {
                 _ if later.is_some() && later != *route => break,
                 Some(shard) => {
@@ -357,6 +406,9 @@ impl LocalReads {
                     gather.gather(replies, random)
                 }
             };
+            // Only the sum over the shards is shown, and the parts of a command count together or not at all.
+            (views.iter().flatten().next()?.metrics)
+                .note_lookups(Lookups::of_thread().since(before));
             reads.replies.push(reply);
         }
         Some(())
@@ -383,6 +435,8 @@ struct Reader<'r> {
     /// Those of the keys that are yet to be read.
     versions: &'r [Version],
     no_touch: bool,
+    /// The last read has met a cold value.
+    has_missed: &'r mut bool,
     effort: usize,
     /// How many bytes of replies may still be copied.
     reply_room: usize,
@@ -411,16 +465,19 @@ impl Reader<'_> {
         let Call { command, db, args } = call;
         let _no_touch = no_touch(self.no_touch, command);
         let now = now.max(keyspace.stamp());
-        let spent = self
-            .effort
-            .saturating_add(effort(&command.spec, args, keyspace, db));
+        let effort = known_effort(command, args, keyspace, db);
+        *self.has_missed = effort.is_none();
+        let spent = self.effort.saturating_add(effort?);
         if spent > SHORT_BYTES
             || halts_local_read(keyspace, command, args, false)
             || hangs_on_clock(command, args, keyspace, db, now)
         {
             return None;
         }
-        let reply = execute(keyspace, command, args, ReadContext { db, now, random })?;
+        let read = || execute(keyspace, command, args, ReadContext { db, now, random });
+        let reply = try_read(keyspace, (command, db, args), read);
+        *self.has_missed = reply.is_err();
+        let reply = reply.ok()??;
         self.reply_room = self.reply_room.checked_sub(reply.size_bytes())?;
         self.effort = spent;
         Some(reply.into_owned())

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use base::{Clock, NodeId, ShardId, Timestamp, varint};
 use commands::{Command, Handler, ReadContext, Reply};
-use keyspace::{LogPosition, Lookups, Policy, ShardState};
+use keyspace::{LogPosition, Policy, ShardState};
 use node::ReadView;
 
 use crate::host::{Timers, join_all, within};
@@ -87,7 +87,7 @@ pub(super) fn needs_leader(state: &ShardState) -> bool {
     matches!(state.eviction().policy, Policy::Lru(_) | Policy::Lfu(_))
 }
 
-/// Runs a command if it is a read, and counts its hits and misses.
+/// Runs a command if it is a read.
 #[inline]
 pub(super) fn execute<'s>(
     state: &'s ShardState,
@@ -98,10 +98,7 @@ pub(super) fn execute<'s>(
     let Handler::Read(read) = command.handler else {
         return None;
     };
-    let before = Lookups::of_thread();
-    let reply = read(state, args, context);
-    (state.metrics).note_lookups(Lookups::of_thread().since(before));
-    Some(reply)
+    Some(read(state, args, context))
 }
 
 /// The followers, by shard or by node, whose reads go to the leader after a failure.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use base::{Db, NodeId, ShardId};
 use commands::cross::batch::READ;
 use commands::{ReadContext, Reply, wire};
-use keyspace::ShardState;
+use keyspace::{Lookups, ShardState};
 
 use super::read_index::{Backoff, Source, execute, needs_leader};
 use crate::host::within;
@@ -100,7 +100,9 @@ pub(crate) async fn serve(host: &impl NodeHost, shard: ShardId, argument: &[u8])
             }
             let (db, now) = (Db::default(), index.now.max(state.stamp()));
             let (args, mut out) = ([READ.spec.name.as_bytes(), &argument], vec![1]);
+            let before = Lookups::of_thread();
             let reply = execute(state, &READ, &args, ReadContext { db, now, random })?;
+            (state.metrics).note_lookups(Lookups::of_thread().since(before));
             wire::encode(&reply, &mut out);
             Some(out)
         };

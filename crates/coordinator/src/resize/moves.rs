@@ -35,6 +35,8 @@ const ATTEMPTS_MAX: u32 = 4;
 /// How long the lock outlives a dead mover, plus 1 ms for so many bytes of the batch. It doubles when a live mover has lost it.
 const TIMEOUT_MS: u64 = 1500;
 const BYTES_PER_MS: usize = 100_000;
+/// A larger batch is one slot, so no later attempt can take less.
+const LARGE_SLOT_BYTES: usize = 64 << 20;
 /// How often an attempt waits for another transaction in vain, 500 ms each time.
 const WAITS_MAX: u32 = 8;
 
@@ -89,6 +91,9 @@ pub async fn move_slots(
         let reason = match &failure {
             Failure::Refused(refusal) => refusals::reply(refusals::without_effect(*refusal)),
             Failure::Locked(_) => refusals::text("transactions keep the slots locked"),
+            Failure::Reply(reply) if *reply == LACKS_MEMORY => refusals::text(
+                "a node of the target shard is at its memory limit; delete keys or add memory, or with tiering disk space",
+            ),
             Failure::Reply(reply) => reply.clone(),
         };
         let reason = match &reason {
@@ -254,7 +259,9 @@ impl<H: Host> Mover<'_, H> {
         let Batch { id, from, .. } = batch;
         self.staged = 0;
         // SWAPDB spoils an early copy, so the last attempt does without.
-        let is_large = bytes > 2 * self.pace.unit_bytes() && self.failures + 1 < ATTEMPTS_MAX;
+        let is_large = bytes > 2 * self.pace.unit_bytes()
+            && self.failures + 1 < ATTEMPTS_MAX
+            && !std::mem::take(&mut self.pace.skips_early_pass);
         if is_large {
             self.copy(batch, false, None).await?;
         }
@@ -274,6 +281,10 @@ impl<H: Host> Mover<'_, H> {
             },
             Err(failure) => failure,
         };
+        // A value that has changed much is copied whole again.
+        self.pace.skips_early_pass = is_large
+            && bytes > LARGE_SLOT_BYTES
+            && matches!(&failure, Failure::Reply(reply) if *reply == LACKS_MEMORY);
         call(self.host, from, &RELEASE, &[&protocol::ids_argument([id])]).await;
         Err(failure)
     }

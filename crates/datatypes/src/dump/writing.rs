@@ -78,7 +78,7 @@ impl Encoder {
         let writer = &mut self.writer;
         match value {
             View::String(_) | View::Extension(_) => unreachable!("it has no fragments"),
-            View::List(list) => list.range(0..list.len(), &mut |element| string(writer, element)),
+            View::List(list) => list.scan(&mut |element| string(writer, element)),
             View::Set(set) => set.for_each(&mut |member| string(writer, member)),
             View::SortedSet(set) => set.for_each(0..set.len(), false, &mut |member, score| {
                 string(writer, member);
@@ -98,8 +98,8 @@ impl Encoder {
 
     fn push_stream(&mut self, stream: Stream<'_>, is_last: bool) {
         let (state, kind) = self.stream.as_mut().expect("it was made for a stream");
-        for entries in stream.entries_by_node() {
-            self.writer.node(*kind, write_node(entries));
+        for node in stream.nodes() {
+            node.scan(|entries| self.writer.node(*kind, write_node(entries)));
         }
         let counters = stream.counters();
         if state.len == 0 {

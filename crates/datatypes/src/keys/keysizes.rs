@@ -5,7 +5,7 @@
 use command::split::histograms::{BINS, Histograms, render};
 use command::split::{Gather, Split};
 use command::{Command, Flags, Handler, ReadContext, Reply, Spec};
-use keyspace::{Keyspace, View};
+use keyspace::{Keyspace, Kind};
 
 /// Clients call it as a section of INFO, which the session has.
 pub static KEYSIZES: Command = Spec {
@@ -24,15 +24,15 @@ fn count<'k>(keyspace: &'k Keyspace, _: &[&[u8]], context: ReadContext) -> Reply
     let mut histograms = Histograms::new();
     for db in keyspace.dbs().filter(|db| keyspace.len(*db) > 0) {
         keyspace.for_each(db, context.now, &mut |entry| {
-            let (kind, length) = match keyspace.view(entry) {
-                View::String(bytes) => (0, bytes.len()),
-                View::List(list) => (1, list.len()),
-                View::Set(set) => (2, set.len()),
-                View::SortedSet(set) => (3, set.len()),
-                View::Hash(hash) => (4, hash.len()),
-                View::Stream(_) | View::Extension(_) => return,
+            let kind = match entry.kind() {
+                Kind::String => 0,
+                Kind::List => 1,
+                Kind::Set => 2,
+                Kind::SortedSet => 3,
+                Kind::Hash => 4,
+                Kind::Stream | Kind::Extension => return,
             };
-            let bin = length.checked_ilog2().map_or(0, |power| power as usize + 1);
+            let bin = usize::from(keyspace.length_bits(entry));
             histograms.entry((db.number(), kind)).or_insert([0; BINS])[bin.min(BINS - 1)] += 1;
         });
     }

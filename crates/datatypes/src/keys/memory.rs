@@ -1,7 +1,7 @@
 //! MEMORY USAGE: what a key takes. The rest of MEMORY is about a node, not about data.
 
 use command::argument::{Outcome, SYNTAX, is, parse_integer};
-use command::{Command, Flags, Handler, KeyFlags, KeySpec, ReadContext, Reply, Spec, reads};
+use command::{Command, Flags, Handler, KeyFlags, KeySpec, Loads, ReadContext, Reply, Spec, reads};
 use keyspace::{Entry, Keyspace};
 
 /// Tells the bytes that a key and its value take. Clients call it as a subcommand of MEMORY, which the session has.
@@ -10,6 +10,7 @@ pub static USAGE: Command = Spec {
     arity: -3,
     flags: Flags::READONLY,
     keys: &[KeySpec::one(2, KeyFlags::RO)],
+    loads: Loads::Nothing,
     ..Spec::EMPTY
 }
 .command(502, reads!(usage));

@@ -3,8 +3,8 @@
 use base::Feature;
 use command::argument::{Outcome, is, parse_integer};
 use command::{
-    Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec, Traits,
-    help, reads,
+    Categories, Command, Flags, KeyFlags, KeySpec, Loads, Reach, ReadContext, Reply, Role, Spec,
+    Traits, help, reads,
 };
 use keyspace::{Encoding, Entry, Eviction, Keyspace, Kind, Policy};
 
@@ -57,6 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[Spec {
         },
     ],
     reach: Reach::Small,
+    loads: Loads::If(|args| is(args[1], "REFCOUNT")),
     ..Spec::EMPTY
 }
 .command(44, reads!(object))];
@@ -90,8 +91,8 @@ fn object<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
     };
     let is_format1 = keyspace.format().lacks(Feature::CorrectedResults);
     if is(subcommand, "ENCODING") {
-        let name = match entry.extension() {
-            Some(value) => value.value_type().encoding,
+        let name = match entry.value_type() {
+            Some(value_type) => value_type.encoding,
             None if entry.kind() == Kind::List && is_format1 => Encoding::Quicklist.name(),
             _ => entry.encoding().name(),
         };

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use command::argument::{Outcome, owned};
 use command::{
-    Command, Cost, Flags, KeyFlags, KeySpec, Reply, Returns, Role, Spec, WriteContext, writes,
+    Command, Cost, Flags, KeyFlags, KeySpec, Loads, Reply, Returns, Role, Spec, WriteContext,
+    writes,
 };
 use keyspace::{Class, End, Keyspace, Kind};
 
-use super::moving::{end, lmove};
-use super::{LIST, pop_one, popped_from};
+use super::moving::{end, ends, lmove};
+use super::{LIST, cold, pop_one, popped_from};
 use crate::blocking::{MultiPop, before_timeout, timeout};
 
 const POPPING: Spec = Spec {
@@ -36,6 +37,7 @@ const MOVING: Spec = Spec {
     cost: Cost::Arguments,
     role: Role::MoveElement,
     waits: |args| Some((Kind::List, 1..2, check_move(args).ok()?)),
+    loads: Loads::Parts(cold::lmove),
     ..LIST
 };
 
@@ -43,12 +45,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     Spec {
         name: "blpop",
         summary: "Pops the head of the first non-empty list, blocking while all are empty.",
+        loads: Loads::Parts(|args, state, db| cold::pop_first(args, state, db, End::Head)),
         ..POPPING
     }
     .command(250, writes!(pop_first, End::Head)),
     Spec {
         name: "brpop",
         summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
+        loads: Loads::Parts(|args, state, db| cold::pop_first(args, state, db, End::Tail)),
         ..POPPING
     }
     .command(251, writes!(pop_first, End::Tail)),
@@ -87,6 +91,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             let pop = MultiPop::parse(&args[2..], end).ok()?;
             pop.awaited(args, Kind::List)
         },
+        loads: Loads::Parts(|args, state, db| cold::multi_pop(&args[2..], state, db)),
         ..LIST
     }
     .command(254, writes!(blmpop)),
@@ -113,10 +118,7 @@ fn pop_first(
 
 /// The timeout of a BLMOVE or BRPOPLPUSH that is not refused.
 fn check_move(args: &[&[u8]]) -> Result<Option<Duration>, Reply<'static>> {
-    if let [_, _, _, from, to, _] = args {
-        end(from)?;
-        end(to)?;
-    }
+    ends(args)?;
     timeout(args[args.len() - 1])
 }
 

@@ -2,11 +2,12 @@
 
 use command::argument::{Outcome, SYNTAX, is, owned};
 use command::{
-    Command, Cost, Flags, KeyFlags, KeySpec, NoOp, Reply, Returns, Role, Spec, WriteContext, writes,
+    Command, Cost, Flags, KeyFlags, KeySpec, Loads, NoOp, Reply, Returns, Role, Spec, WriteContext,
+    writes,
 };
 use keyspace::{Absent, Class, End, Keyspace};
 
-use super::{LIST, pop_one, pop_several, popped_from, pushed};
+use super::{LIST, cold, pop_one, pop_several, popped_from, pushed};
 use crate::blocking::MultiPop;
 
 /// What takes an element from one list and puts it into another one.
@@ -23,6 +24,7 @@ const MOVING: Spec = Spec {
         let is_valid = args[3..].iter().all(|arg| end(arg).is_ok());
         is_valid.then_some(NoOp::IfAbsent(|| Reply::Null))
     },
+    loads: Loads::Parts(cold::lmove),
     ..LIST
 };
 
@@ -58,6 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         cost: Cost::Counted,
         returns: Returns::Counted,
         role: Role::PopFirst,
+        loads: Loads::Parts(|args, state, db| cold::multi_pop(&args[1..], state, db)),
         ..LIST
     }
     .command(106, writes!(lmpop)),
@@ -73,6 +76,14 @@ pub(super) fn end(arg: &[u8]) -> Result<End, Reply<'static>> {
     }
 }
 
+/// The ends from and to which a call moves.
+pub(super) fn ends(args: &[&[u8]]) -> Result<(End, End), Reply<'static>> {
+    match args[3..] {
+        [from, to, ..] => Ok((end(from)?, end(to)?)),
+        _ => Ok((End::Tail, End::Head)),
+    }
+}
+
 /// Also RPOPLPUSH, which names no ends.
 pub(super) fn lmove(
     keyspace: &mut Keyspace,
@@ -80,10 +91,7 @@ pub(super) fn lmove(
     context: WriteContext,
 ) -> Outcome<'static> {
     let (source, destination) = (args[1], args[2]);
-    let (from, to) = match args[3..] {
-        [from, to] => (end(from)?, end(to)?),
-        _ => (End::Tail, End::Head),
-    };
+    let (from, to) = ends(args)?;
     let WriteContext { db, stamp, .. } = context;
     if keyspace.list(db, source, stamp)?.is_none() {
         return Ok(Reply::Null);

@@ -5,7 +5,7 @@ use command::estimate::work;
 use command::{Command, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes};
 use keyspace::{Absent, Class, Keyspace, Stream, StreamId, StreamMut};
 
-use super::{STREAM, ids};
+use super::{STREAM, cold, ids};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
@@ -17,6 +17,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Deletes stream entries, optionally with their pending entries or only if all groups have acknowledged them.",
         complexity: "O(log N) for each id; with DELREF or ACKED, for each id and group",
         syntax: "key [KEEPREF | DELREF | ACKED] <IDS numids id [id ...]>",
+        loads: cold::NAMED,
         ..STREAM
     }
     .command(340, writes!(xdelex)),
@@ -32,6 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Acknowledges pending entries of a group and deletes them from the stream.",
         complexity: "O(log N) for each id; with DELREF or ACKED, for each id and group",
         syntax: "key group [KEEPREF | DELREF | ACKED] <IDS numids id [id ...]>",
+        loads: cold::NAMED,
         ..STREAM
     }
     .command(341, writes!(xackdel)),
@@ -123,7 +125,7 @@ fn xdelex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     let ids = ids::parse_all(ids)?;
     let mut replies = Vec::with_capacity(ids.len());
     let mut doomed = ids.iter().filter(|id| references.allow(stream, **id));
-    let deletes = doomed.any(|id| stream.get(*id).is_some());
+    let deletes = doomed.any(|id| stream.contains(*id));
     let delete = |stream: &mut StreamMut<'_>| {
         for id in ids {
             replies.push(if references.allow(stream, id) {
@@ -162,7 +164,7 @@ fn xackdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
                 replies.push(NOT_FOUND);
             } else if references.allow(stream, id) {
                 references.clean_up(stream, id);
-                doomed.extend(stream.get(id).map(|entry| entry.id));
+                doomed.extend(stream.contains(id).then_some(id));
                 replies.push(DELETED);
             } else {
                 replies.push(STILL_REFERENCED);

@@ -6,7 +6,7 @@ use command::spec::lossy;
 use command::{Command, Cost, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, help, writes};
 use keyspace::{Absent, Class, Keyspace, StreamId, StreamMut};
 
-use super::{STREAM, ids};
+use super::{STREAM, cold, ids};
 
 /// The key of a subcommand.
 const fn key(flags: KeyFlags) -> KeySpec {
@@ -75,6 +75,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
         ],
         cost: Cost::Freeing,
+        loads: cold::NO_NODES,
         ..STREAM
     }
     .command(168, writes!(xgroup)),
@@ -86,6 +87,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Acknowledges entries that were delivered to a consumer of a group.",
         complexity: "O(log N) for each id, N being the number of entries pending",
         syntax: "key group id [id ...]",
+        loads: cold::NO_NODES,
         ..STREAM
     }
     .command(169, writes!(xack)),

@@ -10,7 +10,7 @@ use command::{Command, Cost, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext
 use keyspace::{Idmp, Keyspace, StreamId, StreamMut};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::{STREAM, ids};
+use super::{STREAM, cold, ids};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
@@ -23,6 +23,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(N), N being the number of idempotent IDs dropped",
         syntax: "key [IDMP-DURATION idmp-duration] [IDMP-MAXSIZE idmp-maxsize]",
         cost: Cost::Freeing,
+        loads: cold::NO_NODES,
         ..STREAM
     }
     .command(343, writes!(xcfgset)),
@@ -35,6 +36,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Records the idempotent ID of an existing entry; used by tools that copy streams.",
         complexity: "O(log N), N being the number of entries",
         syntax: "key pid iid stream-id",
+        loads: cold::NAMED,
         ..STREAM
     }
     .command(344, writes!(xidmprecord)),

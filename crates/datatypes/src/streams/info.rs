@@ -4,13 +4,13 @@ use base::{Feature, Format, Timestamp};
 use command::argument::{NO_SUCH_KEY, Outcome, integer, is};
 use command::estimate::{reach, transient, work};
 use command::{
-    Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec, Traits, help,
-    reads,
+    Categories, Command, Flags, KeyFlags, KeySpec, Loads, Reach, ReadContext, Reply, Spec, Traits,
+    help, reads,
 };
 use keyspace::{Consumer, Group, Keyspace, Stream, StreamId};
 
 use super::groups::{no_group_of, wrong_subcommand};
-use super::{STREAM, entry_reply, ids, number};
+use super::{STREAM, cold, entry_reply, ids, number};
 
 const SUBCOMMAND: Spec = Spec {
     flags: Flags::READONLY,
@@ -52,6 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[Spec {
     ],
     reach: Reach::SmallIf(|args| args.len() < 6 || reach::is_few(args, 5)),
     traits: Traits::SHOWS_TIME,
+    loads: Loads::Parts(|args, _, _| !is(args[1], "STREAM")),
     ..STREAM
 }
 .command(173, reads!(xinfo))];
@@ -98,6 +99,8 @@ fn xinfo<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
                 5 * (count.min(stream.len()) + pending.sum::<usize>()),
                 0,
             )?;
+            let all = [StreamId::MIN, StreamId::MAX];
+            cold::admit(keyspace, stream, all, false, count, &mut 0)?;
             Ok(full_reply(stream, format, now, count))
         }
         _ => Err(wrong_subcommand(args)),

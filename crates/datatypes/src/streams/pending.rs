@@ -6,12 +6,12 @@ use command::estimate::transient::{self, Elements};
 use command::estimate::{reach, work};
 use command::spec::lossy;
 use command::{
-    Command, Cost, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Spec, Traits,
-    WriteContext, reads, writes,
+    Command, Cost, Flags, KeyFlags, KeySpec, Loads, Reach, ReadContext, Reply, Returns, Spec,
+    Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Group, Keyspace, Pending, StreamId, StreamMut};
 
-use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
+use super::{STREAM, assign, cold, delivered_again, entry_reply, ids, number};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Spec {
@@ -27,6 +27,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             args.len() == 3 || !is(args[3], "idle") && reach::is_small(args, 5)
         }),
         traits: Traits::SHOWS_TIME,
+        loads: cold::NO_NODES,
         ..STREAM
     }
     .command(170, reads!(xpending)),
@@ -41,6 +42,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         tips: &["nondeterministic_output"],
         returns: Returns::Data,
         traits: Traits::TRUNCATES,
+        loads: cold::NAMED,
         ..STREAM
     }
     .command(171, writes!(xclaim)),
@@ -57,13 +59,16 @@ pub(crate) const COMMANDS: &[Command] = &[
         cost: Cost::Counted,
         returns: Returns::Data,
         traits: Traits::TRUNCATES,
+        loads: Loads::Parts(cold::autoclaim),
         ..STREAM
     }
     .command(172, writes!(xautoclaim)),
 ];
 
 /// How many entries XAUTOCLAIM looks at for each that it may claim.
-const ATTEMPTS: usize = 10;
+pub(super) const ATTEMPTS: usize = 10;
+/// How many it claims without `COUNT`.
+pub(super) const USUAL_COUNT: usize = 100;
 
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> Reply<'static> {
     Reply::error(format_args!(
@@ -79,7 +84,7 @@ pub(super) fn idle(pending: &Pending, now: Timestamp) -> u64 {
 }
 
 /// Whether an entry has been idle for so long. A released one always has.
-fn is_idle(pending: &Pending, min_idle: u64, now: Timestamp) -> bool {
+pub(super) fn is_idle(pending: &Pending, min_idle: u64, now: Timestamp) -> bool {
     pending.is_released() || idle(pending, now) >= min_idle
 }
 
@@ -231,20 +236,21 @@ impl Claim<'_> {
         let pending = stream.group(self.group).and_then(|group| group.pending(id));
         let is_early = pending.is_some_and(|pending| !is_idle(pending, self.min_idle, now));
         let before = pending.map(|pending| pending.deliveries);
-        let Some(entry) = stream.get(id) else {
+        let is_taken = !is_early && (before.is_some() || self.force);
+        let entry = (is_taken && !self.only_ids)
+            .then(|| stream.get(id))
+            .flatten();
+        if entry.is_none() && !stream.contains(id) {
             if before.is_none() {
                 return Claimed::No;
             }
             stream.change_group(self.group, |group| group.acknowledge(id));
             return Claimed::Gone;
-        };
-        if is_early || (before.is_none() && !self.force) {
-            return Claimed::No;
         }
-        let reply = if self.only_ids {
-            ids::reply(id)
-        } else {
-            entry_reply(entry).into_owned()
+        let reply = match entry {
+            Some(entry) => entry_reply(entry).into_owned(),
+            None if is_taken && self.only_ids => ids::reply(id),
+            None => return Claimed::No,
         };
         // What is forced was delivered once before it is claimed.
         let before = before.unwrap_or(1);
@@ -383,7 +389,7 @@ fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
         only_ids: false,
     };
     let start = ids::start(args[5])?;
-    let mut left = 100_usize;
+    let mut left = USUAL_COUNT;
     let mut rest = &args[6..];
     while let [option, tail @ ..] = rest {
         rest = match tail {

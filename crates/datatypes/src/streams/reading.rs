@@ -13,13 +13,13 @@ use command::estimate::transient::{self, Elements};
 use command::estimate::{reach, work};
 use command::spec::lossy;
 use command::{
-    Begin, Command, Cost, Find, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec,
-    Traits, WriteContext, reads, writes,
+    Begin, Command, Cost, Find, Flags, KeyFlags, KeySpec, Loads, Reach, ReadContext, Reply, Role,
+    Spec, Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Group, Keyspace, Pending, Stream, StreamEntry, StreamId};
 
 use super::pending::idle;
-use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
+use super::{STREAM, assign, cold, delivered_again, entry_reply, ids, number};
 
 /// Keys after the word STREAMS, in the first half of what follows.
 const fn keys(from: i16) -> KeySpec {
@@ -50,6 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         }),
         role: Role::ReadStreams,
         waits: |args| super::blocking::wait(args, false),
+        loads: Loads::Parts(|args, state, db| cold::read(args, state, db, false)),
         ..STREAM
     }
     .command(166, reads!(xread)),
@@ -65,6 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         traits: Traits::TRUNCATES,
         role: Role::ReadStreams,
         waits: |args| super::blocking::wait(args, true),
+        loads: Loads::Parts(|args, state, db| cold::read(args, state, db, true)),
         ..STREAM
     }
     .command(167, writes!(xreadgroup)),
@@ -73,7 +75,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// What XREAD or XREADGROUP is asked for.
 pub(super) struct Reading<'a> {
     /// At most so many entries of each stream.
-    count: usize,
+    pub(super) count: usize,
     /// How long it waits for some; for ever if that is zero.
     pub(super) block: Option<Duration>,
     /// `CLAIM`: pending entries that have been idle for this many ms are delivered first.
@@ -159,7 +161,7 @@ impl<'a> Reading<'a> {
         Ok(reading)
     }
 
-    fn streams(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+    pub(super) fn streams(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         self.keys.iter().copied().zip(self.ids.iter().copied())
     }
 }
@@ -203,6 +205,7 @@ fn block(arg: &[u8], format: Format) -> Result<Duration, Reply<'static>> {
 
 /// The entries after an id.
 fn after<'k>(stream: Stream<'k>, id: StreamId) -> impl Iterator<Item = StreamEntry<'k>> {
+    stream.note_consumer(id);
     let next = id.next().into_iter();
     next.flat_map(move |from| stream.range(from, StreamId::MAX))
 }
@@ -244,6 +247,7 @@ fn found<'k>(streams: Vec<(Reply<'k>, Reply<'k>)>) -> Reply<'k> {
 
 fn xread<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let reading = Reading::parse(&args[1..], false, keyspace.format())?;
+    let mut loaded_bytes = 0;
     let (mut streams, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
     for (key, id) in reading.streams() {
         // A stream may be named as often as somebody likes. Whoever names each once has all of them.
@@ -266,6 +270,17 @@ fn xread<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
             }
             _ => ids::parse(id)?,
         };
+        if let (Some(stream), Some(from), false) = (stream, last_seen.next(), is_again) {
+            let range = [from, StreamId::MAX];
+            cold::admit(
+                keyspace,
+                stream,
+                range,
+                false,
+                reading.count,
+                &mut loaded_bytes,
+            )?;
+        }
         let entries = stream
             .into_iter()
             .flat_map(|stream| after(stream, last_seen));

@@ -7,7 +7,7 @@ use command::{Command, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writ
 use keyspace::Keyspace;
 
 use super::pending::no_group;
-use super::{DELIVERIES_MAX, STREAM, ids};
+use super::{DELIVERIES_MAX, STREAM, cold, ids};
 
 pub(crate) const COMMANDS: &[Command] = &[Spec {
         name: "xnack",
@@ -18,6 +18,7 @@ pub(crate) const COMMANDS: &[Command] = &[Spec {
         summary: "Releases pending entries, so that any consumer of the group can claim them immediately.",
         complexity: "O(log N) for each id, N being the number of entries pending",
         syntax: "key group <SILENT | FAIL | FATAL> <IDS numids id [id ...]> [RETRYCOUNT count] [FORCE]",
+        loads: cold::NAMED,
         ..STREAM
     }.command(342, writes!(xnack))];
 
@@ -64,7 +65,7 @@ fn xnack(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
     }
     let ids = ids.ok_or(Reply::refusal("ERR syntax error, expected IDS keyword"))?;
     let mut ids = ids::parse_all(ids)?;
-    ids.retain(|id| group.pending(*id).is_some() || force && stream.get(*id).is_some());
+    ids.retain(|id| group.pending(*id).is_some() || force && stream.contains(*id));
     if ids.is_empty() {
         return Ok(Reply::ZERO);
     }

@@ -125,6 +125,26 @@ impl Rule {
         (!ids.is_empty()).then_some(Cut::Entries(ids, self.references))
     }
 
+    /// Loads the cold nodes that it reads after `added` appends, unless they are too many.
+    pub(super) fn warm(self, stream: Stream<'_>, added: usize) -> bool {
+        if self.references == References::Keep {
+            return self.work != TrimWork::Exact || stream.warm_trim(self.to, added);
+        }
+        let (mut last, mut count) = match self.to {
+            Trim::MaxLen(most) => (
+                StreamId::MAX,
+                ((stream.len() + added) as u64).saturating_sub(most) as usize,
+            ),
+            Trim::MinId(id) => (id, stream.len()),
+        };
+        if self.references == References::Respect && count > 0 {
+            for group in stream.groups() {
+                (last, count) = (last.min(group.last_id()), count + group.pending_len());
+            }
+        }
+        stream.warm_range([StreamId::MIN, last], false, count)
+    }
+
     /// With `DELREF` and `ACKED`, `~` only sets a limit, which is checked for whole nodes. The scan ends with the first
     /// node that the threshold does not cover entirely, even if `ACKED` has kept too many entries.
     fn select(self, stream: Stream<'_>) -> Vec<StreamId> {
@@ -139,16 +159,16 @@ impl Rule {
             read_by_all = groups.fold(read_by_all, |least, group| least.min(group.last_id()));
         }
         let (mut ids, mut node) = (Vec::new(), Vec::new());
-        for mut entries in stream.entries_by_node() {
-            let Some(first) = entries.next().map(|entry| entry.id) else {
-                break;
-            };
+        for entries in stream.nodes() {
+            let first = entries.first_id();
             if first > read_by_all || !is_excess(first, ids.len()) {
                 break;
             }
             node.clear();
-            node.push(first);
-            node.extend(entries.map(|entry| entry.id));
+            let Some(()) = entries.scan(|entries| node.extend(entries.map(|entry| entry.id)))
+            else {
+                break;
+            };
             work::add(node.len(), work::VISIT);
             let with_node = ids.len() + node.len();
             if matches!(self.work, TrimWork::WholeNodes(most @ 1..) if with_node as u64 > most) {
@@ -189,10 +209,8 @@ pub(super) fn cost(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
     estimate(args, keyspace, db).unwrap_or(0) * command::estimate::cost::TRIMMED
 }
 
-/// An upper bound on the work of trimming in an XADD or XTRIM, in entries of a plain trim. None if it does not trim.
-fn estimate(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
-    /// Removing entries one by one is this many times slower than freeing nodes, for each group.
-    const ONE_BY_ONE: usize = 16;
+/// The rule of an XADD or XTRIM, if it has a valid one.
+pub(super) fn rule_of(args: &[&[u8]], keyspace: &Keyspace) -> Option<Rule> {
     let (mut trimming, mut rest) = (Trimming::default(), &args[2..]);
     while let [option, tail @ ..] = rest {
         if is(option, "NOMKSTREAM") {
@@ -204,7 +222,14 @@ fn estimate(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
         }
     }
     let rule = trimming.finish(keyspace.limits(), false, Sender::Primary);
-    let rule = rule.ok()??;
+    rule.ok()?
+}
+
+/// An upper bound on the work of trimming in an XADD or XTRIM, in entries of a plain trim. None if it does not trim.
+fn estimate(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
+    /// Removing entries one by one is this many times slower than freeing nodes, for each group.
+    const ONE_BY_ONE: usize = 16;
+    let rule = rule_of(args, keyspace)?;
     let _no_touch = NoTouch::begin();
     let stream = keyspace.stream(db, args[1], keyspace.stamp()).ok()??;
     let excess = match rule.to {

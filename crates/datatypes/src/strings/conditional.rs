@@ -3,8 +3,8 @@
 use command::argument::{Outcome, is, owned, string_of};
 use command::estimate::work;
 use command::{
-    Categories, Command, Cost, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, WriteContext,
-    reads, writes,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, Loads, ReadContext, Reply, Spec,
+    WriteContext, reads, writes,
 };
 use keyspace::Keyspace;
 use xxhash_rust::xxh3::xxh3_64;
@@ -36,6 +36,7 @@ const DELEX: Spec = Spec {
         [_, _, options @ ..] if compares(options) => KeyFlags::RW.with(KeyFlags::DELETE),
         _ => KeyFlags::RM.with(KeyFlags::DELETE),
     }),
+    loads: Loads::If(|args| args.len() > 2),
     ..COMPARED
 };
 

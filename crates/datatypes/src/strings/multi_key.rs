@@ -1,6 +1,7 @@
 //! Several strings at once: MGET, MSET, MSETNX, MSETEX.
 
 use command::argument::{Outcome, SYNTAX, parse_integer, string_of, wrong_arity};
+use command::estimate::transient;
 use command::split::{Gather, Split};
 use command::{
     Categories, Command, Cost, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, Traits,
@@ -91,6 +92,12 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// Keys that hold something else than a string count as absent.
 fn mget<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    transient::check_loaded(keyspace, || {
+        let entries = args[1..]
+            .iter()
+            .filter_map(|key| keyspace.entry(context.db, key));
+        entries.filter_map(|entry| entry.string_len()).sum()
+    })?;
     let value = |key: &&[u8]| {
         let entry = keyspace.get(context.db, key, context.now)?;
         entry.touch(context.now);

@@ -4,10 +4,10 @@ use crate::keys::read_string;
 use command::argument::{Outcome, STRING_BYTES_MAX, TOO_LONG, integer, string_of};
 use command::estimate::growth;
 use command::{
-    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply,
+    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Loads, Reach, ReadContext, Reply,
     Shortcut, Spec, Steps, WriteContext, reads, writes,
 };
-use keyspace::{Class, Expiry, Keyspace};
+use keyspace::{Class, Expiry, Keyspace, WrongKind};
 
 const STRING: Spec = Spec {
     categories: Categories::STRING,
@@ -53,6 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(1)",
         syntax: "key",
         shortcut: Shortcut::StringLen,
+        loads: Loads::Nothing,
         ..STRING
     }
     .command(13, reads!(strlen)),
@@ -101,8 +102,11 @@ fn append(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
 }
 
 fn strlen<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    let string = read_string(keyspace, args[1], context)?.unwrap_or_default();
-    Ok(string.len().into())
+    let Some(entry) = keyspace.get(context.db, args[1], context.now) else {
+        return Ok(Reply::ZERO);
+    };
+    entry.touch(context.now);
+    Ok(entry.string_len().ok_or(WrongKind)?.into())
 }
 
 fn getrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {

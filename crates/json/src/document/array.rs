@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use base::defrag::{Defrag, Walk};
+
 use super::{Form, Node, Seen, Size, View};
 use crate::precision::Precision;
 use crate::vector::{Item, Iter, Vector};
@@ -218,6 +220,15 @@ impl<'a> Iterator for Elements<'a> {
                 let bits = words.reduce(|bits, word| bits << 16 | word)?;
                 Some(View(Seen::Float(precision.decode(bits), Some(*precision))))
             }
+        }
+    }
+}
+
+impl Defrag for Array {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        match &mut self.items {
+            Items::Nodes(nodes) => nodes.defrag(walk),
+            Items::Packed(_, words) => words.defrag(walk),
         }
     }
 }

@@ -4,6 +4,7 @@
 
 use std::cmp::Ordering;
 
+use base::defrag::{Defrag, Walk};
 use smol_str::SmolStr;
 
 use super::{Child, Node, Size};
@@ -195,6 +196,16 @@ impl Object {
         self.members.remove(last);
     }
 }
+
+impl Defrag for Member {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        super::defrag_text(&mut self.name.0, walk);
+        self.value.defrag(walk);
+    }
+}
+
+base::defrag_fields!(Entry);
+base::defrag_fields!(Object: members, index);
 
 #[cfg(test)]
 mod tests {

@@ -11,10 +11,10 @@ use base::{Db, Feature, Timestamp};
 use crate::keyspace::{Keyspace, mixed};
 use crate::memory::eviction::Policy;
 use crate::memory::size_class;
+use crate::memory::tiers::TierSizes;
 use crate::tables::database::Database;
 use crate::tables::deadlines::Deadline;
 use crate::tables::entry::Entry;
-use crate::types::object::Object;
 use crate::{Class, Mode, ShardState};
 
 /// The limits for one log entry. Ceilings are on [`Keyspace::data_bytes`]; being absolute, they also cover the entries
@@ -29,6 +29,21 @@ pub struct Budget {
     pub hard_bytes: usize,
     /// No string may grow beyond this length: writing or loading a snapshot holds a second copy of it.
     pub string_bytes: usize,
+    /// Present if a replica has tiering.
+    pub tier: Option<TierBudget>,
+}
+
+/// The further limits of a shard whose data may exceed the memory. Its ceilings are on [`Keyspace::pinned_bytes`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TierBudget {
+    /// As [`Budget::refuse_bytes`].
+    pub refuse_bytes: usize,
+    /// As [`Budget::evict_bytes`].
+    pub evict_bytes: usize,
+    /// The [`TierSizes::spillable`] that the hard ceiling includes. Removing such data may free no memory, so the ceiling falls with it.
+    pub spillable_bytes: usize,
+    /// Whether [`Budget::refuse_bytes`] stands for a disk.
+    pub is_disk_limit: bool,
 }
 
 impl Budget {
@@ -38,6 +53,7 @@ impl Budget {
         evict_bytes: usize::MAX,
         hard_bytes: usize::MAX,
         string_bytes: usize::MAX,
+        tier: None,
     };
 }
 
@@ -48,23 +64,19 @@ impl Entry<'_> {
     /// The entry's part of [`Keyspace::data_bytes`].
     #[inline]
     pub fn data_bytes(&self) -> usize {
+        let ((head, index), (run, parts)) = (self.head_and_index_bytes(), self.sizes());
+        index + parts + (head + run).next_multiple_of(16).max(size_class(run))
+    }
+
+    /// What it counts for the header with the key, and for its places in tables.
+    #[inline(always)]
+    pub(super) fn head_and_index_bytes(&self) -> (usize, usize) {
         let (header, index) = match self.expires_at() {
             Some(_) => (24, 16),
             None => (16, 8),
         };
-        let (run, parts) = match self.object() {
-            Some(Object::Members(members)) => (0, members.data_bytes()),
-            Some(Object::SortedSet(ranking)) => (0, ranking.data_bytes()),
-            Some(Object::List(elements)) => (0, elements.data_bytes()),
-            Some(Object::Stream(log)) => (0, log.data_bytes()),
-            Some(Object::Extension(it)) => (0, it.0.as_ref().map_or(0, |it| 64 + it.data_bytes())),
-            Some(Object::String(_) | Object::Packed(_)) | None => {
-                (self.run().map_or(0, <[u8]>::len), 0)
-            }
-        };
-        let head = header + self.key().len();
-        let index = index + usize::from(self.may_have_field_expiry()) * Deadline::BYTES;
-        index + parts + (head + run).next_multiple_of(16).max(size_class(run))
+        let deadline = usize::from(self.may_have_field_expiry()) * Deadline::BYTES;
+        (header + self.key().len(), index + deadline)
     }
 }
 
@@ -73,6 +85,28 @@ impl Keyspace {
     pub fn data_bytes(&self) -> usize {
         let stored: usize = self.databases.values().map(Database::data_bytes).sum();
         stored + self.reserved_bytes
+    }
+
+    /// The sums over the values that can spill.
+    pub fn tier_sizes(&self) -> TierSizes {
+        let mut sizes = self.tier_sums();
+        sizes.hot = sizes.hot.saturating_sub(self.tier.stuck.bytes);
+        sizes
+    }
+
+    /// The same, but the bytes that a whole pass of spills has left count as hot.
+    pub fn tier_sums(&self) -> TierSizes {
+        (self.databases.values()).fold(TierSizes::default(), |sum, it| sum + it.tiers)
+    }
+
+    /// The part of [`Keyspace::data_bytes`] that cannot spill, equal on all replicas too.
+    pub fn pinned_bytes(&self) -> usize {
+        self.data_bytes() - self.tier_sizes().spillable
+    }
+
+    /// About the part of it that is in memory. Replicas differ in it.
+    pub fn resident_data_bytes(&self) -> usize {
+        (self.pinned_bytes() + self.tier_sums().hot).min(self.data_bytes())
     }
 
     /// Records how much memory the node has left below its hard limit. Only reads may depend on it, as replicas differ in it.
@@ -98,25 +132,57 @@ impl Keyspace {
 
     /// The bytes left below the hard ceiling. The undo log of a running script counts as used.
     pub fn memory_headroom(&self) -> usize {
-        let used = self.data_bytes() + self.undo.counted_bytes();
+        let used = self.data_bytes() + self.undo.counted_bytes() + self.withheld_bytes();
         self.budget.hard_bytes.saturating_sub(used)
+    }
+
+    /// The removed data that does not count as free memory. See [`TierBudget::spillable_bytes`].
+    #[inline]
+    fn withheld_bytes(&self) -> usize {
+        self.budget.tier.as_ref().map_or(0, |tier| {
+            let counted = self.tier_sizes().spillable + self.undo.counted_bytes();
+            (tier.spillable_bytes.saturating_sub(counted)).max(self.undo.withheld_bytes)
+        })
+    }
+
+    /// Keeps new data from taking the place of removed data that may have been cold. All replicas must call it before each write.
+    #[inline]
+    pub fn withhold_removed(&mut self) {
+        let bytes = self.withheld_bytes();
+        match &mut self.budget.tier {
+            None => {}
+            // A rollback must find the budget as it was.
+            Some(_) if self.undo.is_open() => self.undo.withheld_bytes = bytes,
+            Some(tier) => {
+                tier.spillable_bytes -= bytes;
+                self.budget.hard_bytes = self.budget.hard_bytes.saturating_sub(bytes);
+            }
+        }
     }
 
     /// Whether `maxmemory` would refuse commands once the data has grown by that much.
     pub fn is_full_after(&self, growth_bytes: usize) -> bool {
-        self.refuses_at(self.data_bytes().saturating_add(growth_bytes))
+        self.refuses_under(&self.budget, growth_bytes)
     }
 
-    #[inline]
-    fn refuses_at(&self, size: usize) -> bool {
-        size >= self.budget.refuse_bytes && self.dbs().all(|db| self.evictable(db) == 0)
+    /// The same with another budget.
+    pub fn refuses_under(&self, budget: &Budget, growth_bytes: usize) -> bool {
+        let refuses = |size: usize, refuse_bytes, evict_bytes| {
+            size.saturating_add(growth_bytes) >= refuse_bytes && !self.may_evict(evict_bytes)
+        };
+        refuses(self.data_bytes(), budget.refuse_bytes, budget.evict_bytes)
+            || (budget.tier)
+                .is_some_and(|it| refuses(self.pinned_bytes(), it.refuse_bytes, it.evict_bytes))
+    }
+
+    fn may_evict(&self, evict_bytes: usize) -> bool {
+        evict_bytes != usize::MAX && self.dbs().any(|db| self.evictable(db) > 0)
     }
 
     fn evictable(&self, db: Db) -> usize {
         let database = self.database(db);
         match self.eviction.policy {
             Policy::NoEviction => 0,
-            _ if self.budget.evict_bytes == usize::MAX => 0,
             policy if policy.is_volatile() => {
                 database.earliest().map_or(0, |_| database.expiring_len())
             }
@@ -129,17 +195,20 @@ impl Keyspace {
 impl ShardState {
     /// Runs a read with that much [headroom](Keyspace::memory_headroom). Later commands find the budget as it was.
     pub fn with_headroom<R>(&mut self, bytes: usize, read: impl FnOnce(&mut ShardState) -> R) -> R {
-        let raised = self.data_bytes().saturating_add(bytes);
-        let hard_bytes = std::mem::replace(&mut self.budget.hard_bytes, raised);
+        let before = (self.budget.hard_bytes, self.budget.tier);
+        self.budget.hard_bytes = (self.data_bytes() + self.withheld_bytes()).saturating_add(bytes);
         let result = read(self);
-        self.budget.hard_bytes = hard_bytes;
+        (self.budget.hard_bytes, self.budget.tier) = before;
         result
     }
 
     /// Prepares for a command that is expected to add `growth_bytes`: evicts as the budget requires, and decides
     /// [`Keyspace::is_full`] until the next call, so that a transaction or script sees one answer throughout.
-    #[inline]
+    #[inline(always)]
     pub fn enforce_budget(&mut self, growth_bytes: usize, seed: u64) {
+        if self.budget.tier.is_some() {
+            return self.enforce_tiers(growth_bytes, seed);
+        }
         let fits_below = self.budget.hard_bytes.saturating_sub(growth_bytes);
         // A prediction is an upper bound, and the command may fail: a large one is refused, not evicted for.
         let fits_at = match growth_bytes < self.budget.hard_bytes / 8 {
@@ -148,10 +217,24 @@ impl ShardState {
         };
         let target = self.budget.evict_bytes.min(fits_at);
         let (mut size, mut random) = (self.data_bytes(), seed);
-        while size > target && self.evict_one(random) {
+        while size > target && self.budget.evict_bytes != usize::MAX && self.evict_one(random) {
             (size, random) = (self.data_bytes(), mixed(random));
         }
-        self.is_over_budget = size >= fits_below || self.refuses_at(size);
+        self.is_over_budget = size >= fits_below
+            || size >= self.budget.refuse_bytes && !self.may_evict(self.budget.evict_bytes);
+    }
+
+    /// It never evicts for the hard ceiling, which would fall as fast as the data.
+    #[inline(never)]
+    fn enforce_tiers(&mut self, growth_bytes: usize, mut random: u64) {
+        let pinned_most = self.budget.tier.map_or(usize::MAX, |it| it.evict_bytes);
+        while (self.data_bytes() > self.budget.evict_bytes || self.pinned_bytes() > pinned_most)
+            && self.evict_one(random)
+        {
+            random = mixed(random);
+        }
+        self.withhold_removed();
+        self.is_over_budget = growth_bytes >= self.memory_headroom() || self.is_full_after(0);
     }
 
     /// Removes one key, chosen without access times, which are not replicated. False if the policy allows none.

@@ -10,6 +10,7 @@ use base::{Db, Timestamp};
 
 use crate::keyspace::{Keyspace, mixed};
 use crate::memory::access::Access;
+use crate::memory::tiers::Measure;
 use crate::settings::Settings;
 use crate::tables::entry::Entry;
 
@@ -98,7 +99,8 @@ impl Default for Eviction {
 }
 
 impl Eviction {
-    pub(crate) fn of(settings: &Settings) -> Eviction {
+    /// What these settings say.
+    pub fn of(settings: &Settings) -> Eviction {
         let mut eviction = Eviction::default();
         for (name, text) in settings.without_users() {
             eviction.set(name, text);
@@ -193,14 +195,14 @@ impl Keyspace {
     /// For the leader; `random` is what it picks by.
     pub fn relief(
         &self,
-        excess: usize,
+        (excess, measure): (usize, Measure),
         most: usize,
         now: Timestamp,
         random: u64,
     ) -> Option<Relief> {
         let victims = match excess {
             0 => Vec::new(),
-            _ => self.victims(excess, most, now, random),
+            _ => self.victims((excess, measure), most, now, random),
         };
         if !victims.is_empty() {
             return Some(Relief::Evict(victims));
@@ -212,7 +214,7 @@ impl Keyspace {
     /// Keys that take so much together, as far as there are any that may go.
     fn victims(
         &self,
-        bytes: usize,
+        (bytes, measure): (usize, Measure),
         most: usize,
         now: Timestamp,
         random: u64,
@@ -251,7 +253,7 @@ impl Keyspace {
                 continue;
             }
             let Candidate { db, entry, .. } = pool.remove(0);
-            freed += entry.memory_bytes();
+            freed += measure.of_entry(entry);
             picked.insert((db, entry.key()));
         }
         let picked = picked.into_iter();
@@ -284,7 +286,7 @@ impl Keyspace {
         Some((db, entry?))
     }
 
-    /// An estimate of the memory that eviction can free. It takes keys with and without an expiry to be of one size.
+    /// An estimate of the data that eviction can remove. It takes keys with and without an expiry to be of one size.
     pub fn evictable_bytes(&self) -> usize {
         let of_db = |db| {
             let key_bytes = self.database(db).data_bytes().checked_div(self.len(db));
@@ -379,7 +381,9 @@ mod tests {
                 }
             });
         }
-        let Some(Relief::Evict(victims)) = keyspace.relief(excess(&keyspace), 1000, now, 7) else {
+        let Some(Relief::Evict(victims)) =
+            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7)
+        else {
             panic!("{policy}: some must go");
         };
         let numbers = victims.iter().map(|(db, key)| {
@@ -389,7 +393,7 @@ mod tests {
         });
         let numbers: Vec<u64> = numbers.collect();
         assert_eq!(
-            keyspace.relief(excess(&keyspace), 1000, now, 7),
+            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7),
             None,
             "{policy}: it fits now"
         );
@@ -454,7 +458,7 @@ mod tests {
             for number in 0..KEYS {
                 keyspace.set(Db::default(), &key(number), b"value", Expiry::Clear);
             }
-            let victims = keyspace.victims(usize::MAX, 200, at(0), 7);
+            let victims = keyspace.victims((usize::MAX, Measure::Whole), 200, at(0), 7);
             assert_eq!(victims.len(), 200);
             let newest = (KEYS * 3 / 4..KEYS).map(|number| (Db::default(), key(number)));
             let gone = newest.filter(|key| victims.contains(key)).count();
@@ -467,20 +471,26 @@ mod tests {
         let mut keyspace = filled("noeviction", -1);
         let now = at(KEYS);
         assert_eq!(
-            keyspace.relief(excess(&keyspace), 1000, now, 7),
+            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7),
             Some(Relief::Full(true))
         );
         keyspace.set_full(true);
-        assert_eq!(keyspace.relief(excess(&keyspace), 1000, now, 7), None);
+        assert_eq!(
+            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7),
+            None
+        );
         drop(keyspace.flush_all());
         assert_eq!(
-            keyspace.relief(excess(&keyspace), 1000, now, 7),
+            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7),
             Some(Relief::Full(false))
         );
         keyspace.set_full(false);
-        assert_eq!(keyspace.relief(excess(&keyspace), 1000, now, 7), None);
         assert_eq!(
-            keyspace.relief(1 << 40, 1000, now, 7),
+            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7),
+            None
+        );
+        assert_eq!(
+            keyspace.relief((1 << 40, Measure::Whole), 1000, now, 7),
             Some(Relief::Full(true))
         );
     }

@@ -28,6 +28,7 @@ use crate::snapshot::loader::head_of;
 use crate::tables::entry::{Entry, Head, Item};
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
+use crate::tier::{RunWriter, Store, spill_items, spill_parts};
 use crate::types::object::Object;
 use crate::types::value::Kind;
 use crate::{Departure, Keyspace, ShardState};
@@ -39,6 +40,11 @@ const PIECE: u8 = 3;
 const LAST_PIECE: u8 = 4;
 const KEEP: u8 = 5;
 const OPEN_PATCH: u8 = 6;
+/// Fills the place of a value that cannot be loaded. No target accepts it.
+const VOID: u8 = u8::MAX;
+
+/// The memory of a decoded `KEEP` record.
+const KEPT_BYTES: usize = 40;
 
 /// What a pass over the keys is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +93,8 @@ struct Page {
     out: Vec<u8>,
     limit_bytes: usize,
     phase: Phase,
+    /// See [`Frozen::thawed`].
+    thawed: Option<(Db, Item)>,
 }
 
 impl Page {
@@ -133,18 +141,52 @@ impl Page {
             }
             _ => {}
         }
+        let Some(extent) = entry
+            .extent()
+            .filter(|_| (!is_kept || open.is_some()) && patch.is_none())
+        else {
+            return self.add_value(keyspace, db, entry, (is_kept, patch), open);
+        };
+        if self.out.len() >= self.limit_bytes {
+            return Err(open);
+        }
+        let known = self.thawed.take().filter(|(known_db, it)| {
+            (*known_db, it.key(), identity(keyspace, it.occupied()))
+                == (db, entry.key(), identity(keyspace, entry))
+        });
+        let Some(item) = known.map(|it| it.1).or_else(|| entry.thawed()) else {
+            // The page is void. It goes on to about its true end, to find the other misses.
+            let bytes = (1 + entry.key().len() + extent.size_bytes()).min(self.limit_bytes);
+            self.out.resize(self.out.len() + bytes, VOID);
+            return Ok(());
+        };
+        let added = self.add_value(keyspace, db, item.occupied(), (is_kept, None), open);
+        self.thawed = added.is_err().then_some((db, item));
+        added
+    }
+
+    /// The same once it is decided what is sent.
+    fn add_value(
+        &mut self,
+        keyspace: &Keyspace,
+        db: Db,
+        entry: Entry<'_>,
+        (is_kept, patch): (bool, Option<(u64, &[u8])>),
+        open: Option<(u64, Offset)>,
+    ) -> Result<(), Option<(u64, Offset)>> {
+        let piece_bytes = self.piece_bytes();
         // An offset into a patch means nothing to a leader that has another one, or none.
         let source = || identity(keyspace, entry) ^ patch.map_or(0, |(old, _)| old.rotate_left(16));
         let mut offset = match open {
             Some((known, offset)) if known == source() => offset,
             Some(_) => return Ok(()),
             None => {
-                let tag = match entry.run() {
+                let tag = match entry.has_parts() {
                     _ if is_kept => KEEP,
                     _ if patch.is_some() => OPEN_PATCH,
-                    Some(run) if run.len() <= piece_bytes => WHOLE,
-                    Some(_) => OPEN_RUN,
-                    None => OPEN_PARTS,
+                    false if entry.sizes().0 <= piece_bytes => WHOLE,
+                    false => OPEN_RUN,
+                    true => OPEN_PARTS,
                 };
                 let written = self.record(|out| {
                     out.extend([tag, db.number()]);
@@ -172,7 +214,14 @@ impl Page {
                 let body = out.len();
                 let next = match patch {
                     Some((_, patch)) => write_run(patch, offset, body + piece_bytes, out),
-                    None => write_piece(entry, keyspace.hasher, offset, body + piece_bytes, out),
+                    None => write_piece(
+                        entry,
+                        &mut RunWriter::plain(),
+                        keyspace.hasher,
+                        offset,
+                        body + piece_bytes,
+                        out,
+                    ),
                 };
                 let length = u32::try_from(out.len() - body).expect("elements are below 4 GiB");
                 out[start] = next.map_or(LAST_PIECE, |_| PIECE);
@@ -195,6 +244,10 @@ pub(super) struct Decoded {
     pub(super) items: Vec<(Db, Item)>,
     /// The memory of those items.
     items_bytes: usize,
+    /// How many of them have spilled.
+    spilled_items: usize,
+    /// The size of the patches.
+    patch_bytes: usize,
     /// The keys of an earlier pass that are still there, by database and identity; with a patch if they have changed.
     kept: BTreeMap<(Db, u64), Option<Box<Open>>>,
     open: Option<Open>,
@@ -208,12 +261,15 @@ struct Open {
     accessed: Access,
     head: Vec<u8>,
     value: Object,
+    /// How many of its parts have spilled.
+    spilled_parts: usize,
     /// If the value is a patch, the identity of the state that it applies to.
     patches: Option<u64>,
 }
 
 impl ShardState {
-    /// The page of about `limit_bytes` at `cursor`, and the cursor of the next one unless it is the last.
+    /// The page of about `limit_bytes` at `cursor`, and the cursor of the next one unless it is the last. It is void if a value
+    /// [was missed](crate::tier::has_missed). It keeps no loaded copies, and only a job may call it if its [effort](Self::page_effort) says so.
     pub fn page(
         &self,
         range: SlotRange,
@@ -226,6 +282,7 @@ impl ShardState {
             out: Vec::new(),
             limit_bytes: limit_bytes.max(1),
             phase,
+            thawed: None,
         };
         let has_patches = self.logged_format.has(Feature::MovedPatches);
         let mut frozen = lock(&self.frozen);
@@ -233,6 +290,8 @@ impl ShardState {
             *frozen = Frozen::default();
         }
         frozen.pages += 1;
+        frozen.relieve(self);
+        page.thawed = frozen.thawed.take();
         let [first_db, first_slot, first_hash, _] = cursor.position;
         for db in self.dbs().filter(|db| u64::from(db.number()) >= first_db) {
             let resumes = u64::from(db.number()) == first_db;
@@ -255,10 +314,11 @@ impl ShardState {
                     previous = Some((hash, rank));
                     let position = [number, slot, hash, rank];
                     let open = cursor.open.filter(|_| position == cursor.position);
-                    let frozen = has_patches.then_some(&mut *frozen);
+                    let copies = has_patches.then_some(&mut *frozen);
                     if position >= cursor.position
-                        && let Err(open) = page.add_key(self, db, item.occupied(), frozen, open)
+                        && let Err(open) = page.add_key(self, db, item.occupied(), copies, open)
                     {
+                        frozen.thawed = page.thawed;
                         return (page.out, Some(PageCursor { position, open }));
                     }
                 }
@@ -289,7 +349,10 @@ impl Decoded {
             read_piece(&mut self.open.as_mut()?.value, hasher, piece)?;
             if let Some(open) = self.open.take_if(|_| tag == LAST_PIECE) {
                 match open.patches {
-                    Some(old) => drop(self.kept.insert((open.db, old), Some(Box::new(open)))),
+                    Some(old) => {
+                        self.patch_bytes += open.value.memory_bytes();
+                        self.kept.insert((open.db, old), Some(Box::new(open)));
+                    }
                     None => self.push(open.close()?),
                 }
             }
@@ -299,13 +362,38 @@ impl Decoded {
     }
 
     fn push(&mut self, (db, item): (Db, Item)) {
-        self.items_bytes += item.occupied().memory_bytes();
+        self.items_bytes += item.occupied().allocated_bytes();
         self.items.push((db, item));
+    }
+
+    /// Spills what was read since the last call. It blocks. What cannot be written stays in memory, and counts there.
+    pub(super) fn spill(&mut self, store: &dyn Store, hasher: Hasher) {
+        let bytes = |items: &[(Db, Item)]| -> usize {
+            items
+                .iter()
+                .map(|it| it.1.occupied().allocated_bytes())
+                .sum()
+        };
+        let new = &mut self.items[self.spilled_items..];
+        self.items_bytes -= bytes(new);
+        spill_items(new.iter_mut().map(|it| &mut it.1), store, hasher).ok();
+        self.items_bytes += bytes(new);
+        self.spilled_items = self.items.len();
+        if let Some(open) = &mut self.open
+            && let Some(value) = open.value.parted_mut()
+            && let end = value.parts_len()
+            && spill_parts(value, open.spilled_parts..end, store).is_ok()
+        {
+            open.spilled_parts = end;
+        }
     }
 
     /// The memory of its keys.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.items_bytes + self.open.as_ref().map_or(0, |it| it.value.memory_bytes())
+        self.items_bytes
+            + self.patch_bytes
+            + self.kept.len() * KEPT_BYTES
+            + self.open.as_ref().map_or(0, |it| it.value.memory_bytes())
     }
 
     /// The keys of a move whose locked pass this is. `None` if some are missing, or if the move does not take them.
@@ -314,6 +402,7 @@ impl Decoded {
         early: Decoded,
         keyspace: &Keyspace,
         departure: &Departure,
+        store: Option<&dyn Store>,
     ) -> Option<Vec<(Db, Item)>> {
         let is_inside = |(_, item): &(Db, Item)| {
             departure.range.contains(Slot::of_key(item.key()))
@@ -325,7 +414,14 @@ impl Decoded {
         let mut items = Vec::new();
         for (db, item) in early.items {
             match self.kept.remove(&(db, identity(keyspace, item.occupied()))) {
-                Some(Some(patch)) => items.push(patch.apply_to(item, keyspace.hasher)?),
+                Some(Some(patch)) => {
+                    let is_cold = item.occupied().stub().is_some();
+                    let (db, mut item) = patch.apply_to(item, keyspace.hasher)?;
+                    if let Some(store) = store.filter(|_| is_cold) {
+                        spill_items([&mut item].into_iter(), store, keyspace.hasher).ok();
+                    }
+                    items.push((db, item));
+                }
                 Some(None) => items.push((db, item)),
                 None => {}
             }
@@ -363,6 +459,7 @@ impl Decoded {
             accessed,
             head,
             value: value.ok_or(MALFORMED)?,
+            spilled_parts: 0,
             patches: patches.transpose()?.map(u64::from_le_bytes),
         }))
     }

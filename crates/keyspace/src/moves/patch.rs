@@ -9,10 +9,10 @@
 //! | a sorted set | a changed member; then no bytes if it is gone, or else its score, little-endian |
 //! | any other | each unit of the new value in order: its bytes, or no bytes and the offset of an equal unit of the old one |
 //!
-//! A unit is a block of a string, or the smallest piece of a value with parts, such as a node.
+//! A unit is a block of a string, or the smallest piece of a value with parts, such as a node. Cold parts that both
+//! states share are read by neither shard.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 
 use base::{Timestamp, varint};
 
@@ -21,19 +21,28 @@ use crate::tables::deadlines::FIELD_EXPIRY_MAX;
 use crate::tables::entry::{Entry, Item};
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
+use crate::tier::{RunWriter, Segments, read_together};
 use crate::types::member::Member;
 use crate::types::object::Object;
 use crate::types::scored::Scored;
 
 /// The unit of a string.
 const BLOCK_BYTES: usize = 1024;
+/// Units of this total size are read from the disk together.
+const STEP_BYTES: usize = 1 << 20;
 
-/// `None` if the value has changed its form, or so much that a patch would be more than half of it.
-pub(super) fn diff(old: Entry<'_>, new: Entry<'_>, hasher: Hasher) -> Option<Vec<u8>> {
+/// `None` if the value has changed its form, or so much that a patch would be more than half of it or `limit_bytes`.
+/// Neither may have spilled whole. It blocks.
+pub(super) fn diff(
+    old: Entry<'_>,
+    new: Entry<'_>,
+    hasher: Hasher,
+    limit_bytes: usize,
+) -> Option<Vec<u8>> {
     if (old.kind(), old.encoding()) != (new.kind(), new.encoding()) {
         return None;
     }
-    let limit_bytes = new.data_bytes() / 2;
+    let limit_bytes = limit_bytes.min(new.data_bytes() / 2);
     match (old.object(), new.object()) {
         (Some(Object::Members(old)), Some(Object::Members(new))) => {
             let is_same = |one: &Member, other: &Member| {
@@ -96,42 +105,76 @@ fn diff_units(
     hasher: Hasher,
     limit_bytes: usize,
 ) -> Option<Vec<u8>> {
-    let (mut patch, mut unit, mut other) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut offsets, mut next) = (BTreeMap::new(), Some((0, 0)));
+    // Hashes stand for the parts only where that saves reads.
+    let is_cold = old.has_cold_parts() || new.has_cold_parts();
+    let hash_at = |entry, offset, unit: &mut Vec<u8>| {
+        let mut runs = if is_cold {
+            RunWriter::hashes()
+        } else {
+            RunWriter::plain()
+        };
+        let next = unit_at(entry, &mut runs, hasher, offset, unit);
+        (hasher.hash(unit), unit.len() + runs.omitted_bytes, next)
+    };
+    let (mut unit, mut other, mut named) = (Vec::new(), Vec::new(), Segments::new());
+    let (mut offsets, mut next) = (Vec::new(), Some((0, 0)));
     while let Some(offset) = next {
-        next = unit_at(old, hasher, offset, &mut unit);
-        offsets.insert(hasher.hash(&unit), offset);
+        let hash;
+        (hash, _, next) = hash_at(old, offset, &mut unit);
+        offsets.push((hash, offset));
     }
-    next = Some((0, 0));
-    while let Some(offset) = next.filter(|_| patch.len() <= limit_bytes) {
-        next = unit_at(new, hasher, offset, &mut unit);
-        let known = offsets.get(&hasher.hash(&unit)).filter(|offset| {
-            unit_at(old, hasher, **offset, &mut other);
-            other == unit
-        });
-        match known {
-            Some(&(first, second)) => {
-                for number in [0, first, second] {
+    offsets.sort_unstable();
+    let mut step = |mut next: Option<Offset>| {
+        let (mut patch, mut total) = (Vec::new(), 0);
+        while let Some(offset) = next.filter(|_| total < STEP_BYTES) {
+            let (hash, bytes, after) = hash_at(new, offset, &mut unit);
+            (total, next) = (total + bytes, after);
+            let last = offsets[..offsets.partition_point(|it| it.0 <= hash)].last();
+            let mut is_equal = |known, mut runs: RunWriter<'_>| {
+                unit_at(old, &mut runs, hasher, known, &mut other);
+                unit_at(new, &mut runs, hasher, offset, &mut unit);
+                other == unit
+            };
+            if let Some(&(_, known)) = last.filter(|it| it.0 == hash)
+                && (is_equal(known, RunWriter::stubs(&mut named))
+                    || is_equal(known, RunWriter::plain()))
+            {
+                for number in [0, known.0, known.1] {
                     varint::put(&mut patch, number);
                 }
+            } else if bytes > 0 {
+                unit_at(new, &mut RunWriter::plain(), hasher, offset, &mut unit);
+                varint::put_bytes(&mut patch, &unit);
             }
-            None if unit.is_empty() => {}
-            None => varint::put_bytes(&mut patch, &unit),
         }
+        (patch, next)
+    };
+    let (mut patch, mut next) = (Vec::new(), Some((0, 0)));
+    while next.is_some() && patch.len() <= limit_bytes {
+        let more;
+        (more, next) = read_together(|| step(next));
+        patch.extend(more);
     }
     (patch.len() <= limit_bytes).then_some(patch)
 }
 
 /// Replaces `unit` with the one at that offset, and returns the offset of the next.
-fn unit_at(entry: Entry<'_>, hasher: Hasher, offset: Offset, unit: &mut Vec<u8>) -> Option<Offset> {
+fn unit_at(
+    entry: Entry<'_>,
+    runs: &mut RunWriter<'_>,
+    hasher: Hasher,
+    offset: Offset,
+    unit: &mut Vec<u8>,
+) -> Option<Offset> {
     unit.clear();
     let until = entry.run().map_or(0, |_| BLOCK_BYTES);
-    write_piece(entry, hasher, offset, until, unit)
+    write_piece(entry, runs, hasher, offset, until, unit)
 }
 
 /// The new value, a run of bytes as a string; `None` if the patch is malformed.
 pub(super) fn apply(mut old: Item, mut patch: &[u8], hasher: Hasher) -> Option<Object> {
     let patch = &mut patch;
+    old.thaw().then_some(())?;
     if let Some(value @ (Object::Members(_) | Object::SortedSet(_))) = old.object_mut() {
         while !patch.is_empty() {
             let key = varint::take_bytes(patch).ok()?;
@@ -139,7 +182,7 @@ pub(super) fn apply(mut old: Item, mut patch: &[u8], hasher: Hasher) -> Option<O
         }
         return Some(std::mem::replace(value, Object::String(Vec::new())));
     }
-    let (old, mut known) = (old.occupied(), Vec::new());
+    let (old, mut known, mut named) = (old.occupied(), Vec::new(), Segments::new());
     let mut new = match old.run() {
         Some(run) => Object::String(Vec::with_capacity(run.len())),
         None => Object::with_parts(old.kind(), old.encoding())?,
@@ -148,7 +191,18 @@ pub(super) fn apply(mut old: Item, mut patch: &[u8], hasher: Hasher) -> Option<O
         let mut unit = varint::take_bytes(patch).ok()?;
         if unit.is_empty() {
             let offset = (varint::take(patch).ok()?, varint::take(patch).ok()?);
-            unit_at(old, hasher, offset, &mut known);
+            unit_at(
+                old,
+                &mut RunWriter::stubs(&mut named),
+                hasher,
+                offset,
+                &mut known,
+            );
+            if new.has_parts() {
+                new.read_stored_piece(hasher, &known, &mut |id| named.get(&id).cloned())
+                    .ok()?;
+                continue;
+            }
             unit = &known;
         }
         read_piece(&mut new, hasher, unit)?;

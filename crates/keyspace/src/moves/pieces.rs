@@ -3,6 +3,7 @@
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
+use crate::tier::RunWriter;
 use crate::types::object::Object;
 
 /// Where the next piece of a value starts.
@@ -12,9 +13,11 @@ fn index(number: u64) -> Option<usize> {
     number.try_into().ok()
 }
 
-/// Appends the value from `from` on until `out` has `until` bytes. Returns where it goes on, unless it has ended.
+/// Appends the value from `from` on until `out` has `until` bytes. Returns where it goes on, unless it has ended. It must not have
+/// spilled whole.
 pub(super) fn write_piece(
     entry: Entry<'_>,
+    runs: &mut RunWriter<'_>,
     hasher: Hasher,
     from: Offset,
     until: usize,
@@ -31,7 +34,7 @@ pub(super) fn write_piece(
         let (_, member) = members.iter_from(next).next()?;
         return Some((hasher.hash(member.key()), 0));
     }
-    let next = object.write_piece((index(from.0)?, index(from.1)?), until, out)?;
+    let next = object.write_piece_as(runs, (index(from.0)?, index(from.1)?), until, out)?;
     Some((next.0 as u64, next.1 as u64))
 }
 

@@ -1,3 +1,5 @@
+mod cold;
+
 use base::{Db, Format, ShardId, Slot, SlotRange, Timestamp};
 
 use super::{PageCursor, Pages, Phase, SAMPLE_ENTRIES};
@@ -57,7 +59,7 @@ fn accept(
         assert!(target.staging.stage(9, number, page));
         // Also a replica that has decoded only some of them must get the same keys.
         if number < early.len() / 2 {
-            target.decode_staged();
+            target.decode_staged(true);
         }
     }
     let pages = Pages {
@@ -99,7 +101,10 @@ fn snapshots_that_run_during_a_move_keep_the_state_before_it() {
     let (before, empty) = (finish_snapshot(&mut source), finish_snapshot(&mut target));
     assert!(before.slots.is_whole() && before.len(db()) == 501);
     assert!(empty.slots.map().ranges_of(TARGET).next().is_none() && empty.len(db()) == 0);
-    assert_eq!(empty.staging.records[1][..], *b"of an abandoned attempt");
+    assert_eq!(
+        empty.staging.records[1].load().unwrap()[..],
+        *b"of an abandoned attempt"
+    );
     for keyspace in [&mut source, &mut target] {
         let after = restored(keyspace);
         assert_eq!(after.len(db()), keyspace.len(db()));
@@ -276,9 +281,12 @@ fn a_new_leader_and_format_2_send_changed_values_whole() {
 #[test]
 fn a_move_survives_the_loss_of_its_caches() {
     let (early, locked) = move_busy_values(|source| {
-        assert!(source.move_progress() > 0 && source.frozen_bytes() > 1_000_000);
+        assert!(source.move_progress() > 0 && source.page_effort(Phase::Whole) > 1_000_000);
         source.drop_move_caches();
-        assert_eq!((source.move_progress(), source.frozen_bytes()), (0, 0));
+        assert_eq!(
+            (source.move_progress(), source.page_effort(Phase::Whole)),
+            (0, 0)
+        );
     });
     assert!(locked > early * 9 / 10, "{locked} of {early}");
 }

@@ -3,12 +3,16 @@
 //! Each step hashes the next keys as they are at that moment. Replicas that take the same steps between the same
 //! entries therefore get the same digest, and no copy of the data is needed. Keys are hashed as snapshots encode them,
 //! which is a function of the state alone. What is hashed and where a step ends are part of the format.
+//!
+//! A digest [of hashes](StateDigest::of_hashes) takes the hash of each value or part that can spill in place of its bytes. Stubs have
+//! that hash, so it reads no disk. The bytes still count against a step, wherever they are.
 
 use base::Db;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
 use crate::snapshot::encoding::{SLICE_BYTES, encode_head};
 use crate::tables::entry::{Entry, Item};
+use crate::tier::RunWriter;
 use crate::types::object::Progress;
 use crate::{Keyspace, ShardState};
 
@@ -30,6 +34,59 @@ struct Sum {
     /// What is left of the current step.
     budget_bytes: usize,
     buffer: Vec<u8>,
+    of_hashes: bool,
+    /// Set while the open value is one that spills whole.
+    whole: Option<Box<Whole>>,
+}
+
+/// The hash of a collection or document as it would be on disk, in the making.
+struct Whole {
+    hasher: Xxh3Default,
+    next: Option<Progress>,
+    /// How much of its size no step has counted yet.
+    uncounted_bytes: usize,
+}
+
+impl Whole {
+    fn new(uncounted_bytes: usize) -> Whole {
+        Whole {
+            hasher: Xxh3Default::new(),
+            next: Some(Progress::default()),
+            uncounted_bytes,
+        }
+    }
+
+    /// Hashes about that much more of a hot value.
+    fn advance(&mut self, entry: Entry<'_>, mut bytes: usize) {
+        let mut piece = Vec::new();
+        while let (Some(object), Some(from), 1..) = (entry.object(), self.next, bytes) {
+            piece.clear();
+            self.next =
+                object.write_piece_as(&mut RunWriter::hashes(), from, SLICE_BYTES, &mut piece);
+            self.hasher.update(&(piece.len() as u32).to_le_bytes());
+            self.hasher.update(&piece);
+            bytes = bytes.saturating_sub(piece.len());
+        }
+    }
+
+    fn finish(&mut self, entry: Entry<'_>) -> u64 {
+        self.advance(entry, usize::MAX);
+        entry
+            .extent()
+            .map_or_else(|| self.hasher.digest(), |it| it.hash())
+    }
+}
+
+impl Entry<'_> {
+    /// A hash of the value, wherever that is. It reads no disk.
+    pub fn content_hash(&self) -> u64 {
+        match self.extent() {
+            Some(extent) => extent.hash(),
+            None => self
+                .run()
+                .map_or_else(|| Whole::new(0).finish(*self), xxh3_64),
+        }
+    }
 }
 
 impl Sum {
@@ -49,15 +106,47 @@ impl Sum {
 
     /// Adds a value from `from` on. Returns where to continue if the step ends first.
     fn add_value(&mut self, entry: Entry<'_>, mut from: Progress) -> Option<Progress> {
+        if self.of_hashes
+            && let Some(bytes) = entry.spillable_bytes()
+        {
+            return (!self.add_whole(entry, bytes)).then_some(from);
+        }
+        let entry = entry.loaded()?;
         if let Some(run) = entry.run() {
             self.add(run);
             return None;
         }
         let object = entry.object().expect("a value is a run or has parts");
+        let mut runs = if self.of_hashes {
+            RunWriter::hashes()
+        } else {
+            RunWriter::plain()
+        };
         while self.budget_bytes > 0 {
-            from = self.add_encoded(|out| object.write_piece(from, SLICE_BYTES, out))?;
+            let next =
+                self.add_encoded(|out| object.write_piece_as(&mut runs, from, SLICE_BYTES, out));
+            self.budget_bytes = self.budget_bytes.saturating_sub(runs.omitted_bytes);
+            from = next?;
         }
         Some(from)
+    }
+
+    /// Adds the hash of a value of that size which spills whole. Returns false if the step ends first.
+    fn add_whole(&mut self, entry: Entry<'_>, bytes: usize) -> bool {
+        let bytes = self.whole.as_ref().map_or(bytes, |it| it.uncounted_bytes);
+        if bytes > self.budget_bytes && entry.has_parts() {
+            let whole = self
+                .whole
+                .get_or_insert_with(|| Box::new(Whole::new(bytes)));
+            whole.uncounted_bytes -= self.budget_bytes;
+            whole.advance(entry, std::mem::take(&mut self.budget_bytes));
+            return false;
+        }
+        let hash =
+            (self.whole.take()).map_or_else(|| entry.content_hash(), |mut it| it.finish(entry));
+        self.budget_bytes = self.budget_bytes.saturating_sub(bytes);
+        self.add(&hash.to_le_bytes());
+        true
     }
 }
 
@@ -96,6 +185,13 @@ impl StateDigest {
             position: (0, 0, 0),
             open: None,
         }
+    }
+
+    /// As [`StateDigest::begin`], for the digest of formats with [`Feature::Tiering`](base::Feature::Tiering).
+    pub fn of_hashes(state: &ShardState) -> StateDigest {
+        let mut digest = StateDigest::begin(state);
+        digest.sum.of_hashes = true;
+        digest
     }
 
     /// Hashes about `budget_bytes` more; a string is always hashed whole. A large value that is no longer needed

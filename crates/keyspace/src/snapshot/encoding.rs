@@ -62,6 +62,10 @@ pub(crate) const STAGED: u8 = 19;
 pub(crate) const MESSAGES: u8 = 24;
 /// The [corrections of the time](crate::ShardState::set_back_ms), if there were any; format 4.
 pub(crate) const SET_BACK: u8 = 25;
+/// Entries whose values are on disk, in no order: each is the start of a first piece and a [`Stub`](crate::tier::Stub); format 4.
+pub(crate) const COLD: u8 = 26;
+/// A [`STAGED`] record on disk: its [`Extent`](crate::tier::Extent); format 4.
+pub(crate) const COLD_STAGED: u8 = 27;
 /// The least kind of a slice that may be passed over by whoever does not know it.
 pub(crate) const OPTIONAL: u8 = 64;
 /// The id of a transaction and its [kept replies](crate::ShardState::kept_replies).

@@ -1,22 +1,28 @@
 //! Building a shard's state from a snapshot.
 
+use std::sync::Arc;
+
 use base::{Db, Slot};
 
 use crate::ShardState;
 use crate::imports::Imports;
 use crate::memory::access::Access;
 use crate::messages::MessageMarks;
+use crate::moves::Record;
 use crate::ownership::SlotOwnership;
 use crate::settings::Settings;
 use crate::snapshot::encoding::{
-    CRC_BYTES, END, HISTORY, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES, MIN_ENTRY_BYTES, OPTIONAL,
-    PIECE, REPLIES, SET_BACK, SETTINGS, SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT,
-    VERSION, VERSIONS, WALK, decode_entry, decode_head,
+    COLD, COLD_STAGED, CRC_BYTES, END, HISTORY, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES,
+    MIN_ENTRY_BYTES, OPTIONAL, PIECE, REPLIES, SET_BACK, SETTINGS, SHARE, STAGED, SliceHeader,
+    StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry, decode_head,
 };
 use crate::tables::entry::{Head, Item};
 use crate::tables::places::Placed;
+use crate::tier::{
+    Extent, Filling, Segment, SegmentId, Store, Stub, Tier, plain_pieces, take_damage,
+};
 use crate::types::object::Object;
-use crate::types::value::Kind;
+use crate::types::value::{Encoding, Kind};
 use crate::versions::Versions;
 
 /// Why bytes were refused as a snapshot. Offsets count from its first byte.
@@ -51,6 +57,12 @@ pub enum SnapshotError {
         /// How many bytes there were.
         offset: u64,
     },
+    /// A cold value could not be read, or a value could not be spilled.
+    #[error("cannot use the values on disk: {0}")]
+    Tier(String),
+    /// See [`Store::admit`].
+    #[error("this node cannot hold the data: {0}")]
+    TooLarge(String),
     /// Bytes follow the end of the snapshot.
     #[error("the snapshot ends at byte {offset}, but more bytes follow")]
     TrailingBytes {
@@ -81,9 +93,11 @@ pub struct SnapshotLoader {
     last: Option<(u16, u8, u64)>,
     /// The entry whose pieces are coming, with its database.
     open: Option<(u8, Item)>,
+    filling: Filling,
     /// How many of [`FIRST`] have come.
     first: usize,
     ended: bool,
+    store: Option<Arc<dyn Store>>,
     failed: Option<SnapshotError>,
 }
 
@@ -91,6 +105,14 @@ impl SnapshotLoader {
     /// A loader that has received nothing.
     pub fn new() -> SnapshotLoader {
         SnapshotLoader::default()
+    }
+
+    /// A loader that finds cold values in `store`, and spills to it when memory is short.
+    pub fn with_store(store: Option<Arc<dyn Store>>) -> SnapshotLoader {
+        SnapshotLoader {
+            store,
+            ..SnapshotLoader::default()
+        }
     }
 
     /// Takes the next bytes.
@@ -114,6 +136,11 @@ impl SnapshotLoader {
             })
         };
         fed.inspect_err(|error| self.failed = Some(error.clone()))
+    }
+
+    /// The state as far as it is loaded.
+    pub fn partial(&self) -> Option<&ShardState> {
+        self.state.as_ref()
     }
 
     /// The state, when the whole snapshot has been fed.
@@ -200,6 +227,7 @@ impl SnapshotLoader {
         let mut state = ShardState::new(header.hash_seed);
         state.set_stamp(header.stamp);
         state.loaded_at = header.stamp;
+        state.tier.store = self.store.take();
         self.state = Some(state);
         Ok(Some(StreamHeader::BYTES + CRC_BYTES))
     }
@@ -241,6 +269,8 @@ impl SnapshotLoader {
             return Err(self.malformed("versions and settings are repeated or out of order"));
         }
         match header.kind {
+            COLD => self.load_cold(header, body)?,
+            COLD_STAGED => self.load_cold_page(body)?,
             PIECE => self.load_piece(header, body)?,
             VERSIONS | SETTINGS | SHARE | IMPORTS | MESSAGES | SET_BACK | LOCKS | REPLIES
             | STAGED | TEXT | HISTORY => {
@@ -251,6 +281,15 @@ impl SnapshotLoader {
             OPTIONAL.. => {}
             _ => self.load(header, body, self.offset + body_at as u64)?,
         }
+        let open_bytes = self
+            .open
+            .as_ref()
+            .map_or(0, |it| it.1.occupied().allocated_bytes());
+        if let Some(store) = self.state().tier.store.clone() {
+            // Without space on the disk, the state may still fit into memory.
+            self.state().relieve_to(&*store, open_bytes).ok();
+        }
+        admit(self.state(), open_bytes)?;
         Ok(Some(body_at + body_bytes + CRC_BYTES))
     }
 
@@ -338,6 +377,98 @@ impl SnapshotLoader {
         Ok(())
     }
 
+    fn load_cold(&mut self, header: SliceHeader, mut body: &[u8]) -> Result<(), SnapshotError> {
+        let offset = self.offset;
+        let malformed = |what| SnapshotError::Malformed { offset, what };
+        if self.open.is_some() {
+            return Err(malformed("an entry lacks its last fragment"));
+        }
+        let state = self.state();
+        let (hasher, accessed) = (state.hasher, state.first_access());
+        let stays_cold = (state.tier.store.as_ref()).is_some_and(|it| it.min_bytes().is_some());
+        for _ in 0..header.count {
+            let head = head_of(&decode_head(&mut body).map_err(malformed)?, accessed);
+            let mut missing = None;
+            let mut open = |id| {
+                open_segment(&mut state.tier, id)
+                    .map_err(|it| missing = Some(it))
+                    .ok()
+            };
+            let stub = Stub::decode(&mut body, &head, hasher, &mut open);
+            let mut item = Item::cold(
+                &head,
+                stub.map_err(|what| missing.unwrap_or(malformed(what)))?,
+            );
+            if !stays_cold {
+                admit(state, item.occupied().data_bytes())?;
+            }
+            if !stays_cold && !item.thaw() {
+                return Err(SnapshotError::Tier(
+                    take_damage().map(|it| it.cause).unwrap_or_default(),
+                ));
+            }
+            let (place, database) = (
+                hasher.place(head.key),
+                state.database_mut(Db::new(header.db)),
+            );
+            let Err(spot) = database.find(hasher, place, head.key) else {
+                return Err(malformed("duplicate key"));
+            };
+            database.insert(hasher, place, spot, item);
+        }
+        self.entries += u64::from(header.count);
+        (body.is_empty().then_some(())).ok_or(malformed("a slice is longer than its entries"))
+    }
+
+    /// Adds a piece to a value. Its cold parts are loaded if tiering is off, and its hot ones spill if memory is short.
+    fn read_piece(
+        &mut self,
+        object: &mut Object,
+        encoding: Encoding,
+        piece: &[u8],
+    ) -> Result<(), SnapshotError> {
+        let state = self.state();
+        let (hasher, store, mut failure) = (state.hasher, state.tier.store.clone(), None);
+        let open = &mut |id| {
+            open_segment(&mut state.tier, id)
+                .map_err(|it| failure = Some(it))
+                .ok()
+        };
+        let mut read = Ok(());
+        if store.as_ref().is_some_and(|it| it.min_bytes().is_none()) {
+            let add =
+                &mut |piece: &[u8], _| read = read.and_then(|()| object.read_piece(hasher, piece));
+            read = plain_pieces(encoding, piece, open, add).and(read);
+            failure = failure.or(take_damage().map(|it| SnapshotError::Tier(it.cause)));
+        } else {
+            read = object.read_stored_piece(hasher, piece, open);
+        }
+        read.map_err(|what| failure.unwrap_or(self.malformed(what)))?;
+        let Some(store) = store else { return Ok(()) };
+        let other_bytes = self.state().memory_used();
+        // The caller checks whether it fits into memory instead.
+        self.filling.relieve(object, &*store, other_bytes).ok();
+        Ok(())
+    }
+
+    fn load_cold_page(&mut self, mut body: &[u8]) -> Result<(), SnapshotError> {
+        let mut failure = self.malformed("a cold page is malformed");
+        let state = self.state();
+        let mut open = |id| {
+            open_segment(&mut state.tier, id)
+                .map_err(|it| failure = it)
+                .ok()
+        };
+        let extent = Extent::decode(&mut body, &mut open).ok();
+        let extent = extent.filter(|_| body.is_empty()).ok_or(failure)?;
+        let record = match state.tier.store.as_ref().and_then(|it| it.min_bytes()) {
+            Some(_) => Ok(Record::Cold(extent)),
+            None => extent.read().map(|page| Record::Hot(page.into())),
+        };
+        (state.staging).push(record.map_err(|it| SnapshotError::Tier(it.to_string()))?);
+        Ok(())
+    }
+
     /// Takes a piece of an entry whose value is made of parts.
     fn load_piece(&mut self, header: SliceHeader, body: &[u8]) -> Result<(), SnapshotError> {
         let db = Db::new(header.db);
@@ -354,6 +485,7 @@ impl SnapshotLoader {
                 let object = Object::with_parts(stored.kind, stored.encoding)
                     .ok_or_else(|| self.malformed("this encoding cannot be fragmented"))?;
                 let item = Item::boxed(&head_of(&stored, accessed), object);
+                self.filling = Filling::default();
                 (header.db, item)
             }
         };
@@ -362,9 +494,9 @@ impl SnapshotLoader {
                 self.malformed("a fragment belongs to a different database than the previous one")
             );
         }
+        let encoding = item.occupied().encoding();
         let object = item.object_mut().expect("what has parts is an object");
-        let read = object.read_piece(hasher, rest);
-        read.map_err(|what| self.malformed(what))?;
+        self.read_piece(object, encoding, rest)?;
         if header.count == 0 {
             self.open = Some((open_db, item));
             return Ok(());
@@ -381,6 +513,24 @@ impl SnapshotLoader {
         self.entries += 1;
         Ok(())
     }
+}
+
+fn admit(state: &ShardState, more_bytes: usize) -> Result<(), SnapshotError> {
+    let admitted =
+        (state.tier.store.as_ref()).map_or(Ok(()), |it| it.admit(state.memory_used() + more_bytes));
+    admitted.map_err(|error| SnapshotError::TooLarge(error.to_string()))
+}
+
+/// Opens a segment, and adds it to those that the snapshot names.
+fn open_segment(tier: &mut Tier, id: SegmentId) -> Result<Arc<Segment>, SnapshotError> {
+    if let Some(segment) = tier.snapshot_segments.get(&id) {
+        return Ok(Arc::clone(segment));
+    }
+    let opened =
+        (tier.store.as_ref()).map_or(Err(std::io::ErrorKind::NotFound.into()), |it| it.open(id));
+    let segment = opened.map_err(|it| SnapshotError::Tier(format!("segment {id:016x}: {it}")))?;
+    tier.snapshot_segments.insert(id, Arc::clone(&segment));
+    Ok(segment)
 }
 
 /// Loads a slice that holds no keys.
@@ -413,7 +563,10 @@ fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result
             let id = crate::TransactionId::decode(&mut replies).ok_or("malformed replies")?;
             state.kept_replies.insert(id, replies.to_vec());
         }
-        STAGED => state.staging.push(body),
+        STAGED => {
+            state.staging.push(Record::Hot(body.into()));
+            state.staging.spill(&state.keyspace.tier);
+        }
         _ => state.scripts.load(body)?,
     }
     Ok(())

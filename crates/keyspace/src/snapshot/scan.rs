@@ -80,17 +80,17 @@ pub fn scan_snapshot(input: impl Read + Seek, visit: &mut Visit<'_>) -> io::Resu
     }
 }
 
-struct Scan<R> {
-    input: R,
+pub(super) struct Scan<R> {
+    pub(super) input: R,
     /// The bytes read so far, and their checksum.
-    offset: u64,
-    crc: u32,
-    hasher: Hasher,
+    pub(super) offset: u64,
+    pub(super) crc: u32,
+    pub(super) hasher: Hasher,
     stamp: Timestamp,
 }
 
 impl<R: Read + Seek> Scan<R> {
-    fn open(input: R) -> io::Result<Scan<R>> {
+    pub(super) fn open(input: R) -> io::Result<Scan<R>> {
         let mut scan = Scan {
             input,
             offset: 0,
@@ -132,7 +132,7 @@ impl<R: Read + Seek> Scan<R> {
         Ok(())
     }
 
-    fn slice(&mut self, body: &mut Vec<u8>) -> io::Result<SliceHeader> {
+    pub(super) fn slice(&mut self, body: &mut Vec<u8>) -> io::Result<SliceHeader> {
         self.checked(SliceHeader::BYTES, body)?;
         let header = SliceHeader::decode(body.first_chunk().expect("a header was read"));
         if header.kind != END {
@@ -141,7 +141,7 @@ impl<R: Read + Seek> Scan<R> {
         Ok(header)
     }
 
-    fn valid<T>(&self, decoded: Result<T, &'static str>) -> io::Result<T> {
+    pub(super) fn valid<T>(&self, decoded: Result<T, &'static str>) -> io::Result<T> {
         let offset = self.offset;
         decoded.map_err(|what| invalid(SnapshotError::Malformed { offset, what }))
     }

@@ -9,6 +9,7 @@
 use base::{Slot, Timestamp};
 
 use crate::memory::size_class;
+use crate::memory::tiers::TierSizes;
 use crate::tables::deadlines::Deadlines;
 use crate::tables::entry::{Entry, Head, Item};
 use crate::tables::expiry::{BLOCK_SLOTS, BLOCKS, Due, Mark, Marks};
@@ -29,6 +30,8 @@ pub(crate) struct Database {
     memory: usize,
     /// The sum of [`Entry::data_bytes`]; not maintained once the database is flushed.
     data_bytes: usize,
+    /// Likewise.
+    pub(crate) tiers: TierSizes,
 }
 
 /// Aligned so that what a slot has lies in one cache line.
@@ -36,6 +39,15 @@ pub(crate) struct Database {
 struct Block {
     slots: [SlotTable; BLOCK_SLOTS],
     keys: usize,
+}
+
+impl Default for Block {
+    fn default() -> Block {
+        Block {
+            keys: 0,
+            slots: std::array::from_fn(|_| SlotTable::default()),
+        }
+    }
 }
 
 /// What one slot of a database holds.
@@ -63,6 +75,7 @@ impl SlotTable {
 struct Footprint {
     memory_bytes: usize,
     data_bytes: usize,
+    tiers: Option<TierSizes>,
     expires_at: Option<Timestamp>,
     first_field_expiry: Option<Timestamp>,
 }
@@ -70,9 +83,11 @@ struct Footprint {
 impl Footprint {
     #[inline(always)]
     fn of(entry: Entry<'_>) -> Footprint {
+        let data_bytes = entry.data_bytes();
         Footprint {
             memory_bytes: entry.allocated_bytes(),
-            data_bytes: entry.data_bytes(),
+            data_bytes,
+            tiers: TierSizes::of(entry, data_bytes),
             expires_at: entry.expires_at(),
             first_field_expiry: entry.first_field_expiry(),
         }
@@ -165,10 +180,7 @@ impl Database {
         }
         self.blocks[slot.index() / BLOCK_SLOTS].get_or_insert_with(|| {
             self.memory += size_class(size_of::<Block>());
-            Box::new(Block {
-                keys: 0,
-                slots: std::array::from_fn(|_| SlotTable::default()),
-            })
+            Box::default()
         })
     }
 
@@ -299,6 +311,12 @@ impl Database {
     fn record_change(&mut self, hasher: Hasher, place: Place, old: Footprint, new: Footprint) {
         self.memory = self.memory + new.memory_bytes - old.memory_bytes;
         self.data_bytes = self.data_bytes + new.data_bytes - old.data_bytes;
+        if let Some(sizes) = new.tiers {
+            self.tiers = self.tiers + sizes;
+        }
+        if let Some(sizes) = old.tiers {
+            self.tiers = self.tiers - sizes;
+        }
         let (from, to) = (old.first_field_expiry, new.first_field_expiry);
         self.hashes.update(position(place), from, to);
         if old.expires_at != new.expires_at {
@@ -514,6 +532,10 @@ impl Database {
         self.hashes.check(deadlines.collect());
         let sizes = items.iter().map(|item| item.occupied().data_bytes());
         assert_eq!(sizes.sum::<usize>(), self.data_bytes);
+        let sizes = items
+            .iter()
+            .filter_map(|it| Footprint::of(it.occupied()).tiers);
+        assert_eq!(sizes.fold(TierSizes::default(), |a, b| a + b), self.tiers);
         for (number, block) in self.blocks.iter().enumerate() {
             let Some(block) = block else { continue };
             assert_eq!(
@@ -554,3 +576,7 @@ impl SlotTable {
             .find(|(_, entry)| entry.expires_at() == expires_at)
     }
 }
+
+base::defrag_fields!(Database: blocks, hashes);
+base::defrag_fields!(Block: slots);
+base::defrag_fields!(SlotTable: table, marks);

@@ -127,3 +127,6 @@ impl Deadlines {
         }
     }
 }
+
+base::defrag_fields!(Deadline);
+base::defrag_fields!(Deadlines: 0);

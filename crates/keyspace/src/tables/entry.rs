@@ -1,12 +1,13 @@
 //! Entries: a key and its value in one allocation, and the word that owns it.
 //!
-//! Unsafe code is in this module, its child and [`crate::types::member`] alone, and they show no pointer. [`Item`] owns an allocation as a
+//! Unsafe code is in this module, its children and [`crate::types::member`] alone, and they show no pointer. [`Item`] owns an allocation as a
 //! `Box` would; [`Entry`] borrows one. What changes through a shared reference (the access time and
 //! the snapshot's epoch) is atomic.
 
 // One allocation whose lengths stand in itself has no safe form.
 #![allow(unsafe_code)]
 
+mod cold;
 mod collection;
 mod item;
 #[cfg(test)]
@@ -34,6 +35,8 @@ const LONG_KEY: u8 = u8::MAX;
 const EXPIRING: u8 = 1;
 /// Flag: the value is a pointer to an [`Object`].
 const BOXED: u8 = 2;
+/// Flag: the value is a [`Stub`](crate::tier::Stub).
+const COLD: u8 = 4;
 
 /// The start of an entry's allocation. After it come, without padding:
 ///
@@ -42,8 +45,9 @@ const BOXED: u8 = 2;
 /// | 8 | `expires_at` in ms | flag `EXPIRING` |
 /// | 4 | the key's length | `key_len` is 255 |
 /// | | the key | |
-/// | `value_len` | the value | not `BOXED` |
+/// | `value_len` | the value | neither `BOXED` nor `COLD` |
 /// | 8 | `*mut Object`, owned | flag `BOXED`; `value_len` is 8 |
+/// | `value_len` | padding, then an aligned stub, owned | flag `COLD` |
 ///
 /// The allocation's size is the size class of all this, so that an overwrite that stays in the class
 /// stays in place.
@@ -103,8 +107,7 @@ impl<'k> Entry<'k> {
     /// The bytes of a string; none if the key holds something else.
     #[inline]
     pub fn string(&self) -> Option<&'k [u8]> {
-        (self.header().form >> 4 == Kind::String as u8)
-            .then(|| self.run().expect("a string is a run of bytes"))
+        (self.header().form >> 4 == Kind::String as u8).then(|| self.run())?
     }
 
     /// How the value is kept.
@@ -121,8 +124,9 @@ impl<'k> Entry<'k> {
     /// Visits the value, of whatever kind, as the bytes that it takes in a snapshot, one bounded piece after another.
     /// Equal states give the same pieces.
     pub fn for_each_piece(&self, visit: &mut dyn FnMut(&[u8])) {
-        let Some(object) = self.object().filter(|object| object.has_parts()) else {
-            visit(self.run().expect("what has no parts is a run"));
+        let Some(value) = self.loaded() else { return };
+        let Some(object) = value.object().filter(|object| object.has_parts()) else {
+            visit(value.run().expect("what has no parts is a run"));
             return;
         };
         let (mut progress, mut piece) = (Some(Progress::default()), Vec::new());
@@ -134,8 +138,40 @@ impl<'k> Entry<'k> {
     }
 
     /// The value where it is one run of bytes: a string, or a packed collection. None if it is made
-    /// of parts.
+    /// of parts, or cannot be loaded.
+    #[inline(always)]
     pub(crate) fn run(&self) -> Option<&'k [u8]> {
+        match self.is_inline() {
+            true => Some(self.inline()),
+            false => self.outside_run(),
+        }
+    }
+
+    #[inline(never)]
+    fn outside_run(self) -> Option<&'k [u8]> {
+        self.loaded()?.hot_run()
+    }
+
+    /// Whether the value is in the entry itself.
+    #[inline]
+    pub(crate) fn is_inline(&self) -> bool {
+        self.header().flags & (BOXED | COLD) == 0
+    }
+
+    /// The length of the value's run of bytes and the size of its parts, as budgets count them.
+    #[inline]
+    pub(crate) fn sizes(&self) -> (usize, usize) {
+        if self.is_inline() {
+            return (self.header().value_len as usize, 0);
+        }
+        match self.object() {
+            Some(Object::String(run) | Object::Packed(run)) => (run.len(), 0),
+            Some(object) => (0, object.parts_bytes()),
+            None => self.stub().map_or((0, 0), |stub| stub.sizes()),
+        }
+    }
+
+    fn hot_run(&self) -> Option<&'k [u8]> {
         match self.object() {
             Some(Object::String(bytes) | Object::Packed(bytes)) => Some(bytes),
             Some(_) => None,
@@ -144,7 +180,9 @@ impl<'k> Entry<'k> {
     }
 
     /// The value's bytes in the entry itself; those of a pointer where the value is boxed.
+    #[inline]
     fn inline(&self) -> &'k [u8] {
+        assert!(self.header().flags & COLD == 0, "the value is in memory");
         self.bytes(self.value_at(), self.header().value_len as usize)
     }
 
@@ -159,9 +197,18 @@ impl<'k> Entry<'k> {
     }
 
     /// The memory that the key and its value take, by allocation size, with their place in the
-    /// table.
+    /// table. A cold value counts as if it were in memory.
     pub fn memory_bytes(&self) -> usize {
-        self.allocated_bytes() + size_of::<Item>()
+        match self.stub() {
+            Some(stub) => self
+                .data_bytes()
+                .saturating_add_signed(stub.overhead_bytes()),
+            None => {
+                let cold = self.cold_parts().map(|it| it.cold());
+                let saved = cold.map_or(0, |it| it.sums().saved_bytes - it.memory_bytes() as isize);
+                (self.allocated_bytes() + size_of::<Item>()).saturating_add_signed(saved)
+            }
+        }
     }
 
     /// Notes a use at `now`. Not part of the state.
@@ -169,6 +216,9 @@ impl<'k> Entry<'k> {
     pub fn touch(&self, now: Timestamp) {
         if !crate::NoTouch::is_on() {
             self.set_access(self.access().used(now));
+            if let Some(stub) = self.stub() {
+                stub.note_use();
+            }
         }
     }
 
@@ -227,7 +277,8 @@ impl<'k> Entry<'k> {
 
     /// Whether freeing the value takes so long that others would notice.
     pub(crate) fn is_large(&self) -> bool {
-        self.object().is_some_and(Object::is_large)
+        let copy = self.stub().and_then(|stub| stub.cold.loaded());
+        (copy.map_or(*self, Item::occupied).object()).is_some_and(Object::is_large)
     }
 
     /// The memory of the entry and its object.
@@ -252,6 +303,7 @@ impl<'k> Entry<'k> {
         self.header().flags & BOXED != 0
     }
 
+    /// The object of a boxed entry. A cold one has none: see [`Entry::loaded`].
     #[inline]
     pub(crate) fn object(&self) -> Option<&'k Object> {
         // SAFETY: the entry owns the object, and the entry is borrowed for `'k`.
@@ -279,6 +331,7 @@ impl<'k> Entry<'k> {
     }
 
     /// Where the key starts, and its length.
+    #[inline]
     fn key_range(&self) -> (usize, usize) {
         let header = self.header();
         let at = HEADER + if header.flags & EXPIRING != 0 { 8 } else { 0 };
@@ -290,6 +343,7 @@ impl<'k> Entry<'k> {
         (at + 4, len as usize)
     }
 
+    #[inline]
     fn value_at(&self) -> usize {
         let (at, len) = self.key_range();
         at + len

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use base::defrag::{Defrag, Walk};
 use base::{Slot, Timestamp};
 
 use crate::memory::size_class;
@@ -203,6 +204,33 @@ impl Due {
 
 fn least<'d>(due: impl Iterator<Item = &'d u64>) -> u64 {
     due.copied().min().unwrap_or(NEVER)
+}
+
+impl Defrag for Marks {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        /// The set hides its nodes, so a run of this many marks is rebuilt if one of them is picked.
+        const RUN: usize = 128;
+        const LEAF_BYTES: usize = 112;
+        let Some(marks) = &mut self.0 else { return };
+        walk.boxed(marks);
+        let bytes = Marks::MARK_BYTES.max(LEAF_BYTES / marks.len());
+        walk.chain(&mut |walk, from| {
+            let rest = marks.range(Mark(from as u64)..);
+            let next = rest.clone().nth(RUN).map(|it| it.0 as usize);
+            if rest.clone().take(RUN).any(|it| walk.picks(it, bytes)) {
+                if marks.len() <= RUN {
+                    **marks = marks.iter().copied().collect();
+                } else {
+                    let run: Vec<Mark> = rest.take(RUN).copied().collect();
+                    for mark in &run {
+                        marks.remove(mark);
+                    }
+                    marks.extend(run);
+                }
+            }
+            next
+        });
+    }
 }
 
 #[cfg(test)]

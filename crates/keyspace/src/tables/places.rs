@@ -3,6 +3,8 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use base::defrag::Walk;
+
 use crate::memory::size_class;
 
 /// A place of a table: nothing, or something with a key, and 16 bits of that key's hash.
@@ -69,6 +71,9 @@ pub(crate) trait Places: Default + Deref<Target = [Self::Item]> {
 
     /// The memory of the places themselves.
     fn bytes(&self) -> usize;
+
+    /// Offers their allocation to a walk. Returns the places, or none if they are shared.
+    fn offer(&mut self, walk: &mut Walk<'_>) -> &mut [Self::Item];
 }
 
 /// Places of one owner.
@@ -85,6 +90,13 @@ impl<T: Placed> Places for Box<[T]> {
 
     fn into_items(self) -> Vec<T> {
         self.into_vec()
+    }
+
+    fn offer(&mut self, walk: &mut Walk<'_>) -> &mut [T] {
+        if walk.picks(self.as_ptr(), self.bytes()) {
+            *self = take_all(self);
+        }
+        self
     }
 
     fn bytes(&self) -> usize {
@@ -131,10 +143,13 @@ impl<T: Placed + Clone> Places for Shared<T> {
     }
 
     fn into_items(mut self) -> Vec<T> {
-        let items = self.own().iter_mut();
-        items
-            .map(|item| std::mem::replace(item, T::EMPTY))
-            .collect()
+        take_all(self.own())
+    }
+
+    fn offer(&mut self, walk: &mut Walk<'_>) -> &mut [T] {
+        (self.0.as_mut())
+            .and_then(|it| walk.unique(it, take_all))
+            .unwrap_or_default()
     }
 
     fn bytes(&self) -> usize {
@@ -143,4 +158,11 @@ impl<T: Placed + Clone> Places for Shared<T> {
             None => 0,
         }
     }
+}
+
+fn take_all<T: Placed, C: FromIterator<T>>(items: &mut [T]) -> C {
+    items
+        .iter_mut()
+        .map(|item| std::mem::replace(item, T::EMPTY))
+        .collect()
 }

@@ -37,6 +37,9 @@ pub(crate) fn prefetch_two_lines(address: u64) {
 /// A walk over a large collection prefetches this many elements ahead, as each is an allocation of its own.
 pub(crate) const LOOKAHEAD: usize = 16;
 
+/// This much of a loaded copy is prefetched.
+const COPY_BYTES: usize = 512;
+
 /// What a command will most likely look for.
 #[derive(Clone, Copy, Debug)]
 pub struct Sought<'a, 'k> {
@@ -123,7 +126,25 @@ impl Keyspace {
         }
     }
 
-    /// The same for the elements of collections that are tables.
+    /// With tiering, follows [`Keyspace::prefetch`] with the loaded copies of cold values.
+    #[inline(never)]
+    pub fn prefetch_copies(&self, db: Db, located: &[Located<'_>]) {
+        let database = self.database(db);
+        for Located { place, .. } in located {
+            if let Some(slot) = database.slot(place.slot)
+                && let Some((_, item)) = slot.table.subtable(place.hash).candidate(place.hash)
+                && let Some(stub) = item.occupied().stub()
+                && let Some(copy) = stub.cold.loaded()
+            {
+                let start = copy.occupied().address();
+                for offset in (0..stub.sizes().0.clamp(1, COPY_BYTES)).step_by(128) {
+                    prefetch_two_lines((start + offset) as u64);
+                }
+            }
+        }
+    }
+
+    /// Prefetches the elements of collections that are tables.
     fn prefetch_elements<'s, 'a, 'k: 'a>(
         items: &[Option<&Item>],
         keyspace: impl Fn(usize) -> &'s Keyspace,

@@ -9,6 +9,8 @@
 use std::cmp::Ordering;
 use std::mem;
 
+use base::defrag::Walk;
+
 use crate::memory::size_class;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::{Placed, Places};
@@ -220,6 +222,25 @@ impl<P: Places> Subtable<P> {
         items[at..=at + displaced].rotate_left(1);
         self.len -= 1;
         mem::replace(&mut items[at + displaced], P::Item::EMPTY)
+    }
+
+    /// Offers the places to a walk, and visits their items unless they are shared.
+    pub(crate) fn defrag_with(
+        &mut self,
+        walk: &mut Walk<'_>,
+        visit: &mut impl FnMut(&mut P::Item, &mut Walk<'_>),
+    ) {
+        const AHEAD: usize = 4;
+        let items = self.items.offer(walk);
+        items.iter().take(AHEAD).for_each(Placed::prefetch);
+        walk.each(items.len(), |walk, at| {
+            if let Some(later) = items.get(at + AHEAD) {
+                later.prefetch();
+            }
+            if !items[at].is_empty() {
+                visit(&mut items[at], walk);
+            }
+        });
     }
 
     /// Gives memory back when most places are empty.

@@ -13,6 +13,8 @@ mod tests;
 
 use std::iter;
 
+use base::defrag::{Defrag, Walk};
+
 use crate::memory::size_class;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::{Placed, Places};
@@ -43,7 +45,7 @@ pub(crate) enum Table<P> {
 const _: () = assert!(size_of::<Table<Box<[u64]>>>() == 24);
 
 /// The subtables of a large table.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Directory<P> {
     depth: u32,
     /// For each prefix of `depth` bits, the number of its subtable.
@@ -239,6 +241,27 @@ impl<P: Places> Table<P> {
     pub(crate) fn reserve(&mut self, len: usize) {
         if let Table::One(part) = self {
             part.reserve(len.min(SPLIT_AT));
+        }
+    }
+
+    /// Walks the table's allocations, and has `visit` walk those of each item.
+    pub(crate) fn defrag_with(
+        &mut self,
+        walk: &mut Walk<'_>,
+        mut visit: impl FnMut(&mut P::Item, &mut Walk<'_>),
+    ) {
+        match self {
+            Table::One(part) => part.defrag_with(walk, &mut visit),
+            Table::Many(directory) => {
+                walk.boxed(directory);
+                walk.buffer(&mut directory.index);
+                walk.buffer(&mut directory.counts.0);
+                let parts = &mut directory.parts;
+                walk.buffer(parts);
+                walk.each(parts.len(), |walk, at| {
+                    parts[at].defrag_with(walk, &mut visit);
+                });
+            }
         }
     }
 
@@ -438,5 +461,11 @@ impl<P: Places> Directory<P> {
                 1 << (self.depth - part.depth()),
             ));
         }
+    }
+}
+
+impl<P: Places<Item: Defrag>> Defrag for Table<P> {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        self.defrag_with(walk, Defrag::defrag);
     }
 }

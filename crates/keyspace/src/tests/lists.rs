@@ -101,7 +101,9 @@ impl Change {
                 list.remove(at..(at + count).min(len));
                 0
             }
-            Change::RemoveEqual(element, end, most) => list.remove_equal(element, *end, *most),
+            Change::RemoveEqual(element, end, most) => {
+                list.remove_equal(element, *end, *most, None)
+            }
             Change::Limit(_) | Change::Snapshot(_) => 0,
         }
     }
@@ -323,7 +325,7 @@ fn a_list_that_has_shrunk_to_half_of_a_part_is_packed_again() {
         |list| drop(list.pop(End::Tail)),
         |list| drop(list.pop(End::Head)),
         |list| list.remove(0..1),
-        |list| assert_eq!(list.remove_equal(b"e", End::Tail, 1), 1),
+        |list| assert_eq!(list.remove_equal(b"e", End::Tail, 1, None), 1),
     ];
     for remove in removals {
         let mut keyspace = with_limit(4);
@@ -421,12 +423,15 @@ fn damaged_pieces_are_refused() {
     let mut elements = crate::types::elements::Elements::default();
     let run = crate::types::packed::pack([&b"a"[..], b"b"]);
     let whole = [&[run.len() as u8], &run[..]].concat();
-    assert!(elements.read_piece(&whole).is_ok());
+    assert!(elements.read_piece(&whole, &mut |_| None).is_ok());
     assert_eq!(elements.len(), 2);
     let nothing = [2, 0, 0];
     for piece in [&whole[..3], &nothing, &[200, 1, 0]] {
-        assert!(elements.read_piece(piece).is_err(), "{piece:?}");
+        assert!(
+            elements.read_piece(piece, &mut |_| None).is_err(),
+            "{piece:?}"
+        );
     }
     let changed = [&[run.len() as u8, 1], &run[1..]].concat();
-    assert!(elements.read_piece(&changed).is_err());
+    assert!(elements.read_piece(&changed, &mut |_| None).is_err());
 }

@@ -193,6 +193,9 @@ macro_rules! reader {
             let Some(entry) = self.get(db, key, now) else {
                 return Ok(None);
             };
+            if entry.kind() != Kind::$kind {
+                return Err(WrongKind);
+            }
             let View::$kind(view) = View::of(entry, self.hasher, now) else {
                 return Err(WrongKind);
             };
@@ -311,6 +314,11 @@ impl Keyspace {
         View::of(entry, self.hasher, now)
     }
 
+    /// The number of binary digits in the length of a string, list, set, sorted set or hash, without loading it.
+    pub fn length_bits(&self, entry: Entry<'_>) -> u8 {
+        entry.length_bits(self.hasher, self.stamp)
+    }
+
     /// The thresholds at which collections leave their packed form.
     pub fn limits(&self) -> &Limits {
         &self.limits
@@ -336,10 +344,13 @@ impl Keyspace {
     ) -> Result<Option<R>, WrongKind> {
         let place = self.hasher.locate(key);
         let spot = match self.find_or_gap(db, place, key) {
-            Ok(spot) if self.database(db).item(place, spot).occupied().kind() != kind => {
-                return Err(WrongKind);
+            Ok(spot) => {
+                let entry = self.database(db).item(place, spot).occupied();
+                if entry.kind() != kind || !entry.warm() {
+                    return Err(WrongKind);
+                }
+                spot
             }
-            Ok(spot) => spot,
             Err(_) if absent == Absent::Leave => return Ok(None),
             Err(gap) => {
                 // The change below draws its version.
@@ -352,6 +363,7 @@ impl Keyspace {
         };
         let (limits, hasher) = (self.limits, self.hasher);
         let (result, is_empty) = self.change(db, place, spot, |item, edits| {
+            item.thaw();
             let result = change(ValueMut::new(item, edits, &limits, hasher));
             (result, is_empty(item.occupied()))
         });

@@ -2,14 +2,18 @@
 //!
 //! Where one part ends and the next one starts depends on how the list came to be, and decides when the list becomes
 //! one packed run again; so it is part of the state, and pieces of a snapshot are whole parts.
+//!
+//! A change thaws the cold parts that it edits, and drops others unread. It skips a part that cannot be loaded.
 
+mod stored;
+
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use crate::memory::size_class;
-use crate::snapshot::encoding::{decode_length, encode_length, take};
+use crate::tier::{ColdRuns, Spillable, Store, WARM_BYTES, spill_parts};
 use crate::types::list::End;
-use crate::types::object::Progress;
 use crate::types::packed::{COUNT_BYTES, Element, Encoded, Packed};
 use crate::types::part::{Part, PartLimit};
 
@@ -22,7 +26,8 @@ pub(crate) struct Elements {
     /// The memory of the parts.
     bytes: usize,
     /// The length of their runs.
-    run_bytes: usize,
+    pub(super) run_bytes: usize,
+    cold: ColdRuns,
 }
 
 /// Some consecutive parts of a list, as they were before a change to none but them.
@@ -35,7 +40,7 @@ pub(crate) struct Window {
 
 impl Window {
     pub(crate) fn size_bytes(&self) -> usize {
-        self.parts.iter().map(|part| part.run().len()).sum()
+        self.parts.iter().map(Part::size_bytes).sum()
     }
 }
 
@@ -92,7 +97,9 @@ impl Elements {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes + size_class(self.parts.capacity() * size_of::<Part>())
+        self.bytes
+            + size_class(self.parts.capacity() * size_of::<Part>())
+            + self.cold.memory_bytes()
     }
 
     pub(crate) fn parts_len(&self) -> usize {
@@ -137,9 +144,10 @@ impl Elements {
         }
     }
 
-    /// The only part, if there is but one.
-    pub(crate) fn only_part(&self) -> Option<&Part> {
-        self.parts.front().filter(|_| self.parts.len() == 1)
+    /// The only part, if there is but one and the list is to be packed again.
+    pub(crate) fn packable_part(&mut self, limit: PartLimit) -> Option<Part> {
+        (self.parts.len() == 1 && limit.packs(&self.parts[0]) && self.thaw(0))
+            .then(|| self.parts[0].clone())
     }
 
     /// Adds a run, which is not empty, as a part at the tail.
@@ -170,21 +178,33 @@ impl Elements {
         unreachable!("the lengths of the parts add up")
     }
 
-    /// The runs from an element on, and the number of that element in the first one.
-    pub(crate) fn runs_from(&self, index: usize) -> (impl Iterator<Item = Packed<'_>>, usize) {
-        let (at, within) = self.locate(index);
-        (self.parts.range(at..).map(Part::packed), within)
+    /// Visits the runs that hold a range, which is not empty, each with its share of that.
+    pub(crate) fn runs_of<'k>(
+        &'k self,
+        range: Range<usize>,
+        mut visit: impl FnMut(Packed<'k>, Range<usize>),
+    ) {
+        let ((mut at, mut from), mut left) = (self.locate(range.start), range.len());
+        while left > 0 {
+            let part = &self.parts[at];
+            let count = left.min(part.len() - from);
+            if let Some(run) = self.cold.load(part) {
+                visit(Packed::new(run), from..from + count);
+            }
+            (at, from, left) = (at + 1, 0, left - count);
+        }
     }
 
-    /// All runs in order; from behind if reversed.
-    pub(crate) fn runs(&self) -> impl DoubleEndedIterator<Item = Packed<'_>> {
-        self.parts.iter().map(Part::packed)
+    /// All runs in order, or `None` for those that cannot be loaded. Only a short list keeps them in memory.
+    pub(crate) fn runs(&self) -> impl DoubleEndedIterator<Item = Option<Cow<'_, [u8]>>> {
+        self.warm_all();
+        self.parts.iter().map(|part| self.cold.scan(part))
     }
 
-    pub(crate) fn get(&self, index: usize) -> Element<'_> {
+    pub(crate) fn get(&self, index: usize) -> Option<Element<'_>> {
         let (at, within) = self.locate(index);
-        let packed = self.parts[at].packed();
-        packed.at(packed.offset_of(within)).0
+        let packed = Packed::new(self.cold.load(&self.parts[at])?);
+        Some(packed.at(packed.offset_of(within)).0)
     }
 
     pub(crate) fn push(&mut self, end: End, element: &Encoded<'_>, limit: PartLimit) {
@@ -194,10 +214,18 @@ impl Elements {
             (End::Tail, count @ MANY_PARTS..) => (count - 1, limit.of_many()),
             (End::Tail, count) => (count.saturating_sub(1), limit),
         };
-        match self.parts.get(at) {
-            Some(part) if limit.takes(part, element.size(), 1) => self.add_at(at, end, element),
-            _ if end == End::Head => self.put(0, Part::of_one(element)),
-            _ => self.put(self.parts.len(), Part::of_one(element)),
+        let fits = (self.parts.get(at)).is_some_and(|part| limit.takes(part, element.size(), 1));
+        match end {
+            _ if fits && self.thaw(at) => self.add_at(at, end, element),
+            End::Head => self.put(0, Part::of_one(element)),
+            End::Tail => self.put(self.parts.len(), Part::of_one(element)),
+        }
+    }
+
+    /// See [`List::note_consumer`](crate::List::note_consumer).
+    pub(crate) fn note_consumer(&self, index: usize) {
+        if self.cold.any() && index < self.len {
+            self.cold.note_consumer(Some(self.locate(index).0));
         }
     }
 
@@ -207,6 +235,10 @@ impl Elements {
             End::Head => 0,
             End::Tail => self.parts.len().checked_sub(1)?,
         };
+        if self.cold.any() {
+            self.cold.note_consumer((end == End::Head).then_some(0));
+            self.thaw(at).then_some(())?;
+        }
         let part = self.parts.get(at)?;
         let (packed, len) = (part.packed(), part.len());
         let start = match end {
@@ -225,6 +257,9 @@ impl Elements {
 
     pub(crate) fn set(&mut self, index: usize, element: &Encoded<'_>, limit: PartLimit) {
         let (at, within) = self.locate(index);
+        if !self.thaw(at) {
+            return;
+        }
         let part = &self.parts[at];
         let (packed, len) = (part.packed(), part.len());
         let start = packed.offset_of(within);
@@ -250,6 +285,9 @@ impl Elements {
             return self.push(end, element, limit);
         }
         let (at, within) = self.locate(index);
+        if !self.thaw(at) {
+            return;
+        }
         let size = element.size();
         let takes = |part: &Part| limit.takes(part, size, 1);
         let (part, len) = (&self.parts[at], self.parts[at].len());
@@ -258,7 +296,7 @@ impl Elements {
             let mut bytes = Vec::with_capacity(size);
             element.push(&mut bytes);
             self.change(at, |part| part.edit(offset..offset, &bytes, len + 1));
-        } else if within == 0 && takes(&self.parts[at - 1]) {
+        } else if within == 0 && takes(&self.parts[at - 1]) && self.thaw(at - 1) {
             self.add_at(at - 1, End::Tail, element);
         } else if within == 0 {
             self.put(at, Part::of_one(element));
@@ -289,15 +327,25 @@ impl Elements {
         let is_inside = range.start > 0 && range.end < self.len;
         let (first, from) = self.locate(range.start);
         let (last, to) = self.locate(range.end - 1);
+        if self.cold.any() {
+            if from > 0 && !self.thaw(first) || to + 1 < self.parts[last].len() && !self.thaw(last)
+            {
+                return;
+            }
+            if !is_inside {
+                self.cold.note_consumer((range.start == 0).then_some(0));
+            }
+        }
         if first == last {
             self.cut(first, from..to + 1);
         } else {
             // From behind, so that places stay.
             self.cut(last, 0..to + 1);
             for part in self.parts.drain(first + 1..last) {
+                self.cold.remove(&part);
                 self.len -= part.len();
                 self.bytes -= part.memory_bytes();
-                self.run_bytes -= part.run().len();
+                self.run_bytes -= part.size_bytes();
             }
             let len = self.parts[first].len();
             self.cut(first, from..len);
@@ -308,15 +356,17 @@ impl Elements {
         self.shrink();
     }
 
-    /// Removes at most that many elements that are equal to one, the first from that end on; how many.
+    /// Removes at most that many elements that are equal to one, the first from that end on; how many. What it thaws goes
+    /// back to `store`.
     pub(crate) fn remove_equal(
         &mut self,
         sought: &Encoded<'_>,
         from: End,
         most: usize,
         limit: PartLimit,
+        store: Option<&dyn Store>,
     ) -> usize {
-        let mut removed = 0;
+        let (mut removed, mut passed, mut level) = (0, 0, self.bytes);
         let count = self.parts.len();
         for number in 0..count {
             let at = match from {
@@ -327,46 +377,43 @@ impl Elements {
                 break;
             }
             let part = &self.parts[at];
-            if let Some(cut) = Cut::equal(part.packed(), sought, from, most - removed) {
-                let (len, used) = (part.len() - cut.removed, part.run().len());
+            let (len, used, run) = (part.len(), part.size_bytes(), self.cold.scan(part));
+            let cut =
+                run.and_then(|run| Cut::equal(Packed::new(&run), sought, from, most - removed));
+            if let Some(cut) = cut.filter(|_| self.thaw(at)) {
                 removed += cut.removed;
-                self.change(at, |part| part.edit(cut.start..used, &cut.rest, len));
+                self.change(at, |part| {
+                    part.edit(cut.start..used, &cut.rest, len - cut.removed);
+                });
+            }
+            let ranks = match from {
+                End::Head => passed..at,
+                End::Tail => at + 1..count - passed,
+            };
+            if self.respill(ranks, &mut level, store) {
+                passed = number;
             }
         }
         if removed > 0 {
-            self.join_all(limit);
+            self.join_all(limit, store);
         }
         removed
     }
 
-    /// See [`Object::write_piece`](crate::types::object::Object::write_piece): a piece is whole parts, each with its length before it.
-    pub(crate) fn write_piece(
-        &self,
-        (from, _): Progress,
-        until: usize,
-        out: &mut Vec<u8>,
-    ) -> Option<Progress> {
-        for (at, part) in self.parts.iter().enumerate().skip(from) {
-            if at > from && out.len() >= until {
-                return Some((at, 0));
-            }
-            encode_length(part.run().len(), out);
-            out.extend_from_slice(part.run());
-        }
-        None
-    }
-
-    /// See [`Object::read_piece`](crate::types::object::Object::read_piece).
-    pub(crate) fn read_piece(&mut self, mut piece: &[u8]) -> Result<(), &'static str> {
-        while !piece.is_empty() {
-            let len = decode_length(&mut piece)?;
-            let run = take(&mut piece, len)?;
-            if Packed::checked(run).is_none_or(|packed| packed.len() == 0) {
-                return Err("malformed list node");
-            }
-            self.add_run(run);
-        }
-        Ok(())
+    /// Spills those parts if the memory has grown far beyond `level`, which it then resets. Returns whether it has tried.
+    fn respill(
+        &mut self,
+        ranks: Range<usize>,
+        level: &mut usize,
+        store: Option<&dyn Store>,
+    ) -> bool {
+        let Some(store) = store.filter(|_| self.bytes > *level + WARM_BYTES) else {
+            return false;
+        };
+        // A full disk must not change the result, so the parts stay in memory then.
+        spill_parts(self, ranks, store).ok();
+        *level = self.bytes;
+        true
     }
 
     /// Adds an element at an end of a part that takes it.
@@ -385,11 +432,12 @@ impl Elements {
 
     /// Removes elements of a part, and the part with the last of them.
     fn cut(&mut self, at: usize, range: Range<usize>) {
-        let (packed, len) = (self.parts[at].packed(), self.parts[at].len());
+        let len = self.parts[at].len();
         if range.len() == len {
             self.take(at);
             return;
         }
+        let packed = self.parts[at].packed();
         let start = packed.offset_of(range.start);
         let end = if range.end == len {
             packed.end()
@@ -403,6 +451,8 @@ impl Elements {
     fn join(&mut self, at: usize, limit: PartLimit) {
         if let (Some(left), Some(right)) = (self.parts.get(at), self.parts.get(at + 1))
             && limit.joins(left, right)
+            && self.thaw(at)
+            && self.thaw(at + 1)
         {
             let right = self.take(at + 1);
             self.change(at, |left| left.append(&right));
@@ -410,20 +460,21 @@ impl Elements {
     }
 
     /// Joins all parts that may be joined, and drops those that are empty.
-    fn join_all(&mut self, limit: PartLimit) {
-        let parts = std::mem::take(self).parts;
-        self.parts.reserve_exact(parts.len());
-        for part in parts {
-            let last = self.parts.len().wrapping_sub(1);
-            match self.parts.get(last) {
-                _ if part.len() == 0 => {}
-                Some(left) if limit.joins(left, &part) => {
-                    self.change(last, |left| left.append(&part));
-                }
-                _ => self.put(last.wrapping_add(1), part),
+    fn join_all(&mut self, limit: PartLimit, store: Option<&dyn Store>) {
+        let (mut passed, mut level) = (0, self.bytes);
+        // Each part goes from the front to the back, where a removal takes constant time.
+        for waiting in (0..self.parts.len()).rev() {
+            self.parts.rotate_left(1);
+            let last = self.parts.len() - 1;
+            if self.parts[last].len() == 0 {
+                self.take(last);
+            } else if last > waiting {
+                self.join(last - 1, limit);
+            }
+            if self.respill(waiting + passed..self.parts.len(), &mut level, store) {
+                passed = (self.parts.len() - waiting).saturating_sub(1);
             }
         }
-        self.shrink();
     }
 
     /// Changes a part and keeps the sums.
@@ -431,11 +482,11 @@ impl Elements {
         let part = &mut self.parts[at];
         self.len -= part.len();
         self.bytes -= part.memory_bytes();
-        self.run_bytes -= part.run().len();
+        self.run_bytes -= part.size_bytes();
         change(part);
         self.len += part.len();
         self.bytes += part.memory_bytes();
-        self.run_bytes += part.run().len();
+        self.run_bytes += part.size_bytes();
     }
 
     fn put(&mut self, at: usize, part: Part) {
@@ -445,15 +496,17 @@ impl Elements {
         }
         self.len += part.len();
         self.bytes += part.memory_bytes();
-        self.run_bytes += part.run().len();
+        self.run_bytes += part.size_bytes();
+        self.cold.add(&part);
         self.parts.insert(at, part);
     }
 
     fn take(&mut self, at: usize) -> Part {
         let part = self.parts.remove(at).expect("the part is there");
+        self.cold.remove(&part);
         self.len -= part.len();
         self.bytes -= part.memory_bytes();
-        self.run_bytes -= part.run().len();
+        self.run_bytes -= part.size_bytes();
         self.shrink();
         part
     }
@@ -468,14 +521,16 @@ impl Elements {
     #[cfg(test)]
     pub(crate) fn check(&self) {
         let parts = || self.parts.iter();
-        assert!(parts().all(|part| part.len() > 0 && Packed::checked(part.run()).is_some()));
-        assert!(parts().all(|part| part.len() == part.packed().len()));
+        assert!(parts().all(
+            |part| part.len() > 0 && self.cold.scan(part).is_some_and(|run| part.matches(&run))
+        ));
+        assert_eq!(
+            parts().filter_map(Part::stub).count(),
+            self.cold.sums().count
+        );
         assert_eq!(parts().map(Part::len).sum::<usize>(), self.len);
         assert_eq!(parts().map(Part::memory_bytes).sum::<usize>(), self.bytes);
-        assert_eq!(
-            parts().map(|part| part.run().len()).sum::<usize>(),
-            self.run_bytes
-        );
+        assert_eq!(parts().map(Part::size_bytes).sum::<usize>(), self.run_bytes);
         assert!(self.parts.capacity() <= self.parts.len() * 4 + 8);
     }
 }
@@ -517,3 +572,5 @@ impl Cut {
         })
     }
 }
+
+base::defrag_fields!(Elements: parts, cold);

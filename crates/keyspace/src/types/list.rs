@@ -6,8 +6,10 @@
 use std::ops::{ControlFlow, Range};
 
 use crate::tables::entry::Entry;
+use crate::tier::{Parted, Store};
 use crate::types::collection::ValueMut;
 use crate::types::elements::{Cut, Elements};
+use crate::types::limits::Limits;
 use crate::types::object::Object;
 use crate::types::packed::{Element, Encoded, Packed};
 use crate::types::part::PartLimit;
@@ -57,7 +59,7 @@ impl<'k> List<'k> {
         }
         Some(match self.0 {
             Form::Packed(packed) => packed.at(packed.offset_of(index)).0,
-            Form::Parts(elements) => elements.get(index),
+            Form::Parts(elements) => elements.get(index)?,
         })
     }
 
@@ -70,28 +72,41 @@ impl<'k> List<'k> {
         if range.is_empty() {
             return;
         }
-        let mut left = range.len();
-        let mut run = |packed: Packed<'k>, from: usize| {
-            let mut offset = packed.offset_of(from);
-            while left > 0 && offset < packed.end() {
-                let (element, next) = packed.at(offset);
-                visit(element);
-                (offset, left) = (next, left - 1);
-            }
-            left > 0
-        };
         match self.0 {
-            Form::Packed(packed) => {
-                run(packed, range.start);
-            }
+            Form::Packed(packed) => visit_run(packed, range, visit),
             Form::Parts(elements) => {
-                let (runs, mut from) = elements.runs_from(range.start);
-                for packed in runs {
-                    if !run(packed, std::mem::take(&mut from)) {
-                        break;
-                    }
-                }
+                elements.runs_of(range, |packed, range| visit_run(packed, range, visit));
             }
+        }
+    }
+
+    /// Notes for [read-ahead](crate::Entry::read_ahead) that a consumer reads on from that index.
+    pub fn note_consumer(&self, index: usize) {
+        if let Form::Parts(elements) = self.0 {
+            elements.note_consumer(index);
+        }
+    }
+
+    /// Visits all elements, without keeping cold ones in memory.
+    pub fn scan(&self, visit: &mut dyn FnMut(Element<'_>)) {
+        let mut all = |packed: Packed<'_>| visit_run(packed, 0..packed.len(), &mut |it| visit(it));
+        match self.0 {
+            Form::Packed(packed) => all(packed),
+            Form::Parts(elements) => elements
+                .runs()
+                .flatten()
+                .for_each(|run| all(Packed::new(&run))),
+        }
+    }
+
+    /// A lower bound of the stored size of a range, which loads nothing; 0 if the whole list is within `small_bytes`. An element
+    /// is stored in at most 16 bytes more than its length.
+    pub fn least_bytes(&self, range: Range<usize>, small_bytes: usize) -> usize {
+        match self.0 {
+            Form::Parts(elements) if elements.run_bytes > small_bytes => {
+                elements.inner_bytes(range)
+            }
+            _ => 0,
         }
     }
 
@@ -107,24 +122,96 @@ impl<'k> List<'k> {
         let sought = Encoded::of(sought);
         let (len, most) = (self.len(), most.min(self.len()));
         match (self.0, from) {
-            (Form::Packed(packed), End::Head) => from_head([packed], &sought, most, visit),
-            (Form::Packed(packed), End::Tail) => from_tail([packed], &sought, len, most, visit),
-            (Form::Parts(elements), End::Head) => from_head(elements.runs(), &sought, most, visit),
+            (Form::Packed(packed), End::Head) => {
+                from_head([packed.bytes(0..packed.end())], &sought, most, visit);
+            }
+            (Form::Packed(packed), End::Tail) => {
+                from_tail([packed.bytes(0..packed.end())], &sought, len, most, visit);
+            }
+            (Form::Parts(elements), End::Head) => {
+                from_head(elements.runs().map_while(|it| it), &sought, most, visit);
+            }
             (Form::Parts(elements), End::Tail) => {
-                from_tail(elements.runs().rev(), &sought, len, most, visit);
+                from_tail(
+                    elements.runs().rev().map_while(|it| it),
+                    &sought,
+                    len,
+                    most,
+                    visit,
+                );
             }
         }
     }
 }
 
-fn from_head<'k>(
-    runs: impl IntoIterator<Item = Packed<'k>>,
+/// Loading the [cold parts](crate::tier) for a change. Each method returns false if they are too many.
+impl<'k> List<'k> {
+    fn cold(&self) -> Option<&'k Elements> {
+        match self.0 {
+            Form::Parts(elements) if elements.cold().any() => Some(elements),
+            _ => None,
+        }
+    }
+
+    /// For reading a range, or trimming up to it.
+    pub fn warm(&self, range: Range<usize>) -> bool {
+        self.cold().is_none_or(|it| it.warm(range, 0))
+    }
+
+    /// For any change.
+    pub fn warm_all(&self) -> bool {
+        self.cold().is_none_or(Elements::warm_all)
+    }
+
+    /// For [`ListMut::set`].
+    pub fn warm_set(&self, index: usize) -> bool {
+        self.cold().is_none_or(|it| it.warm(index..index + 1, 1))
+    }
+
+    /// For [`ListMut::push`].
+    pub fn warm_push(&self, end: End, limits: &Limits) -> bool {
+        self.cold()
+            .is_none_or(|it| it.warm_push(end, PartLimit::of(limits)))
+    }
+
+    /// For reading and removing that many elements at an end.
+    pub fn warm_pop(&self, end: End, count: usize) -> bool {
+        self.cold().is_none_or(|it| it.warm_pop(end, count))
+    }
+
+    /// For finding `count` such elements, and inserting or removing at each. A search in vain loads a bounded amount.
+    pub fn warm_search(&self, sought: &[u8], from: End, count: usize) -> bool {
+        self.cold()
+            .is_none_or(|it| it.warm_all() || it.warm_search(&Encoded::of(sought), from, count))
+    }
+
+    /// Whether it has cold parts, and that search ends near its start without a load.
+    pub fn is_warm_for(&self, sought: &[u8], from: End, count: usize) -> bool {
+        self.cold().is_some_and(|it| {
+            it.parts_to(&Encoded::of(sought), from, count, false)
+                .is_some()
+        })
+    }
+}
+
+fn visit_run<'k>(packed: Packed<'k>, range: Range<usize>, visit: &mut dyn FnMut(Element<'k>)) {
+    let mut offset = packed.offset_of(range.start);
+    for _ in range {
+        let (element, next) = packed.at(offset);
+        visit(element);
+        offset = next;
+    }
+}
+
+fn from_head(
+    runs: impl IntoIterator<Item = impl AsRef<[u8]>>,
     sought: &Encoded<'_>,
     most: usize,
     visit: &mut dyn FnMut(usize) -> ControlFlow<()>,
 ) {
     let mut start = 0;
-    for packed in runs {
+    for run in runs {
+        let packed = Packed::new(run.as_ref());
         for (index, _) in packed.equal(sought) {
             if start + index >= most || visit(start + index).is_break() {
                 return;
@@ -138,15 +225,16 @@ fn from_head<'k>(
 }
 
 /// The runs come from behind.
-fn from_tail<'k>(
-    runs: impl IntoIterator<Item = Packed<'k>>,
+fn from_tail(
+    runs: impl IntoIterator<Item = impl AsRef<[u8]>>,
     sought: &Encoded<'_>,
     len: usize,
     most: usize,
     visit: &mut dyn FnMut(usize) -> ControlFlow<()>,
 ) {
     let mut index = len;
-    for packed in runs {
+    for run in runs {
+        let packed = Packed::new(run.as_ref());
         let mut end = packed.end();
         while end > packed.start() {
             if len - index == most {
@@ -306,13 +394,20 @@ impl ListMut<'_> {
     }
 
     /// Removes elements that are equal to one, at most that many, the first ones from an end on; how many.
-    pub fn remove_equal(&mut self, sought: &[u8], from: End, most: usize) -> usize {
+    /// With a `store`, it blocks to spill the cold parts again that it has changed.
+    pub fn remove_equal(
+        &mut self,
+        sought: &[u8],
+        from: End,
+        most: usize,
+        store: Option<&dyn Store>,
+    ) -> usize {
         let limit = PartLimit::of(self.0.limits);
         let sought = Encoded::of(sought);
         // It may join any two parts.
         self.0.save_whole();
         let removed = if let Some(list) = self.parts_mut() {
-            list.remove_equal(&sought, from, most, limit)
+            list.remove_equal(&sought, from, most, limit, store)
         } else {
             let packed = self.0.packed();
             let end = packed.end();
@@ -359,10 +454,8 @@ impl ListMut<'_> {
     fn settle(&mut self) {
         let limit = PartLimit::of(self.0.limits);
         if let Some(list) = self.parts_mut()
-            && let Some(part) = list.only_part()
-            && limit.packs(part)
+            && let Some(part) = list.packable_part(limit)
         {
-            let part = part.clone();
             self.0.set_run(Encoding::Listpack, part.run());
         }
     }

@@ -12,6 +12,7 @@ use std::ptr;
 use std::slice;
 
 use base::Timestamp;
+use base::defrag::{Defrag, Walk};
 
 use crate::memory::size_class;
 use crate::tables::deadlines::{EXPIRY_BYTES, decode_expiry, encode_expiry};
@@ -267,6 +268,14 @@ unsafe fn write_length(at: *mut u8, len: usize) -> usize {
         }
     }
     length_bytes(len)
+}
+
+impl Defrag for Member {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        if walk.picks(self.at(), self.allocated_bytes()) {
+            *self = self.clone();
+        }
+    }
 }
 
 #[cfg(test)]

@@ -249,3 +249,5 @@ pub(crate) fn scan_table<'s, T: Placed + Clone>(
     }
     0
 }
+
+base::defrag_fields!(Members: table, deadlines);

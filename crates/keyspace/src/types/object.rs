@@ -4,6 +4,7 @@
 //! memory in proportion to the number of parts, and a change after it copies the part that it touches. They
 //! stand in snapshots as pieces of a bounded size.
 
+use base::defrag::{Defrag, Walk};
 use base::{Timestamp, varint};
 
 use crate::memory::size_class;
@@ -11,6 +12,7 @@ use crate::snapshot::encoding::{decode_length, decode_number, encode_length, tak
 use crate::tables::deadlines::FIELD_EXPIRY_MAX;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
+use crate::tier::{Open, Parted, RunWriter, STUB_BYTES};
 use crate::types::elements::Elements;
 use crate::types::extension::Extension;
 use crate::types::members::Members;
@@ -68,6 +70,55 @@ impl Object {
         !matches!(self, Object::String(_) | Object::Packed(_))
     }
 
+    /// The size of its parts, as budgets count it; 0 for a run of bytes.
+    pub(crate) fn parts_bytes(&self) -> usize {
+        match self {
+            Object::String(_) | Object::Packed(_) => 0,
+            Object::Members(members) => members.data_bytes(),
+            Object::SortedSet(ranking) => ranking.data_bytes(),
+            Object::List(elements) => elements.data_bytes(),
+            Object::Stream(log) => log.data_bytes(),
+            Object::Extension(it) => it.0.as_ref().map_or(0, |it| 64 + it.data_bytes()),
+        }
+    }
+
+    /// How much of [`Object::parts_bytes`] a list or stream frees by spilling. Budgets count it, so it is part of the format.
+    pub(crate) fn spillable_parts_bytes(&self) -> usize {
+        /// Small ends stay in memory.
+        const ENDS_BYTES: usize = 256;
+        let (count, bytes) = match self {
+            Object::List(elements) => (elements.parts_len(), elements.run_bytes),
+            Object::Stream(log) => (log.nodes_len(), log.run_bytes),
+            _ => return 0,
+        };
+        bytes.saturating_sub(ENDS_BYTES + STUB_BYTES * count)
+    }
+
+    /// About how much of [`Object::spillable_parts_bytes`] is on disk.
+    #[inline]
+    pub(crate) fn cold_parts_bytes(&self) -> usize {
+        let sums = self.parted().map(|it| it.cold().sums()).unwrap_or_default();
+        sums.disk_bytes.saturating_sub(STUB_BYTES * sums.count)
+    }
+
+    /// Itself, if it spills by parts.
+    #[inline]
+    pub(crate) fn parted(&self) -> Option<&dyn Parted> {
+        match self {
+            Object::List(elements) => Some(elements),
+            Object::Stream(log) => Some(&**log),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn parted_mut(&mut self) -> Option<&mut dyn Parted> {
+        match self {
+            Object::List(elements) => Some(elements),
+            Object::Stream(log) => Some(&mut **log),
+            _ => None,
+        }
+    }
+
     /// Whether freeing it takes so long that others would notice.
     pub(crate) fn is_large(&self) -> bool {
         let most = if self.has_parts() {
@@ -104,6 +155,18 @@ impl Object {
         until: usize,
         out: &mut Vec<u8>,
     ) -> Option<Progress> {
+        self.write_piece_as(&mut RunWriter::plain(), from, until, out)
+    }
+
+    /// The same with a writer for the parts of a list or stream.
+    pub(crate) fn write_piece_as(
+        &self,
+        runs: &mut RunWriter<'_>,
+        from: Progress,
+        until: usize,
+        out: &mut Vec<u8>,
+    ) -> Option<Progress> {
+        runs.omitted_bytes = 0;
         match self {
             Object::String(_) | Object::Packed(_) => unreachable!("only what has parts is parted"),
             Object::Members(members) => {
@@ -137,17 +200,23 @@ impl Object {
                 }
                 None
             }
-            Object::List(elements) => elements.write_piece(from, until, out),
-            Object::Stream(log) => log.write_piece(from, until, out),
+            Object::List(elements) => elements.write_piece(runs, from, until, out),
+            Object::Stream(log) => log.write_piece(runs, from, until, out),
             Object::Extension(it) => it.write_piece(from, until, out),
         }
     }
 
     /// Adds the elements of the next piece; what is wrong with it if it is none.
-    pub(crate) fn read_piece(
+    pub(crate) fn read_piece(&mut self, hasher: Hasher, piece: &[u8]) -> Result<(), &'static str> {
+        self.read_stored_piece(hasher, piece, &mut |_| None)
+    }
+
+    /// The same for a piece that may hold stubs.
+    pub(crate) fn read_stored_piece(
         &mut self,
         hasher: Hasher,
         mut piece: &[u8],
+        open: &mut Open<'_>,
     ) -> Result<(), &'static str> {
         match self {
             Object::String(_) | Object::Packed(_) => Err("only what has parts is parted"),
@@ -186,8 +255,8 @@ impl Object {
                 }
                 Ok(())
             }
-            Object::List(elements) => elements.read_piece(piece),
-            Object::Stream(log) => log.read_piece(piece),
+            Object::List(elements) => elements.read_piece(piece, open),
+            Object::Stream(log) => log.read_piece(piece, open),
             Object::Extension(it) => it.read_piece(piece),
         }
     }
@@ -241,6 +310,19 @@ impl Object {
             Object::SortedSet(ranking) => ranking.check(hasher),
             Object::List(elements) => elements.check(),
             Object::Stream(log) => log.check(),
+        }
+    }
+}
+
+impl Defrag for Object {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        match self {
+            Object::String(bytes) | Object::Packed(bytes) => bytes.defrag(walk),
+            Object::Members(members) => members.defrag(walk),
+            Object::SortedSet(ranking) => ranking.defrag(walk),
+            Object::List(elements) => elements.defrag(walk),
+            Object::Stream(log) => log.defrag(walk),
+            Object::Extension(it) => it.0.defrag(walk),
         }
     }
 }

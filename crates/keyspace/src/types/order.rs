@@ -7,6 +7,8 @@
 //! many elements it has and the key of the first of them. Nodes are shared with snapshots and copies: a clone is one more
 //! owner of the root, and a change copies the nodes on its way.
 
+mod defrag;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -198,10 +200,10 @@ impl<T: Keyed> Order<T> {
         let (mut node, mut at) = (&mut self.root, rank);
         loop {
             match node {
-                Node::Leaf(items) => return change(&mut Arc::make_mut(items)[at]),
+                Node::Leaf(items) => return change(&mut unshare(items, &mut self.bytes)[at]),
                 Node::Inner(children) => {
                     let child = child_of(children, &mut at);
-                    node = &mut Arc::make_mut(children)[child].node;
+                    node = &mut unshare(children, &mut self.bytes)[child].node;
                 }
             }
         }
@@ -248,6 +250,16 @@ impl<T: Keyed> Order<T> {
         assert!(depths.windows(2).all(|pair| pair[0] == pair[1]));
         assert!(depths[0] <= 8, "the tree is flat");
     }
+}
+
+/// The items of a node for a change. A copy has no spare capacity, which lowers `bytes`.
+fn unshare<'n, T: Clone>(items: &'n mut Arc<Vec<T>>, bytes: &mut usize) -> &'n mut Vec<T> {
+    let (before, items) = (items.capacity(), Arc::make_mut(items));
+    if items.capacity() < before {
+        *bytes -=
+            size_class(before * size_of::<T>()) - size_class(items.capacity() * size_of::<T>());
+    }
+    items
 }
 
 /// The child that has the element at `at`, which becomes its rank among those of the child.

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::memory::size_class;
+use crate::tier::{ColdRun, Extent, Run, Spillable};
 use crate::types::limits::Limits;
 use crate::types::packed::{COUNT_BYTES, Encoded, Packed};
 
@@ -13,10 +14,40 @@ use crate::types::packed::{COUNT_BYTES, Encoded, Packed};
 #[derive(Clone)]
 pub(crate) struct Part {
     /// The run, and room behind it.
-    bytes: Arc<[u8]>,
+    bytes: Run<Arc<[u8]>>,
     used: u32,
     /// As the run tells it: who passes over a part need not touch it.
     len: u32,
+}
+
+// Hot lists pay nothing for cold ones.
+const _: () = assert!(size_of::<Part>() == 24);
+
+impl Spillable for Part {
+    #[inline]
+    fn stored(&self) -> Result<&[u8], &Arc<ColdRun>> {
+        match &self.bytes {
+            Run::Hot(bytes) => Ok(&bytes[..self.used as usize]),
+            Run::Cold(stub) => Err(stub),
+        }
+    }
+
+    fn matches(&self, bytes: &[u8]) -> bool {
+        Packed::checked(bytes).is_some_and(|packed| packed.len() == self.len())
+    }
+
+    fn hot_memory_bytes(&self) -> usize {
+        size_class(COUNTERS_BYTES + self.size_bytes())
+    }
+
+    fn pin(&self) -> Box<dyn Spillable> {
+        Box::new(self.clone())
+    }
+
+    #[inline]
+    fn size_bytes(&self) -> usize {
+        self.used as usize
+    }
 }
 
 /// The two counters of an `Arc`.
@@ -31,7 +62,7 @@ impl Part {
     /// A part of a run that is not empty.
     pub(crate) fn of_run(run: &[u8]) -> Part {
         Part {
-            bytes: joined([run, &[], &[]], capacity_for(run.len())),
+            bytes: Run::Hot(joined([run, &[], &[]], capacity_for(run.len()))),
             used: length(run.len()),
             len: length(Packed::new(run).len()),
         }
@@ -45,8 +76,18 @@ impl Part {
         Part::of_run(&run)
     }
 
+    /// A cold part of that many elements.
+    pub(crate) fn cold(extent: Extent, len: usize) -> Part {
+        Part {
+            used: length(extent.size_bytes()),
+            len: length(len),
+            bytes: Run::cold(extent, None),
+        }
+    }
+
+    /// The run of a hot part.
     pub(crate) fn run(&self) -> &[u8] {
-        &self.bytes[..self.used as usize]
+        &self.bytes.hot()[..self.used as usize]
     }
 
     pub(crate) fn packed(&self) -> Packed<'_> {
@@ -60,7 +101,10 @@ impl Part {
 
     /// The memory of the allocation, as if it were not shared.
     pub(crate) fn memory_bytes(&self) -> usize {
-        size_class(COUNTERS_BYTES + self.bytes.len())
+        match &self.bytes {
+            Run::Hot(bytes) => size_class(COUNTERS_BYTES + bytes.len()),
+            Run::Cold(stub) => stub.memory_bytes(),
+        }
     }
 
     /// Puts elements, encoded, in the place of a range; `len` are there afterwards.
@@ -69,16 +113,16 @@ impl Part {
         let before = self.used as usize;
         let used = before - range.len() + with.len();
         let capacity = capacity_for(used);
-        if used > self.bytes.len() || capacity <= self.bytes.len() / 2 {
+        if used > self.bytes.hot().len() || capacity <= self.bytes.hot().len() / 2 {
             let run = self.run();
             let parts = [&run[..range.start], with, &run[range.end..]];
-            self.bytes = joined(parts, capacity);
+            *self.bytes.hot_mut() = joined(parts, capacity);
         } else {
-            let bytes = Arc::make_mut(&mut self.bytes);
+            let bytes = Arc::make_mut(self.bytes.hot_mut());
             bytes.copy_within(range.end..before, range.start + with.len());
             bytes[range.start..][..with.len()].copy_from_slice(with);
         }
-        let bytes = Arc::get_mut(&mut self.bytes).expect("it was copied if it was shared");
+        let bytes = Arc::get_mut(self.bytes.hot_mut()).expect("it was copied if it was shared");
         bytes[..COUNT_BYTES].copy_from_slice(&count.to_le_bytes());
         self.used = length(used);
         self.len = u32::from(count);
@@ -167,12 +211,12 @@ impl PartLimit {
         } else {
             self.bytes / 2
         };
-        part.run().len() + REDIS_ENDS_BYTES <= bytes && part.len() <= self.len / 2
+        part.size_bytes() + REDIS_ENDS_BYTES <= bytes && part.len() <= self.len / 2
     }
 
     /// Whether a part takes so many bytes and elements more.
     pub(crate) fn takes(&self, part: &Part, bytes: usize, len: usize) -> bool {
-        self.allows(part.run().len() + bytes, part.len() + len)
+        self.allows(part.size_bytes() + bytes, part.len() + len)
     }
 
     /// Whether a run of so many bytes and elements may be a part, though it be of several.
@@ -191,9 +235,11 @@ impl PartLimit {
 
     /// Whether two parts may be one.
     pub(crate) fn joins(&self, left: &Part, right: &Part) -> bool {
-        self.takes(left, right.run().len() - COUNT_BYTES, right.len())
+        self.takes(left, right.size_bytes() - COUNT_BYTES, right.len())
     }
 }
+
+base::defrag_fields!(Part: bytes);
 
 #[cfg(test)]
 mod tests {

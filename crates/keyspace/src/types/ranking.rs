@@ -7,6 +7,8 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use base::defrag::{Defrag, Walk};
+
 use crate::tables::hasher::Hasher;
 use crate::tables::places::{Placed, Shared};
 use crate::tables::table::{Spot, Table};
@@ -201,3 +203,31 @@ impl Ranking {
         assert_eq!(bytes, self.bytes);
     }
 }
+
+impl Defrag for Ranking {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        let Ranking { table, order, .. } = self;
+        walk.each(2, |walk, at| match at {
+            0 => order.defrag(walk),
+            _ => table.defrag_with(walk, |place, walk| {
+                let (score, member, tag) = (place.score(), place.member(), place.tag());
+                if walk.picks(member, place.allocated_bytes()) {
+                    let rank = order.partition_point(|it| {
+                        compare(it.score, it.scored.member(), score, member).is_lt()
+                    });
+                    let moved = Scored::new(score, member);
+                    if order
+                        .replace_unshared(rank, Ranked::new(moved.clone()))
+                        .is_some()
+                    {
+                        *place = moved;
+                        place.set_tag(tag);
+                    }
+                }
+            }),
+        });
+    }
+}
+
+// Its element moves with the table.
+base::defrag_fields!(Ranked);

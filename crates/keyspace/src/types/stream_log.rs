@@ -7,6 +7,7 @@
 //!
 //! Invariants: no node is without entries; ids ascend, and none is beyond the last one of the stream.
 
+mod cold;
 mod group;
 mod id;
 mod idmp;
@@ -14,9 +15,11 @@ mod node;
 mod pieces;
 
 use crate::memory::size_class;
+use crate::tier::{ColdRuns, Spillable};
 use crate::types::limits::Limits;
 use crate::types::order::Order;
 
+pub use cold::StreamNode;
 pub use group::{Consumer, Group, Pending};
 pub use id::StreamId;
 use idmp::Producers;
@@ -28,6 +31,7 @@ use node::{Node, NodeEnd};
 #[derive(Clone, Default)]
 pub struct StreamLog {
     nodes: Order<Node>,
+    cold: ColdRuns,
     len: usize,
     last_id: StreamId,
     max_deleted_id: StreamId,
@@ -39,8 +43,10 @@ pub struct StreamLog {
     producers: Option<Box<Producers>>,
     /// The memory of nodes and groups beside their places in the trees.
     bytes: usize,
-    /// The content of nodes and groups.
+    /// The content of the groups.
     data_bytes: usize,
+    /// The content of the nodes.
+    pub(super) run_bytes: usize,
     /// Once its metadata has changed in format 3 or later.
     pub(crate) hidden: Option<HiddenChange>,
 }
@@ -130,13 +136,18 @@ impl StreamLog {
     /// See [`crate::memory::budget`].
     pub(crate) fn data_bytes(&self) -> usize {
         let producers = self.producers.as_ref().map_or(0, |all| all.data_bytes);
-        128 + self.data_bytes + 64 * self.nodes.len() + producers
+        128 + self.data_bytes + self.run_bytes + 64 * self.nodes.len() + producers
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
         let groups = self.groups.as_ref().map_or(0, Order::bytes);
         let producers = self.producers.as_ref().map_or(0, |all| all.memory_bytes());
-        size_class(size_of::<StreamLog>()) + self.nodes.bytes() + groups + producers + self.bytes
+        size_class(size_of::<StreamLog>())
+            + self.nodes.bytes()
+            + groups
+            + producers
+            + self.bytes
+            + self.cold.memory_bytes()
     }
 
     /// How many entries it has.
@@ -164,18 +175,11 @@ impl StreamLog {
         let first = (self.nodes.len() > 0).then(|| self.nodes.get(0).first_live());
         Counters {
             len: self.len,
-            first_id: first.flatten().unwrap_or(StreamId::MIN),
+            first_id: first.unwrap_or(StreamId::MIN),
             last_id: self.last_id,
             max_deleted_id: self.max_deleted_id,
             entries_added: self.entries_added,
         }
-    }
-
-    /// The entries, node by node; none is without entries.
-    pub fn entries_by_node(&self) -> impl Iterator<Item = impl Iterator<Item = StreamEntry<'_>>> {
-        self.nodes
-            .range(0..self.nodes.len())
-            .map(|node| node.entries_from(StreamId::MIN))
     }
 
     /// The rank of the node that has an id if any has.
@@ -187,14 +191,14 @@ impl StreamLog {
 
     /// The entry of an id.
     pub fn get(&self, id: StreamId) -> Option<StreamEntry<'_>> {
-        self.nodes.get(self.node_of(id)?).get(id)
+        let node = Some(self.nodes.get(self.node_of(id)?)).filter(|it| it.may_hold(id, id))?;
+        self.load(node)?.get(id)
     }
 
     /// The entries from one id to another, both included.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
-        let start = self.node_of(from).unwrap_or(0);
-        let nodes = self.nodes.range(start..self.nodes.len());
-        nodes
+        self.nodes_in(from, to)
+            .map_while(|node| self.load(node))
             .flat_map(move |node| node.entries_from(from))
             .take_while(move |entry| entry.id <= to)
     }
@@ -205,25 +209,23 @@ impl StreamLog {
         from: StreamId,
         to: StreamId,
     ) -> impl Iterator<Item = StreamEntry<'_>> {
-        let end = self.node_of(to).map_or(0, |last| last + 1);
-        let nodes = self.nodes.range_reversed(0..end);
-        nodes
+        self.nodes_in_reversed(from, to)
+            .map_while(|node| self.load(node))
             .flat_map(move |node| node.entries_reversed(to))
             .take_while(move |entry| entry.id >= from)
     }
 
     /// The id of the last entry.
     pub fn last_entry(&self) -> Option<StreamId> {
-        let mut entries = self.range_reversed(StreamId::MIN, StreamId::MAX);
-        entries.next().map(|entry| entry.id)
+        self.nodes.last().map(Node::last_live)
     }
 
     fn change_node<R>(&mut self, rank: usize, change: impl FnOnce(&mut Node) -> R) -> R {
         let (before, after, result) = self.nodes.change(rank, |node| {
             let before = node.memory_bytes();
-            self.data_bytes -= node.bytes().len();
+            self.run_bytes -= node.size_bytes();
             let result = change(node);
-            self.data_bytes += node.bytes().len();
+            self.run_bytes += node.size_bytes();
             (before, node.memory_bytes(), result)
         });
         self.bytes = self.bytes - before + after;
@@ -231,15 +233,17 @@ impl StreamLog {
     }
 
     fn push_node(&mut self, node: Node) {
+        self.cold.add(&node);
         self.bytes += node.memory_bytes();
-        self.data_bytes += node.bytes().len();
+        self.run_bytes += node.size_bytes();
         self.nodes.insert(self.nodes.len(), node);
     }
 
     fn take_node(&mut self, rank: usize) -> Node {
         let node = self.nodes.take(rank);
+        self.cold.remove(&node);
         self.bytes -= node.memory_bytes();
-        self.data_bytes -= node.bytes().len();
+        self.run_bytes -= node.size_bytes();
         node
     }
 
@@ -251,7 +255,7 @@ impl StreamLog {
         assert!(id > self.last_id && fields.len() >= 2, "ids ascend");
         let bytes = fields.iter().map(|part| part.len()).sum();
         match self.nodes.len().checked_sub(1) {
-            Some(last) if self.nodes.get(last).takes(limits, bytes) => {
+            Some(last) if self.nodes.get(last).takes(limits, bytes) && self.thaw(last) => {
                 self.change_node(last, |node| node.push(id, fields));
             }
             _ => self.push_node(Node::new(id, fields)),
@@ -278,7 +282,9 @@ impl StreamLog {
         while self.nodes.len() > tail.nodes {
             self.take_node(self.nodes.len() - 1);
         }
-        if let Some(end) = tail.last_node {
+        if let Some(end) = tail.last_node
+            && self.nodes.last().map(Node::end) != Some(end)
+        {
             self.change_node(tail.nodes - 1, |node| node.truncate(end));
         }
         (self.len, self.last_id, self.entries_added) = (tail.len, tail.last_id, tail.entries_added);
@@ -303,7 +309,12 @@ impl StreamLog {
         let Some(rank) = self.node_of(id) else {
             return false;
         };
-        if self.nodes.get(rank).get(id).is_none() {
+        let node = self.nodes.get(rank);
+        if node.cold_ids() == Some([id, id]) {
+            self.len -= self.take_node(rank).live as usize;
+            return true;
+        }
+        if !self.holds(node, id) || !self.thaw(rank) {
             return false;
         }
         self.change_node(rank, |node| node.delete(id));
@@ -338,7 +349,8 @@ impl StreamLog {
                 (live <= excess, live.min(excess))
             }
             Trim::MinId(id) if first.last < id => (true, live),
-            Trim::MinId(id) => (false, first.count_before(id)),
+            Trim::MinId(_) if work != TrimWork::Exact => return 0,
+            Trim::MinId(id) => (false, self.count_before(first, id)),
         };
         if is_whole || work == TrimWork::Exact {
             part
@@ -362,8 +374,11 @@ impl StreamLog {
             }
             if cut == self.nodes.get(0).live as usize {
                 self.take_node(0);
-            } else {
+            } else if self.thaw(0) {
+                self.cold.note_consumer(Some(0));
                 self.change_node(0, |node| node.delete_first(cut));
+            } else {
+                return before - self.len;
             }
             self.len -= cut;
         }
@@ -477,11 +492,11 @@ impl StreamLog {
                 node.first,
                 node.last.max(self.last_id),
                 [node.live, node.deleted, node.weight],
-                node.bytes(),
+                &self.cold.scan(node).expect("the disk is sound"),
             );
             assert!(read.is_some(), "a node is well formed");
             assert!(before < Some(node.first), "nodes ascend");
-            before = node.last_live();
+            before = Some(node.last_live());
             len += node.live as usize;
         }
         assert_eq!(len, self.len);
@@ -501,8 +516,10 @@ impl StreamLog {
         }
         let nodes = self.nodes.range(0..self.nodes.len());
         let sizes = nodes
-            .map(|node| node.bytes().len())
+            .map(Node::size_bytes)
             .chain(self.groups().map(Group::data_bytes));
-        assert_eq!(sizes.sum::<usize>(), self.data_bytes);
+        assert_eq!(sizes.sum::<usize>(), self.data_bytes + self.run_bytes);
     }
 }
+
+base::defrag_fields!(StreamLog: nodes, cold, groups, producers);

@@ -31,7 +31,10 @@ impl<'k> Entry<'k> {
     /// Its value, if that is of one of [`values::TYPES`].
     #[inline]
     pub fn extension(&self) -> Option<&'k dyn Value> {
-        match self.object()? {
+        if self.kind() != Kind::Extension {
+            return None;
+        }
+        match self.loaded()?.object()? {
             Object::Extension(it) => it.0.as_deref(),
             _ => None,
         }
@@ -39,16 +42,20 @@ impl<'k> Entry<'k> {
 
     /// The reply of `TYPE`.
     pub fn type_name(&self) -> &'static str {
-        match self.extension() {
-            Some(value) => value.value_type().name,
+        match self.value_type() {
+            Some(value_type) => value_type.name,
             None => ["string", "list", "set", "zset", "hash", "stream"][self.kind() as usize],
         }
     }
 }
 
 impl<'k> View<'k> {
+    /// A value that cannot be [loaded](crate::tier) is an empty string.
     #[inline(always)]
     pub(crate) fn of(entry: Entry<'k>, hasher: Hasher, now: Timestamp) -> View<'k> {
+        let Some(entry) = entry.loaded() else {
+            return View::String(b"");
+        };
         match entry.kind() {
             Kind::String => View::String(entry.string().expect("the entry holds a string")),
             Kind::List => View::List(List::of(entry)),

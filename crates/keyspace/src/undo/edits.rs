@@ -139,7 +139,9 @@ impl Edits {
 
     /// Saves the former value of an entry, so that any change may follow.
     pub(crate) fn save_whole(&mut self, entry: Entry<'_>) {
-        if !self.has_whole() {
+        if !self.has_whole()
+            && let Some(entry) = entry.loaded()
+        {
             let string = entry.string();
             self.bytes += string.map_or(0, <[u8]>::len);
             let copy = string.map(|string| Object::String(string.to_vec()));

@@ -45,8 +45,10 @@ impl ShardState {
             metrics: _,
             speculations: _,
             position: _,
+            is_absent: _,
         } = self;
         let Keyspace {
+            tier: _,
             stamp,
             logged_format,
             versions,

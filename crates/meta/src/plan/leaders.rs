@@ -69,6 +69,7 @@ impl Leaders {
             .filter(|voter| view.serves(voter.node) || (may_drain && drains(voter.node)))
             .min_by_key(|voter| {
                 (
+                    view.is_damaged(voter.replica),
                     drains(voter.node),
                     !nodes.contains(&voter.node),
                     self.of(voter.node),
@@ -180,6 +181,7 @@ fn edges_of(view: &View<'_>, shard: ShardId) -> Vec<Edge> {
         .voters()
         .filter(|voter| voter.node != from && view.serves(voter.node))
         .filter(|voter| !view.refuses_writes(voter.node) && !view.is_too_slow(voter.node, seen))
+        .filter(|voter| !view.is_damaged(voter.replica))
         .map(edge)
         .collect()
 }

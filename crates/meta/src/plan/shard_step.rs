@@ -20,7 +20,7 @@ pub(super) fn next(
     let seen = view.shard(shard).filter(|seen| !seen.change_pending)?;
     leave_early(view, shard, seen, targets, leaders)
         .or_else(|| tidy_up(view, shard, seen, targets))
-        .or_else(|| remove_unusable(view, shard, seen))
+        .or_else(|| remove_unusable(view, shard, seen, targets))
         .or_else(|| bring_in(view, shard, seen, targets))
         .or_else(|| exchange(view, shard, seen, targets, leaders))
 }
@@ -82,14 +82,27 @@ fn tidy_up(
 }
 
 /// A replica goes as soon as the others can do without it if it is quarantined, or if the map lacks it: then its node destroys it.
-fn remove_unusable(view: &View<'_>, shard: ShardId, seen: &ObservedShard) -> Option<Step> {
+fn remove_unusable(
+    view: &View<'_>,
+    shard: ShardId,
+    seen: &ObservedShard,
+    targets: &Targets,
+) -> Option<Step> {
     let role = |member: &Member| view.placement(shard, member.replica).map(|it| it.role);
     let is_destroyed = |member: &Member| {
         let was_placed = member.replica.0 < view.map.next_replica;
         was_placed && role(member).is_none() && member.replica != seen.leader
     };
+    // Until a third voter is back, its log is the second copy of each write.
+    let is_needed = |member: &Member| {
+        view.is_damaged(member.replica)
+            && member.role == Role::Voter
+            && seen.membership.voter_count() == 2
+            && targets.of(shard).wanted > 2
+    };
     let member = seen.membership.members().iter().find(|member| {
-        (view.is_quarantined(member) || is_destroyed(member)) && leaves_majority(view, seen, member)
+        (view.is_quarantined(member) && !is_needed(member) || is_destroyed(member))
+            && leaves_majority(view, seen, member)
     })?;
     let replica = member.replica;
     Some(match role(member) {
@@ -251,7 +264,7 @@ fn leaves_majority(view: &View<'_>, seen: &ObservedShard, without: &Member) -> b
         .filter(|voter| voter.replica != without.replica)
         .collect();
     let counts = |voter: &Member| match view.is_live(without.node) {
-        true => view.is_healthy(seen, voter) && view.is_heard(voter.node),
+        true => view.has_log(seen, voter) && view.is_heard(voter.node),
         false => view.is_live(voter.node),
     };
     let there = left.iter().filter(|voter| counts(voter)).count();

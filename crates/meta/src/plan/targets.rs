@@ -70,8 +70,11 @@ impl Target {
         }
         let others = view.map.nodes.keys().copied();
         let mut others = others.filter(|node| !self.nodes.contains(node));
+        // It ends up with a replica of every shard.
+        let sizes = (0..view.map.shards).map(|it| view.shard_bytes(ShardId(it)));
+        let bytes = sizes.fold(0, u64::saturating_add);
         self.standby = others.find(|&node| match view.map.placed_on(shard, node) {
-            None => view.takes_replicas(node),
+            None => view.takes_replicas(node) && view.fits_memory(node, bytes),
             Some((_, placement)) => {
                 placement.role == Role::Learner
                     && view.state(node) != Some(NodeState::Leaving)

@@ -128,8 +128,19 @@ impl<'a> View<'a> {
 
     /// Whether the replica lives and has what the leader has.
     pub(super) fn is_healthy(&self, shard: &ObservedShard, member: &Member) -> bool {
+        self.has_log(shard, member) && !self.is_quarantined(member)
+    }
+
+    /// The same for its log alone, which is all that a quorum needs.
+    pub(super) fn has_log(&self, shard: &ObservedShard, member: &Member) -> bool {
         let caught_up = member.replica == shard.leader || shard.caught_up.contains(&member.replica);
-        caught_up && self.is_live(member.node) && !self.is_quarantined(member)
+        caught_up
+            && self.is_live(member.node)
+            && (!self.is_quarantined(member) || self.is_damaged(member.replica))
+    }
+
+    pub(super) fn is_damaged(&self, replica: ReplicaId) -> bool {
+        self.observed.damaged.contains(&replica)
     }
 
     /// Whether the replica's state differs from the majority's.

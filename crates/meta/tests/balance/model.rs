@@ -33,6 +33,8 @@ pub(crate) struct Model {
     /// Nodes with little room on their disks, and with none.
     pub(crate) nearly_full: BTreeSet<NodeId>,
     pub(crate) refusing: BTreeSet<NodeId>,
+    /// Replicas that are quarantined for damage.
+    pub(crate) damaged: BTreeSet<ReplicaId>,
     pub(crate) slow: meta::SlowNodes,
     pub(crate) shard_bytes: BTreeMap<ShardId, u64>,
     pub(crate) memory_limits: BTreeMap<NodeId, u64>,
@@ -97,6 +99,7 @@ impl Model {
             random: Rng::new(seed),
             nearly_full: BTreeSet::new(),
             refusing: BTreeSet::new(),
+            damaged: BTreeSet::new(),
             slow: meta::SlowNodes::new(),
             shard_bytes: BTreeMap::new(),
             memory_limits: BTreeMap::new(),
@@ -162,7 +165,8 @@ impl Model {
             (node, Duration::from_secs(silent))
         });
         Observed {
-            quarantined: BTreeSet::new(),
+            quarantined: self.damaged.clone(),
+            damaged: self.damaged.clone(),
             alive: alive.collect(),
             shards: self.observed.clone(),
             nearly_full: self.nearly_full.clone(),

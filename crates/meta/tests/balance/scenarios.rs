@@ -501,6 +501,7 @@ fn what_a_leader_says_of_itself_is_what_the_balancer_looks_at() {
     let leader = ReplicaStatus {
         digest: None,
         quarantined: false,
+        damage: None,
         forked: false,
         busy: false,
         data_bytes: 0,
@@ -619,4 +620,24 @@ fn a_shard_without_a_quorum_does_not_keep_the_others_moving() {
             }
         }
     }
+}
+
+#[test]
+fn two_damaged_replicas_of_three_are_replaced_one_after_the_other() {
+    let mut model = Model::founded(3, 1, 3, 0);
+    model.is_rough = false;
+    model.settle();
+    let voters = |model: &Model| -> BTreeSet<ReplicaId> {
+        let voters = model.shards[&ShardId(0)].membership.voters();
+        voters.map(|it| it.replica).collect()
+    };
+    model.damaged = voters(&model);
+    model
+        .damaged
+        .remove(&model.shards[&ShardId(0)].leader.unwrap());
+    for _ in 0..200 {
+        model.second();
+        assert!(voters(&model).len() >= 2);
+    }
+    assert_eq!(voters(&model).difference(&model.damaged).count(), 3);
 }

@@ -172,6 +172,12 @@ pub enum ShardOrder {
     Check(CheckRequest),
     /// The state of this replica differs from the majority's: it stops serving.
     Quarantine(ReplicaId),
+    /// If the replica here has damaged values and does not lead: it stops serving.
+    Retire,
+    /// See [`shard::Shard::note_durable_quarantine`].
+    Held(ReplicaId, u64),
+    /// These replicas were quarantined before the damaged one here: it serves again if no other voter is left.
+    Reinstate(Vec<ReplicaId>),
     /// The shard is to regain its quorum with these replicas.
     Recover(Survivors),
 }

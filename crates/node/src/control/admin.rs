@@ -330,6 +330,8 @@ impl Control {
                 name(to)
             ));
         } else if !is_under_way
+            // A new leader of shard 0 does not know of the move that has just removed the source.
+            && role(from).is_some()
             && role(to) == Some(Role::Voter)
             && membership.voters().count() <= wanted_voters(map.replicas, map.nodes.len())
         {

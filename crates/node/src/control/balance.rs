@@ -176,6 +176,10 @@ impl Control {
             nearly_full: with(NodeStatus::is_nearly_full),
             refusing: with(|status| status.refuses_writes),
             slow: self.slow_nodes().clone(),
+            damaged: (self.replicas())
+                .filter(|(_, status)| status.damage.is_some() && !status.forked)
+                .map(|(_, status)| status.replica)
+                .collect(),
             quarantined: self
                 .replicas()
                 .filter_map(|(_, status)| status.quarantined.then_some(status.replica))

@@ -243,7 +243,7 @@ impl Control {
                     &text,
                 ));
             }
-            if is_new(&|it| it.quarantined || it.forked) {
+            if is_new(&|it| it.quarantined && it.damage.is_none() || it.forked) {
                 let text = format!(
                     "the replica of shard {shard} on {name} differs from the others and no longer serves"
                 );

@@ -243,9 +243,19 @@ impl Control {
         for (&node, entry) in self.map.iter().flat_map(|map| &map.nodes) {
             let (name, health) = (&entry.name, self.health_of(node));
             warnings.extend(slowness_warning(name, &health));
-            warnings.extend(health.refuses_for_memory.then(|| format!(
-                "{name} refuses writes with OOM: a shard that it leads is at its memory limit; delete keys, raise maxmemory or add memory"
-            )));
+            let tier = self.status_of(node).and_then(|it| it.tier.as_ref());
+            let cause = match tier.map(|it| it.disk) {
+                None => "its memory limit; delete keys, raise maxmemory or add memory",
+                Some(disk) if disk.is_full || disk.used_bytes > disk.limit_bytes / 3 * 2 => {
+                    "its disk limit; delete keys, raise tiering.disk_limit or enlarge the disk"
+                }
+                Some(_) => {
+                    "its memory limit with data that cannot spill, or at another node's limit; delete keys, raise maxmemory or add memory"
+                }
+            };
+            warnings.extend(health.refuses_for_memory.then(|| {
+                format!("{name} refuses writes with OOM: a shard that it leads is at {cause}")
+            }));
         }
         warnings
     }

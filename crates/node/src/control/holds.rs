@@ -17,9 +17,11 @@ pub(crate) struct Holds {
     pub(crate) forks: BTreeSet<(ShardId, ReplicaId)>,
     pub(super) checks: Vec<Comparison>,
     pub(crate) quarantined: BTreeSet<(ShardId, ReplicaId)>,
+    /// The [`sound_index`](meta::DamageReport::sound_index) of those that are quarantined for damage.
+    pub(crate) damaged: BTreeSet<(ReplicaId, u64)>,
 }
 
-layout!(Holds { forks: List<Pair>, checks: List, quarantined: Omitted<List<Pair>> });
+layout!(Holds { forks: List<Pair>, checks: List, quarantined: Omitted<List<Pair>>, damaged: Omitted<List<Pair>> });
 layout!(Comparison { shard, begin, end, digests: List<(Held, Held)>; seen_at = Duration::ZERO });
 
 /// The layout of a member and of its digest in this file.
@@ -44,7 +46,10 @@ impl Holds {
     /// The holds after what control has found since. A replica that has not reported yet keeps its own.
     pub(crate) fn updated(&self, control: &Control) -> Holds {
         let (mut forks, mut quarantined) = (self.forks.clone(), self.quarantined.clone());
+        let mut damaged = self.damaged.clone();
         for own in control.own.iter().flat_map(|own| &own.replicas) {
+            damaged.retain(|(replica, _)| *replica != own.replica);
+            damaged.extend(own.damage.as_ref().map(|it| (own.replica, it.sound_index)));
             for (held, is_held) in [
                 (&mut forks, own.forked),
                 (&mut quarantined, own.quarantined),
@@ -53,11 +58,13 @@ impl Holds {
                 held.extend(is_held.then_some((own.shard, own.replica)));
             }
         }
+        damaged.retain(|(replica, _)| quarantined.iter().any(|it| it.1 == *replica));
         let checks = control.undecided_checks();
         Holds {
             forks,
             checks,
             quarantined,
+            damaged,
         }
     }
 

@@ -140,7 +140,7 @@ tagged!(ShardOrder, "order", {
     3 => Remove { replica, voters },
     4 => Lead { to },
     5 => Check(request),
-}, local: Create | Found | Shards | Destroy | Change | Hint | Progress | Busy | Quarantine | Format | Placed | Recover | Compare | Slow | KeepLeading);
+}, local: Create | Found | Shards | Destroy | Change | Hint | Progress | Busy | Quarantine | Held | Retire | Reinstate | Format | Placed | Recover | Compare | Slow | KeepLeading);
 
 tagged!(AdminCommand, "command", {
     1 => NodeRemove(node: Name),

@@ -4,15 +4,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{Feature, NodeId, ShardId};
+use keyspace::Measure;
 use keyspace::Settings;
-use meta::{Change, ClusterMap, Move, NodeState, PlanConfig, Role, shards_without_memory};
+use meta::{
+    Change, ClusterMap, Move, NodeState, NodeStatus, PlanConfig, Role, shards_without_memory,
+};
 use serde_json::{Value, json};
 
 use super::Control;
 use super::action::Action;
 use super::admin::AdminCommand;
 use super::balance::Purpose;
-use crate::memory::data_limit_bytes;
+use crate::memory::replica_limit_bytes;
+use crate::memory::tiers::{Sizes, stored_limit_bytes};
 
 /// A warning names at most this many shards or nodes.
 const LISTED_MAX: usize = 8;
@@ -35,11 +39,60 @@ impl Control {
         sizes.map(|(shard, (_, bytes))| (shard, bytes)).collect()
     }
 
-    /// The process limits of the live nodes that know theirs.
+    /// The sizes of each shard on a node with tiering, if there is one: those of its largest replica there.
+    fn tier_sizes(&self) -> BTreeMap<ShardId, Sizes> {
+        let tiered = self.statuses().filter(|(_, status)| status.tier.is_some());
+        let mut all = Vec::from_iter(tiered.flat_map(|(_, status)| Sizes::reported(status)));
+        all.sort_by_key(|(_, sizes)| sizes.bytes(Measure::Whole));
+        all.into_iter().collect()
+    }
+
+    /// Converts a limit on the memory of a node into one on its data, if that spills like the data of the whole cluster. A shard
+    /// that no node with tiering holds counts as pinned. `stored` gives the limit on memory and disk together.
+    pub(super) fn with_disk<S: Fn(usize, u64) -> usize>(
+        &self,
+        stored: S,
+    ) -> impl Fn(&NodeStatus, usize) -> u64 + use<S> {
+        let (tiers, data) = (self.tier_sizes(), self.shard_bytes());
+        let has_tiering = (self.map.as_ref()).is_some_and(|map| map.format().has(Feature::Tiering));
+        let ratio = |measure| {
+            let of_shard = |(shard, bytes): (_, &u64)| {
+                tiers
+                    .get(shard)
+                    .map_or(*bytes as f64, |it| it.bytes(measure) as f64)
+            };
+            let all: f64 = data.values().map(|it| *it as f64).sum();
+            (all / data.iter().map(of_shard).sum::<f64>().max(1.0)).max(1.0)
+        };
+        let [per_pinned, per_stored] = [Measure::Pinned, Measure::Stored].map(ratio);
+        move |status, memory| {
+            let Some(disk) = status
+                .tier
+                .as_ref()
+                .filter(|_| has_tiering)
+                .map(|it| it.disk)
+            else {
+                return memory as u64;
+            };
+            let space = match status.disk_total_bytes {
+                0 => u64::MAX,
+                _ => disk.used_bytes.saturating_add(status.disk_free_bytes),
+            };
+            let stored = stored(memory, disk.limit_bytes.min(space));
+            (memory as f64 * per_pinned).min(stored as f64 * per_stored) as u64
+        }
+    }
+
+    /// The data size that would exhaust each live node that knows its process limit.
     pub(super) fn memory_limits(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        let maxmemory = self.map.as_ref().map_or(0, maxmemory);
+        // With tiering, the memory beyond the spill target holds no values.
+        let with_disk = self.with_disk(move |process, disk| {
+            crate::spill_target_bytes(maxmemory, process).saturating_add(disk as usize)
+        });
         self.statuses()
-            .map(|(node, status)| (node, status.memory_limit_bytes))
-            .filter(|(_, limit)| *limit > 0)
+            .filter(|(_, status)| status.memory_limit_bytes > 0)
+            .map(move |(node, it)| (node, with_disk(it, it.memory_limit_bytes as usize)))
     }
 
     /// The data size at which each live node evicts keys or refuses writes, if its shards are replicated.
@@ -48,54 +101,83 @@ impl Control {
         map.map_or_else(BTreeMap::new, |map| self.data_limits(map, 3))
     }
 
-    /// The least of the [`Self::memory_guards`].
+    /// The least memory that a live node has for data.
     pub(crate) fn least_data_limit(&self) -> u64 {
-        self.memory_guards().into_values().min().unwrap_or(u64::MAX)
+        let limits = self.map.iter().flat_map(|map| self.data_memory(map, 3));
+        limits.map(|it| it.2 as u64).min().unwrap_or(u64::MAX)
+    }
+
+    /// The memory that each live node has for data.
+    fn data_memory(
+        &self,
+        map: &ClusterMap,
+        replicas: usize,
+    ) -> impl Iterator<Item = (NodeId, &NodeStatus, usize)> {
+        let (maxmemory, shards, format) = (maxmemory(map), map.shards as usize, map.format());
+        self.statuses().filter_map(move |(node, status)| {
+            let process = status.memory_limit_bytes as usize;
+            let limit = replica_limit_bytes(maxmemory, process, shards, replicas, format)?;
+            Some((node, status, limit))
+        })
     }
 
     fn data_limits(&self, map: &ClusterMap, replicas: usize) -> BTreeMap<NodeId, u64> {
-        let maxmemory = maxmemory(map);
-        let limits = self.statuses().filter_map(|(node, status)| {
-            let process = status.memory_limit_bytes as usize;
-            let limit = data_limit_bytes(maxmemory, process, map.shards as usize, replicas)?;
-            Some((node, limit as u64))
-        });
-        limits.collect()
+        let with_disk = self.with_disk(stored_limit_bytes);
+        let limits = self.data_memory(map, replicas);
+        limits
+            .map(|(node, status, memory)| (node, with_disk(status, memory)))
+            .collect()
     }
 
-    /// Refuses a move that would take the destination over its memory limit, unless the source is as far over its own.
+    /// Refuses a move that would take the destination over a limit, unless the source is as far over its own.
     pub(super) fn check_memory_for_move(
         &self,
         map: &ClusterMap,
         shard: ShardId,
         Move { from, to }: Move,
     ) -> Result<(), String> {
-        let (sizes, limits) = (
+        let check = |what, sizes: BTreeMap<ShardId, u64>, limit, limits: BTreeMap<NodeId, u64>| {
+            let bytes_with_shard = |node| {
+                let held = sizes
+                    .iter()
+                    .filter(|(it, _)| **it == shard || map.placed_on(**it, node).is_some());
+                held.map(|(_, bytes)| *bytes).fold(0, u64::saturating_add)
+            };
+            let excess = |node| {
+                limits
+                    .get(&node)
+                    .map_or(0, |limit| bytes_with_shard(node).saturating_sub(*limit))
+            };
+            if excess(to) <= excess(from) {
+                return Ok(());
+            }
+            Err(format!(
+                "ERR node {} would hold {} MiB of {what} with shard {}, and its {limit} {} MiB; choose another \
+                 node or raise the limit; nothing was changed",
+                map.nodes[&to].name,
+                bytes_with_shard(to).div_ceil(1 << 20),
+                shard.0,
+                limits[&to] >> 20
+            ))
+        };
+        let (replicas, status) = (map.wanted_voters(), self.status_of(to));
+        let pinned = self.tier_sizes().into_iter();
+        let pinned = pinned.map(|(shard, it)| (shard, it.bytes(Measure::Pinned) as u64));
+        let memory = self
+            .data_memory(map, replicas)
+            .map(|it| (it.0, it.2 as u64));
+        check(
+            "data that cannot spill",
+            pinned.collect(),
+            limit_allows(None),
+            memory.collect(),
+        )?;
+        check(
+            "data",
             self.shard_bytes(),
-            self.data_limits(map, map.wanted_voters()),
-        );
-        let bytes_with_shard = |node| {
-            let held = sizes
-                .iter()
-                .filter(|(it, _)| **it == shard || map.placed_on(**it, node).is_some());
-            held.map(|(_, bytes)| *bytes).fold(0, u64::saturating_add)
-        };
-        let excess = |node| {
-            limits
-                .get(&node)
-                .map_or(0, |limit| bytes_with_shard(node).saturating_sub(*limit))
-        };
-        if excess(to) <= excess(from) {
-            return Ok(());
-        }
-        Err(format!(
-            "ERR node {} would hold {} MiB of data with shard {}, and its memory limit allows {} MiB; choose another \
-             node or raise the limit; nothing was changed",
-            map.nodes[&to].name,
-            bytes_with_shard(to).div_ceil(1 << 20),
-            shard.0,
-            limits[&to] >> 20
-        ))
+            limit_allows(status),
+            self.data_limits(map, replicas),
+        )
     }
 
     /// A zone whose loss would leave the shard without a majority.
@@ -140,8 +222,12 @@ impl Control {
         }
         let short = self.short_of_memory(map);
         if !short.is_empty() {
+            let disk = match self.tier_sizes().is_empty() {
+                true => "",
+                false => ", or raise tiering.disk_limit",
+            };
             warnings.push(format!(
-                "no node has the memory for another replica of {}; add nodes or memory",
+                "no node has the memory for another replica of {}; add nodes or memory{disk}",
                 name_shards(&short)
             ));
         }
@@ -248,6 +334,14 @@ impl Control {
             data >> 20,
             limits.fold(0, u64::saturating_add) >> 20
         ))
+    }
+}
+
+/// Names the limits of a node in an error.
+pub(super) fn limit_allows(status: Option<&NodeStatus>) -> &'static str {
+    match status.is_some_and(|it| it.tier.is_some()) {
+        true => "memory and disk limits allow",
+        false => "memory limit allows",
     }
 }
 

@@ -22,6 +22,11 @@ impl Control {
         let busy = self.leaders.iter().filter(|(_, leader)| leader.is_busy);
         warnings.extend(busy.map(|(shard, _)| busy_warning(*shard)));
         for (node, entry) in map.iter().flat_map(|map| &map.nodes) {
+            warnings.extend(
+                self.status_of(*node)
+                    .into_iter()
+                    .flat_map(|it| tier_warnings(&entry.name, it)),
+            );
             let saved = self.status_of(*node).map(|status| &status.set_aside);
             warnings.extend(saved.filter(|it| !it.is_empty()).map(|path| format!(
                 "{} had acknowledged writes that the other replicas have lost, as by a restored disk or a power failure. Its data of \
@@ -103,6 +108,7 @@ impl Control {
                     refuses_writes_for_memory: status.map(|_| health.refuses_for_memory),
                     slow: health.slowness.map(|it| it.resource.name().into()),
                     sick: status.map(|_| health.slowness.is_some_and(|it| it.is_sick)),
+                    tiering: status.and_then(|it| it.tier.as_ref()).map(report_tiers),
                 }
             })
             .collect()
@@ -223,6 +229,37 @@ impl Control {
             stuck: self.is_stuck(shard, member.replica),
         }
     }
+}
+
+fn report_tiers(tier: &meta::TierStatus) -> status::Tiering {
+    status::Tiering {
+        hot_bytes: tier.memory_bytes(),
+        pinned_bytes: tier.pinned_bytes(),
+        cold_bytes: tier.cold_bytes(),
+        disk_bytes: tier.disk.used_bytes,
+        disk_limit_bytes: tier.disk.limit_bytes,
+        disk_full: tier.disk.is_full,
+        used_ratio: tier.usage.used_permille as f64 / 1e3,
+        hit_rate: tier.usage.hit_rate(),
+        read_mean_us: Some(tier.usage.read_micros).filter(|it| *it > 0),
+        damaged_reads: tier.usage.damaged_reads,
+    }
+}
+
+fn tier_warnings(name: &str, status: &meta::NodeStatus) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if status.tier.as_ref().is_some_and(|it| it.disk.is_full) {
+        warnings.push(format!(
+            "{name} cannot move values to disk: free space on it, or raise tiering.disk_limit"
+        ));
+    }
+    for replica in status.replicas.iter().filter(|it| it.damage.is_some()) {
+        let shard = replica.shard.0;
+        warnings.push(format!(
+            "{name} has found a damaged value of shard {shard} on its disk; see `piccolo events`"
+        ));
+    }
+    warnings
 }
 
 pub(super) fn busy_warning(shard: ShardId) -> String {

@@ -298,7 +298,9 @@ impl Control {
                         `piccolo status` shows the remedy";
             self.log(true, text.into(), actions);
         }
-        for replica in status.replicas.iter().filter(|it| it.quarantined) {
+        self.report_damage(&status, actions);
+        let has_diverged = |it: &&ReplicaStatus| it.quarantined && it.damage.is_none();
+        for replica in status.replicas.iter().filter(has_diverged) {
             let before = self.replica_on(self.node(), replica.shard, replica.replica);
             if before.is_none_or(|before| !before.quarantined) {
                 let shard = replica.shard.0;
@@ -315,10 +317,18 @@ impl Control {
             }
         }
         self.record_own_status(&status);
+        let leads_with_damage = status
+            .replicas
+            .iter()
+            .any(|it| it.leads && it.damage.is_some());
         self.own = Some(status);
         self.share_settings(actions);
         self.reconcile(actions);
         self.refresh_leaders(actions);
+        // Reads are waiting for the handover.
+        if leads_with_damage {
+            self.repair_damage(actions);
+        }
     }
 
     pub(super) fn hear_status(
@@ -630,6 +640,7 @@ fn has_only_advanced(before: &NodeStatus, now: &NodeStatus) -> bool {
             it.change_pending,
             it.quarantined,
             it.forked,
+            it.damage.is_some(),
             it.busy,
         );
         let members = (it.membership.as_ref(), it.caught_up_learners());

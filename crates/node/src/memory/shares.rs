@@ -117,7 +117,7 @@ impl Overdue {
 }
 
 /// What the `others` hold above the level to which all must fall to free `excess`. At most `excess`.
-fn of_others(mut others: Vec<usize>, own: usize, excess: usize) -> usize {
+pub(crate) fn of_others(mut others: Vec<usize>, own: usize, excess: usize) -> usize {
     others.push(own);
     let mut sizes = others;
     sizes.sort_unstable();

@@ -8,6 +8,9 @@ use wal::{SnapshotError, WalError};
 /// The node's data cannot be opened.
 #[derive(Debug, Error)]
 pub enum OpenError {
+    /// The state of a stopped node cannot be rebuilt.
+    #[error(transparent)]
+    Replay(std::io::Error),
     /// The map is of another cluster than the data.
     #[error(
         "this node holds a replica of shard {}, but the cluster's shard count is {shards}: the data belongs to \
@@ -56,6 +59,30 @@ pub enum OpenError {
         /// Why.
         source: keyspace::SnapshotError,
     },
+    /// The directory of the value segments cannot be used.
+    #[error("cannot read {folder}: {source}")]
+    Values {
+        /// Where it is.
+        folder: String,
+        /// Why.
+        source: std::io::Error,
+    },
+    /// A segment that a snapshot names is missing or truncated.
+    #[error(
+        "the snapshot of shard {} at entry {index} is damaged: {source}. If other nodes hold replicas, move the data \
+         directory aside: the node rejoins empty and catches up. Otherwise restore the file", shard.0
+    )]
+    Segment {
+        /// Whose.
+        shard: ShardId,
+        /// Which snapshot.
+        index: u64,
+        /// Names the file.
+        source: std::io::Error,
+    },
+    /// The data exceeds the memory and the disk limit. The text has the remedy.
+    #[error("this node cannot hold its data: {0}")]
+    TooLarge(String),
     /// The log knows of a replica that held data, but its snapshot is not there.
     #[error(
         "replica {} of shard {} has no snapshot in {folder}, but the log shows that it held data; restore the directory", replica.0, shard.0
@@ -85,6 +112,14 @@ pub enum OpenError {
     NotEmpty {
         /// Where it is.
         folder: String,
+    },
+    /// A value that the replay needs cannot be read.
+    #[error("shard {}: {source}", shard.0)]
+    UnreadableValue {
+        /// Of which shard.
+        shard: ShardId,
+        /// Why.
+        source: shard::RecoveryError,
     },
     /// The records of the log do not make a state.
     #[error("the log is inconsistent: shard {}, replica {}: {source}", shard.0, replica.0)]

@@ -1,5 +1,8 @@
 //! From the bytes of a snapshot file to a keyspace, a chunk at a time.
 
+use std::sync::Arc;
+
+use keyspace::tier::Store;
 use keyspace::{ShardState, SnapshotLoader};
 use shard::{SnapshotMeta, SnapshotMetaError};
 use thiserror::Error;
@@ -38,11 +41,24 @@ pub enum LoadError {
 
 impl<D: Disk> Loading<D> {
     pub(crate) fn new(reader: SnapshotReader<D>) -> Loading<D> {
+        Loading::with_store(reader, None)
+    }
+
+    /// See [`SnapshotLoader::with_store`].
+    pub(crate) fn with_store(
+        reader: SnapshotReader<D>,
+        store: Option<Arc<dyn Store>>,
+    ) -> Loading<D> {
         Loading {
             reader,
-            decoder: SnapshotDecoder::default(),
+            decoder: SnapshotDecoder::with_store(store),
             bytes_read: 0,
         }
+    }
+
+    /// The state as far as it is loaded.
+    pub(crate) fn partial(&self) -> Option<&ShardState> {
+        self.decoder.loader.partial()
     }
 
     /// How much was read.
@@ -62,8 +78,15 @@ impl<D: Disk> Loading<D> {
 
     /// Reads no further than the head.
     pub(crate) fn into_meta(mut self) -> Result<SnapshotMeta, LoadError> {
-        while self.decoder.meta.is_none() && self.step()? {}
-        Ok(self.decoder.meta.ok_or(SnapshotMetaError::Truncated)?)
+        let mut head = Vec::new();
+        while let Some(chunk) = self.reader.next_chunk()? {
+            head.extend_from_slice(chunk);
+            match SnapshotMeta::decode(&head) {
+                Err(SnapshotMetaError::Truncated) => {}
+                decoded => return Ok(decoded?.0),
+            }
+        }
+        Err(SnapshotMetaError::Truncated.into())
     }
 
     /// What the snapshot holds.
@@ -73,6 +96,14 @@ impl<D: Disk> Loading<D> {
 }
 
 impl SnapshotDecoder {
+    /// See [`SnapshotLoader::with_store`]. The state keeps the store only if tiering is on.
+    pub fn with_store(store: Option<Arc<dyn Store>>) -> SnapshotDecoder {
+        SnapshotDecoder {
+            loader: SnapshotLoader::with_store(store),
+            ..SnapshotDecoder::default()
+        }
+    }
+
     /// Takes the next bytes.
     ///
     /// # Errors
@@ -100,6 +131,9 @@ impl SnapshotDecoder {
     /// It is incomplete.
     pub fn finish(self) -> Result<(SnapshotMeta, ShardState), LoadError> {
         let meta = self.meta.ok_or(SnapshotMetaError::Truncated)?;
-        Ok((meta, self.loader.finish()?))
+        let mut state = self.loader.finish()?;
+        state.tier.snapshot_segments.clear();
+        state.tier.store.take_if(|it| it.min_bytes().is_none());
+        Ok((meta, state))
     }
 }

@@ -11,10 +11,13 @@ use std::time::Duration;
 
 use base::{ReplicaId, ShardId};
 use keyspace::ShardState;
+use keyspace::tier::Store;
 use shard::{Recovery, RecoveryError, Replayed, Shard, SlowEntries, SnapshotMeta};
 use wal::{Body, Disk, Record, SnapshotId, Snapshots, Wal, WalError};
 
+use super::fit::Fit;
 use super::{Dirs, LoadError, Loading, OpenError};
+use crate::tiering::{self, Tiering};
 
 /// How far a recovery has come; told now and then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +41,9 @@ pub struct Recovered<D: Disk> {
     pub wal: Wal<D>,
     /// The folder of snapshots, open.
     pub snapshots: Snapshots<D>,
+    /// The values on disk, also if tiering is off.
+    pub tiering: Arc<Tiering<D>>,
+    pub(super) maxmemory: usize,
     /// The replicas that live here, by shard.
     pub replicas: Vec<RecoveredReplica>,
     /// What was in the log.
@@ -69,7 +75,7 @@ pub struct RecoveredReplica {
 pub fn recover<D: Disk>(
     disk: &Arc<D>,
     dirs: &Dirs,
-    options: wal::Options,
+    (options, tiering): (wal::Options, tiering::Settings),
     now: Duration,
     config: &mut dyn FnMut(ShardId, ReplicaId) -> shard::Config,
     progress: &mut dyn FnMut(Progress),
@@ -82,16 +88,23 @@ pub fn recover<D: Disk>(
             folder: dirs.log.display().to_string(),
         });
     }
+    let fit = Fit::open(disk, dirs, tiering)?;
     let files = snapshots.list().map_err(OpenError::Snapshots)?;
     // They are sorted, so the last one of a replica is its newest.
     let mut unloaded: BTreeMap<Key, SnapshotId> = files
         .iter()
         .map(|id| ((id.shard, id.replica), *id))
         .collect();
+    fit.discount_orphans(&snapshots, unloaded.values().copied());
     let mut found = BTreeMap::new();
     for (&key, &id) in &unloaded {
         let state = match begin(&snapshots, id, config) {
-            Ok((recovery, meta, bytes)) => Found::Filled(Box::new((recovery, meta)), id, bytes),
+            Ok((recovery, meta, bytes)) => {
+                meta.map
+                    .as_ref()
+                    .inspect(|map| fit.tiering.note_format(map.format()));
+                Found::Filled(Box::new((recovery, meta)), id, bytes)
+            }
             Err(error) => Found::Unusable(error),
         };
         found.insert(key, state);
@@ -108,14 +121,17 @@ pub fn recover<D: Disk>(
                 return Ok(());
             }
             let key = (record.shard, record.replica);
-            let state = found.entry(key).or_insert(Found::Bare(None));
             if let Body::Entry { index, .. } = record.body
                 && unloaded.get(&key).is_some_and(|id| index > id.index)
             {
                 unloaded.remove(&key);
-                state.load(&snapshots, &report);
+                load_among(&mut found, key, &snapshots, &fit, &report);
             }
+            let state = found.entry(key).or_insert(Found::Bare(None));
             state.record(key, &record.body, &dirs.snapshots, slow);
+            if matches!(record.body, Body::HardState { .. }) {
+                relieve(&mut found, key, &fit);
+            }
             Ok(())
         },
         &mut |told| report(Progress::Log(told)),
@@ -125,10 +141,10 @@ pub fn recover<D: Disk>(
     let (mut replicas, mut replayed) = (Vec::new(), Replayed::default());
     let mut alive = BTreeMap::new();
     let mut terms = Vec::new();
-    for (key, mut state) in found {
-        if unloaded.contains_key(&key) {
-            state.load(&snapshots, &report);
-        }
+    for key in unloaded.into_keys() {
+        load_among(&mut found, key, &snapshots, &fit, &report);
+    }
+    for (key, state) in found {
         let (mut recovery, snapshot) = match state {
             Found::Filled(filled, id, bytes) => (filled.0, Some((filled.1, id, bytes))),
             Found::Bare(hard_state) => (empty(config(key.0, key.1), hard_state, key)?, None),
@@ -151,7 +167,10 @@ pub fn recover<D: Disk>(
         let (mut shard, keyspace) = finished.map_err(|source| unfit(key, source))?;
         let snapshot = snapshot.map(|(meta, id, bytes)| {
             // So that it can be offered to those who lack what the log no longer has.
-            shard.note_snapshot(&meta, bytes);
+            shard.note_snapshot(
+                &meta,
+                bytes + crate::transfer::segment_bytes(&snapshots, id),
+            );
             (id, bytes)
         });
         alive.insert(key, snapshot.map(|(id, _)| id));
@@ -162,6 +181,7 @@ pub fn recover<D: Disk>(
         });
     }
 
+    let maxmemory = fit.finish(&mut replicas)?;
     match wal.append([terms.as_slice()]) {
         // What learners could make of it matters less than that a node starts whose disk is full.
         Err(WalError::NoRoom { .. }) => {}
@@ -177,7 +197,10 @@ pub fn recover<D: Disk>(
             removed.push(id);
         }
     }
+    fit.delete_orphans(&snapshots)?;
     Ok(Recovered {
+        tiering: fit.tiering,
+        maxmemory,
         wal,
         snapshots,
         replicas,
@@ -202,17 +225,44 @@ enum Found {
     Forgotten,
 }
 
-impl Found {
-    /// Loads the content of its snapshot.
-    fn load<D: Disk>(&mut self, snapshots: &Snapshots<D>, progress: &dyn Fn(Progress)) {
-        if let Found::Filled(filled, id, _) = self {
-            match load(snapshots, *id, progress) {
-                Ok(keyspace) => filled.0.set_keyspace(keyspace),
-                Err(error) => *self = Found::Unusable(error),
-            }
+/// Loads the content of a replica's snapshot.
+fn load_among<D: Disk>(
+    found: &mut BTreeMap<Key, Found>,
+    key: Key,
+    snapshots: &Snapshots<D>,
+    fit: &Fit<D>,
+    progress: &dyn Fn(Progress),
+) {
+    if let Some(Found::Filled(filled, id, _)) = found.get_mut(&key) {
+        let follow = |step, state: &ShardState| {
+            fit.follow(state);
+            progress(step);
+        };
+        match load(snapshots, *id, |named| fit.store(*id, named), &follow) {
+            Ok(keyspace) => filled.0.set_keyspace(keyspace),
+            Err(error) => drop(found.insert(key, Found::Unusable(error))),
+        }
+        relieve(found, key, fit);
+    }
+}
+
+/// Spills from a replica that has grown, and from the others if that is not enough. Gives the replica up if memory runs out.
+fn relieve<D: Disk>(found: &mut BTreeMap<Key, Found>, key: Key, fit: &Fit<D>) {
+    let Some(Found::Filled(filled, ..)) = found.get_mut(&key) else {
+        return;
+    };
+    fit.relieve(key.0, filled.0.keyspace_mut());
+    for ((shard, _), other) in found.iter_mut().take_while(|_| fit.has_excess()) {
+        if let Found::Filled(filled, ..) = other {
+            fit.relieve(*shard, filled.0.keyspace_mut());
         }
     }
+    if let Err(error) = fit.tiering.check_ceiling() {
+        found.insert(key, Found::Unusable(OpenError::TooLarge(error.to_string())));
+    }
+}
 
+impl Found {
     fn record(&mut self, key: Key, body: &Body<'_>, folder: &Path, slow: SlowEntries<'_>) {
         match (&mut *self, *body) {
             (Found::Forgotten, _) => {}
@@ -289,6 +339,9 @@ fn forget_leftovers<D: Disk>(
 }
 
 pub(super) fn unfit((shard, replica): Key, source: RecoveryError) -> OpenError {
+    if let RecoveryError::Unreadable(_) = source {
+        return OpenError::UnreadableValue { shard, source };
+    }
     OpenError::Recovery {
         shard,
         replica,
@@ -329,21 +382,27 @@ pub(super) fn begin<D: Disk>(
     Ok((recovery, meta, bytes))
 }
 
+/// `store` gets the segments that the snapshot names.
 pub(super) fn load<D: Disk>(
     snapshots: &Snapshots<D>,
     id: SnapshotId,
-    progress: &dyn Fn(Progress),
+    store: impl FnOnce(&[wal::SegmentRef]) -> Result<Option<Arc<dyn Store>>, OpenError>,
+    progress: &dyn Fn(Progress, &ShardState),
 ) -> Result<ShardState, OpenError> {
+    let reader = snapshots
+        .read(id)
+        .map_err(|error| unreadable(id, error.into()))?;
+    let store = store(reader.segments())?;
     let loaded = || {
-        let reader = snapshots.read(id)?;
         let bytes_total = reader.length();
-        let mut loading = Loading::new(reader);
+        let mut loading = Loading::with_store(reader, store);
         while loading.step()? {
-            progress(Progress::Snapshot {
+            let step = Progress::Snapshot {
                 shard: id.shard,
                 bytes_read: loading.bytes_read(),
                 bytes_total,
-            });
+            };
+            loading.partial().inspect(|state| progress(step, state));
         }
         loading.finish()
     };
@@ -359,6 +418,9 @@ fn unreadable(SnapshotId { shard, index, .. }: SnapshotId, error: LoadError) -> 
             index,
             source,
         },
+        LoadError::Content(keyspace::SnapshotError::TooLarge(reason)) => {
+            OpenError::TooLarge(reason)
+        }
         LoadError::Content(source) => OpenError::SnapshotContent {
             shard,
             index,

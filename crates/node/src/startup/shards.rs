@@ -25,6 +25,9 @@ impl<D: Disk> Recovered<D> {
         policy: &mut SnapshotPolicy,
         config: impl Fn(ShardId) -> TurnConfig,
     ) -> Result<Vec<(Turn, ShardState)>, OpenError> {
+        self.tiering.note_format(map.format());
+        self.tiering.report(memory, false);
+        memory.set_maxmemory(self.maxmemory);
         let mut all = Vec::new();
         // A resize has removed these replicas, or added them after this map. Control sorts that out.
         let resized = self.replicas.iter().map(|replica| &replica.shard);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use base::layout::Versioned;
 use base::{NodeId, ShardId};
 use keyspace::ShardState;
+use keyspace::tier::Store;
 use meta::ClusterMap;
 use wal::{Body, Disk, KeptFile, Record, SnapshotId, Snapshots, Wal};
 
@@ -110,19 +111,25 @@ impl<D: Disk> StoppedNode<D> {
         Ok(node)
     }
 
-    /// The state of each of these shards after an entry that its replica here has.
+    /// The state of each of these shards after an entry that its replica here has. `store` returns the store of one.
     ///
     /// # Errors
-    /// A snapshot or the log is damaged.
+    /// A snapshot or the log is damaged, or a state has no space.
     pub fn states_at(
         &self,
         indexes: &BTreeMap<ShardId, u64>,
+        store: &dyn Fn(ShardId) -> Arc<dyn Store>,
     ) -> Result<Vec<(ShardId, ShardState)>, OpenError> {
         let mut recoveries = BTreeMap::new();
         for (shard, index) in indexes {
             let snapshot = self.replicas[shard].snapshot;
             let (mut recovery, ..) = begin(&self.snapshots, snapshot, &mut config)?;
-            recovery.set_keyspace(load(&self.snapshots, snapshot, &|_| {})?);
+            recovery.set_keyspace(load(
+                &self.snapshots,
+                snapshot,
+                |_| Ok(Some(store(*shard))),
+                &|_, _| {},
+            )?);
             recoveries.insert((*shard, snapshot.replica), (recovery, *index));
         }
         let mut failure = None;
@@ -131,7 +138,10 @@ impl<D: Disk> StoppedNode<D> {
                                 replica,
                                 mut body,
                             }| {
-            let Some((recovery, index)) = recoveries.get_mut(&(shard, replica)) else {
+            let Some((recovery, index)) = recoveries
+                .get_mut(&(shard, replica))
+                .filter(|_| failure.is_none())
+            else {
                 return;
             };
             if let Body::HardState { commit, .. } = &mut body {
@@ -139,12 +149,16 @@ impl<D: Disk> StoppedNode<D> {
             }
             if let Err(source) = recovery.record(&body) {
                 failure.get_or_insert(unfit((shard, replica), source));
+            } else if let Err(error) = recovery.keyspace_mut().check_replay() {
+                failure = Some(OpenError::Replay(error));
             }
         })?;
         failure.map_or(Ok(()), Err)?;
         let state = |(key, (recovery, index)): ((ShardId, _), (shard::Recovery, u64))| {
             let state = recovery.into_state_at(index);
-            Ok((key.0, state.map_err(|source| unfit(key, source))?))
+            let state = state.map_err(|source| unfit(key, source))?;
+            state.check_replay().map_err(OpenError::Replay)?;
+            Ok((key.0, state))
         };
         recoveries.into_iter().map(state).collect()
     }
@@ -168,9 +182,10 @@ pub fn read_snapshot<D: Disk>(
     disk: Arc<D>,
     dir: &Path,
     id: SnapshotId,
+    store: Arc<dyn Store>,
 ) -> Result<ShardState, OpenError> {
     let snapshots = Snapshots::open(disk, dir).map_err(OpenError::Snapshots)?;
-    load(&snapshots, id, &|_| {})
+    load(&snapshots, id, |_| Ok(Some(store)), &|_, _| {})
 }
 
 /// For a replica that never runs.

@@ -1,8 +1,9 @@
 //! Making a snapshot of a replica while it goes on working.
 
 use keyspace::ShardState;
+use keyspace::tier::Segments;
 use shard::{Shard, SnapshotMeta};
-use wal::{Disk, SnapshotError, SnapshotId, SnapshotWriter, Snapshots};
+use wal::{Disk, SegmentRef, SnapshotError, SnapshotId, SnapshotWriter, Snapshots};
 
 /// So many bytes are taken from the keyspace in one step; nobody waits for longer than that takes.
 const STEP_BYTES: usize = 64 << 10;
@@ -24,6 +25,8 @@ pub struct Making<D: Disk> {
     /// From the first write on.
     writer: Option<SnapshotWriter<D>>,
     complete: bool,
+    /// Those that it names, once it is complete. They are held until its file pins them.
+    segments: Segments,
 }
 
 /// What a [`Making::step`] came to.
@@ -61,6 +64,7 @@ impl<D: Disk> Making<D> {
             buffer,
             writer: None,
             complete: false,
+            segments: Segments::new(),
         })
     }
 
@@ -84,6 +88,7 @@ impl<D: Disk> Making<D> {
         }
         self.complete = keyspace.snapshot_step(STEP_BYTES, &mut self.buffer);
         if self.complete {
+            self.segments = std::mem::take(&mut keyspace.tier.snapshot_segments);
             Step::Complete
         } else {
             Step::More
@@ -104,6 +109,22 @@ impl<D: Disk> Making<D> {
         };
         writer.write(&self.buffer)?;
         self.buffer.clear();
+        let sealed = self
+            .segments
+            .iter()
+            .map(|(&id, segment)| match segment.seal() {
+                Ok((bytes, checksum)) => Ok(SegmentRef {
+                    id,
+                    bytes,
+                    checksum,
+                }),
+                Err(source) => Err(SnapshotError::Io {
+                    operation: "seal",
+                    path: wal::segment_path(wal::VALUES.as_ref(), id),
+                    source,
+                }),
+            });
+        writer.set_segments(sealed.collect::<Result<_, _>>()?);
         Ok(())
     }
 

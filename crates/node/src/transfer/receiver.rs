@@ -2,6 +2,7 @@
 
 mod incoming;
 mod pace;
+mod sink;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,16 +10,26 @@ use std::time::Duration;
 
 use base::{NodeId, ReplicaId, ShardId};
 use keyspace::ShardState;
+use keyspace::tier::Segments;
 use shard::{Shard, SnapshotMeta};
 use thiserror::Error;
 use wal::{Disk, SnapshotError, SnapshotId, Snapshots};
 
 use self::incoming::{Ended, Incoming};
+use self::sink::Files;
 use super::{Chunk, Letter, LoadError, MessageError, Settings};
+use crate::tiering::Tiering;
 
 /// After the disk was full, so long it is left alone: longer if much had come in vain.
 const DISK_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
 const MUCH_BYTES: u64 = 16 << 20;
+/// After a load has failed, the next transfer waits this many times as long as the load took, within [`LOAD_PAUSES`].
+const LOAD_PAUSE_FACTOR: u32 = 10;
+const LOAD_PAUSES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(600)];
+/// The segments of a failed transfer are kept this long for the next one.
+const KEPT_FOR: Duration = Duration::from_secs(60);
+/// A replica is [crowded](Received::Crowded) after so many attempts in a row.
+const CROWDED_ATTEMPTS: u32 = 3;
 
 /// A snapshot that a replica here needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +68,15 @@ impl Wanted {
 
 /// What became of a snapshot that was wanted.
 pub enum Received {
+    /// It is complete and intact, and waits for [`Receiver::load`].
+    Verified {
+        /// Its name here.
+        id: SnapshotId,
+        /// The number of this transfer.
+        transfer: u64,
+        /// Its head.
+        meta: Box<SnapshotMeta>,
+    },
     /// It is on disk and in memory.
     Loaded {
         /// Its name here.
@@ -65,7 +85,7 @@ pub enum Received {
         meta: Box<SnapshotMeta>,
         /// Its content.
         keyspace: Box<ShardState>,
-        /// The bytes of the file.
+        /// Its size, with its segments.
         bytes: u64,
         /// Older snapshots of the replica could not be removed; the next start does it.
         left_behind: Option<SnapshotError>,
@@ -77,6 +97,8 @@ pub enum Received {
         /// Why.
         error: TransferError,
     },
+    /// The disk cannot hold both the snapshot's segments and the replica's own, so only an empty replica can catch up.
+    Crowded(Wanted),
     /// The disk is full. It is tried again from the beginning in a while.
     NoRoom {
         /// What is wanted.
@@ -98,6 +120,9 @@ pub enum TransferError {
     /// The pieces together are not what the sender has.
     #[error("checksum mismatch")]
     Checksum,
+    /// The list of its segments makes no sense.
+    #[error("invalid list of segments")]
+    Manifest,
     /// It is of another point of the log than it was offered as.
     #[error("the snapshot is at entry {found}, but was offered at entry {offered}")]
     OtherEntry {
@@ -108,33 +133,62 @@ pub enum TransferError {
     },
     /// It could not be written.
     #[error(transparent)]
-    Disk(SnapshotError),
+    Disk(#[from] SnapshotError),
     /// It could not be loaded.
     #[error("cannot load the snapshot: {0}")]
-    Load(LoadError),
+    Load(#[from] LoadError),
 }
 
 /// Receives the snapshots that the replicas of this node need. Whatever it is told, [`Receiver::poll`]
 /// is to be called after it.
 pub struct Receiver<D: Disk> {
     snapshots: Arc<Snapshots<D>>,
+    tiering: Arc<Tiering<D>>,
     settings: Settings,
     /// One for each shard that wants one.
     incoming: BTreeMap<ShardId, Incoming<D>>,
     /// What was wanted and has come or failed, until something else is wanted.
     ended: BTreeMap<ShardId, Wanted>,
+    attempts: BTreeMap<ShardId, Attempts>,
     /// Numbers what is wanted, so that the first is served first.
     next_number: u64,
 }
 
+/// What one transfer of a shard leaves to the next.
+#[derive(Default)]
+struct Attempts {
+    /// See [`Files::pinned`].
+    pinned: Segments,
+    /// The end of the pause after a failed load.
+    paused: Option<Duration>,
+    /// How many in a row have failed for the space of the old segments.
+    crowded: u32,
+    /// When all this is forgotten, while no transfer runs.
+    expires: Option<Duration>,
+}
+
+impl Attempts {
+    /// Counts a failure, and returns whether the replica has to be rebuilt.
+    fn note_crowded(&mut self, is_crowded: bool) -> bool {
+        self.crowded = if is_crowded { self.crowded + 1 } else { 0 };
+        self.crowded == CROWDED_ATTEMPTS
+    }
+}
+
 impl<D: Disk> Receiver<D> {
     /// One that receives into that folder.
-    pub fn new(snapshots: Arc<Snapshots<D>>, settings: Settings) -> Receiver<D> {
+    pub fn new(
+        snapshots: Arc<Snapshots<D>>,
+        tiering: Arc<Tiering<D>>,
+        settings: Settings,
+    ) -> Receiver<D> {
         Receiver {
             snapshots,
+            tiering,
             settings,
             incoming: BTreeMap::new(),
             ended: BTreeMap::new(),
+            attempts: BTreeMap::new(),
             next_number: 0,
         }
     }
@@ -164,9 +218,23 @@ impl<D: Disk> Receiver<D> {
         }
         if let Some(wanted) = wanted {
             self.next_number += 1;
-            let incoming = Incoming::new(wanted, self.next_number);
+            let mut incoming = Incoming::new(wanted, self.next_number);
+            if let Some(until) = self.attempts.get(&shard).and_then(|it| it.paused) {
+                incoming.pause(until, self.next_number);
+            }
             self.incoming.insert(shard, incoming);
         }
+    }
+
+    /// Begins to load a snapshot that is [verified](Received::Verified). False if that transfer has ended.
+    pub fn load(&mut self, shard: ShardId, transfer: u64) -> bool {
+        let incoming = self.incoming.get_mut(&shard);
+        incoming.is_some_and(|it| it.number == transfer && it.begin_load())
+    }
+
+    /// Whether a verified snapshot of the shard is being loaded, or waits for that.
+    pub(super) fn is_loading(&self, shard: ShardId) -> bool {
+        self.incoming.get(&shard).is_some_and(Incoming::is_verified)
     }
 
     /// Takes a [`Chunk`]; [`Receiver::poll`] goes on.
@@ -209,11 +277,12 @@ impl<D: Disk> Receiver<D> {
         letters: &mut Vec<Letter>,
         received: &mut Vec<Received>,
     ) -> Option<Duration> {
-        let mut order: Vec<(u64, ShardId)> = self
+        // One whose pause has ended does not displace one that runs.
+        let mut order: Vec<((bool, u64), ShardId)> = self
             .incoming
             .iter()
             .filter(|(_, incoming)| !incoming.is_paused(now))
-            .map(|(shard, incoming)| (incoming.number, *shard))
+            .map(|(shard, incoming)| ((!incoming.has_begun(), incoming.number), *shard))
             .collect();
         order.sort_unstable();
         let mut again = false;
@@ -222,23 +291,48 @@ impl<D: Disk> Receiver<D> {
                 continue;
             };
             let received_before = incoming.received();
-            let outcome = incoming.run(now, &self.snapshots, &self.settings, letters);
+            let attempts = self.attempts.entry(shard).or_default();
+            let mut files = Files {
+                snapshots: &self.snapshots,
+                tiering: &self.tiering,
+                pinned: &mut attempts.pinned,
+            };
+            let outcome = incoming.run(now, &mut files, &self.settings, letters);
             let (wanted, latest) = (incoming.wanted, incoming.latest());
             let event = match outcome {
                 Ok(None) => continue,
-                Ok(Some(loaded)) => Received::Loaded {
-                    left_behind: self.snapshots.remove_older(loaded.id).err(),
-                    id: loaded.id,
-                    meta: Box::new(loaded.meta),
-                    keyspace: loaded.keyspace,
-                    bytes: loaded.bytes,
-                },
-                Err(Ended::NoRoom(error)) => {
+                Ok(Some(verified @ Received::Verified { .. })) => {
+                    received.push(verified);
+                    continue;
+                }
+                Ok(Some(loaded)) => {
+                    self.attempts.remove(&shard);
+                    loaded
+                }
+                Err(Ended::NoRoom { error, is_crowded }) => {
+                    attempts.pinned.clear();
+                    received.extend(
+                        attempts
+                            .note_crowded(is_crowded)
+                            .then_some(Received::Crowded(wanted)),
+                    );
                     self.next_number += 1;
-                    let pause = DISK_PAUSES[usize::from(received_before >= MUCH_BYTES)];
+                    let pause =
+                        DISK_PAUSES[usize::from(is_crowded || received_before >= MUCH_BYTES)];
                     incoming.pause(now + pause, self.next_number);
                     received.push(Received::NoRoom { wanted, error });
                     continue;
+                }
+                Err(Ended::NotLoaded(error, took)) => {
+                    let pause = (took * LOAD_PAUSE_FACTOR).clamp(LOAD_PAUSES[0], LOAD_PAUSES[1]);
+                    attempts.paused = Some(now + pause);
+                    let is_crowded = self.tiering.lacks_disk() && incoming.replaced_bytes > Some(0);
+                    received.extend(
+                        attempts
+                            .note_crowded(is_crowded)
+                            .then_some(Received::Crowded(wanted)),
+                    );
+                    Received::Failed { wanted, error }
                 }
                 Err(Ended::Failed(_)) if latest != wanted => {
                     incoming.switch();
@@ -253,10 +347,18 @@ impl<D: Disk> Receiver<D> {
         }
         // One that ended may have made room for one that waits.
         again |= order.len() > self.settings.receiving && !received.is_empty();
+        let replaced = self.incoming.values().filter_map(|it| it.replaced_bytes);
+        self.tiering.set_replaced_bytes(replaced.sum());
+        self.attempts.retain(|shard, it| {
+            let expires = it.expires.unwrap_or(now + KEPT_FOR);
+            it.expires = (!self.incoming.contains_key(shard)).then_some(expires);
+            it.expires.is_none_or(|at| now < at)
+        });
         let next = self
             .incoming
             .values()
             .filter_map(|incoming| incoming.due(now, &self.settings))
+            .chain(self.attempts.values().filter_map(|it| it.expires))
             .min();
         if again { Some(now) } else { next }
     }

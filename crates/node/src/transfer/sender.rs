@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::NodeId;
-use wal::{Disk, SnapshotError, SnapshotId, SnapshotReader, Snapshots};
+use wal::{Disk, SnapshotError, SnapshotId, Snapshots};
 
+use super::stream::Source;
 use super::{Chunk, Content, Fetch, Kind, Letter, MessageError, Settings};
+use crate::tiering::Tiering;
 
 /// Of one node no more questions wait than this; those beyond are dropped, and asked again. It is the largest window.
 const WAITING_MAX: usize = 1024;
@@ -17,6 +19,7 @@ const WAITING_MAX: usize = 1024;
 /// called.
 pub struct Sender<D: Disk> {
     snapshots: Arc<Snapshots<D>>,
+    tiering: Arc<Tiering<D>>,
     settings: Settings,
     /// Files that are being sent.
     open: BTreeMap<(NodeId, SnapshotId), Open<D>>,
@@ -28,15 +31,20 @@ pub struct Sender<D: Disk> {
 }
 
 struct Open<D: Disk> {
-    reader: SnapshotReader<D>,
+    source: Source<D>,
     used: Duration,
 }
 
 impl<D: Disk> Sender<D> {
     /// One that sends what is in that folder.
-    pub fn new(snapshots: Arc<Snapshots<D>>, settings: Settings) -> Sender<D> {
+    pub fn new(
+        snapshots: Arc<Snapshots<D>>,
+        tiering: Arc<Tiering<D>>,
+        settings: Settings,
+    ) -> Sender<D> {
         Sender {
             snapshots,
+            tiering,
             settings,
             open: BTreeMap::new(),
             waiting: VecDeque::new(),
@@ -126,8 +134,8 @@ impl<D: Disk> Sender<D> {
             chunk.encode(body);
         };
         let open = match self.opened(now, to, id) {
-            Ok(Some(open)) => open,
-            Ok(None) => return say(Content::Busy),
+            Ok(Ok(open)) => open,
+            Ok(Err(refusal)) => return say(refusal),
             Err(error) => {
                 if !is_missing(&error) {
                     damaged.push((id, error));
@@ -136,11 +144,10 @@ impl<D: Disk> Sender<D> {
             }
         };
         open.used = now;
-        let mut piece = Vec::new();
         let bytes = bytes.min(Settings::CHUNK_BYTES_MAX);
-        match read(&mut open.reader, offset, bytes, &mut piece) {
-            Ok(()) => {
-                let (length, checksum) = (open.reader.length(), open.reader.checksum());
+        match open.source.read(offset, bytes) {
+            Ok(piece) => {
+                let (length, checksum) = (open.source.length(), open.source.checksum());
                 say(Content::Piece {
                     length,
                     checksum,
@@ -164,26 +171,29 @@ impl<D: Disk> Sender<D> {
         }
     }
 
-    /// The open file for that node; `None` if there are enough.
+    /// The open file for that node, or the refusal to send.
     fn opened(
         &mut self,
         now: Duration,
         to: NodeId,
         id: SnapshotId,
-    ) -> Result<Option<&mut Open<D>>, SnapshotError> {
+    ) -> Result<Result<&mut Open<D>, Content<'static>>, SnapshotError> {
         let key = (to, id);
         if !self.open.contains_key(&key) {
             // A node that asks for another snapshot of a shard is done with the one before.
             self.open
                 .retain(|(node, open), _| (*node, open.shard) != (to, id.shard));
             if self.open.len() >= self.settings.sending {
-                return Ok(None);
+                return Ok(Err(Content::Busy));
             }
-            let reader = self.snapshots.read(id)?;
-            self.open.insert(key, Open { reader, used: now });
+            let source = Source::new(self.snapshots.read(id)?, &self.tiering);
+            if source.is_damaged() {
+                // A new snapshot follows once the segment's values have moved.
+                return Ok(Err(Content::Gone));
+            }
+            self.open.insert(key, Open { source, used: now });
         }
-        let open = self.open.get_mut(&key);
-        Ok(open)
+        Ok(self.open.get_mut(&key).ok_or(Content::Gone))
     }
 
     fn spend(&mut self, now: Duration, bytes: u64) {
@@ -197,24 +207,4 @@ impl<D: Disk> Sender<D> {
 
 fn is_missing(error: &SnapshotError) -> bool {
     matches!(error, SnapshotError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
-}
-
-/// Reads that many bytes from there on, or up to the end.
-fn read<D: Disk>(
-    reader: &mut SnapshotReader<D>,
-    offset: u64,
-    bytes: u32,
-    out: &mut Vec<u8>,
-) -> Result<(), SnapshotError> {
-    let chunk_bytes = SnapshotReader::<D>::CHUNK_BYTES as u64;
-    let end = offset.saturating_add(u64::from(bytes)).min(reader.length());
-    let mut at = offset;
-    while at < end {
-        let (number, within) = (at / chunk_bytes, (at % chunk_bytes) as usize);
-        let chunk = reader.chunk(number)?;
-        let part = &chunk[within..chunk.len().min(within + (end - at) as usize)];
-        out.extend_from_slice(part);
-        at += part.len() as u64;
-    }
-    Ok(())
 }

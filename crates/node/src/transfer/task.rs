@@ -10,9 +10,11 @@ use shard::{SnapshotMeta, WantedEntries};
 use tracing::{debug, error, info, warn};
 use wal::{Disk, SnapshotId, Snapshots};
 
-use super::{Kind, MessageError, Received, Receiver, Sender, Settings, Wanted};
+use super::reload::{Reload, Unloaded};
+use super::{Kind, MessageError, Received, Receiver, Sender, Settings, TransferError, Wanted};
 use crate::dispatch::{self, Storage};
 use crate::startup::{empty_keyspace, write_snapshot};
+use crate::tiering::Tiering;
 use crate::{Order, wire};
 
 /// The wait after a snapshot of a removed replica could not be deleted.
@@ -26,6 +28,8 @@ pub enum Input {
     Chunk(NodeId, Vec<u8>),
     /// The snapshot that the shard's replica needs now.
     Want(ShardId, Option<Wanted>),
+    /// The shard's replica has dropped its state. The driver holds this back until that memory is free.
+    Unloaded(ShardId, Unloaded),
     /// A follower needs entries that are only in the log.
     Read(ShardId, WantedEntries),
     /// There is a connection to a peer.
@@ -50,6 +54,11 @@ pub struct Transfers<D: Disk> {
     sender: Sender<D>,
     receiver: Receiver<D>,
     snapshots: Arc<Snapshots<D>>,
+    tiering: Arc<Tiering<D>>,
+    /// The replicas without a state. A reload runs while no received snapshot is being loaded.
+    reloads: BTreeMap<ShardId, Reload<D>>,
+    /// Those that have dropped it for a transfer that had ended already.
+    stranded: Vec<ShardId>,
     reads: Vec<(ShardId, WantedEntries)>,
     initial: BTreeMap<ShardId, InitialSnapshot>,
     /// Replicas whose snapshots are still to be deleted, at `remove_at`.
@@ -59,11 +68,18 @@ pub struct Transfers<D: Disk> {
 
 impl<D: Disk> Transfers<D> {
     /// With no transfer in progress.
-    pub fn new(snapshots: Arc<Snapshots<D>>, settings: Settings) -> Transfers<D> {
+    pub fn new(
+        snapshots: Arc<Snapshots<D>>,
+        tiering: Arc<Tiering<D>>,
+        settings: Settings,
+    ) -> Transfers<D> {
         Transfers {
-            sender: Sender::new(Arc::clone(&snapshots), settings),
-            receiver: Receiver::new(Arc::clone(&snapshots), settings),
+            sender: Sender::new(Arc::clone(&snapshots), Arc::clone(&tiering), settings),
+            receiver: Receiver::new(Arc::clone(&snapshots), Arc::clone(&tiering), settings),
             snapshots,
+            tiering,
+            reloads: BTreeMap::new(),
+            stranded: Vec::new(),
             reads: Vec::new(),
             initial: BTreeMap::new(),
             destroyed: Vec::new(),
@@ -77,6 +93,13 @@ impl<D: Disk> Transfers<D> {
             Input::Fetch(from, body) => self.sender.fetch(from, &body).map_err(|e| (from, e))?,
             Input::Chunk(from, body) => self.receiver.chunk(from, &body).map_err(|e| (from, e))?,
             Input::Want(shard, wanted) => self.receiver.want(shard, wanted),
+            Input::Unloaded(shard, unloaded) => {
+                self.tiering.set_maxmemory(unloaded.maxmemory);
+                self.reloads.insert(shard, Reload::new(shard, unloaded));
+                if !self.receiver.load(shard, unloaded.transfer) {
+                    self.stranded.push(shard);
+                }
+            }
             Input::Read(shard, wanted) => self.reads.push((shard, wanted)),
             Input::Found(shard, initial) => drop(self.initial.insert(shard, *initial)),
             Input::Greeted(node) => self.receiver.greeted(node),
@@ -100,11 +123,17 @@ impl<D: Disk> Transfers<D> {
             driver.order(shard, Order::EntriesRead { replica, entries });
         }
         self.write_initial(driver);
+        for shard in self.stranded.drain(..) {
+            if !self.receiver.is_loading(shard) {
+                driver.order(shard, Order::FetchFailed);
+            }
+        }
         if self.remove_at.is_some_and(|at| at <= now) {
             self.remove_destroyed(now, driver);
         }
         let (mut letters, mut damaged, mut received) = (Vec::new(), Vec::new(), Vec::new());
         let sender_due = self.sender.poll(now, &mut letters, &mut damaged);
+        self.measure_untiered(driver);
         let receiver_due = self.receiver.poll(now, &mut letters, &mut received);
         for letter in letters {
             let kind = match letter.kind {
@@ -127,10 +156,36 @@ impl<D: Disk> Transfers<D> {
             driver.order(id.shard, order);
         }
         for received in received {
+            if let Received::Loaded { id, .. } = &received {
+                self.reloads.remove(&id.shard);
+            }
             report(received, driver);
         }
-        let due = [sender_due, receiver_due, self.remove_at];
+        let due = [
+            sender_due,
+            receiver_due,
+            self.reload(now, driver),
+            self.remove_at,
+        ];
         due.into_iter().flatten().min()
+    }
+
+    /// Without tiering, only a state that is being loaded reports its memory. It must fit beside the others.
+    fn measure_untiered(&self, driver: &impl Storage) {
+        let is_needed = !self.reloads.is_empty() && !self.tiering.spills();
+        let shards = is_needed.then(|| driver.shards()).into_iter().flatten();
+        let bytes = shards.map(|it| driver.replay_cost(it).memory_bytes as usize);
+        self.tiering.set_untiered_bytes(bytes.sum());
+    }
+
+    /// Continues the reloads, and returns when the next step is due.
+    fn reload(&mut self, now: Duration, driver: &mut impl Storage) -> Option<Duration> {
+        let waits = |shard| self.receiver.is_loading(shard);
+        (self.reloads).retain(|shard, it| {
+            waits(*shard) || !it.poll(now, &self.snapshots, &self.tiering, driver)
+        });
+        let running = self.reloads.iter().filter(|(shard, _)| !waits(**shard));
+        running.map(|(_, it)| it.due).min()
     }
 
     fn write_initial(&mut self, driver: &mut impl Storage) {
@@ -178,6 +233,17 @@ impl<D: Disk> Transfers<D> {
 
 fn report(received: Received, driver: &mut impl Storage) {
     match received {
+        Received::Verified { id, transfer, meta } => {
+            let (replica, meta) = (id.replica, *meta);
+            driver.order(
+                id.shard,
+                Order::Unload {
+                    replica,
+                    transfer,
+                    meta,
+                },
+            );
+        }
         Received::Loaded {
             id,
             meta,
@@ -204,8 +270,20 @@ fn report(received: Received, driver: &mut impl Storage) {
         }
         Received::Failed { wanted, error } => {
             let (shard, index) = (wanted.id.shard, wanted.id.index);
-            debug!(shard = shard.0, index, from = %wanted.from, %error, "snapshot transfer failed");
+            if matches!(error, TransferError::Gone | TransferError::Silence(_)) {
+                debug!(shard = shard.0, index, from = %wanted.from, %error, "snapshot transfer failed");
+            } else {
+                warn!(shard = shard.0, index, from = %wanted.from, %error, "cannot catch up by snapshot; trying again later");
+            }
             driver.order(shard, Order::FetchFailed);
+        }
+        Received::Crowded(wanted) => {
+            let shard = wanted.id.shard;
+            warn!(
+                shard = shard.0,
+                "the disk cannot hold a snapshot beside this replica's values; quarantining the replica, so that an empty one replaces it"
+            );
+            driver.order(shard, Order::Quarantine(wanted.replica));
         }
         Received::NoRoom { wanted, error } => {
             let shard = wanted.id.shard;

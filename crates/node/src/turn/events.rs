@@ -78,6 +78,7 @@ impl Turn {
             Some(shard) => Source::Replica {
                 is_current: (shard.is_leader() || shard.leader().is_some())
                     && shard.incoming().is_none()
+                    && shard.has_state()
                     && !shard.is_quarantined()
                     && !self.subscription.standstill.is_stuck,
             },
@@ -160,6 +161,11 @@ impl Turn {
         outside: &mut impl Outside,
         out: &mut Outputs,
     ) {
+        if let Some(shard) = self.shard.as_ref().filter(|it| it.may_have_diverged()) {
+            // Its events may differ from those of the shard, so subscribers see a gap instead.
+            self.effects.notices.clear();
+            self.effects.skipped = self.effects.skipped.max(shard.applied());
+        }
         if self.config.shard != ShardId(0)
             && !(self.relay.is_idle() && self.effects.notices.is_empty())
         {
@@ -252,7 +258,8 @@ impl Turn {
         if let Some(shard) = &self.shard
             && (skipped > 0 || !self.subscribers.is_empty())
         {
-            let last = match shard.is_applying() {
+            let last = match shard.is_applying() || !shard.has_state() || shard.may_have_diverged()
+            {
                 true => LastEvents::UNKNOWN,
                 false => outside.read_keyspace(LastEvents::in_state),
             };

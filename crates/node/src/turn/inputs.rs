@@ -12,6 +12,7 @@ use shard::{
 use wal::StoredEntry;
 
 use crate::control::ShardOrder;
+use crate::transfer::Unloaded;
 use crate::wire::{Feed, Inquiry, Outbox, Outcome, Parcel, WaitNews};
 
 /// What has come in for a shard since its last turn. The turn takes out what it deals with.
@@ -50,7 +51,7 @@ impl Inputs {
         }
         let is_full = self.peer_bytes > limit_bytes;
         let bytes = match &message {
-            FromPeer::Raft { .. } if is_full => return None,
+            FromPeer::Raft { .. } | FromPeer::HotKeys(_) if is_full => return None,
             FromPeer::Forward { from, id, .. } if is_full => {
                 let mut outbox = Outbox::default();
                 outbox.put_forwarded(*from, shard, *id, &Err(Refusal::Busy));
@@ -65,6 +66,7 @@ impl Inputs {
                 false => events.len(),
             },
             FromPeer::Raft { bytes, .. } => bytes.len(),
+            FromPeer::HotKeys(keys) => keys.iter().map(|(_, key)| key.len()).sum(),
             FromPeer::Forward { commands, .. } => commands.size_bytes(),
             // Replies and connection events must not be lost.
             _ => 0,
@@ -166,6 +168,8 @@ pub enum FromPeer {
         /// The message.
         message: Feed,
     },
+    /// A sample of the keys that the leader reads.
+    HotKeys(Vec<(base::Db, Vec<u8>)>),
     /// A payload of the outbox could not be queued for sending: it is certain that it did not arrive.
     Unsent {
         /// Whom it was for.
@@ -224,6 +228,12 @@ pub enum Order {
     CopiesWanted,
     /// The state of this replica differs from the majority's: it stops serving.
     Quarantine(ReplicaId),
+    /// See [`shard::Shard::retire`].
+    Retire,
+    /// See [`shard::Shard::note_durable_quarantine`].
+    Held(ReplicaId, u64),
+    /// See [`shard::Shard::reinstate`].
+    Reinstate(Vec<ReplicaId>),
     /// The shard is to regain its quorum with these replicas.
     Recover(shard::Survivors),
     /// See [`shard::Shard::note_set_aside`].
@@ -239,6 +249,18 @@ pub enum Order {
         /// How large it is.
         bytes: u64,
     },
+    /// A received snapshot is verified. If the replica still needs it, it drops its state: see
+    /// [`Outputs::unloaded`](crate::Outputs::unloaded).
+    Unload {
+        /// Whose.
+        replica: ReplicaId,
+        /// The number of the transfer.
+        transfer: u64,
+        /// What it holds.
+        meta: SnapshotMeta,
+    },
+    /// That snapshot could not be loaded, and this is the dropped state again.
+    Reload(Unloaded, Box<ShardState>),
     /// A snapshot of another replica has arrived, is complete on this node's disk as this replica's own,
     /// and is loaded.
     Install {
@@ -322,6 +344,7 @@ impl Order {
             self,
             Order::Create { .. }
                 | Order::Destroy { .. }
+                | Order::Unload { .. }
                 | Order::Install { .. }
                 | Order::Founded { .. }
         )
@@ -355,6 +378,9 @@ impl From<ShardOrder> for Order {
             ShardOrder::Format(format) => Order::Format(format),
             ShardOrder::Check(request) => Order::Check(request),
             ShardOrder::Quarantine(replica) => Order::Quarantine(replica),
+            ShardOrder::Held(replica, index) => Order::Held(replica, index),
+            ShardOrder::Retire => Order::Retire,
+            ShardOrder::Reinstate(outranked) => Order::Reinstate(outranked),
             ShardOrder::Recover(survivors) => Order::Recover(survivors),
         }
     }

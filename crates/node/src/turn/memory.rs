@@ -9,6 +9,11 @@
 //!
 //! Deleted data that a snapshot retains counts for the hard limit alone. Eviction cannot free it, and writes wait for it. They
 //! also wait for data that was just freed to leave the resident memory that nodes report.
+//!
+//! If a replica has tiering, [`tiered`] decides the excess, the budget and the waits instead.
+
+mod ceilings;
+mod tiered;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +21,16 @@ use std::time::Duration;
 
 use base::{Db, Feature, ShardId};
 use commands::eviction::{EVICT, FULL, NO, YES};
-use keyspace::{Budget, Coldness, Keyspace, Policy, Relief, ShardState};
+use keyspace::{Budget, Coldness, Keyspace, Measure, Policy, Relief, ShardState};
 use shard::{Commands, Priority, Request, Shard};
 
 use super::outside::TurnClock;
-use super::{Outside, Turn, Worker};
+use super::{Outside, Turn, TurnConfig, Worker};
 use crate::memory::shares::{Overdue, Usage};
+use crate::memory::tiers::Sizes;
 use crate::memory::{Capacity, Limits, NodeMemory};
+use ceilings::{Bound, Demand};
+use tiered::{Stage, Tiered};
 
 /// So many keys go at a time at most, and twice as many as there were writes since the last time.
 const EVICTED: usize = 1000;
@@ -30,8 +38,6 @@ const EVICTED: usize = 1000;
 const WRITE_BYTES: usize = 64;
 /// Less growth than this is never a burst, and no reason for replicas to evict on their own.
 const SMALL_BYTES: usize = 1 << 20;
-/// Writes whose replies are predicted to take more than this are a burst. Entries in flight would all be applied before any is sent.
-const LARGE_REPLY_BYTES: usize = 4 << 20;
 /// A shard evicts this much beyond its share for its own writes, so that small writes need not wait for another shard's turn.
 const BEYOND_SHARE_BYTES: usize = 64 << 10;
 /// A cold shard keeps this fraction of `maxmemory` free for warmer ones.
@@ -40,7 +46,7 @@ const YIELDED_DIVISOR: usize = 32;
 const RESIDENT_LAG: Duration = Duration::from_secs(5);
 /// A move that makes no progress for this long has most likely been given up.
 const MOVE_IDLE: Duration = Duration::from_secs(60);
-/// A burst that waits for another one tries again this often.
+/// Work that waits for a burst or for memory tries again this often.
 pub(super) const BURST_RETRY: Duration = Duration::from_millis(1);
 
 /// The term and index of an entry.
@@ -48,7 +54,7 @@ type EntryId = (u64, u64);
 
 /// The memory accounting of one shard.
 pub(super) struct Memory {
-    node: Arc<NodeMemory>,
+    pub(super) node: Arc<NodeMemory>,
     shard: ShardId,
     /// As of the last tick.
     capacity: Option<Capacity>,
@@ -81,6 +87,11 @@ pub(super) struct Memory {
     pub(super) waits_since: Option<Duration>,
     /// See [`Turn::refuses_for_memory`].
     refuses: bool,
+    tiered: Option<Tiered>,
+    /// What the node has of this shard's tiers.
+    sizes: Option<Sizes>,
+    /// The last result of [`Memory::check_spilling`].
+    pub(super) holds_apply: bool,
 }
 
 impl Memory {
@@ -104,6 +115,9 @@ impl Memory {
             burst: None,
             waits_since: None,
             refuses: false,
+            tiered: None,
+            sizes: None,
+            holds_apply: false,
         }
     }
 
@@ -186,7 +200,7 @@ impl Memory {
             )
         });
         let has_evicted = std::mem::replace(&mut self.evicted_keys, evicted) < evicted;
-        let Some(shard) = shard.filter(|_| shares_eviction) else {
+        let Some(shard) = shard.filter(|_| shares_eviction && self.tiered.is_none()) else {
             self.overdue = Overdue::default();
             return;
         };
@@ -224,8 +238,10 @@ impl Memory {
     /// only because of data that is freed already.
     fn awaits_freeing(&self, shard: &Shard, keyspace: &ShardState, writes: &[Request]) -> bool {
         let retained = self.retained(keyspace);
-        let has_shrunk = self.recent_peak.0 > self.node.used_bytes() + SMALL_BYTES;
-        let Some(limits) = self.limits(keyspace).filter(|_| retained > 0 || has_shrunk) else {
+        let Some(limits) = self
+            .limits(keyspace)
+            .filter(|_| retained > 0 || self.has_shrunk())
+        else {
             return false;
         };
         let mut writes = writes.iter().map(|request| &request.commands);
@@ -242,70 +258,137 @@ impl Memory {
             && writes.any(|commands| commands.priority(keyspace) == Priority::Data)
     }
 
-    /// The budget for an entry of `writes`, and whether they are a burst.
+    #[inline]
+    fn demand(
+        &self,
+        shard: &Shard,
+        keyspace: &ShardState,
+        writes: &[Request],
+        predicts: bool,
+    ) -> Demand {
+        let (shards, has_burst) = (self.node.shards(), self.burst.is_some());
+        let mut demand = Demand::new(shard, keyspace, writes, shards, has_burst);
+        if predicts || shards > 1 {
+            let growth = writes.iter().map(|it| it.commands.growth_bytes(keyspace));
+            demand.predicted = growth.sum();
+        }
+        demand
+    }
+
+    /// The budget for an entry of `writes`, whether they are a burst, and whether they should wait for memory.
+    fn plan(
+        &self,
+        shard: &Shard,
+        keyspace: &ShardState,
+        writes: &[Request],
+    ) -> (Budget, bool, bool) {
+        let Some(tiered) = &self.tiered else {
+            let (budget, is_burst) = self.budget(shard, keyspace, writes);
+            return (
+                budget,
+                is_burst,
+                self.awaits_freeing(shard, keyspace, writes),
+            );
+        };
+        let (retained, demand) = (
+            self.retained(keyspace),
+            self.demand(shard, keyspace, writes, true),
+        );
+        let room = tiered.room(&self.node, keyspace, retained);
+        let (budget, is_burst) = room.budget(keyspace, &demand);
+        let is_held = retained > 0 || shard.in_flight_bytes() > 0;
+        let is_short = room.will_grow(&demand, is_held, self.has_shrunk())
+            || self.lags(keyspace, Stage::Propose);
+        let grows = |it: &Request| it.commands.priority(keyspace) == Priority::Data;
+        (budget, is_burst, is_short && writes.iter().any(grows))
+    }
+
+    fn has_shrunk(&self) -> bool {
+        self.recent_peak.0 > self.node.used_bytes() + SMALL_BYTES
+    }
+
+    fn lags(&self, keyspace: &ShardState, stage: Stage) -> bool {
+        let held = keyspace.live_bytes() + self.elsewhere() + self.retained(keyspace);
+        (self.tiered.as_ref()).is_some_and(|it| it.lags(&self.node, keyspace, held, stage))
+    }
+
+    /// Decides whether committed entries wait until values have spilled. No job may have the keyspace.
+    #[inline]
+    pub(super) fn check_spilling(&mut self, shard: &Shard, outside: &mut impl Outside) -> bool {
+        self.holds_apply = self.tiered.is_some() && {
+            let stage = if shard.is_leader() {
+                Stage::Lead
+            } else {
+                Stage::Follow
+            };
+            outside.read_keyspace(|keyspace| self.lags(keyspace, stage))
+        };
+        self.holds_apply
+    }
+
+    /// Whether writes wait in a shard with tiering, which can take longer than a forwarding node waits in silence.
+    pub(super) fn is_throttled(&self) -> bool {
+        self.holds_apply || self.tiered.is_some() && self.waits_since.is_some()
+    }
+
+    /// Learns which nodes of the shard have tiering.
+    pub(super) fn find_tiers(&mut self, config: &TurnConfig, shard: Option<&Shard>, now: Duration) {
+        self.tiered = Tiered::new(&self.node, config, shard, self.tiered.as_ref(), now);
+        self.holds_apply &= shard.is_some();
+    }
+
+    /// Reports the shard's tiers to the node. Returns whether they have changed, which spilling does without an entry.
+    fn publish_sizes(&mut self, shard: Option<&Shard>, keyspace: &ShardState) -> bool {
+        let sizes = shard.filter(|_| self.tiered.is_some()).map(|shard| {
+            let mut sizes = Sizes::of(keyspace);
+            sizes.evictable = shard.leader().map_or(0.0, |_| sizes.evictable);
+            sizes
+        });
+        if std::mem::replace(&mut self.sizes, sizes) == sizes {
+            return false;
+        }
+        match sizes {
+            Some(sizes) => self.node.tiers().local.insert(self.shard, sizes),
+            None => self.node.tiers().local.remove(&self.shard),
+        };
+        true
+    }
+
+    /// Without tiering: the budget for an entry of `writes`, and whether they are a burst.
     fn budget(&self, shard: &Shard, keyspace: &ShardState, writes: &[Request]) -> (Budget, bool) {
         let Some(limits) = self.limits(keyspace) else {
             return (Budget::UNLIMITED, false);
         };
-        let (shards, policy) = (self.node.shards(), keyspace.eviction().policy);
-        let evicts = policy != Policy::NoEviction && !limits.is_guard;
-        let writes = writes.iter().map(|request| &request.commands);
-        let logged =
-            shard.in_flight_bytes() + writes.clone().map(Commands::size_bytes).sum::<usize>();
-        let replies: usize = writes
-            .clone()
-            .map(|commands| commands.reply_bytes(keyspace))
-            .sum();
-        let predicted: usize = match shards > 1 || evicts {
-            true => writes.map(|commands| commands.growth_bytes(keyspace)).sum(),
-            false => 0,
-        };
+        let evicts = keyspace.eviction().policy != Policy::NoEviction && !limits.is_guard;
+        let demand = self.demand(shard, keyspace, writes, evicts);
         let (size, used) = (
             keyspace.data_bytes(),
             keyspace.live_bytes() + self.elsewhere(),
         );
+        let (soft, spare) = (limits.soft_bytes, limits.spare_bytes);
         let hard = limits.hard_bytes.saturating_sub(self.retained(keyspace));
-        // Leaders on other nodes hand out the same free memory at the same time.
-        let leaders = shards.min(shard.membership().members().len()).max(1);
-        let sharers = if self.burst.is_some() {
-            leaders
-        } else {
-            shards
-        };
-        let ceiling = |limit: usize| match limit.checked_sub(used) {
-            // Small keys take several times their bytes in the log.
-            Some(free) => {
-                let share = (free / sharers).saturating_add(4 * logged);
-                size.saturating_add(share.min(free).min(limits.spare_bytes))
-            }
-            None => size.saturating_sub(used - limit),
-        };
-        // Replicas evict at random, so they wait until the leader's better choice is clearly late.
-        let soft = limits.soft_bytes;
-        let late =
-            soft.saturating_add(SMALL_BYTES + soft / 32 + 2 * logged + predicted.min(soft / 16));
-        // Even above the hard limit, a script that removes more than it adds must be able to finish.
-        let headroom = (hard.saturating_sub(used) / leaders).min(limits.spare_bytes);
-        // Nor do they evict for a larger shard, as long as the process has the memory to wait for that one.
         let of_others = self.share_of_others(keyspace, 0, used.saturating_sub(soft));
-        let evict_above = late.saturating_add(of_others).min(soft.midpoint(hard));
+        let bound = Bound {
+            used,
+            soft,
+            hard,
+            spare,
+            evicts,
+            of_others,
+        };
+        let (refuse_bytes, evict_bytes) = demand.ceilings(size, &bound);
+        // Even above the hard limit, a script that removes more than it adds must be able to finish.
+        let headroom = (hard.saturating_sub(used) / demand.leaders).min(spare);
         let budget = Budget {
-            // A shard without keys to evict relies on the other shards.
-            refuse_bytes: match evicts && shards > 1 {
-                true if policy.is_volatile() => ceiling(late),
-                true => usize::MAX,
-                false => ceiling(soft.min(hard)),
-            },
-            evict_bytes: match evicts {
-                true => ceiling(evict_above).max(size),
-                false => usize::MAX,
-            },
+            refuse_bytes,
+            evict_bytes,
             hard_bytes: size.saturating_add(headroom.max(SMALL_BYTES)),
             string_bytes: limits.string_bytes,
+            tier: None,
         };
-        let share = soft.saturating_sub(used) / shards;
-        let grows = shards > 1 && predicted > share.max(SMALL_BYTES);
-        (budget, grows || replies > LARGE_REPLY_BYTES)
+        let share = soft.saturating_sub(used) / demand.shards;
+        let grows = demand.shards > 1 && demand.predicted > share.max(SMALL_BYTES);
+        (budget, grows || demand.has_large_replies)
     }
 }
 
@@ -318,6 +401,7 @@ impl Turn {
     /// Joins the accounting of the node's other shards. To be called before the first turn.
     pub fn share_memory(&mut self, node: Arc<NodeMemory>) {
         self.memory = Memory::new(node, self.config.shard);
+        (self.memory).find_tiers(&self.config, None, Duration::ZERO);
     }
 
     /// The cluster has this many shards now.
@@ -362,17 +446,23 @@ impl Turn {
             let members = shard.map_or(&[][..], |shard| shard.membership().members());
             memory.capacity = memory
                 .node
-                .capacity(members.iter().map(|member| member.node));
+                .capacity(members.iter().map(|member| member.node), self.config.format);
         }
         if tick {
             memory.data_bytes = outside.read_keyspace(|it| it.data_bytes());
+            if shard.is_some_and(|shard| shard.applied() > 0) {
+                (memory.node).set_maxmemory(outside.read_keyspace(|it| it.eviction().limit_bytes));
+            }
         }
         let is_done = |entry| shard.is_none_or(|shard| is_done(shard, entry));
         if is_done(memory.eviction) {
             memory.eviction_bytes = 0;
         }
         let applied = shard.map_or(0, Shard::applied);
-        let has_changed = applied != memory.published.1 || memory.eviction_bytes > 0;
+        let mut has_changed = applied != memory.published.1 || memory.eviction_bytes > 0;
+        if tick || memory.tiered.is_some() {
+            has_changed |= outside.read_keyspace(|state| memory.publish_sizes(shard, state));
+        }
         if tick || (has_changed && memory.node.shards() > 1) {
             let now = tick.then(|| outside.now().wall);
             let (used, retained) = outside.read_keyspace(|state| {
@@ -407,18 +497,12 @@ impl Turn {
             }
             memory.set_target(shard, outside);
             outside.read_keyspace(|keyspace| {
-                let free = |limits: Limits| {
-                    limits
-                        .hard_bytes
-                        .saturating_sub(memory.node.used_bytes() + memory.node.retained_bytes())
-                        .min(limits.spare_bytes)
-                };
-                keyspace.set_free_memory(memory.limits(keyspace).map_or(usize::MAX, free));
+                keyspace.set_free_memory(match &memory.tiered {
+                    Some(tiered) => tiered.free_here(keyspace, held),
+                    None => (memory.limits(keyspace)).map_or(usize::MAX, |it| it.free_bytes(held)),
+                });
                 memory.refuses = shard.filter(|it| it.is_leader()).is_some_and(|shard| {
-                    let (budget, _) = memory.budget(shard, keyspace, &[]);
-                    let can_evict =
-                        budget.evict_bytes != usize::MAX && keyspace.evictable_bytes() > 0;
-                    keyspace.data_bytes() >= budget.refuse_bytes && !can_evict
+                    keyspace.refuses_under(&memory.plan(shard, keyspace, &[]).0, 0)
                 });
             });
         }
@@ -444,13 +528,11 @@ impl Turn {
         }
         self.make_room(writes, clock, outside);
         let (memory, shard) = (&mut self.memory, self.shard.as_ref()?);
-        let (mut budget, is_burst) =
-            outside.read_keyspace(|keyspace| memory.budget(shard, keyspace, writes));
-        let awaits_freeing =
-            outside.read_keyspace(|keyspace| memory.awaits_freeing(shard, keyspace, writes));
+        let (mut budget, is_burst, awaits_freeing) =
+            outside.read_keyspace(|keyspace| memory.plan(shard, keyspace, writes));
         if is_burst && !awaits_freeing && memory.node.try_begin_burst() {
             memory.burst = Some((shard.term(), shard.last_index() + 1));
-            (budget, _) = outside.read_keyspace(|keyspace| memory.budget(shard, keyspace, writes));
+            (budget, ..) = outside.read_keyspace(|keyspace| memory.plan(shard, keyspace, writes));
         } else if is_burst || awaits_freeing {
             let now = clock.now(outside).monotonic;
             // Before a forwarding node would give up, the writes go on with the shard's ordinary share.
@@ -479,12 +561,14 @@ impl Turn {
         let most = EVICTED + 2 * std::mem::take(&mut memory.writes);
         let has_budgets = self.config.format.has(Feature::MemoryBudgets);
         let (excess, is_full) = outside.read_keyspace(|keyspace| {
-            (
-                memory.excess(keyspace, writes, has_budgets),
-                keyspace.is_full(),
-            )
+            let excess = match &memory.tiered {
+                Some(tiered) => tiered.room(&memory.node, keyspace, 0).excess,
+                None => (memory.excess(keyspace, writes, has_budgets), Measure::Whole),
+            };
+            (excess, keyspace.is_full())
         });
-        if (excess == 0 && !is_full) || !self.log_state.admits(0, Priority::Freeing, shard, outside)
+        if (excess.0 == 0 && !is_full)
+            || !self.log_state.admits(0, Priority::Freeing, shard, outside)
         {
             return;
         }
@@ -500,10 +584,11 @@ impl Turn {
             return;
         };
         memory.eviction_bytes = match &relief {
-            Relief::Evict(keys) if memory.node.shards() > 1 => outside.read_keyspace(|keyspace| {
-                let entries = keys.iter().filter_map(|(db, key)| keyspace.entry(*db, key));
-                entries.map(|entry| entry.memory_bytes()).sum()
-            }),
+            Relief::Evict(keys) if memory.node.shards() > 1 && memory.tiered.is_none() => outside
+                .read_keyspace(|keyspace| {
+                    let entries = keys.iter().filter_map(|(db, key)| keyspace.entry(*db, key));
+                    entries.map(|entry| entry.memory_bytes()).sum()
+                }),
             _ => 0,
         };
         shard.propose_own(now, random, &commands(relief), &mut self.effects);

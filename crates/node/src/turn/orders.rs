@@ -95,6 +95,11 @@ impl Turn {
                     shard.quarantine(&mut self.effects);
                 }
             }
+            Order::Held(replica, index) => {
+                (self.shard.iter_mut()).for_each(|it| it.note_durable_quarantine(replica, index));
+            }
+            Order::Retire => (self.shard.iter_mut()).for_each(|it| it.retire(&mut self.effects)),
+            Order::Reinstate(others) => self.shard.iter_mut().for_each(|it| it.reinstate(&others)),
             Order::Recover(survivors) => {
                 if let Some(shard) = &mut self.shard {
                     shard.recover(survivors);
@@ -112,7 +117,7 @@ impl Turn {
                     shard.note_set_aside();
                 }
             }
-            Order::Settings(settings) => self.settings = Some(settings),
+            Order::Settings(settings) => self.note_settings(settings),
             Order::Change { ticket, change } => match &mut self.shard {
                 Some(shard) => shard.propose_change(ticket, &change, &mut self.effects),
                 None => {
@@ -197,11 +202,13 @@ impl Turn {
                     shard.entries_read(entries);
                 }
             }
-            Order::FetchFailed => {
-                if let Some(shard) = &mut self.shard {
-                    shard.incoming_failed();
-                }
-            }
+            Order::FetchFailed => self.shard.iter_mut().for_each(Shard::incoming_failed),
+            Order::Unload {
+                replica,
+                transfer,
+                meta,
+            } => self.unload((replica, transfer), &meta, outside, out),
+            Order::Reload(unloaded, state) => self.reload(unloaded, *state, outside),
             Order::Install {
                 replica,
                 meta,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use base::{Moment, NodeId, ReplicaId};
+use keyspace::tier::Fetch;
 use keyspace::{Discarded, Notice, ShardState};
 use meta::ClusterMap;
 use shard::{
@@ -11,7 +12,7 @@ use shard::{
 use wal::WalError;
 
 use crate::Interest;
-use crate::transfer::{InitialSnapshot, Wanted};
+use crate::transfer::{InitialSnapshot, Unloaded, Wanted};
 use crate::wire::Outbox;
 
 /// Counts what was handed to the log of a node. All up to a number is durable once
@@ -27,6 +28,10 @@ pub struct Outputs {
     /// Slow work for another thread. Until its result is in [`Inputs::job`](crate::Inputs::job), turns do not change the
     /// keyspace; during a [`Job::Apply`] they do not read it either.
     pub job: Option<Job>,
+    /// Disk reads that the log needs, for other threads. A turn follows each. Those that are no longer [shared](Fetch::is_shared) are skipped.
+    pub fetches: Vec<Fetch>,
+    /// The same for reads outside the log. They go second, because each delays only one client.
+    pub read_fetches: Vec<Fetch>,
     /// By this monotonic time at the latest another turn is to come, for the sake of writes that gather and of messages
     /// that are held back. Set anew by each turn.
     pub next_turn: Option<Duration>,
@@ -45,6 +50,8 @@ pub struct Outputs {
     pub wants_snapshot: bool,
     /// The snapshot that the replica needs to go on. Set anew by each turn.
     pub fetch: Option<Wanted>,
+    /// The result of [`Order::Unload`](crate::Order::Unload). The state is in [`Outputs::replaced`].
+    pub unloaded: Option<Unloaded>,
     /// To be written, for [`Order::Founded`](crate::Order::Founded).
     pub initial: Option<InitialSnapshot>,
     /// Entries that are to be read back from the log, for [`Order::EntriesRead`](crate::Order::EntriesRead).

@@ -3,8 +3,11 @@
 //! Whoever changes the settings of the cluster tells every shard what matters to its data, and waits for that. If it cannot, for
 //! it has gone or the shard had no leader, the leader finds at its next tick that its shard lacks what this node knows.
 
+use std::sync::Arc;
+
 use base::ShardId;
 use commands::settings::ADOPT;
+use keyspace::{Eviction, Settings};
 use shard::{Commands, Priority};
 
 use super::outside::TurnClock;
@@ -14,6 +17,14 @@ use super::{Outside, Turn};
 const META: ShardId = ShardId(0);
 
 impl Turn {
+    pub(super) fn note_settings(&mut self, settings: Arc<Settings>) {
+        // A node that has no state yet needs it to load its first snapshot.
+        self.memory
+            .node
+            .set_maxmemory(Eviction::of(&settings).limit_bytes);
+        self.settings = Some(settings);
+    }
+
     pub(super) fn adopt_settings(&mut self, clock: &mut TurnClock, outside: &mut impl Outside) {
         let shard = self.shard.as_mut().filter(|shard| shard.is_leader());
         let (Some(settings), Some(shard)) = (&self.settings, shard) else {

@@ -1,4 +1,8 @@
+mod catch_up;
 mod checks;
+mod cold_reads;
+mod cold_writes;
+mod damage;
 mod events;
 mod expiry;
 mod filling;
@@ -21,5 +25,6 @@ mod sole;
 mod stalls;
 mod storms;
 mod thrift;
+mod tier_limits;
 mod waiting;
 mod world;

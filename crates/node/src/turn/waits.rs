@@ -11,6 +11,8 @@
 //!
 //! A session here need not be called. So the order in which values go out is that in which calls came, and a node that
 //! is slow to answer holds up the others for [`CALL_PATIENCE`] at the most.
+//!
+//! Values are never read from the disk here. Where a cold one would decide, the calls are tried.
 
 mod reservations;
 mod riding;
@@ -21,6 +23,7 @@ use std::time::Duration;
 
 use base::{Db, Moment, NodeId, Slot, Timestamp};
 use commands::blocking::{FINDS, Probe, READY_IN_GROUP, TAKE, Wait};
+use keyspace::tier::peek;
 use keyspace::{Classes, Kind, ShardState};
 use shard::{Commands, Origin, Request, Ticket};
 
@@ -179,7 +182,7 @@ impl Waits {
         let Request { ticket, commands } = request;
         let (command, db, args) = commands.call();
         let wait = Wait::of(command, &args).expect("whoever handed it over has looked");
-        let finds = wait.finds(keyspace, db, &args);
+        let finds = peek(|| wait.finds(keyspace, db, &args)).unwrap_or(Some(wait.keys.start));
         let found = finds.map(|key| (db, args[key].to_vec()));
         let mut keys: Vec<Key> = Vec::with_capacity(wait.keys.len());
         let named: BTreeSet<&[u8]> = args[wait.keys.clone()].iter().copied().collect();
@@ -199,7 +202,7 @@ impl Waits {
                 })
                 || group.is_some()
                     && token.is_none()
-                    && Wait::runs_first(keyspace, db, &args, now));
+                    && peek(|| Wait::runs_first(keyspace, db, &args, now)).unwrap_or(true));
         let once = is_first.then(|| commands.attempt(command, db, &args));
         self.last_place += 1;
         let former = token.and_then(|token| self.release(token));
@@ -327,7 +330,8 @@ impl Waits {
         if kind.is_none() && !has_left && !self.kinds.contains_key(&Kind::Stream) {
             return false;
         }
-        let room = kind.map(|kind| Wait::room(kind, keyspace, key.0, &key.1));
+        let room = kind
+            .map(|kind| peek(|| Wait::room(kind, keyspace, key.0, &key.1)).unwrap_or(usize::MAX));
         // Who reads in a group is told when the stream goes, or something else comes to its place.
         let room = room.filter(|room| *room > 0).unwrap_or(usize::MAX);
         let mut room = room.saturating_sub(self.reservations.count(key, None));
@@ -362,8 +366,8 @@ impl Waits {
                     let (left, all) =
                         rooms_in_groups.entry(Arc::clone(group)).or_insert_with(|| {
                             let most = queue.len();
-                            let room = Wait::room_in_group(keyspace, key.0, &key.1, group, most);
-                            let room = room.unwrap_or(usize::MAX);
+                            let room = || Wait::room_in_group(keyspace, key.0, &key.1, group, most);
+                            let room = peek(room).flatten().unwrap_or(usize::MAX);
                             let reserved = self.reservations.count(key, Some(group));
                             (room.saturating_sub(reserved), room)
                         });
@@ -377,7 +381,8 @@ impl Waits {
                     let now = now.wall.max(keyspace.stamp());
                     let reserved = self.reservations.count(key, Some(group));
                     let most = queue.len() + reserved;
-                    let idle = Wait::idle_in_group(keyspace, key.0, &key.1, group, now, most);
+                    let idle = || Wait::idle_in_group(keyspace, key.0, &key.1, group, now, most);
+                    let idle = peek(idle).unwrap_or_else(|| vec![u64::MAX; reserved + 1]);
                     idle.into_iter().skip(reserved).collect()
                 });
                 let is_free = waiter.state == State::Idle || waiter.state.counts_at(key);
@@ -399,7 +404,7 @@ impl Waits {
             if reads_alone && waiter.state == State::Idle {
                 let (command, db, args) = waiter.commands.call();
                 let wait = Wait::of(command, &args).expect("it waits");
-                if !wait.is_served(keyspace, db, &args, &key.1) {
+                if peek(|| wait.is_served(keyspace, db, &args, &key.1)) == Some(false) {
                     continue;
                 }
             }

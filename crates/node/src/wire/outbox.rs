@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use base::{Feature, Format, NodeId, ShardId};
+use base::{Db, Feature, Format, NodeId, ShardId, varint};
 use bytes::Bytes;
 use commands::Reply;
 use commands::wire::{CUT_BYTES, encode_pieces};
@@ -174,6 +174,17 @@ impl Outbox {
         self.put(to, Kind::Feed, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
             message.encode(out);
+        });
+    }
+
+    /// Adds a [`FromPeer::HotKeys`](crate::FromPeer::HotKeys).
+    pub(crate) fn put_hot_keys(&mut self, to: NodeId, shard: ShardId, keys: &[(Db, Vec<u8>)]) {
+        self.put(to, Kind::HotKeys, |out| {
+            out.extend_from_slice(&shard.0.to_le_bytes());
+            for (db, key) in keys {
+                out.push(db.number());
+                varint::put_bytes(out, key);
+            }
         });
     }
 

@@ -8,6 +8,7 @@ use base::{ClusterId, Db, Incarnation, Lineage, NodeId, ReplicaId, ShardId, Time
 use keyspace::{Expiry, ShardState};
 use meta::{ClusterMap, Founder, Member, Membership, Role};
 use node::startup::{self, Dirs, OpenError, Recovered};
+use node::tiering::Settings;
 use shard::SnapshotMeta;
 use wal::testing::MemDisk;
 use wal::{Body, Disk, Record, SnapshotId, Snapshots, Wal};
@@ -86,10 +87,14 @@ impl World {
     }
 
     pub(crate) fn recover(&self) -> Result<Recovered<MemDisk>, OpenError> {
+        self.recover_with(Settings::default())
+    }
+
+    pub(crate) fn recover_with(&self, tiering: Settings) -> Result<Recovered<MemDisk>, OpenError> {
         startup::recover(
             &self.disk,
             &self.dirs,
-            options(),
+            (options(), tiering),
             Duration::from_secs(7),
             &mut |shard, replica| shard::Config {
                 shard,

@@ -8,10 +8,11 @@ use std::time::Duration;
 use base::{Db, NodeId, ReplicaId, ShardId, Timestamp};
 use keyspace::{Expiry, ShardState, SnapshotLoader};
 use meta::Membership;
+use node::tiering::{self, Tiering};
 use node::transfer::{Kind, Letter, Received, Receiver, Sender, Settings, Wanted};
 use shard::SnapshotMeta;
 use wal::testing::MemDisk;
-use wal::{SnapshotError, SnapshotId, Snapshots};
+use wal::{SegmentRef, SnapshotError, SnapshotId, Snapshots};
 
 pub(crate) const SENDER: NodeId = NodeId(1);
 pub(crate) const RECEIVER: NodeId = NodeId(2);
@@ -91,6 +92,10 @@ pub(crate) struct World {
     pub(crate) receiver_disk: Arc<MemDisk>,
     pub(crate) sender_files: Arc<Snapshots<MemDisk>>,
     pub(crate) receiver_files: Arc<Snapshots<MemDisk>>,
+    pub(crate) sender_tiering: Arc<Tiering<MemDisk>>,
+    pub(crate) receiver_tiering: Arc<Tiering<MemDisk>>,
+    /// From its next start on.
+    pub(crate) receiver_settings: tiering::Settings,
     pub(crate) sender: Sender<MemDisk>,
     pub(crate) receiver: Receiver<MemDisk>,
     /// What is on its way, oldest first.
@@ -108,15 +113,49 @@ fn open(disk: &Arc<MemDisk>) -> Arc<Snapshots<MemDisk>> {
     Arc::new(Snapshots::open(Arc::clone(disk), Path::new(DIR)).unwrap())
 }
 
+/// A node that keeps all values on disk, in segments of at least a 64th of the limit.
+pub(crate) fn tiered(seed: u64, limit_bytes: u64) -> tiering::Settings {
+    tiering::Settings {
+        disk_limit_bytes: Some(limit_bytes),
+        min_bytes: 0,
+        memory_bytes: 0,
+        seed,
+        ..tiering::Settings::default()
+    }
+}
+
+pub(crate) fn open_tiering(
+    disk: &Arc<MemDisk>,
+    settings: tiering::Settings,
+) -> Arc<Tiering<MemDisk>> {
+    let tiering = Tiering::new(Arc::clone(disk), Path::new(wal::VALUES), settings);
+    tiering.note_format(base::Format::LATEST);
+    tiering.scan().unwrap();
+    tiering
+}
+
 impl World {
     pub(crate) fn new(settings: Settings) -> World {
         let (sender_disk, receiver_disk) = (Arc::new(MemDisk::new()), Arc::new(MemDisk::new()));
         let (sender_files, receiver_files) = (open(&sender_disk), open(&receiver_disk));
+        let sender_tiering = open_tiering(&sender_disk, tiered(1, 256 << 20));
+        let receiver_tiering = open_tiering(&receiver_disk, tiering::Settings::default());
         World {
             now: Duration::from_secs(100),
             settings,
-            sender: Sender::new(Arc::clone(&sender_files), settings),
-            receiver: Receiver::new(Arc::clone(&receiver_files), settings),
+            sender: Sender::new(
+                Arc::clone(&sender_files),
+                Arc::clone(&sender_tiering),
+                settings,
+            ),
+            receiver: Receiver::new(
+                Arc::clone(&receiver_files),
+                Arc::clone(&receiver_tiering),
+                settings,
+            ),
+            sender_tiering,
+            receiver_tiering,
+            receiver_settings: tiering::Settings::default(),
             sender_disk,
             receiver_disk,
             sender_files,
@@ -136,6 +175,16 @@ impl World {
         let bytes = encoded(id, keyspace);
         let mut writer = self.sender_files.create(id).unwrap();
         writer.write(&bytes).unwrap();
+        let named = std::mem::take(&mut keyspace.tier.snapshot_segments);
+        let sealed = named.iter().map(|(&id, segment)| {
+            let (bytes, checksum) = segment.seal().unwrap();
+            SegmentRef {
+                id,
+                bytes,
+                checksum,
+            }
+        });
+        writer.set_segments(sealed.collect());
         writer.finish().unwrap();
     }
 
@@ -153,6 +202,15 @@ impl World {
             assert_eq!((letter.to, letter.kind), (SENDER, Kind::Fetch));
             self.fetches.push_back(letter);
         }
+        // The replica drops its state at once.
+        self.received.retain(|received| {
+            let Received::Verified { id, transfer, .. } = received else {
+                return true;
+            };
+            assert!(self.receiver.load(id.shard, *transfer));
+            self.receiver_due = Some(self.now);
+            false
+        });
     }
 
     pub(crate) fn poll_sender(&mut self) {
@@ -229,7 +287,12 @@ impl World {
 
     pub(crate) fn restart_receiver(&mut self) {
         self.receiver_files = open(&self.receiver_disk);
-        self.receiver = Receiver::new(Arc::clone(&self.receiver_files), self.settings);
+        self.receiver_tiering = open_tiering(&self.receiver_disk, self.receiver_settings.clone());
+        self.receiver = Receiver::new(
+            Arc::clone(&self.receiver_files),
+            Arc::clone(&self.receiver_tiering),
+            self.settings,
+        );
         self.received.clear();
         self.receiver_due = None;
         self.cut();
@@ -237,7 +300,11 @@ impl World {
 
     /// The sender's process ends and starts again.
     pub(crate) fn restart_sender(&mut self) {
-        self.sender = Sender::new(Arc::clone(&self.sender_files), self.settings);
+        self.sender = Sender::new(
+            Arc::clone(&self.sender_files),
+            Arc::clone(&self.sender_tiering),
+            self.settings,
+        );
         self.sender_due = None;
         self.cut();
     }
@@ -255,7 +322,8 @@ impl World {
             bytes.extend_from_slice(chunk);
         }
         let (_, head) = SnapshotMeta::decode(&bytes).unwrap();
-        let mut loader = SnapshotLoader::new();
+        let store = self.receiver_tiering.store_for(id.shard, reader.segments());
+        let mut loader = SnapshotLoader::with_store(store.unwrap());
         loader.feed(&bytes[head..]).unwrap();
         entries(&loader.finish().unwrap())
     }
@@ -275,6 +343,7 @@ pub(crate) fn expect_loaded(received: Received, expected: SnapshotId, keyspace: 
             assert_eq!(entries(&loaded), entries(keyspace));
             assert_eq!(loaded.stamp(), keyspace.stamp());
         }
+        Received::Verified { .. } | Received::Crowded(_) => panic!("it is not loaded"),
         Received::Failed { error, .. } => panic!("{error}"),
         Received::NoRoom { error, .. } => panic!("{error}"),
     }

@@ -269,6 +269,9 @@ fn storage(config: &Config, found: &mut Found) {
     if let Some(every) = config.storage.snapshot_every {
         size_within(found, "storage.snapshot_every", every, MIB..=TIB);
     }
+    if let Some(limit) = config.tiering.disk_limit {
+        size_within(found, "tiering.disk_limit", limit, MIB..=128 * TIB);
+    }
 }
 
 fn cluster(config: &Config, found: &mut Found) {

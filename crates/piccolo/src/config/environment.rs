@@ -15,6 +15,8 @@ pub(super) const CLIENT_PASSWORD: &str = "PICCOLO_PASSWORD";
 /// Variables of the subcommands and of `cargo xtask` that resemble keys.
 const NOT_KEYS: &[&str] = &[
     CLIENT_PASSWORD,
+    crate::tiering::TEST_MODE,
+    crate::tiering::TEST_READ_DELAY,
     "PICCOLO_NODE_MODULES",
     "PICCOLO_REDIS_BENCHMARK",
     "PICCOLO_REDIS_CLI",

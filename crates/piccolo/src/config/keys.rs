@@ -54,6 +54,7 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("storage.fsync", Kind::Word),
     ("storage.segment_size", Kind::Text),
     ("storage.snapshot_every", Kind::Text),
+    ("tiering.disk_limit", Kind::Text),
     ("cluster.shards", Kind::Integer),
     ("cluster.replicas", Kind::Integer),
     ("cluster.heartbeat_ms", Kind::Integer),

@@ -48,6 +48,8 @@ impl Deref for KeyspaceGuard<'_> {
 /// The counters of one replica's keyspace.
 #[derive(Clone, Debug)]
 pub struct KeyspaceMetrics {
+    /// See [`ShardState::is_absent`].
+    pub is_absent: bool,
     /// The number of keys, by database.
     pub keys: PerDb<usize>,
     /// The number of keys with an expiry, by database.
@@ -92,6 +94,7 @@ impl KeyspaceMetrics {
             keyspace.dbs().map(|db| (db, count(keyspace, db))).collect()
         };
         KeyspaceMetrics {
+            is_absent: keyspace.is_absent,
             keys: by_db(Keyspace::len),
             expiring: by_db(Keyspace::expiring_len),
             hashes_with_expiry: by_db(Keyspace::hashes_with_expiry),

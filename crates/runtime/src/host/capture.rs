@@ -10,6 +10,7 @@ use base::{Feature, NodeId, ShardId, lock};
 use coordinator::Replicas;
 use coordinator::capture::{CaptureError, FileId, Files, Snapshot, capture};
 use coordinator::message::Capture;
+use node::PlainFile;
 use shard::{SnapshotMeta, SnapshotMetaError};
 use tokio::runtime::{Builder, Runtime};
 use wal::{RealDisk, SnapshotReader};
@@ -35,7 +36,7 @@ pub(crate) enum File {
     /// Nothing has begun, or a task waits for the snapshot.
     Pending,
     Pinned(Pin),
-    Open(Arc<Mutex<SnapshotReader<RealDisk>>>),
+    Open(Arc<Mutex<PlainFile<RealDisk>>>),
 }
 
 impl Files for Core {
@@ -83,7 +84,11 @@ impl Files for Core {
                 Capture::Unavailable("the replica has diverged".into())
             }
             Ok(snapshot) => {
-                store.replace_file(file, File::Open(Arc::new(snapshot.reader.into())));
+                let tiering = &store.running().expect("a snapshot was taken").tiering;
+                match PlainFile::new(snapshot.reader, shard, tiering) {
+                    Ok(plain) => store.replace_file(file, File::Open(Arc::new(plain.into()))),
+                    Err(error) => return Capture::Disk(error.to_string()),
+                };
                 Capture::Index(snapshot.id.index)
             }
             Err(SnapshotFailure::Disk(reason)) => Capture::Disk(reason),
@@ -126,12 +131,8 @@ impl Store {
             Some(File::Open(reader)) => Arc::clone(reader),
             _ => return Capture::Unavailable(CLOSED.into()),
         };
-        let mut reader = lock(&reader);
-        if chunk >= reader.chunks() {
-            return Capture::Chunk(Vec::new());
-        }
-        match reader.chunk(chunk) {
-            Ok(bytes) => Capture::Chunk(bytes.to_vec()),
+        match lock(&reader).chunk(chunk) {
+            Ok(bytes) => Capture::Chunk(bytes),
             Err(error) => Capture::Disk(error.to_string()),
         }
     }

@@ -2,10 +2,10 @@
 //!
 //! mimalloc releases a page only when the thread that allocated it calls into the allocator. Large values and flushed
 //! databases are freed on another thread, so an idle node would keep their memory. A purge visits the threads that
-//! allocate data: the cores, the workers, and the thread that loads received snapshots.
+//! allocate data: the cores, the workers, the defragmenter, and the thread that loads received snapshots.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 // Links the library that defines `mi_collect`.
 use mimalloc as _;
@@ -69,10 +69,31 @@ impl Purge {
         }
     }
 
-    async fn wait_for(send: impl FnOnce(Purge)) {
-        let (done, mut all_done) = mpsc::channel(1);
+    /// Sends a full purge. The channel closes when it is done.
+    pub(super) fn track(send: impl FnOnce(Purge)) -> mpsc::Receiver<()> {
+        let (done, all_done) = mpsc::channel(1);
         send(Purge::new(true, Some(done)));
-        all_done.recv().await;
+        all_done
+    }
+
+    async fn wait_for(send: impl FnOnce(Purge)) {
+        Purge::track(send).recv().await;
+    }
+}
+
+/// The requests to a thread that has no other mailbox.
+pub struct Purges(std::sync::mpsc::Receiver<Purge>);
+
+impl Purges {
+    /// Sleeps, but purges the heap of the calling thread when asked.
+    pub fn serve_for(&self, time: Duration) {
+        let until = Instant::now() + time;
+        while let Ok(purge) = self
+            .0
+            .recv_timeout(until.saturating_duration_since(Instant::now()))
+        {
+            purge.run();
+        }
     }
 }
 
@@ -109,6 +130,13 @@ impl Purger {
 }
 
 impl Store {
+    /// Has all later purges visit one more thread.
+    pub fn subscribe_to_purges(&self) -> Purges {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        base::lock(&self.purged_threads).push(sender);
+        Purges(receiver)
+    }
+
     /// The number of deleted values that wait to be freed in the background, and the number that were.
     pub fn lazy_frees(&self) -> (usize, usize) {
         self.running().map_or((0, 0), |running| {
@@ -144,7 +172,13 @@ impl Store {
         self.send_purge(Purge::new(true, None));
     }
 
-    fn send_purge(&self, purge: Purge) {
+    /// Has each thread return the free pages that are cheap to find.
+    pub(crate) fn begin_partial_purge(&self) {
+        self.send_purge(Purge::new(false, None));
+    }
+
+    pub(super) fn send_purge(&self, purge: Purge) {
+        base::lock(&self.purged_threads).retain(|it| it.send(purge.clone()).is_ok());
         for core in 0..self.cores() {
             self.mailbox(core).post(Message::Purge(purge.clone()));
         }

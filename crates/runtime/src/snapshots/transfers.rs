@@ -1,14 +1,17 @@
 //! The thread that drives [`node::transfer::Transfers`]. It also loads received snapshots, so that no core waits for that.
 
+use std::collections::VecDeque;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
+use std::task::{Context, Waker};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use base::Clock;
 use node::transfer::{Input, Transfers};
 use tracing::warn;
-use wal::RealDisk;
+use wal::{RealDisk, Snapshots};
 
 use crate::clock::SystemClock;
 use crate::memory::purge::Purge;
@@ -18,6 +21,56 @@ use crate::store::Store;
 const QUEUED_BYTES: usize = 16 << 20;
 /// What a message takes beside its body, about.
 const MESSAGE_BYTES: usize = 64;
+
+/// While a dropped state is freed, its pages are collected this often, so that no single purge stalls a core.
+const COLLECT_EVERY: Duration = Duration::from_millis(10);
+/// The longest wait for that. A worker does not purge during a job.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Holds [`Input::Unloaded`] back until the dropped state's memory is returned. It is in other threads' heaps, where the load
+/// could not reuse it.
+#[derive(Default)]
+struct Purges<'s> {
+    /// Each input with its deadline.
+    waiting: VecDeque<(Input, Duration, PurgeDone<'s>)>,
+    next_collect: Duration,
+}
+
+type PurgeDone<'s> = Pin<Box<dyn Future<Output = ()> + 's>>;
+
+impl<'s> Purges<'s> {
+    fn push(&mut self, store: &'s Store, input: Input) {
+        let deadline = SystemClock.monotonic() + PURGE_TIMEOUT;
+        self.waiting
+            .push_back((input, deadline, Box::pin(store.purge_memory())));
+    }
+
+    fn pop(&mut self, store: &Store) -> Option<Input> {
+        let (_, deadline, purge) = self.waiting.front_mut()?;
+        let (now, context) = (
+            SystemClock.monotonic(),
+            &mut Context::from_waker(Waker::noop()),
+        );
+        if purge.as_mut().poll(context).is_ready() || now >= *deadline {
+            return self.waiting.pop_front().map(|it| it.0);
+        }
+        if now >= self.next_collect {
+            self.next_collect = now + COLLECT_EVERY;
+            store.begin_partial_purge();
+        }
+        None
+    }
+
+    fn due(&self) -> Option<Duration> {
+        self.waiting.front().map(|_| self.next_collect)
+    }
+}
+
+fn handle(transfers: &mut Transfers<RealDisk>, input: Input) {
+    if let Err((from, error)) = transfers.handle(input) {
+        warn!(%from, %error, "ignored a snapshot transfer message");
+    }
+}
 
 pub(crate) enum Job {
     Input(Input),
@@ -35,7 +88,7 @@ pub(crate) struct TransferQueue {
 impl TransferQueue {
     pub(crate) fn start(
         store: Arc<Store>,
-        mut transfers: Transfers<RealDisk>,
+        snapshots: Arc<Snapshots<RealDisk>>,
     ) -> std::io::Result<(TransferQueue, JoinHandle<()>)> {
         let (jobs, queued) = mpsc::channel();
         let bytes = Arc::<AtomicUsize>::default();
@@ -44,20 +97,26 @@ impl TransferQueue {
             bytes: Arc::clone(&bytes),
         };
         let run = move || {
-            store.wait_running();
+            let tiering = Arc::clone(&store.wait_running().tiering);
+            let mut transfers = Transfers::new(snapshots, tiering, store.config().transfer);
+            let mut purges = Purges::default();
             loop {
+                while let Some(input) = purges.pop(&store) {
+                    handle(&mut transfers, input);
+                }
                 let due = transfers.poll(SystemClock.monotonic(), &mut store.driver());
-                let due = due.unwrap_or(Duration::MAX);
+                let due = due
+                    .into_iter()
+                    .chain(purges.due())
+                    .min()
+                    .unwrap_or(Duration::MAX);
                 let first = queued.recv_timeout(due.saturating_sub(SystemClock.monotonic()));
                 let batch: Vec<Job> = first.into_iter().chain(queued.try_iter()).collect();
                 bytes.store(0, Ordering::Relaxed);
                 for job in batch {
                     match job {
-                        Job::Input(input) => {
-                            if let Err((from, error)) = transfers.handle(input) {
-                                warn!(%from, %error, "ignored a snapshot transfer message");
-                            }
-                        }
+                        Job::Input(input @ Input::Unloaded(..)) => purges.push(&store, input),
+                        Job::Input(input) => handle(&mut transfers, input),
                         Job::Purge(purge) => purge.run(),
                         Job::Stop => return,
                     }

@@ -3,6 +3,9 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
+use std::sync::Arc;
+
+use wal::{ReadOnlyDisk, Snapshots, VALUES, segment_path};
 
 use crate::Store;
 
@@ -10,7 +13,7 @@ use crate::Store;
 const CHUNK_BYTES: u64 = 4 << 20;
 
 impl Store {
-    /// The log segments, snapshots and small files that a replay needs, each with its length. Names are relative to the data directory.
+    /// The log segments, snapshots, value segments and small files that a replay needs, each with its length. Names are relative to the data directory.
     ///
     /// # Errors
     /// The node has no data, or its directory cannot be listed.
@@ -22,7 +25,19 @@ impl Store {
                 names.extend(Some(name).filter(|it| it.ends_with(suffix)));
             }
         }
+        let snapshots = Snapshots::open(Arc::new(ReadOnlyDisk), &root.join("snapshots"))
+            .map_err(io::Error::other)?;
+        let ids = snapshots.list().map_err(io::Error::other)?;
+        // The replay reports a snapshot that cannot be read.
+        for reader in ids.into_iter().filter_map(|id| snapshots.read(id).ok()) {
+            let paths = reader
+                .segments()
+                .iter()
+                .map(|it| segment_path(Path::new(VALUES), it.id));
+            names.extend(paths.map(|path| path.display().to_string()));
+        }
         names.sort_unstable();
+        names.dedup();
         let with_length = |name: String| Some((root.join(&name).metadata().ok()?.len(), name));
         let files = names.into_iter().filter_map(with_length);
         Ok(files.map(|(length, name)| (name, length)).collect())

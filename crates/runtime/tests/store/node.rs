@@ -35,6 +35,7 @@ pub(crate) fn settings(fsync: Fsync) -> Config {
         fsync,
         segment_size_bytes: SEGMENT_BYTES,
         snapshot_every_bytes: None,
+        tiering: runtime::tiering::Settings::default(),
         node: NODE,
         heartbeat: Duration::from_millis(100),
         election: Duration::from_millis(500),

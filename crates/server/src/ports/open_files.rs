@@ -1,5 +1,7 @@
 //! The limit of open files, of which every connection takes one.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::debug;
 
@@ -9,6 +11,14 @@ const ACCEPTED_PEERS: u64 = 1_024;
 const OTHER_FILES: u64 = 176;
 /// For the runtime and the io_uring of each core.
 const FILES_PER_CORE: u64 = 5;
+
+/// See [`reserve_files`]. Like the limit, it holds for the process.
+static MORE_FILES: AtomicU64 = AtomicU64::new(0);
+
+/// Makes [`allow_clients`] leave so many more files to the node itself.
+pub fn reserve_files(count: u64) {
+    MORE_FILES.store(count, Relaxed);
+}
 
 /// Raises this process's limit of open files to what `max_clients` connections need, as far as the
 /// system lets it. Returns how many connections the limit allows for: at most `max_clients` and at
@@ -34,7 +44,9 @@ pub fn allow_clients(max_clients: u32, cores: usize) -> u32 {
 
 /// The part of a limit that clients must leave free: a node that cannot open a log segment stops.
 fn reserved(limit: u64, cores: usize) -> u64 {
-    (limit / 10).min(ACCEPTED_PEERS) + (limit / 2).min(OTHER_FILES) + FILES_PER_CORE * cores as u64
+    (limit / 10).min(ACCEPTED_PEERS)
+        + (limit / 2).min(OTHER_FILES + MORE_FILES.load(Relaxed))
+        + FILES_PER_CORE * cores as u64
 }
 
 /// How many of `max_clients` connections fit into a limit of open files.

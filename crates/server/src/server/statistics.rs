@@ -58,6 +58,10 @@ pub struct Load {
     pub resident_limit_bytes: Option<u64>,
     /// The time since the last batch of an unfinished import, and how many commands it has left out in this node's replicas.
     pub import: Option<(Duration, u64)>,
+    /// `None` without tiering.
+    pub tier: Option<runtime::TierStatus>,
+    /// The number of reads from value segments, and their seconds.
+    pub tier_reads: (u64, f64),
 }
 
 impl Server {
@@ -102,6 +106,7 @@ impl Server {
         }
         let (store, now) = (shared.store(), shared.now());
         let (_, syncs, sync_seconds) = METRICS.fsync.read();
+        let (_, tier_reads, tier_seconds) = METRICS.tier_read.read();
         let limits = [
             shared.settings.text_of("maxmemory").parse().ok(),
             store.memory_guard_bytes().map(|it| it as u64),
@@ -123,6 +128,8 @@ impl Server {
                 .cpu_time()
                 .map(|it| Duration::from_secs_f64(it.user + it.system)),
             syncs: (syncs, sync_seconds),
+            tier: store.tier_report(),
+            tier_reads: (tier_reads, tier_seconds),
             memory_limit_bytes: limits.into_iter().flatten().find(|it| *it > 0),
             resident_limit_bytes: MemoryLimit::detect(store.cores()).map(|it| it.bytes),
             import: import.map(|(until, refused)| (hold.saturating_sub(until.since(now)), refused)),

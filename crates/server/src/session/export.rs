@@ -14,7 +14,8 @@ use commands::{ExportedConfig, RdbFile, Reply};
 use coordinator::acl::{DEFAULT, Users, setting_of};
 use coordinator::capture::CaptureError;
 use coordinator::refusals;
-use keyspace::{Settings, ShardState};
+use keyspace::{PlainSnapshot, Settings, ShardState};
+use platform::temporary::TemporaryFile;
 use runtime::{CAPTURES_MAX, CapturedShard, Core, Store, SystemClock};
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{self, Receiver, Sender};
@@ -138,21 +139,32 @@ impl<W: Write> StatesFile<W> {
     /// Adds a shard at that log index. Its snapshot passes through a temporary file, so that it is in memory only once.
     ///
     /// # Errors
-    /// Those of both files.
+    /// Those of both files, or a cold value is damaged.
     pub fn add(&mut self, shard: ShardId, index: u64, mut state: ShardState) -> io::Result<()> {
-        let (mut snapshot, mut chunk, mut is_done) = (tempfile::tempfile()?, Vec::new(), false);
+        let (mut snapshot, mut chunk, mut is_done) = (TemporaryFile::create()?, Vec::new(), false);
         state.begin_snapshot();
         while !is_done {
             chunk.clear();
             is_done = state.snapshot_step(CHUNK_BYTES, &mut chunk);
             snapshot.write_all(&chunk)?;
         }
+        let segments = std::mem::take(&mut state.tier.snapshot_segments);
         drop(state);
         snapshot.rewind()?;
-        (self.0).shard(shard, index, snapshot, |settings| ExportedConfig {
+        let snapshot = io::BufReader::new(snapshot);
+        let config = |settings: &Settings| ExportedConfig {
             users: Some(users(settings)),
             settings: Some(changed_settings(settings)),
-        })
+        };
+        match segments.is_empty() {
+            true => self.0.shard(shard, index, snapshot, config),
+            false => self.0.shard(
+                shard,
+                index,
+                PlainSnapshot::open(snapshot, 0, segments)?,
+                config,
+            ),
+        }
     }
 
     /// Ends the file.

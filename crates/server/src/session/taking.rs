@@ -62,6 +62,7 @@ pub(super) struct Taking<'s> {
     pub(super) monitored: bool,
     /// What the client wanted before the current command.
     pub(super) silence: Silence,
+    pub(super) caching: bool,
     /// The name of the last accepted command.
     pub(super) last: Option<&'static str>,
     pub(super) round: Round<'s, Core, Mark>,
@@ -112,7 +113,8 @@ impl Taking<'_> {
         if self.round.may_block() && !Taking::may_follow_blocking(session, command, args) {
             return Outcome::Later;
         }
-        if session.tracked.is_some() {
+        if let Some(tracked) = &session.tracked {
+            self.caching = tracked.options.caching;
             session.note_keys(args);
         }
         let outcome = self.take(session, command, args);
@@ -266,6 +268,14 @@ impl Taking<'_> {
                 session.reply_unless(&reply, self.output, |bytes| !base::spare::covers(bytes));
                 reply.discard();
                 Outcome::Replied
+            }
+            Taken::Later => {
+                // Both hold for one command, which is taken again.
+                session.replies.silence = self.silence;
+                if let Some(tracked) = &mut session.tracked {
+                    tracked.options.caching = self.caching;
+                }
+                Outcome::Later
             }
             taken => session.taken(taken, self.output),
         }

@@ -136,6 +136,9 @@ impl Taking<'_> {
                 self.round.peek(&session.state, |keyspace| {
                     let located = &mut located.insert([Located::NONE; COMMANDS])[at..window.len];
                     keyspace.prefetch(located, |next| window.sought(at + next, session.state.db));
+                    if keyspace.tier.loaded_bytes() > 0 {
+                        keyspace.prefetch_copies(session.state.db, located);
+                    }
                 });
             }
             let _reuse = located.as_ref().map(|located| located[at].reuse());

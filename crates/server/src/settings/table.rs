@@ -71,7 +71,7 @@ const SIGNALS: Form = Form::Words(&["default", "save", "nosave", "now", "force"]
 const LOG: &str = "Piccolo uses its own write-ahead log, to which this does not apply";
 const TABLES: &str = "hash tables resize incrementally and need no tuning";
 const LARGE: &str = "large values are always freed on a background thread";
-const ALLOCATOR: &str = "there is no active defragmentation, and the allocator is mimalloc";
+const ALLOCATOR: &str = "the allocator is mimalloc, and defragmentation has its own schedule";
 const REPLICAS: &str = "replication uses Raft; see the `cluster` section of the configuration";
 const SLOTS: &str = "clients see the cluster as one standalone Redis";
 const PROCESS: &str = "left to the service manager or operator";
@@ -89,21 +89,20 @@ pub(crate) const SETTINGS: &[Setting] = &[
         .says("Whether new ACL users may use all channels or none."),
     setting("acllog-max-len", "128", COUNT)
         .says("Maximum number of `ACL LOG` entries on each node."),
-    setting("active-defrag-cycle-max", "25", Form::Number(1, 99)).idle(ALLOCATOR),
-    setting("active-defrag-cycle-min", "1", Form::Number(1, 99)).idle(ALLOCATOR),
-    setting(
-        "active-defrag-ignore-bytes",
-        "104857600",
-        Form::Memory(1, LONG),
-    )
-    .idle(ALLOCATOR),
+    setting("active-defrag-cycle-max", "75", Form::Number(1, 99))
+        .says("Percentage of one core that defragmentation takes while writes fragment more than it compacts."),
+    setting("active-defrag-cycle-min", "25", Form::Number(1, 99))
+        .says("Percentage of one core that defragmentation takes otherwise."),
+    setting("active-defrag-ignore-bytes", "16777216", Form::Memory(1, LONG))
+        .says("Defragmentation ignores less waste than this, or than 4 MiB."),
     setting(
         "active-defrag-max-scan-fields",
         "1000",
         Form::Number(1, LONG),
     )
     .idle(ALLOCATOR),
-    setting("active-defrag-threshold-lower", "10", Form::Number(0, 1000)).idle(ALLOCATOR),
+    setting("active-defrag-threshold-lower", "10", Form::Number(0, 1000))
+        .says("Defragmentation ignores less waste than this percentage of the data."),
     setting(
         "active-defrag-threshold-upper",
         "100",
@@ -111,6 +110,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
     )
     .idle(ALLOCATOR),
     setting("active-expire-effort", "1", Form::Number(1, 10)).idle(EXPIRY),
+    setting("activedefrag", "yes", Form::YesNo)
+        .says("Whether nodes [defragment](memory.md#defragmentation) their memory in the background."),
     setting("activerehashing", "yes", Form::YesNo).idle(TABLES),
     setting("aof-disable-auto-gc", "no", Form::YesNo).idle(LOG),
     setting("aof-load-truncated", "yes", Form::YesNo).idle(LOG),

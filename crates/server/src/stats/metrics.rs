@@ -56,6 +56,7 @@ impl Metrics {
         self.cores.iter().for_each(|stats| stats.reset_errors());
         *lock(&self.at_reset) = self.all_totals();
         self.store.reset_lazy_frees();
+        self.store.defrag.reset_stats();
         self.store.reset_cross_shard_stats();
     }
 

@@ -312,7 +312,7 @@ impl Shard {
         let Ok(committed_term @ 1..) = log.term(log.committed) else {
             return;
         };
-        if self.tail.fork.is_some() || leader_term <= committed_term {
+        if self.tail.fork.is_some() || self.is_frozen() || leader_term <= committed_term {
             return;
         }
         let mut committed = entries.filter(|(index, term)| *index <= log.committed && *term > 0);

@@ -136,6 +136,9 @@ impl Shard {
                 if is_gone || needs_snapshot || matched + CAUGHT_UP_ENTRIES < self.last_index() {
                     return Err(ChangeRefused::NotCaughtUp);
                 }
+                if self.rejects_learner(replica) {
+                    return Err(ChangeRefused::NotCaughtUp);
+                }
                 // The second voter is indispensable until the third has come, so it must be alive at the last moment.
                 if self.membership().voter_count() == 1 && !is_on_answer {
                     self.promoting = Some((replica, self.now + 2 * self.config.heartbeat));

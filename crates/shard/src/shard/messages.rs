@@ -39,7 +39,10 @@ impl Shard {
         if self.routes.len() < ROUTES_LIMIT || self.routes.contains_key(&message.from) {
             self.routes.insert(message.from, from);
         }
-        if self.intercept_in_recovery(&message) || self.intercept(&message, offer.as_ref()) {
+        if self.intercept_in_recovery(&message)
+            || self.intercept_if_frozen(&mut message)
+            || self.intercept(&message, offer.as_ref())
+        {
             return Ok(());
         }
         match message.get_msg_type() {

@@ -143,7 +143,7 @@ impl Shard {
             && self.check.proposed <= (self.applied_term, self.applied);
         if is_ready
             && self.others_take(Priority::Data)
-            && let Some(next) = self.check.next_entry()
+            && let Some(next) = self.check.next_entry(self.format)
         {
             let mut data = vec![entry::CHECK];
             next.encode(&mut data);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use base::{Moment, Timestamp};
+use commands::Reply;
 use commands::cross::Outcome;
 use keyspace::ShardState;
 use raft::ReadState;
@@ -11,7 +12,7 @@ use super::{Shard, is_sole_voter};
 use crate::apply::{effort, hang_on_clock, read_all};
 use crate::effects::Effects;
 use crate::job::{LongReads, LongReadsDone};
-use crate::reads::Reads;
+use crate::reads::{Attempted, attempt};
 use crate::request::{Refusal, Request, Response};
 
 /// How long a leader holds a wait for locks before it reports that the wait is not over.
@@ -48,12 +49,16 @@ impl Shard {
     /// Whether this replica may answer the request from its own state without leading. One that is behind a long apply
     /// leaves it to the leader.
     pub fn may_read_stale(&self, request: &Request) -> bool {
-        request.commands.stale && self.applied > 0 && !self.is_quarantined && !self.is_applying()
+        request.commands.stale
+            && self.applied > 0
+            && self.has_state()
+            && !self.is_quarantined
+            && !self.is_applying()
     }
 
-    /// Queues such a request for [`Shard::take_long_reads`]. Short stale reads never come here.
+    /// Queues such a request. Short stale reads come here only for cold values.
     pub fn read_stale(&mut self, request: Request, now: Timestamp) {
-        self.reads.stale.push((request, now));
+        self.reads.fresh_stale.push((request, now));
     }
 
     /// Refuses the reads that wait here.
@@ -64,6 +69,37 @@ impl Shard {
     /// Whether reads wait here.
     pub fn has_reads(&self) -> bool {
         !self.reads.is_empty()
+    }
+
+    /// Has the reads whose cold values have arrived start over, and admits others up to `window_bytes` of fetches. Call it before
+    /// [`Shard::answer_reads`].
+    #[inline]
+    pub fn resume_cold_reads(
+        &mut self,
+        now: Moment,
+        keyspace: &ShardState,
+        window_bytes: usize,
+        effects: &mut Effects,
+    ) {
+        if keyspace.tier.is_on() || !self.reads.cold.is_empty() {
+            for request in (self.reads.cold).poll(now.monotonic, keyspace, window_bytes, effects) {
+                // A change of role would have refused it.
+                match self.is_leader() {
+                    true => self.reads.fresh.push(request),
+                    false => self.read_stale(request, now.wall),
+                }
+            }
+        }
+    }
+
+    /// Whether reads of cold values wait for memory. No event tells when there is some.
+    pub fn has_queued_reads(&self) -> bool {
+        self.reads.cold.has_queue()
+    }
+
+    /// Whether a read has waited for cold values for longer than a heartbeat.
+    pub fn has_slow_reads(&self) -> bool {
+        self.reads.cold.has_waited(self.config.heartbeat)
     }
 
     /// Whether entries can be made now. While they cannot, time stands still for keys that expire: what only an entry
@@ -98,27 +134,33 @@ impl Shard {
         // All that is read in one turn is to be short.
         let mut short_bytes = short_bytes;
         let is_stopped = self.is_stopped;
-        let mut run = |request: Request, reads: &mut Reads| {
+        if !self.reads.fresh_stale.is_empty() {
+            self.answer_stale(keyspace, random, &mut short_bytes, effects);
+        }
+        let mut run = |mut request: Request, shard: &mut Shard, effects: &mut Effects| {
             let hangs = !is_settled && hang_on_clock(&request.commands, keyspace, wall);
             let wall = match hangs && is_stopped {
                 true => keyspace.stamp(),
                 false => wall,
             };
-            match read_all(&request.commands, keyspace, wall, random, &mut short_bytes) {
-                None => reads.long.push((request, wall)),
-                Some(_) if hangs && !is_stopped => {
-                    reads.unsettled.push(request);
+            match attempt(
+                &mut request.commands,
+                keyspace,
+                (wall, random),
+                Some(&mut short_bytes),
+            ) {
+                Attempted::Long => shard.reads.long.push((request, wall)),
+                Attempted::Done(..) | Attempted::Damaged(_) if hangs && !is_stopped => {
+                    request.commands.cold = None;
+                    shard.reads.unsettled.push(request);
                 }
-                Some(replies) if Outcome::is_pending(&replies) => {
-                    reads.parked.push((request, now.monotonic + PARKED));
-                }
-                Some(replies) => return Some((request, replies)),
+                attempted => return shard.end_attempt(request, attempted, effects),
             }
             None
         };
         while let Some(requests) = self.reads.next_confirmed(self.applied) {
             for request in requests {
-                if let Some((request, replies)) = run(request, &mut self.reads) {
+                if let Some((request, replies)) = run(request, self, effects) {
                     effects.responses.push(answered(request, replies));
                 }
             }
@@ -128,12 +170,84 @@ impl Shard {
         }
         if now.monotonic < self.lease_until() {
             for request in std::mem::take(&mut self.reads.fresh) {
-                let answer = run(request, &mut self.reads);
+                let answer = run(request, self, effects);
                 self.reads.unconfirmed.extend(answer);
             }
         } else {
             self.ask();
         }
+    }
+
+    /// With tiering, a follower first attempts its reads in the turn: a job for each cold value would hold up its log.
+    fn answer_stale(
+        &mut self,
+        keyspace: &ShardState,
+        random: u64,
+        short_bytes: &mut usize,
+        effects: &mut Effects,
+    ) {
+        for (mut request, wall) in std::mem::take(&mut self.reads.fresh_stale) {
+            if request.commands.cold.is_some() && !self.may_read_stale(&request) {
+                self.pass_on(vec![request], effects);
+                continue;
+            }
+            let terms = (wall.max(keyspace.stamp()), random);
+            match (keyspace.tier.is_on())
+                .then(|| attempt(&mut request.commands, keyspace, terms, Some(short_bytes)))
+            {
+                None | Some(Attempted::Long) => self.reads.stale.push((request, wall)),
+                Some(attempted) => self.answer_attempt(request, attempted, effects),
+            }
+        }
+    }
+
+    /// Returns a request with its replies, or has it wait for what it lacks.
+    #[inline]
+    fn end_attempt(
+        &mut self,
+        mut request: Request,
+        attempted: Attempted,
+        effects: &mut Effects,
+    ) -> Option<(Request, Vec<Reply<'static>>)> {
+        match attempted {
+            // Also from a job, when other reads have used up the turn's allowance.
+            Attempted::Done(replies, _) if Outcome::is_pending(&replies) => {
+                self.reads.parked.push((request, self.now + PARKED));
+            }
+            Attempted::Done(replies, ahead) => {
+                if !ahead.is_empty() {
+                    self.reads.cold.read_ahead(ahead, effects);
+                }
+                return Some((request, replies));
+            }
+            Attempted::Cold(fetches) => self.reads.cold.fetch(request, fetches, effects),
+            Attempted::Blocks => self.reads.cold.block(request),
+            Attempted::Damaged(_) if !self.is_leader() => {
+                request.commands.stale = false;
+                self.pass_on(vec![request], effects);
+            }
+            Attempted::Damaged(replies)
+                if is_sole_voter(self.membership(), self.config.replica)
+                    || !self.reads.cold.note_damage() =>
+            {
+                return Some((request, replies));
+            }
+            Attempted::Damaged(_) => self.reads.cold.await_failover(request),
+            Attempted::Long => unreachable!("the caller has queued it for a job"),
+        }
+        None
+    }
+
+    fn answer_attempt(&mut self, request: Request, attempted: Attempted, effects: &mut Effects) {
+        if let Some((request, replies)) = self.end_attempt(request, attempted, effects) {
+            effects.responses.push(answered(request, replies));
+        }
+    }
+
+    /// Leaves reads to the leader.
+    fn pass_on(&self, mut requests: Vec<Request>, effects: &mut Effects) {
+        requests.iter_mut().for_each(|it| it.commands.cold = None);
+        Self::refuse(requests, self.not_leader(), effects);
     }
 
     /// Answers the waits for locks that are over. Their replies are only hints, so they need no lease.
@@ -204,17 +318,13 @@ impl Shard {
                 None => &mut self.reads.stale,
             };
             queue.splice(..0, done.rest);
-            for (request, replies) in done.answers {
-                // A wait for locks gets here when other reads have used up the turn's allowance.
-                match Outcome::is_pending(&replies) {
-                    true => self.reads.parked.push((request, self.now + PARKED)),
-                    false => effects.responses.push(answered(request, replies)),
-                }
+            for (request, attempted) in done.answers {
+                self.answer_attempt(request, attempted, effects);
             }
         } else {
             let requests = done.answers.into_iter().map(|(request, _)| request);
             let requests = requests.chain(done.rest.into_iter().map(|(request, _)| request));
-            Self::refuse(requests.collect(), self.not_leader(), effects);
+            self.pass_on(requests.collect(), effects);
         }
     }
 
@@ -283,13 +393,12 @@ impl Shard {
     }
 }
 
-fn answered(request: Request, replies: Vec<commands::Reply<'static>>) -> Response {
+fn answered(mut request: Request, replies: Vec<Reply<'static>>) -> Response {
+    request.commands.cold = None;
     Response {
         ticket: request.ticket,
         outcome: match &replies[..] {
-            [reply @ commands::Reply::Error(_)]
-                if *reply == commands::transient::SHORT_OF_MEMORY =>
-            {
+            [reply @ Reply::Error(_)] if *reply == commands::transient::SHORT_OF_MEMORY => {
                 Err(Refusal::Busy)
             }
             _ => Ok(replies),

@@ -3,8 +3,8 @@
 //! 1. Raft wants to send one. Where none fits, [`Shard::wants_snapshot`] tells the driver, which makes
 //!    one and says so with [`Shard::note_snapshot`].
 //! 2. The leader's message offers it: which one, and how large it is. The bytes do not travel with it.
-//! 3. The other replica keeps the offer: [`Shard::incoming`]. Its driver fetches the file and hands its
-//!    content to [`Shard::install`]. Raft sees the snapshot only then.
+//! 3. The other replica keeps the offer: [`Shard::incoming`]. Its driver fetches the file, has the old state
+//!    [dropped](Shard::unload), and hands the new one to [`Shard::install`]. Raft sees the snapshot only then.
 //! 4. The leader offers again now and then while it hears nothing; the same offer changes nothing.
 
 use std::collections::BTreeMap;
@@ -88,7 +88,11 @@ impl Shard {
     /// set aside.
     pub fn wants_snapshot(&self) -> bool {
         self.is_leader() && self.raft.store().is_snapshot_wanted()
-            || self.awaits_set_aside() && self.applied == self.committed() && !self.is_applying()
+            || self.is_leader() && self.snapshot_index() < self.damaged.reinstated_at
+            || self.awaits_set_aside()
+                && self.applied == self.committed()
+                && !self.is_applying()
+                && self.has_state()
     }
 
     /// A snapshot of this replica is complete on its disk, and takes so many bytes.
@@ -104,6 +108,7 @@ impl Shard {
     /// It could not be had. The leader will offer another.
     pub fn incoming_failed(&mut self) {
         self.snapshots.incoming = None;
+        self.unfreeze();
     }
 
     /// Takes the content of a snapshot that is complete on this replica's disk. Tells whether it is any
@@ -118,9 +123,11 @@ impl Shard {
     ) -> bool {
         self.now = now;
         self.snapshots.incoming = None;
+        let was_frozen = self.is_frozen();
+        self.unfreeze();
         if self.has_committed() || self.is_applying() || self.snapshots.installing.is_some() {
             // The driver applies what is committed before it comes with anything new.
-            effects.replaced = Some(keyspace);
+            effects.replaced.push(*keyspace);
             return false;
         }
         let snapshot = log_store::to_raft(&meta.offer(bytes));
@@ -149,8 +156,12 @@ impl Shard {
             self.raft.raft.restore(snapshot);
         }
         let is_taken = self.raft.snap().is_some_and(|snap| !snap.is_empty());
+        assert!(
+            is_taken || !was_frozen,
+            "a frozen log still needs the snapshot"
+        );
         if !is_taken && let Some(unused) = self.snapshots.installing.take() {
-            effects.replaced = Some(unused.keyspace);
+            effects.replaced.push(*unused.keyspace);
         }
         is_taken
     }
@@ -192,7 +203,7 @@ impl Shard {
     }
 
     /// Whether a snapshot is on its way into the keyspace.
-    pub(super) fn is_installing(&self) -> bool {
+    pub fn is_installing(&self) -> bool {
         self.snapshots.installing.is_some()
     }
 
@@ -205,6 +216,7 @@ impl Shard {
         // A sole voter wins without waiting for its log.
         let waits = self.membership().voter_count() == 1 && !self.is_persisted();
         !waits
+            && self.has_state()
             && (!self.is_quarantined || self.is_caretaker_needed())
             && first.is_ok_and(|first| first <= next)
     }
@@ -222,12 +234,14 @@ impl Shard {
         keyspace.events.want(installing.keyspace.events.wanted());
         tell_all_changed(installing.meta.index, keyspace, effects);
         effects.skipped = installing.meta.index;
-        effects.replaced = Some(installing.keyspace);
+        effects.replaced.push(*installing.keyspace);
+        self.unloaded = None;
         let meta = installing.meta;
         self.in_flight.skip(meta.index, effects);
         effects.passed_over = true;
         (self.applied, self.skipped) = (meta.index, (meta.term, meta.index));
         self.check = Check::default();
+        self.damaged.report.take_if(|_| !self.is_quarantined);
         self.applied_term = meta.term;
         self.term_starts = meta.term_starts;
         self.time.follow(keyspace, self.now);
@@ -238,11 +252,15 @@ impl Shard {
         }
     }
 
+    /// Whether a snapshot that ends with that entry would add nothing.
+    pub(super) fn has_entry(&self, index: u64, term: u64) -> bool {
+        let log = &self.raft.raft.raft_log;
+        index <= log.committed || log.match_term(index, term)
+    }
+
     /// An offer has come. Where it is of use, Raft is told no more than that the leader is alive.
     pub(super) fn take_offer(&mut self, from: NodeId, message: &mut Message, offer: &Offer) {
-        let log = &self.raft.raft.raft_log;
-        let is_known = offer.index <= log.committed || log.match_term(offer.index, offer.term);
-        if is_known || message.term < self.term() {
+        if self.has_entry(offer.index, offer.term) || message.term < self.term() {
             message.set_snapshot(log_store::to_raft(offer));
             return;
         }
@@ -267,6 +285,7 @@ impl Shard {
         let offer = self.raft.store().snapshot_offer();
         offer
             .filter(|offer| offer.index == index && !self.is_quarantined)
+            .filter(|offer| offer.index >= self.damaged.reinstated_at)
             .cloned()
     }
 

@@ -101,7 +101,12 @@ fn checks_and_snapshot_headers_keep_their_bytes() {
     use crate::check::CheckEntry;
     use crate::pins::{check, written};
 
-    let entries = [CheckEntry::Begin(4), CheckEntry::Step(5), CheckEntry::End];
+    let entries = [
+        CheckEntry::Begin(4),
+        CheckEntry::Step(5),
+        CheckEntry::End,
+        CheckEntry::BeginHashes(6),
+    ];
     let encode = |entry: CheckEntry| written(|out| entry.encode(out));
     check("checks", entries.map(encode), |bytes| {
         CheckEntry::decode(bytes).map(encode)

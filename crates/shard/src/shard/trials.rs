@@ -116,11 +116,17 @@ impl Shard {
 
     /// Takes the result of a job that [is open](JobDone::is_open). [`Shard::settle_trial`] returns the next job.
     pub fn hold_trial(&mut self, done: JobDone, effects: &mut Effects) {
-        let Done::Tried(trial) = done.0 else {
-            unreachable!("only a trial stays open");
-        };
-        self.finish_trial(trial, effects);
-        self.watch.reset(false);
+        match done.0 {
+            Done::Tried(trial) => {
+                self.finish_trial(trial, effects);
+                self.watch.reset(false);
+            }
+            Done::Damaged(done, cause) => {
+                self.note_applied_damage(cause, effects);
+                self.damaged.held = Some(done);
+            }
+            _ => unreachable!("no other job stays open"),
+        }
     }
 
     /// The script has ended: answers its request, or proposes it.
@@ -167,7 +173,7 @@ impl Shard {
     #[inline]
     pub fn settle_trial(&mut self, effects: &mut Effects) -> Option<Job> {
         let Stage::Open(trial, keep_until) = &self.trial else {
-            return None;
+            return self.damaged.held.take().map(Job::Release);
         };
         let may_keep = self.now < *keep_until && self.is_leader() && self.term() == trial.term;
         if may_keep && self.committed.is_empty() {

@@ -7,6 +7,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use base::defrag::{Defrag, Walk};
 use base::varint;
 
 const LEAF_ELEMENTS_MAX: usize = 64;
@@ -300,4 +301,13 @@ pub(super) fn scan(root: Option<&Node>, from: u64, to: u64) -> impl Iterator<Ite
         }
         elements.pop()
     })
+}
+
+impl Defrag for Node {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        match &mut self.body {
+            Body::Leaf(packed) => packed.defrag(walk),
+            Body::Fork(halves) => walk.shallow(halves),
+        }
+    }
 }

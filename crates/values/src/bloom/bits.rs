@@ -97,3 +97,5 @@ impl Bits {
         size_of_val(&self.groups[..]) + groups.flat_map(|it| it.iter()).map(of_page).sum::<usize>()
     }
 }
+
+base::defrag_fields!(Bits: groups);

@@ -262,3 +262,6 @@ impl Header {
         header.is_valid(items).then_some((header, fields.0))
     }
 }
+
+base::defrag_fields!(Layer);
+base::defrag_fields!(Header: layers);

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use base::Feature;
+use base::defrag::{Defrag, Walk};
 use rdb::{Corrupt, Field, Reader, TypeTag, Writer};
 
 use super::bits::{Bits, PAGE_BYTES};
@@ -57,6 +58,10 @@ impl Value for Bloom {
 
     fn share(&self) -> Box<dyn Value> {
         Box::new(self.clone())
+    }
+
+    fn defrag_parts(&mut self, walk: &mut Walk<'_>) {
+        self.defrag(walk);
     }
 
     fn is_vacant(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::segments::{self, LIST_BYTES_MAX, List, SegmentRef};
 use super::{
     CHUNK_BYTES, CRC_BYTES, HEADER_BYTES, Header, MAGIC, STRIDE, SnapshotError, SnapshotId,
     TRAILER_BYTES, VERSION, chunk_crc,
@@ -21,6 +22,7 @@ pub struct SnapshotReader<D: Disk> {
     next: u64,
     crc_so_far: u32,
     buffer: Vec<u8>,
+    pub(super) segments: List,
 }
 
 impl<D: Disk> SnapshotReader<D> {
@@ -63,10 +65,24 @@ impl<D: Disk> SnapshotReader<D> {
         }
         let length = u64_at(&trailer, 0);
         let crcs = length.div_ceil(CHUNK_BYTES as u64) * CRC_BYTES as u64;
-        if size.checked_sub(HEADER_BYTES + crcs + TRAILER_BYTES) != Some(length) {
-            return corrupt(size, "the file size does not match the trailer");
-        }
+        let end = length.saturating_add(HEADER_BYTES + crcs);
+        let segments = match (size - TRAILER_BYTES).checked_sub(end) {
+            Some(0) => Some(Vec::new()),
+            Some(bytes @ ..=LIST_BYTES_MAX) => {
+                let mut list = vec![0; bytes as usize];
+                file.read_at(&mut list, end).map_err(io("read"))?;
+                segments::decode(&list, u32_at(&trailer, 8))
+            }
+            _ => None,
+        };
+        let Some(segments) = segments else {
+            return corrupt(
+                size,
+                "the file size does not match the trailer, or the list of segments is invalid",
+            );
+        };
         Ok(SnapshotReader {
+            segments: segments.into(),
             crc: u32_at(&trailer, 8),
             path,
             file,
@@ -86,6 +102,11 @@ impl<D: Disk> SnapshotReader<D> {
     /// The CRC-32C of all those bytes, seeded with [`SnapshotId::checksum_seed`].
     pub fn checksum(&self) -> u32 {
         self.crc
+    }
+
+    /// The value segments that it names. A reader from [`Snapshots::read`](crate::Snapshots::read) pins them.
+    pub fn segments(&self) -> &[SegmentRef] {
+        &self.segments
     }
 
     /// The number of chunks.

@@ -1,8 +1,11 @@
 //! Writing a snapshot file.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use base::lock;
+
+use super::segments::{self, List, Pins, SegmentRef};
 use super::{
     CHUNK_BYTES, CRC_BYTES, HEADER_BYTES, Header, SnapshotError, SnapshotId, SnapshotReader,
     chunk_crc,
@@ -31,10 +34,17 @@ pub struct SnapshotWriter<D: Disk> {
     /// Where in the file the next chunk goes.
     offset: u64,
     synced: u64,
+    segments: List,
+    pins: Arc<Mutex<Pins>>,
 }
 
 impl<D: Disk> SnapshotWriter<D> {
-    pub(super) fn create(disk: &Arc<D>, dir: &Path, id: SnapshotId) -> Result<Self, SnapshotError> {
+    pub(super) fn create(
+        disk: &Arc<D>,
+        dir: &Path,
+        id: SnapshotId,
+        pins: &Arc<Mutex<Pins>>,
+    ) -> Result<Self, SnapshotError> {
         let path = dir.join(id.file_name());
         let temporary = temporary(&path);
         let io = |operation| {
@@ -61,7 +71,14 @@ impl<D: Disk> SnapshotWriter<D> {
             crc: header.seed(),
             offset: HEADER_BYTES,
             synced: 0,
+            segments: List::default(),
+            pins: Arc::clone(pins),
         })
+    }
+
+    /// Sets the value segments that it names. They must be durable when it is published, which pins them.
+    pub fn set_segments(&mut self, segments: Vec<SegmentRef>) {
+        self.segments = segments.into();
     }
 
     /// Appends bytes.
@@ -140,9 +157,8 @@ impl<D: Disk> SnapshotWriter<D> {
         trailer.extend_from_slice(&self.crc.to_le_bytes());
         let crc = crc32c::crc32c_append(self.seed, &trailer);
         trailer.extend_from_slice(&crc.to_le_bytes());
-        self.file
-            .write_at(&trailer, self.offset)
-            .map_err(io("write"))?;
+        let end = [segments::encode(&self.segments, self.crc), trailer].concat();
+        self.file.write_at(&end, self.offset).map_err(io("write"))?;
         self.file.sync().map_err(io("sync"))
     }
 
@@ -186,9 +202,13 @@ impl<D: Disk> SealedSnapshot<D> {
             dir,
             path,
             length,
+            id,
+            segments,
+            pins,
             ..
         } = &self.writer;
         let temporary = temporary(path);
+        lock(pins).add_file(*id, segments);
         let renamed = disk
             .rename(&temporary, path)
             .map_err(|e| SnapshotError::io("rename", &temporary, e));
@@ -199,6 +219,7 @@ impl<D: Disk> SealedSnapshot<D> {
         }
         disk.sync_dir(dir)
             .map_err(|e| SnapshotError::io("sync", dir, e))?;
+        lock(pins).set_file(*id, segments);
         Ok(*length)
     }
 

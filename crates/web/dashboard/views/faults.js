@@ -144,10 +144,12 @@ export function faultAlerts(status) {
 /** @type {(nodes: Member[], samples: import('../history.js').Frame['nodes'], info?: Record<string, string>) => Alert[]} */
 export function memoryAlerts(nodes, samples, info) {
   /** @param {Member} node */
-  const used = ({ id }) => percentOf('memory', 'memory_limit')(samples[id] ?? {}) ?? 0;
+  const used = ({ id, tiering }) => (tiering ? 100 * tiering.used_ratio : percentOf('memory', 'memory_limit')(samples[id] ?? {}) ?? 0);
+  /** @param {Member} node */
+  const limit = ({ id, tiering }) => (tiering ? 'what its memory limit and tiering.disk_limit allow' : bytes(samples[id].memory_limit));
   const full = nodes.filter((node) => used(node) >= MEMORY_ALERT_PERCENT);
   if (!info || !full.length) return [];
-  const usage = full.map((node) => `${node.name} uses ${percent(used(node))} of ${bytes(samples[node.id].memory_limit)}`).join(', ');
+  const usage = full.map((node) => `${node.name} uses ${percent(used(node))} of ${limit(node)}`).join(', ');
   // The memory guard never evicts.
   const policy = info.maxmemory === '0' ? 'noeviction' : info.maxmemory_policy;
   const hasTtls = Object.values(info).some((value) => /,expires=[1-9]/.test(value));

@@ -3,7 +3,7 @@
 import { ChartGrid } from '../chart.js';
 import { byName, status } from '../cluster.js';
 import { h, patch, select } from '../dom.js';
-import { CROSS_SHARD_METRICS, METRICS, historySource, line, plot } from '../history.js';
+import { CROSS_SHARD_METRICS, METRICS, TIERING_METRICS, historySource, line, plot } from '../history.js';
 
 /** @import { Frame, Metric } from '../history.js' */
 
@@ -42,7 +42,8 @@ export function metrics() {
     patch(absent, missing.length > 0 && h('b', 'toned warn', ` No current samples from ${missing.join(', ')}.`));
 
     const hasShards = Object.values(latest ?? {}).some((sample) => 'lock_holders' in sample);
-    const shown = [...Object.values(METRICS), ...(hasShards ? CROSS_SHARD_METRICS : [])];
+    const hasTiers = Object.values(latest ?? {}).some((sample) => 'cold' in sample);
+    const shown = [...Object.values(METRICS), ...(hasTiers ? TIERING_METRICS : []), ...(hasShards ? CROSS_SHARD_METRICS : [])];
     const node = nodes.find(({ id }) => id === scope.value);
     const plots = shown.flatMap((metric) => (chosen === 'compare' ? comparisons(frames, metric, nodes) : plot(frames, metric, node)));
     grid.show(plots, frames, Number(range.value));

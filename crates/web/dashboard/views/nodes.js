@@ -1,9 +1,9 @@
-// The table of nodes, with drain and undrain.
+// The table of nodes, with drain and undrain, and that of their tiers.
 
 import { administer, nodeState } from '../cluster.js';
 import { ask } from '../dialog.js';
 import { badge, button, card, h, wideTable } from '../dom.js';
-import { bytes, dateTime, integer, latency, plural } from '../format.js';
+import { bytes, dateTime, integer, latency, percent, plural } from '../format.js';
 
 /** @import { Member, Status } from '../cluster.js' */
 /** @import { Child } from '../dom.js' */
@@ -22,9 +22,9 @@ function drainButton(node) {
 /** @type {(main: Child, detail: Child) => HTMLElement} */
 const twoLines = (main, detail) => h('div', '', h('div', 'row', main), h('div', 'detail', detail));
 
-/** @type {(text: string, used: number, limit: number) => HTMLElement} */
-function gauge(text, used, limit) {
-  return h('div', 'gauge', text, h('progress', { max: limit, value: used, class: used > 0.9 * limit && 'bad', 'aria-hidden': 'true' }));
+/** @type {(text: string, used: number, limit: number, isBad?: boolean) => HTMLElement} */
+function gauge(text, used, limit, isBad = used > 0.9 * limit) {
+  return h('div', 'gauge', text, h('progress', { max: limit, value: used, class: isBad && 'bad', 'aria-hidden': 'true' }));
 }
 
 /** @param {Member} node */
@@ -34,7 +34,8 @@ function disk({ disk_free_bytes: free = 0, disk_total_bytes: total }) {
 
 /** @type {(node: Member, sample?: import('../history.js').Sample) => Child} */
 function memory(node, { memory: used, memory_limit: limit } = {}) {
-  if (node.alive && used != null && limit) return gauge(`${bytes(used)} of ${bytes(limit)}`, used, limit);
+  // With tiering, the memory is meant to be full.
+  if (node.alive && used != null && limit) return gauge(`${bytes(used)} of ${bytes(limit)}`, used, limit, node.tiering && false);
   return node.memory_bytes ? `${bytes(node.memory_bytes)} resident` : bytes(null);
 }
 
@@ -58,5 +59,19 @@ export function nodesCard({ nodes, node: own }, samples) {
     ['Disk', disk],
     ['Version', (node) => node.version],
     ['', drainButton, 'action'],
+  ]));
+}
+
+/** @param {Status} status */
+export function tieringCard({ nodes }) {
+  const rows = nodes.flatMap(({ name, tiering }) => (tiering ? { name, ...tiering } : []));
+  return rows.length > 0 && card('Tiering', 'reads since each node started', wideTable(rows, '', [
+    ['Node', (it) => h('b', '', it.name), 'wrap'],
+    ['Hot', (it) => twoLines(bytes(it.hot_bytes), `${bytes(it.pinned_bytes)} cannot spill`)],
+    ['Cold', (it) => twoLines(bytes(it.cold_bytes), `files: ${bytes(it.disk_bytes)} of ${bytes(it.disk_limit_bytes)}`)],
+    ['Capacity', (it) => gauge(`${percent(100 * it.used_ratio)} used`, it.used_ratio, 1)],
+    ['Hit rate', (it) => percent(it.hit_rate && 100 * it.hit_rate), 'right'],
+    ['Disk read', (it) => latency(it.read_mean_us && it.read_mean_us / 1e6), 'right'],
+    ['Damaged reads', (it) => (it.damaged_reads ? badge(integer(it.damaged_reads), 'bad') : '0'), 'right'],
   ]));
 }

@@ -13,7 +13,7 @@ import { eventList, eventSource } from './events.js';
 import { spanningAlerts } from './families.js';
 import { faultAlerts, memoryAlerts } from './faults.js';
 import { importAlerts } from './imports.js';
-import { nodesCard } from './nodes.js';
+import { nodesCard, tieringCard } from './nodes.js';
 import { resizeCard } from './resize.js';
 import { scriptAlerts } from './scripts.js';
 import { placementCard } from './shards.js';
@@ -69,7 +69,7 @@ export function overview() {
       (now || info.value) && h('section', 'card health', ...(now ? clusterStats(now) : []), keysStat(info.value, now)),
       now && resizeCard(now));
     charts.show(frames ? CHARTS.map((metric) => plot(frames, metric)) : [], frames ?? [], RANGE_SECONDS);
-    patch(below, now && nodesCard(now, samples), h('div', 'halves',
+    patch(below, now && nodesCard(now, samples), now && tieringCard(now), h('div', 'halves',
       now && placementCard(now),
       events.value && card('Latest events', h('a', { href: '#events' }, 'View all'), eventList(events.value, 'No events yet.'))));
   }

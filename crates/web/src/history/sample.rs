@@ -37,6 +37,38 @@ pub(super) struct Sample {
     /// Absent with a single shard.
     #[serde(flatten)]
     cross_shard: Option<CrossShard>,
+    /// Absent without tiering.
+    #[serde(flatten)]
+    tiering: Option<Tiering>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Tiering {
+    cold: u64,
+    segment_files: u64,
+    lookups: f32,
+    /// A percentage; null without lookups.
+    hit_rate: Option<f32>,
+    /// The mean; null without reads.
+    disk_read: Option<f32>,
+}
+
+impl Tiering {
+    fn between(before: &Load, now: &Load, elapsed: Duration) -> Option<Tiering> {
+        let (earlier, tier) = (before.tier.as_ref()?.usage, now.tier.as_ref()?);
+        let mut usage = tier.usage;
+        usage.lookups = usage.lookups.saturating_sub(earlier.lookups);
+        usage.loads = usage.loads.saturating_sub(earlier.loads);
+        let reads = now.tier_reads.0 - before.tier_reads.0;
+        Some(Tiering {
+            cold: tier.cold_bytes(),
+            segment_files: tier.disk.used_bytes,
+            lookups: usage.lookups as f32 / elapsed.as_secs_f32(),
+            hit_rate: usage.hit_rate().map(|it| 100.0 * it as f32),
+            disk_read: (reads > 0)
+                .then(|| (now.tier_reads.1 - before.tier_reads.1) as f32 / reads as f32),
+        })
+    }
 }
 
 #[derive(Deserialize, Serialize)]
@@ -111,6 +143,7 @@ impl Sample {
             resident_limit: now.resident_limit_bytes,
             import_idle: now.import.map(|it| it.0.as_secs_f32()),
             import_refused: now.import.map_or(0, |it| it.1),
+            tiering: Tiering::between(before, now, elapsed),
             cross_shard: before
                 .cross_shard
                 .zip(now.cross_shard)

@@ -5,11 +5,12 @@
 
 use base::{Db, Timestamp, varint};
 use command::argument::owned;
-use command::estimate::reach::{SHORT_BYTES, effort};
+use command::estimate::reach::SHORT_BYTES;
 use command::{Command, Handler, ReadContext, Reply, internal};
 use keyspace::{LogPosition, Mode, ShardState};
 
 use super::{Units, Verdict, admits, entries};
+use crate::cold_reads::{known_effort, try_read};
 use crate::cross::protocol::{MALFORMED, number, time};
 use crate::cross::staged::Window;
 use crate::locks::Halt;
@@ -149,14 +150,18 @@ impl Reader<'_> {
         for key in command.spec.key_positions(args) {
             has_changed |= self.check(db, args[key])?;
         }
-        self.spend(effort(&command.spec, args, self.state, db))?;
+        // The other clients of the batch must not wait for the disk.
+        self.spend(known_effort(command, args, self.state, db).ok_or(Verdict::Unbatched)?)?;
         let random = self.context.random.wrapping_add(self.replies.len() as u64);
         let context = ReadContext {
             db,
             random: base::Rng::new(random).draw(),
             ..self.context
         };
-        let reply = read(self.state, args, context);
+        let reply = try_read(self.state, (command, db, args), || {
+            read(self.state, args, context)
+        });
+        let reply = reply.or(Err(Verdict::Unbatched))?;
         self.spend(reply.size_bytes())?;
         wire::encode(&reply, &mut self.replies);
         Ok(has_changed)

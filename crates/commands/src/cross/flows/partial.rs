@@ -12,7 +12,7 @@ use command::argument::{is, owned, parse_integer};
 use command::estimate::transient;
 use command::split::elements;
 use command::{
-    Command, Flags, Growth, Handler, KeyFlags, KeySpec, ReadContext, Reply, Role, Spec,
+    Command, Flags, Growth, Handler, KeyFlags, KeySpec, Loads, ReadContext, Reply, Role, Spec,
     WriteContext, codec,
 };
 use datatypes::sort::has_patterns;
@@ -36,7 +36,8 @@ pub(in crate::cross) static SELECTED: Command = Spec {
     keys: &[KeySpec::one(1, KeyFlags::RO)],
     ..Spec::EMPTY
 }
-.command(680, Handler::Read(selected));
+.command(680, Handler::Read(selected))
+.loading(Loads::Unknown);
 
 fn selected(state: &ShardState, args: &[&[u8]], context: ReadContext) -> Reply<'static> {
     let (db, destination, mut call) = (context.db, args[2], Vec::new());

@@ -66,7 +66,7 @@ pub(super) fn run(step: &Step<'_>, place: Place<'_>, token: u64) -> Option<Finis
         None => run.command(&mut &kept.call[..])?,
     };
     let mut progress = match run.finish(outcome) {
-        Ok(progress) => progress,
+        Ok(progress) if !keyspace::tier::has_missed(state) => progress,
         reply => {
             cache.remove(step.seed);
             return Some(reply);

@@ -35,6 +35,8 @@ const LEADING_MAX: usize = 16;
 const GAP_MAX: usize = 64;
 /// So long after a stretch has lost, scripts queue together.
 const QUEUE_AFTER: Duration = Duration::from_secs(1);
+/// Each attempt at that waits twice as long as the last, up to so many waits. A fixed time would never outlast a longer queue.
+const QUEUE_WAITS_MAX: usize = 4;
 
 /// How the stretches of a pipeline have fared.
 pub(super) struct Stretches {
@@ -232,9 +234,10 @@ impl Run<'_> {
         let (next, calls) = (self.replies.len(), self.calls);
         let calls = &calls[next..][..count];
         let all: Vec<Call<'_>> = calls.iter().flat_map(flattened).collect();
-        let mut outcome = transaction::run_stretch(context, &all, queues).await;
+        let waits = u32::from(queues) * self.stretches.queue_pause.min(QUEUE_WAITS_MAX) as u32;
+        let mut outcome = transaction::run_stretch(context, &all, waits).await;
         if matches!(outcome, Err(Failure::Again)) {
-            let again = Box::pin(unknown_scripts::run_without(context, &all, queues));
+            let again = Box::pin(unknown_scripts::run_without(context, &all, waits));
             outcome = again.await.unwrap_or(outcome);
         }
         let stretches = &mut self.stretches;

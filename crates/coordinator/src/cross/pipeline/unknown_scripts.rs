@@ -24,7 +24,7 @@ fn named<'c>(call: &'c Call<'_>, role: Role) -> Option<&'c [u8]> {
 pub(super) async fn run_without<H: Host>(
     context: &mut Context<'_, H>,
     calls: &[Call<'_>],
-    queues: bool,
+    queue_waits: u32,
 ) -> Option<Result<Vec<Reply<'static>>, Failure>> {
     let all = |role| BTreeSet::from_iter(calls.iter().filter_map(|it| named(it, role)));
     let (host, shards, sent) = (context.host, context.slots.shards(), all(Role::Eval));
@@ -48,7 +48,7 @@ pub(super) async fn run_without<H: Host>(
     let others = Vec::from_iter(others.flat_map(|it| Call::all(it.bytes)));
     let outcome = match others.is_empty() {
         true => Ok(Vec::new()),
-        false => transaction::run_stretch(context, &others, queues).await,
+        false => transaction::run_stretch(context, &others, queue_waits).await,
     };
     let merged = |replies: Vec<Option<Reply<'static>>>| {
         let mut replies = replies.into_iter();

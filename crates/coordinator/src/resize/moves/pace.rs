@@ -40,6 +40,8 @@ pub struct Pace {
     /// Lower after a batch has failed.
     ceiling_units: usize,
     window_bytes: usize,
+    /// The target had no room for both passes of the last batch.
+    pub(super) skips_early_pass: bool,
 }
 
 impl Default for Pace {
@@ -64,6 +66,7 @@ impl Pace {
             memory_units: BATCH_UNITS_MAX,
             ceiling_units: BATCH_UNITS_MAX,
             window_bytes: WINDOW_UNITS_MIN * unit_bytes,
+            skips_early_pass: false,
         }
     }
 

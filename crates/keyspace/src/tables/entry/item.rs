@@ -10,10 +10,12 @@ use std::slice;
 use std::sync::atomic::{AtomicU8, AtomicU32};
 
 use base::Timestamp;
+use base::defrag::{Defrag, Walk};
 
-use super::{BOXED, EXPIRING, Entry, HEADER, Head, Header, LONG_KEY};
+use super::{BOXED, COLD, EXPIRING, Entry, HEADER, Head, Header, LONG_KEY};
 use crate::memory::size_class;
 use crate::tables::places::{ADDRESS_MASK, Placed, tagged_word};
+use crate::tier::Stub;
 use crate::types::object::Object;
 use crate::types::value::{Encoding, Kind};
 
@@ -30,6 +32,7 @@ pub(super) enum Body<'a> {
     /// These runs of bytes, one after another.
     Joined([&'a [u8]; 3]),
     Boxed(Box<Object>),
+    Cold(Box<Stub>),
 }
 
 /// A place of a table: nothing, or an entry that it owns, and 16 bits of the entry's hash.
@@ -75,19 +78,25 @@ impl Item {
     pub(super) fn build(head: &Head<'_>, body: Body<'_>) -> Item {
         let key_len = u32::try_from(head.key.len()).expect("keys are shorter than 4 GiB");
         let short_key = u8::try_from(key_len).ok().filter(|&len| len != LONG_KEY);
+        let expiring = head.expires_at.is_some();
+        let expiry_at = HEADER;
+        let key_len_at = expiry_at + if expiring { 8 } else { 0 };
+        let key_at = key_len_at + if short_key.is_none() { 4 } else { 0 };
+        let value_at = key_at + head.key.len();
+        let stub_at = value_at.next_multiple_of(align_of::<Stub>());
         let value_len = match &body {
             Body::Inline(value, len) => *len.max(&value.len()),
             Body::Joined(runs) => runs.iter().map(|run| run.len()).sum(),
             Body::Boxed(_) => size_of::<*mut Object>(),
+            Body::Cold(_) => stub_at + size_of::<Stub>() - value_at,
         };
-        let expiring = head.expires_at.is_some();
         let header = Header {
             form: form(head.kind, head.encoding),
             flags: if expiring { EXPIRING } else { 0 }
-                | if matches!(body, Body::Boxed(_)) {
-                    BOXED
-                } else {
-                    0
+                | match body {
+                    Body::Boxed(_) => BOXED,
+                    Body::Cold(_) => COLD,
+                    _ => 0,
                 },
             epoch: AtomicU8::new(head.epoch),
             key_len: short_key.unwrap_or(LONG_KEY),
@@ -95,10 +104,6 @@ impl Item {
             accessed: AtomicU32::new(head.accessed.0),
             version: head.version,
         };
-        let expiry_at = HEADER;
-        let key_len_at = expiry_at + if expiring { 8 } else { 0 };
-        let key_at = key_len_at + if short_key.is_none() { 4 } else { 0 };
-        let value_at = key_at + head.key.len();
         let layout = layout(value_at + value_len);
 
         // SAFETY: the layout has at least the header's 16 bytes.
@@ -107,7 +112,7 @@ impl Item {
             handle_alloc_error(layout);
         }
         // SAFETY: all offsets lie within `value_at + value_len` bytes, which the allocation has; the
-        // header is at its start, which is aligned for it, the rest is written unaligned or as
+        // header and a stub are aligned, the rest is written unaligned or as
         // bytes; a fresh allocation overlaps nothing.
         unsafe {
             at.cast::<Header>().write(header);
@@ -135,6 +140,7 @@ impl Item {
                         end = end.add(run.len());
                     }
                 }
+                Body::Cold(stub) => at.add(stub_at).cast::<Stub>().write(*stub),
                 Body::Boxed(object) => {
                     at.add(value_at)
                         .cast::<*mut Object>()
@@ -167,6 +173,7 @@ impl Item {
     pub(crate) fn set_string(&mut self, value: &[u8], head: &Head<'_>) {
         let entry = self.occupied();
         let same_shape = entry.kind() == Kind::String
+            && entry.stub().is_none()
             && entry.expires_at().is_some() == head.expires_at.is_some();
         let boxed = entry.is_boxed();
         let value_at = entry.value_at();
@@ -213,7 +220,7 @@ impl Item {
     #[inline]
     pub(crate) fn overwrite_string(&mut self, value: &[u8], head: &Head<'_>) {
         let entry = self.occupied();
-        assert!(!entry.is_boxed() && entry.inline().len() == value.len());
+        assert!(entry.is_inline() && entry.inline().len() == value.len());
         let value_at = entry.value_at();
         // SAFETY: the inline value has this length; `value` is not part of it, for `self` is borrowed mutably.
         unsafe { ptr::copy_nonoverlapping(value.as_ptr(), self.at().add(value_at), value.len()) };
@@ -232,6 +239,7 @@ impl Item {
     /// Makes the string at least `len` bytes long, filled up with zeros, and gives it for change; it
     /// is `Raw` from now on. Repeated lengthening costs amortised what is added.
     pub(crate) fn string_mut(&mut self, len: usize) -> &mut [u8] {
+        assert!(self.thaw(), "the caller has read the string");
         let entry = self.occupied();
         let string = entry.string().expect("the value is a string");
         let (old_len, value_at) = (string.len(), entry.value_at());
@@ -305,14 +313,15 @@ impl Item {
 
     /// Builds the entry anew with some of its parts replaced; an object moves along.
     fn moved(mut self, key: Option<&[u8]>, expires_at: Option<Option<Timestamp>>) -> Item {
-        let object = self.take_object();
+        let (object, stub) = (self.take_object(), self.take_stub());
         let entry = self.occupied();
         let mut head = entry.head();
         head.key = key.unwrap_or(head.key);
         head.expires_at = expires_at.unwrap_or(head.expires_at);
-        let body = match object {
-            Some(object) => Body::Boxed(object),
-            None => Body::Inline(entry.inline(), 0),
+        let body = match (object, stub) {
+            (Some(object), _) => Body::Boxed(object),
+            (_, Some(stub)) => Body::Cold(Box::new(stub)),
+            _ => Body::Inline(entry.inline(), 0),
         };
         Item::build(&head, body)
     }
@@ -326,7 +335,7 @@ impl Item {
     }
 
     /// Takes the object out of a boxed entry and leaves 8 meaningless bytes as its inline value.
-    fn take_object(&mut self) -> Option<Box<Object>> {
+    pub(super) fn take_object(&mut self) -> Option<Box<Object>> {
         let object = self.occupied().object_ptr()?;
         self.header_mut().flags &= !BOXED;
         // SAFETY: the pointer came from `Box::into_raw`; without the flag, nobody else frees it.
@@ -364,6 +373,9 @@ impl Item {
 
     /// The value of `entry` with another head.
     pub(crate) fn copy_of(entry: Entry<'_>, head: &Head<'_>) -> Item {
+        if let Some(stub) = entry.stub() {
+            return Item::cold(head, stub.clone());
+        }
         match entry.object() {
             Some(object) => Item::build(head, Body::Boxed(Box::new(object.clone()))),
             None => Item::build(head, Body::Inline(entry.inline(), 0)),
@@ -375,7 +387,9 @@ impl Drop for Item {
     fn drop(&mut self) {
         let Some(entry) = self.entry() else { return };
         let layout = layout(entry.size());
-        drop(self.take_object());
+        if !entry.is_inline() {
+            drop((self.take_object(), self.take_stub()));
+        }
         // SAFETY: the item owns the allocation, which was made with this layout: whatever changes
         // the size in place keeps the size class, and taking the object out keeps the size.
         unsafe { dealloc(self.at(), layout) };
@@ -390,4 +404,26 @@ pub(super) fn form(kind: Kind, encoding: Encoding) -> u8 {
 fn layout(size: usize) -> Layout {
     Layout::from_size_align(size_class(size), align_of::<u64>())
         .expect("an entry is far smaller than the address space")
+}
+
+impl Defrag for Item {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        let (entry, tag) = (self.occupied(), self.tag());
+        let moves_entry = walk.picks(entry.base(), entry.size());
+        if entry
+            .object()
+            .is_some_and(|it| walk.picks(it, size_of::<Object>()))
+        {
+            let object = self.take_object().expect("the entry is boxed");
+            *self = Item::boxed(&self.occupied().head(), *object);
+        } else if moves_entry {
+            *self = std::mem::replace(self, Item::EMPTY).moved(None, None);
+        }
+        self.set_tag(tag);
+        if let Some(object) = self.object_mut() {
+            object.defrag(walk);
+        } else if let Some(stub) = self.stub_mut() {
+            stub.cold.defrag(walk);
+        }
+    }
 }

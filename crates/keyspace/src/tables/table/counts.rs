@@ -3,8 +3,8 @@
 use crate::memory::size_class;
 
 /// A Fenwick tree: the place `n` has the sum of the subtables from `n & (n + 1)` to `n`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Counts(Vec<usize>);
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Counts(pub(super) Vec<usize>);
 
 impl Counts {
     pub(super) fn of(lens: impl IntoIterator<Item = usize>) -> Counts {

@@ -548,3 +548,8 @@ impl Group {
         );
     }
 }
+
+base::defrag_fields!(ClaimKey);
+base::defrag_fields!(Pending);
+base::defrag_fields!(Consumer: name, pending);
+base::defrag_fields!(Group: name, pending, claim_order, consumers);

@@ -62,6 +62,8 @@ impl Keyed for StreamId {
     }
 }
 
+base::defrag_fields!(StreamId);
+
 #[cfg(test)]
 mod tests {
     use super::*;

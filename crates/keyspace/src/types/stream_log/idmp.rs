@@ -398,3 +398,8 @@ pub struct IdmpTracked {
     /// Expired records that are not yet freed.
     pub expired: usize,
 }
+
+base::defrag_fields!(IdmpRecord);
+base::defrag_fields!(Oldest);
+base::defrag_fields!(Producer: queue, by_iid);
+base::defrag_fields!(Producers: by_name, oldest);

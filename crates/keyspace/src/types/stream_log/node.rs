@@ -28,6 +28,7 @@ use base::varint;
 use super::id::StreamId;
 use crate::memory::size_class;
 use crate::snapshot::encoding::decode_number;
+use crate::tier::{ColdRun, Extent, Run, Spillable};
 use crate::types::limits::Limits;
 use crate::types::order::Keyed;
 use crate::types::packed::{Element, Encoded, element_at};
@@ -53,11 +54,40 @@ pub(crate) struct Node {
     /// The bytes that its entries, deleted ones too, would take in a node of Redis. They decide when a
     /// new node begins, so that trimming by whole nodes takes what Redis would take.
     pub(super) weight: u32,
-    bytes: Arc<Vec<u8>>,
+    bytes: Run<Arc<Vec<u8>>>,
+}
+
+/// The bytes of a node, wherever they were loaded to.
+#[derive(Clone, Copy)]
+pub(super) struct Entries<'k> {
+    first: StreamId,
+    bytes: &'k [u8],
+}
+
+impl Spillable for Node {
+    #[inline]
+    fn stored(&self) -> Result<&[u8], &Arc<ColdRun>> {
+        match &self.bytes {
+            Run::Hot(bytes) => Ok(bytes),
+            Run::Cold(stub) => Err(stub),
+        }
+    }
+
+    fn matches(&self, bytes: &[u8]) -> bool {
+        self.check(bytes) == Some([self.first_live(), self.last_live()])
+    }
+
+    fn hot_memory_bytes(&self) -> usize {
+        HEAD_BYTES + size_class(self.size_bytes())
+    }
+
+    fn pin(&self) -> Box<dyn Spillable> {
+        Box::new(self.clone())
+    }
 }
 
 /// What [`Node::push`] changes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) struct NodeEnd {
     last: StreamId,
     live: u32,
@@ -181,7 +211,7 @@ impl Node {
             live: 0,
             deleted: 0,
             weight: u32::try_from(weight).unwrap_or(u32::MAX),
-            bytes: Arc::new(bytes),
+            bytes: Run::Hot(Arc::new(bytes)),
         };
         node.push(id, fields);
         node
@@ -203,7 +233,7 @@ impl Node {
     /// Appends an entry. Its id comes after those of all entries.
     pub(super) fn push(&mut self, id: StreamId, fields: &[&[u8]]) {
         let (pairs, _) = fields.as_chunks::<2>();
-        let (names, count) = self.names();
+        let (names, count) = self.hot().names();
         let is_same = count == pairs.len() && {
             let mut rest = names;
             pairs.iter().all(|[name, _]| {
@@ -243,7 +273,7 @@ impl Node {
             weight += listpack::element(value);
         }
         weight += listpack::number(elements as i64);
-        let bytes = Arc::make_mut(&mut self.bytes);
+        let bytes = Arc::make_mut(self.bytes.hot_mut());
         let len = bytes.len() + entry.len() + 5;
         if len > bytes.capacity() {
             // As much as the allocator would give anyhow.
@@ -264,107 +294,81 @@ impl Node {
             last: self.last,
             live: self.live,
             weight: self.weight,
-            len: self.bytes.len(),
+            len: self.size_bytes(),
         }
     }
 
     /// Reverts the pushes since it ended there.
     pub(super) fn truncate(&mut self, end: NodeEnd) {
         (self.last, self.live, self.weight) = (end.last, end.live, end.weight);
-        Arc::make_mut(&mut self.bytes).truncate(end.len);
+        Arc::make_mut(self.bytes.hot_mut()).truncate(end.len);
     }
 
     /// The memory beside the node's place in the tree.
     pub(super) fn memory_bytes(&self) -> usize {
-        HEAD_BYTES + size_class(self.bytes.capacity())
+        match &self.bytes {
+            Run::Hot(bytes) => HEAD_BYTES + size_class(bytes.capacity()),
+            Run::Cold(stub) => stub.memory_bytes(),
+        }
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
-        &self.bytes
+    /// Its entries, given its bytes.
+    pub(super) fn entries<'k>(&self, bytes: &'k [u8]) -> Entries<'k> {
+        Entries {
+            first: self.first,
+            bytes,
+        }
     }
 
-    /// The names, encoded, and how many they are.
-    fn names(&self) -> (&[u8], usize) {
-        let mut rest = self.bytes.as_slice();
-        let len = take_number(&mut rest) as usize;
-        let mut names = &rest[..len];
-        let count = take_number(&mut names);
-        (names, count as usize)
+    fn hot(&self) -> Entries<'_> {
+        self.entries(self.bytes.hot())
     }
 
-    /// Where the first entry starts.
-    fn start(&self) -> usize {
-        let mut rest = self.bytes.as_slice();
-        let len = take_number(&mut rest) as usize;
-        self.bytes.len() - rest.len() + len
+    /// A cold node whose entries have those first and last ids.
+    pub(super) fn cold(
+        [first, last]: [StreamId; 2],
+        [live, deleted, weight]: [u32; 3],
+        extent: Extent,
+        live_ids: [StreamId; 2],
+    ) -> Node {
+        let bytes = Run::cold(
+            extent,
+            (live_ids != [first, last]).then(|| Box::new(live_ids)),
+        );
+        Node {
+            first,
+            last,
+            live,
+            deleted,
+            weight,
+            bytes,
+        }
     }
 
-    fn id_of(&self, ms: u64, seq: u64) -> Option<StreamId> {
-        let base = if ms == 0 { self.first.seq } else { 0 };
-        Some(StreamId {
-            ms: self.first.ms.checked_add(ms)?,
-            seq: base.checked_add(seq)?,
-        })
+    /// The same node in memory, given its bytes.
+    pub(super) fn thawed(&self, bytes: &[u8]) -> Node {
+        Node {
+            bytes: Run::Hot(Arc::new(bytes.to_vec())),
+            ..*self
+        }
     }
 
-    /// Where the entries stand, in order. Their fields are not looked at.
-    fn places(&self) -> impl Iterator<Item = Place<'_>> {
-        let mut at = self.start();
-        std::iter::from_fn(move || {
-            let start = at;
-            let mut rest = self.bytes.get(start..).filter(|rest| !rest.is_empty())?;
-            let len = take_number(&mut rest) as usize;
-            at = self.bytes.len() - rest.len() + len;
-            let mut body = &rest[..len];
-            let ms = take_number(&mut body);
-            let seq = take_number(&mut body);
-            let id = self.id_of(ms, seq).expect("nodes are whole");
-            let range = start..at;
-            Some(Place { id, range, body })
-        })
+    /// The first and the last id of a cold node's entries.
+    #[inline]
+    pub(super) fn cold_ids(&self) -> Option<[StreamId; 2]> {
+        Some((self.stub()?.live_ids.as_deref()).map_or([self.first, self.last], |it| *it))
     }
 
-    /// The entries from an id on, in order.
-    pub(super) fn entries_from(&self, from: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
-        let names = self.names();
-        let places = self.places().skip_while(move |place| place.id < from);
-        places.map(move |place| place.entry(names))
-    }
-
-    /// The entries up to an id, from the last to the first.
-    pub(super) fn entries_reversed(&self, to: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
-        let names = self.names();
-        let places = self.places().take_while(|place| place.id <= to);
-        let places: Vec<Place<'_>> = places.collect();
-        places
-            .into_iter()
-            .rev()
-            .map(move |place| place.entry(names))
-    }
-
-    /// The id of the first entry.
-    pub(super) fn first_live(&self) -> Option<StreamId> {
-        self.places().next().map(|place| place.id)
-    }
-
-    fn place_of(&self, id: StreamId) -> Option<Place<'_>> {
-        let mut places = self.places().skip_while(|place| place.id < id);
-        places.next().filter(|place| place.id == id)
-    }
-
-    /// The entry of an id.
-    pub(super) fn get(&self, id: StreamId) -> Option<StreamEntry<'_>> {
-        Some(self.place_of(id)?.entry(self.names()))
-    }
-
-    /// How many entries have a lesser id.
-    pub(super) fn count_before(&self, id: StreamId) -> usize {
-        self.places().take_while(|place| place.id < id).count()
+    /// False if it is cold and has no id in that range.
+    #[inline]
+    pub(super) fn may_hold(&self, from: StreamId, to: StreamId) -> bool {
+        self.cold_ids()
+            .is_none_or(|[first, last]| first <= to && from <= last)
     }
 
     /// Deletes an entry; false if there is none of that id.
     pub(super) fn delete(&mut self, id: StreamId) -> bool {
-        let Some(range) = self.place_of(id).map(|place| place.range) else {
+        let Some(range) = self.hot().place_of(id).map(|place| place.range) else {
             return false;
         };
         self.cut(range, 1);
@@ -373,8 +377,9 @@ impl Node {
 
     /// Deletes that many entries from the first on.
     pub(super) fn delete_first(&mut self, count: usize) {
-        let start = self.start();
+        let start = self.hot().start();
         let end = self
+            .hot()
             .places()
             .take(count)
             .last()
@@ -386,7 +391,7 @@ impl Node {
     fn cut(&mut self, range: Range<usize>, count: u32) {
         self.live -= count;
         self.deleted += count;
-        let bytes = Arc::make_mut(&mut self.bytes);
+        let bytes = Arc::make_mut(self.bytes.hot_mut());
         bytes.drain(range);
         if bytes.capacity() / 2 > bytes.len() {
             bytes.shrink_to(size_class(bytes.len()));
@@ -406,8 +411,14 @@ impl Node {
             live,
             deleted,
             weight,
-            bytes: Arc::new(bytes.to_vec()),
+            bytes: Run::Hot(Arc::new(bytes.to_vec())),
         };
+        node.check(bytes).map(|_| node)
+    }
+
+    /// The first and the last id in these bytes, if they are well formed and fit its ids and count.
+    fn check(&self, bytes: &[u8]) -> Option<[StreamId; 2]> {
+        let (first, last, node) = (self.first, self.last, self.entries(bytes));
         let mut rest = bytes;
         let len = usize::try_from(decode_number(&mut rest).ok()?).ok()?;
         let mut names = rest.split_off(..len)?;
@@ -435,12 +446,93 @@ impl Node {
             before = Some(id);
             found += 1;
         }
-        (count > 0 && live > 0 && found == live).then_some(node)
+        (count > 0 && found == self.live).then_some([node.places().next()?.id, before?])
     }
 
-    /// The last id of an entry.
-    pub(super) fn last_live(&self) -> Option<StreamId> {
-        self.places().last().map(|place| place.id)
+    /// The id of the first entry. It loads nothing.
+    pub(super) fn first_live(&self) -> StreamId {
+        (self.cold_ids()).map_or_else(|| whole(self.hot().places().next()).id, |it| it[0])
+    }
+
+    /// That of the last one.
+    pub(super) fn last_live(&self) -> StreamId {
+        (self.cold_ids()).map_or_else(|| whole(self.hot().places().last()).id, |it| it[1])
+    }
+}
+
+impl<'k> Entries<'k> {
+    /// The names, encoded, and how many they are.
+    fn names(self) -> (&'k [u8], usize) {
+        let mut rest = self.bytes;
+        let len = take_number(&mut rest) as usize;
+        let mut names = &rest[..len];
+        let count = take_number(&mut names);
+        (names, count as usize)
+    }
+
+    /// Where the first entry starts.
+    fn start(self) -> usize {
+        let mut rest = self.bytes;
+        let len = take_number(&mut rest) as usize;
+        self.bytes.len() - rest.len() + len
+    }
+
+    fn id_of(self, ms: u64, seq: u64) -> Option<StreamId> {
+        let base = if ms == 0 { self.first.seq } else { 0 };
+        Some(StreamId {
+            ms: self.first.ms.checked_add(ms)?,
+            seq: base.checked_add(seq)?,
+        })
+    }
+
+    /// Where the entries stand, in order. Their fields are not looked at.
+    fn places(self) -> impl Iterator<Item = Place<'k>> {
+        let mut at = self.start();
+        std::iter::from_fn(move || {
+            let start = at;
+            let mut rest = self.bytes.get(start..).filter(|rest| !rest.is_empty())?;
+            let len = take_number(&mut rest) as usize;
+            at = self.bytes.len() - rest.len() + len;
+            let mut body = &rest[..len];
+            let ms = take_number(&mut body);
+            let seq = take_number(&mut body);
+            let id = self.id_of(ms, seq).expect("nodes are whole");
+            let range = start..at;
+            Some(Place { id, range, body })
+        })
+    }
+
+    /// The entries from an id on, in order.
+    pub(super) fn entries_from(self, from: StreamId) -> impl Iterator<Item = StreamEntry<'k>> {
+        let names = self.names();
+        let places = self.places().skip_while(move |place| place.id < from);
+        places.map(move |place| place.entry(names))
+    }
+
+    /// The entries up to an id, from the last to the first.
+    pub(super) fn entries_reversed(self, to: StreamId) -> impl Iterator<Item = StreamEntry<'k>> {
+        let names = self.names();
+        let places = self.places().take_while(|place| place.id <= to);
+        let places: Vec<Place<'k>> = places.collect();
+        places
+            .into_iter()
+            .rev()
+            .map(move |place| place.entry(names))
+    }
+
+    fn place_of(self, id: StreamId) -> Option<Place<'k>> {
+        let mut places = self.places().skip_while(|place| place.id < id);
+        places.next().filter(|place| place.id == id)
+    }
+
+    /// The entry of an id.
+    pub(super) fn get(self, id: StreamId) -> Option<StreamEntry<'k>> {
+        Some(self.place_of(id)?.entry(self.names()))
+    }
+
+    /// How many entries have a lesser id.
+    pub(super) fn count_before(self, id: StreamId) -> usize {
+        self.places().take_while(|place| place.id < id).count()
     }
 }
 
@@ -497,6 +589,8 @@ mod listpack {
     }
 }
 
+base::defrag_fields!(Node: bytes);
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -543,25 +637,36 @@ mod tests {
             (StreamId::MAX, pairs(&[("b", "1"), ("a", "-77777")])),
         ];
         assert!(
-            node.entries_from(StreamId::MIN)
+            node.hot()
+                .entries_from(StreamId::MIN)
                 .map(shown)
                 .eq(expected.clone())
         );
         assert!(
-            node.entries_reversed(StreamId::MAX)
+            node.hot()
+                .entries_reversed(StreamId::MAX)
                 .map(shown)
                 .eq(expected.clone().into_iter().rev())
         );
         assert!(
-            node.entries_from(id(5, 12))
+            node.hot()
+                .entries_from(id(5, 12))
                 .map(shown)
                 .eq(expected[2..].to_vec())
         );
         let last_first = expected[..2].iter().rev().cloned();
-        assert!(node.entries_reversed(id(6, 0)).map(shown).eq(last_first));
-        assert_eq!(node.get(id(7, 0)).map(shown), Some(expected[2].clone()));
-        assert!(node.get(id(7, 1)).is_none() && node.get(id(5, 9)).is_none());
-        assert_eq!(node.count_before(id(7, 0)), 2);
+        assert!(
+            node.hot()
+                .entries_reversed(id(6, 0))
+                .map(shown)
+                .eq(last_first)
+        );
+        assert_eq!(
+            node.hot().get(id(7, 0)).map(shown),
+            Some(expected[2].clone())
+        );
+        assert!(node.hot().get(id(7, 1)).is_none() && node.hot().get(id(5, 9)).is_none());
+        assert_eq!(node.hot().count_before(id(7, 0)), 2);
     }
 
     #[test]
@@ -571,10 +676,10 @@ mod tests {
         assert!(node.delete(id(5, 10)) && !node.delete(id(5, 10)));
         node.delete_first(1);
         assert_eq!((node.live, node.deleted), (2, 2));
-        assert_eq!(node.first_live(), Some(id(7, 0)));
-        assert_eq!(node.last_live(), Some(StreamId::MAX));
+        assert_eq!(node.first_live(), id(7, 0));
+        assert_eq!(node.last_live(), StreamId::MAX);
         assert_eq!(node.first, id(5, 10));
-        let left: Vec<Shown> = node.entries_from(StreamId::MIN).map(shown).collect();
+        let left: Vec<Shown> = node.hot().entries_from(StreamId::MIN).map(shown).collect();
         assert_eq!(left.len(), 2);
         assert_eq!(left[0].1, pairs(&[("a", "3")]));
     }
@@ -585,21 +690,21 @@ mod tests {
         let read = |bytes: &[u8], live| {
             Node::checked(node.first, node.last, [live, 0, node.weight], bytes).is_some()
         };
-        assert!(read(node.bytes(), 4));
-        assert!(!read(node.bytes(), 3) && !read(node.bytes(), 5));
-        for len in 0..node.bytes().len() {
-            assert!(!read(&node.bytes()[..len], 4), "{len} bytes");
+        assert!(read(node.hot().bytes, 4));
+        assert!(!read(node.hot().bytes, 3) && !read(node.hot().bytes, 5));
+        for len in 0..node.hot().bytes.len() {
+            assert!(!read(&node.hot().bytes[..len], 4), "{len} bytes");
         }
         // Whatever a changed byte makes of it, it can be read.
-        for at in 0..node.bytes().len() {
+        for at in 0..node.hot().bytes.len() {
             for bit in 0..8 {
-                let mut bytes = node.bytes().to_vec();
+                let mut bytes = node.hot().bytes.to_vec();
                 bytes[at] ^= 1 << bit;
                 if let Some(node) = Node::checked(node.first, node.last, [4, 0, 0], &bytes) {
-                    assert_eq!(node.entries_from(StreamId::MIN).map(shown).count(), 4);
+                    assert_eq!(node.hot().entries_from(StreamId::MIN).map(shown).count(), 4);
                 }
             }
         }
-        assert!(Node::checked(node.first, id(7, 0), [4, 0, 0], node.bytes()).is_none());
+        assert!(Node::checked(node.first, id(7, 0), [4, 0, 0], node.hot().bytes).is_none());
     }
 }

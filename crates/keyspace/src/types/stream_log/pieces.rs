@@ -16,6 +16,9 @@
 //!
 //! Nodes, groups, consumers of a group, what is pending in it, producers and their records come in their order. Numbers of
 //! 4 and 8 bytes are little-endian, the others are LEB128 in the shortest form. Format 1 has only records 0 to 4.
+//!
+//! A [`RunWriter`] writes the length and the bytes of a node. A stub is followed by a 0, or by a 1 and the ids of the first and the
+//! last entry that are not deleted.
 
 use base::{Timestamp, varint};
 
@@ -23,6 +26,7 @@ use super::group::{Consumer, Group, Pending};
 use super::node::Node;
 use super::{HiddenChange, Idmp, StreamId, StreamLog};
 use crate::snapshot::encoding::{decode_length, decode_number, encode_length, take};
+use crate::tier::{Extent, Open, RunWriter};
 use crate::types::object::Progress;
 
 const STREAM: u8 = 0;
@@ -39,6 +43,8 @@ const HIDDEN: u8 = 10;
 
 /// Stands for a number that is unknown, and for a moment that never was.
 const NONE: u64 = u64::MAX;
+
+const MALFORMED_NODE: &str = "a node of a stream is malformed";
 
 fn push_id(id: StreamId, out: &mut Vec<u8>) {
     out.extend_from_slice(&id.ms.to_le_bytes());
@@ -76,14 +82,17 @@ fn take_bytes<'b>(piece: &mut &'b [u8]) -> Result<&'b [u8], &'static str> {
     take(piece, len)
 }
 
-fn write_node(node: &Node, out: &mut Vec<u8>) {
-    out.push(NODE);
-    push_id(node.first, out);
-    push_id(node.last, out);
-    for count in [node.live, node.deleted, node.weight] {
-        out.extend_from_slice(&count.to_le_bytes());
+/// Takes the stub of a node: its extent, and the ids of its first and last entry if they are not those of the node.
+fn take_stub(
+    piece: &mut &[u8],
+    open: &mut Open<'_>,
+) -> Result<(Extent, Option<[StreamId; 2]>), &'static str> {
+    let extent = Extent::decode(piece, open)?;
+    match take(piece, 1)?[0] {
+        0 => Ok((extent, None)),
+        1 => Ok((extent, Some([take_id(piece)?, take_id(piece)?]))),
+        _ => Err(MALFORMED_NODE),
     }
-    push_bytes(node.bytes(), out);
 }
 
 fn write_group(group: &Group, out: &mut Vec<u8>) {
@@ -161,6 +170,7 @@ impl StreamLog {
     /// deduplication settings and each producer. The second one counts the records of that.
     pub(crate) fn write_piece(
         &self,
+        runs: &mut RunWriter<'_>,
         from: Progress,
         until: usize,
         out: &mut Vec<u8>,
@@ -171,14 +181,7 @@ impl StreamLog {
         loop {
             let group = part.checked_sub(1).map(|below| self.group_at(below / 2));
             let stopped = match group {
-                None => {
-                    let nodes = |rank| self.nodes.range(rank..self.nodes.len());
-                    let records = headed(number, nodes);
-                    write_some(records, number, until, out, |node, out| match node {
-                        Some(node) => write_node(node, out),
-                        None => self.write_head(out),
-                    })
-                }
+                None => self.write_nodes(runs, number, until, out),
                 Some(None) => match part - 1 - 2 * self.groups_len() {
                     0 => {
                         let changed = Some(self.idmp).filter(|idmp| *idmp != Idmp::default());
@@ -228,6 +231,65 @@ impl StreamLog {
         }
     }
 
+    /// Writes the head and the nodes, as [`write_some`] does.
+    fn write_nodes(
+        &self,
+        runs: &mut RunWriter<'_>,
+        from: usize,
+        until: usize,
+        out: &mut Vec<u8>,
+    ) -> Option<usize> {
+        let records = headed(from, |rank| self.nodes.range(rank..self.nodes.len()));
+        for (number, node) in (from..).zip(records) {
+            if out.len() + runs.omitted_bytes >= until {
+                return Some(number);
+            }
+            let Some(node) = node else {
+                self.write_head(out);
+                continue;
+            };
+            out.push(NODE);
+            push_id(node.first, out);
+            push_id(node.last, out);
+            for count in [node.live, node.deleted, node.weight] {
+                out.extend_from_slice(&count.to_le_bytes());
+            }
+            if runs.write(node, &self.cold, out) {
+                let live_ids = node.cold_ids().filter(|it| *it != [node.first, node.last]);
+                out.push(live_ids.is_some().into());
+                live_ids
+                    .into_iter()
+                    .flatten()
+                    .for_each(|id| push_id(id, out));
+            }
+        }
+        None
+    }
+
+    /// Moves the next record of a piece to `out`, or all that follows the nodes. Of a stub, it returns the extent whose length and
+    /// bytes must follow.
+    pub(crate) fn take_record(
+        piece: &mut &[u8],
+        open: &mut Open<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Extent>, &'static str> {
+        let kind = piece.first().copied();
+        let fixed_bytes = match kind {
+            Some(STREAM) => 41,
+            Some(HIDDEN) => 9,
+            Some(NODE) => 45,
+            _ => piece.len(),
+        };
+        out.extend_from_slice(take(piece, fixed_bytes)?);
+        if kind == Some(NODE) {
+            match take_bytes(piece)? {
+                [] => return Ok(Some(take_stub(piece, open)?.0)),
+                bytes => push_bytes(bytes, out),
+            }
+        }
+        Ok(None)
+    }
+
     fn write_head(&self, out: &mut Vec<u8>) {
         out.push(STREAM);
         push_id(self.last_id, out);
@@ -240,7 +302,11 @@ impl StreamLog {
     }
 
     /// As [`Object::read_piece`](crate::types::object::Object::read_piece).
-    pub(crate) fn read_piece(&mut self, mut piece: &[u8]) -> Result<(), &'static str> {
+    pub(crate) fn read_piece(
+        &mut self,
+        mut piece: &[u8],
+        open: &mut Open<'_>,
+    ) -> Result<(), &'static str> {
         if piece.is_empty() {
             return Err("empty stream fragment");
         }
@@ -251,7 +317,7 @@ impl StreamLog {
                     let (version, watched) = (take_u32(&mut piece)?, take_u32(&mut piece)?);
                     self.hidden = Some(HiddenChange { version, watched });
                 }
-                NODE => self.read_node(&mut piece)?,
+                NODE => self.read_node(&mut piece, open)?,
                 GROUP => self.read_group(&mut piece)?,
                 CONSUMER => {
                     let seen_at = Timestamp::from_millis(take_u64(&mut piece)?);
@@ -356,19 +422,29 @@ impl StreamLog {
         Ok(())
     }
 
-    fn read_node(&mut self, piece: &mut &[u8]) -> Result<(), &'static str> {
+    fn read_node(&mut self, piece: &mut &[u8], open: &mut Open<'_>) -> Result<(), &'static str> {
         let (first, last) = (take_id(piece)?, take_id(piece)?);
         let [live, deleted, weight] = [take_u32(piece)?, take_u32(piece)?, take_u32(piece)?];
-        let bytes = take_bytes(piece)?;
-        let node = Node::checked(first, last, [live, deleted, weight], bytes)
-            .ok_or("a node of a stream is malformed")?;
+        let node = match take_bytes(piece)? {
+            [] => {
+                let (extent, ids) = take_stub(piece, open)?;
+                let ids = ids.unwrap_or([first, last]);
+                ([first, ids[0], ids[1], last].is_sorted()
+                    && (1..extent.size_bytes()).contains(&(live as usize)))
+                .then(|| Node::cold([first, last], [live, deleted, weight], extent, ids))
+            }
+            bytes => Node::checked(first, last, [live, deleted, weight], bytes),
+        };
+        let node = node
+            .filter(|_| live.checked_add(deleted).is_some())
+            .ok_or(MALFORMED_NODE)?;
         let before = self
             .nodes
             .len()
             .checked_sub(1)
             .map(|rank| self.nodes.get(rank));
-        let ascends = before.is_none_or(|before| before.last_live() < Some(first));
-        if !ascends || node.last_live() > Some(self.last_id) || self.groups.is_some() {
+        let ascends = before.is_none_or(|before| before.last_live() < first);
+        if !ascends || node.last_live() > self.last_id || self.groups.is_some() {
             return Err("the nodes of a stream are out of order");
         }
         self.len += live as usize;

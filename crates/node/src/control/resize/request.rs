@@ -20,9 +20,11 @@ use meta::{
 use serde_json::{Value, json};
 
 use super::{Goal, Request, target_of};
+use crate::control::placement::limit_allows;
 use crate::control::placement::maxmemory;
 use crate::control::{AdminCommand, Control};
-use crate::memory::data_limit_bytes;
+use crate::memory::replica_limit_bytes;
+use crate::memory::tiers::stored_limit_bytes;
 
 /// A request that the map has not taken by then is forgotten.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -36,6 +38,7 @@ struct Forecast {
     after: u64,
     /// The most data that it takes, before and after.
     limits: [Option<u64>; 2],
+    limit_allows: &'static str,
     disk_needed: u64,
     disk_free: Option<u64>,
 }
@@ -174,14 +177,17 @@ impl Control {
                 it.disk_needed = it.disk_needed.saturating_add(DISK_COPIES * received);
             }
         }
-        let maxmemory = maxmemory(map);
+        let (maxmemory, with_disk) = (maxmemory(map), self.with_disk(stored_limit_bytes));
         for (node, it) in &mut all {
             let status = self.status_of(*node);
             let process = status.map_or(0, |status| status.memory_limit_bytes) as usize;
             it.limits = [map.shards, shards].map(|shards| {
                 let copies = holders[0].len();
-                data_limit_bytes(maxmemory, process, shards as usize, copies).map(|it| it as u64)
+                let memory =
+                    replica_limit_bytes(maxmemory, process, shards as usize, copies, map.format())?;
+                Some(status.map_or(memory as u64, |status| with_disk(status, memory)))
             });
+            it.limit_allows = limit_allows(status);
             let has_disk = status.filter(|status| status.disk_total_bytes > 0);
             it.disk_free = has_disk.map(|status| status.disk_free_bytes);
         }
@@ -196,10 +202,11 @@ impl Forecast {
         let is_worse = self.after > self.before || self.limits[1] < self.limits[0];
         if let Some(limit) = self.limits[1].filter(|limit| self.after > *limit && is_worse) {
             return Some(format!(
-                "node {name} would hold {} of data ({} now), and its memory limit allows {}; keep more shards, or \
+                "node {name} would hold {} of data ({} now), and its {} {}; keep more shards, or \
                  add memory or nodes",
                 mib(self.after),
                 mib(self.before),
+                self.limit_allows,
                 mib(limit)
             ));
         }

@@ -128,6 +128,7 @@ fn all() -> Vec<Message> {
             memory_limit_bytes: 6,
             refuses_writes: false,
             set_aside: String::new(),
+            tier: None,
             replicas: Vec::new(),
         }),
         Message::Map(map()),
@@ -208,6 +209,7 @@ fn holds_keep_their_bytes() {
     };
     let seen_at = Duration::from_secs(1);
     let holds = Holds {
+        damaged: [].into(),
         forks: [(ShardId(2), ReplicaId(3)), (ShardId(4), ReplicaId(5))].into(),
         checks: vec![Comparison {
             shard: ShardId(6),

@@ -300,6 +300,7 @@ impl Network {
             memory_limit_bytes: 0,
             refuses_writes: false,
             set_aside: String::new(),
+            tier: None,
             replicas: disk
                 .replicas
                 .iter()
@@ -443,6 +444,9 @@ impl Network {
             | ShardOrder::Progress(..)
             | ShardOrder::Compare(..)
             | ShardOrder::Quarantine(_)
+            | ShardOrder::Held(..)
+            | ShardOrder::Retire
+            | ShardOrder::Reinstate(_)
             | ShardOrder::Recover(_)
             | ShardOrder::Format(_)
             | ShardOrder::Placed(_) => {}

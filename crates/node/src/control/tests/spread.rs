@@ -37,11 +37,13 @@ pub(super) fn status(replicas: &[(u32, u64)]) -> NodeStatus {
         memory_limit_bytes: 0,
         refuses_writes: false,
         set_aside: String::new(),
+        tier: None,
         replicas: replicas
             .iter()
             .map(|&(shard, replica)| ReplicaStatus {
                 digest: None,
                 quarantined: false,
+                damage: None,
                 forked: false,
                 busy: false,
                 data_bytes: 0,

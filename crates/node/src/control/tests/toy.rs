@@ -137,6 +137,9 @@ impl Toy {
             | ShardOrder::Check(_)
             | ShardOrder::Compare(..)
             | ShardOrder::Quarantine(_)
+            | ShardOrder::Held(..)
+            | ShardOrder::Retire
+            | ShardOrder::Reinstate(_)
             | ShardOrder::Recover(_)
             | ShardOrder::Format(_)
             | ShardOrder::Found { .. }
@@ -168,6 +171,7 @@ impl Toy {
         ReplicaStatus {
             digest: None,
             quarantined: false,
+            damage: None,
             forked: false,
             busy: false,
             data_bytes: 0,

@@ -1,15 +1,20 @@
 //! One snapshot on its way here.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use base::ShardId;
 use keyspace::ShardState;
+use keyspace::tier::Segments;
 use shard::SnapshotMeta;
-use wal::{Disk, SealedSnapshot, SnapshotError, SnapshotId, SnapshotWriter, Snapshots};
+use wal::{Disk, SealedSnapshot, SnapshotError, SnapshotId};
 
 use super::pace::Pace;
-use super::{TransferError, Wanted};
+use super::sink::{Files, Sink};
+use super::{Received, TransferError, Wanted};
 use crate::startup::Loading;
+use crate::tiering::Tiering;
 use crate::transfer::{Chunk, Content, Fetch, Kind, Letter, LoadError, Settings};
 
 pub(super) struct Incoming<D: Disk> {
@@ -25,6 +30,8 @@ pub(super) struct Incoming<D: Disk> {
     progressed: bool,
     paused: Option<Duration>,
     gone: bool,
+    /// The size of the segments of the state that it replaces, once it has begun.
+    pub(super) replaced_bytes: Option<u64>,
 }
 
 enum Stage<D: Disk> {
@@ -36,12 +43,7 @@ enum Stage<D: Disk> {
 struct Receiving<D: Disk> {
     /// Length and checksum of the whole, from the first piece on.
     whole: Option<(u64, u32)>,
-    /// From the first write on.
-    writer: Option<SnapshotWriter<D>>,
-    /// All before it is written.
-    offset: u64,
-    /// The checksum of that, as the sender has it.
-    crc: u32,
+    sink: Sink<D>,
     /// What was asked for, by offset.
     asked: BTreeMap<u64, Asked>,
     /// From the first question on.
@@ -58,27 +60,32 @@ struct Asked {
 /// All is written; it is read back into memory.
 struct Sealed<D: Disk> {
     file: SealedSnapshot<D>,
-    loading: Loading<D>,
+    /// Whether the old state is gone.
+    may_load: bool,
+    /// With the time at which it began.
+    loading: Option<(Loading<D>, Duration)>,
     bytes: u64,
 }
 
 /// Why it ended early.
 pub(super) enum Ended {
-    NoRoom(SnapshotError),
+    NoRoom {
+        error: SnapshotError,
+        /// It would fit without the replica's old segments.
+        is_crowded: bool,
+    },
     Failed(TransferError),
-}
-
-pub(super) struct Loaded {
-    pub(super) id: SnapshotId,
-    pub(super) meta: SnapshotMeta,
-    pub(super) keyspace: Box<ShardState>,
-    pub(super) bytes: u64,
+    /// The load failed after this time.
+    NotLoaded(TransferError, Duration),
 }
 
 impl From<SnapshotError> for Ended {
     fn from(error: SnapshotError) -> Ended {
         match error {
-            SnapshotError::NoRoom { .. } => Ended::NoRoom(error),
+            SnapshotError::NoRoom { .. } => Ended::NoRoom {
+                error,
+                is_crowded: false,
+            },
             other => Ended::Failed(TransferError::Disk(other)),
         }
     }
@@ -91,12 +98,10 @@ impl From<LoadError> for Ended {
 }
 
 impl<D: Disk> Receiving<D> {
-    fn new(id: SnapshotId) -> Receiving<D> {
+    fn new(wanted: Wanted) -> Receiving<D> {
         Receiving {
             whole: None,
-            writer: None,
-            offset: 0,
-            crc: id.checksum_seed(),
+            sink: Sink::new(wanted),
             asked: BTreeMap::new(),
             pace: None,
         }
@@ -109,11 +114,12 @@ impl<D: Disk> Incoming<D> {
             wanted,
             newer: None,
             number,
-            stage: Stage::Receiving(Box::new(Receiving::new(wanted.id))),
+            stage: Stage::Receiving(Box::new(Receiving::new(wanted))),
             progress: None,
             progressed: false,
             paused: None,
             gone: false,
+            replaced_bytes: None,
         }
     }
 
@@ -132,10 +138,24 @@ impl<D: Disk> Incoming<D> {
         let is_newer = source(&wanted) == source(&self.wanted)
             && wanted.id.index > self.wanted.id.index
             && self.received() > 0;
-        if is_newer {
+        // A verified one needs no sender any more, and the replica may have dropped its state for it.
+        let goes_on = is_newer || self.is_verified() && wanted.replica == self.wanted.replica;
+        if goes_on {
             self.newer = Some(wanted);
         }
-        is_newer
+        goes_on
+    }
+
+    pub(super) fn is_verified(&self) -> bool {
+        matches!(self.stage, Stage::Loading(_))
+    }
+
+    /// False unless it is verified.
+    pub(super) fn begin_load(&mut self) -> bool {
+        if let Stage::Loading(sealed) = &mut self.stage {
+            sealed.may_load = true;
+        }
+        self.is_verified()
     }
 
     /// Goes on to the newer one.
@@ -147,9 +167,13 @@ impl<D: Disk> Incoming<D> {
     /// How many bytes are here.
     pub(super) fn received(&self) -> u64 {
         match &self.stage {
-            Stage::Receiving(receiving) => receiving.offset,
+            Stage::Receiving(receiving) => receiving.sink.offset,
             Stage::Loading(sealed) => sealed.bytes,
         }
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        self.progress.is_some()
     }
 
     pub(super) fn is_paused(&self, now: Duration) -> bool {
@@ -173,14 +197,14 @@ impl<D: Disk> Incoming<D> {
         // A file that is left behind has a temporary name: the next one replaces it, or the next start
         // removes it.
         match self.take_stage() {
-            Stage::Receiving(receiving) => receiving.writer.map(SnapshotWriter::abandon),
-            Stage::Loading(sealed) => Some(sealed.file.abandon()),
-        };
+            Stage::Receiving(receiving) => receiving.sink.abandon(),
+            Stage::Loading(sealed) => drop(sealed.file.abandon()),
+        }
     }
 
     /// Hands out the stage; what is left is the beginning.
     fn take_stage(&mut self) -> Stage<D> {
-        let beginning = Receiving::new(self.wanted.id);
+        let beginning = Receiving::new(self.wanted);
         std::mem::replace(&mut self.stage, Stage::Receiving(Box::new(beginning)))
     }
 
@@ -234,19 +258,25 @@ impl<D: Disk> Incoming<D> {
         self.progressed = true;
     }
 
-    /// Goes on with what can be done now. Gives what it was all for, once.
+    /// Goes on with what can be done now. Returns [`Received::Verified`] once, and then [`Received::Loaded`].
     pub(super) fn run(
         &mut self,
         now: Duration,
-        snapshots: &Snapshots<D>,
+        files: &mut Files<'_, D>,
         settings: &Settings,
         letters: &mut Vec<Letter>,
-    ) -> Result<Option<Loaded>, Ended> {
+    ) -> Result<Option<Received>, Ended> {
         if self.paused.take().is_some() || self.progressed {
             self.progress = None;
         }
         self.progressed = false;
         let progress = *self.progress.get_or_insert(now);
+        let old = || {
+            files
+                .tiering
+                .shard_bytes(self.wanted.id.shard, files.snapshots, &Segments::new())
+        };
+        self.replaced_bytes.get_or_insert_with(old);
         if self.gone {
             return Err(self.fail(TransferError::Gone));
         }
@@ -254,8 +284,8 @@ impl<D: Disk> Incoming<D> {
             Stage::Receiving(_) if now >= progress + settings.give_up => {
                 Err(self.fail(TransferError::Silence(settings.give_up)))
             }
-            Stage::Receiving(_) => self.receive(now, snapshots, settings, letters),
-            Stage::Loading(_) => self.load(),
+            Stage::Receiving(_) => self.receive(now, files, settings, letters),
+            Stage::Loading(_) => self.load(now, files),
         }
     }
 
@@ -271,6 +301,7 @@ impl<D: Disk> Incoming<D> {
             return Some(until).filter(|&until| now < until);
         }
         match &self.stage {
+            Stage::Receiving(receiving) if receiving.sink.is_checking() => Some(Duration::ZERO),
             Stage::Receiving(receiving) => {
                 let give_up = self.progress? + settings.give_up;
                 let asked = receiving.asked.values();
@@ -279,101 +310,128 @@ impl<D: Disk> Incoming<D> {
                     again.map(|asked| asked.at.map_or(Duration::ZERO, |at| at + settings.patience));
                 Some(again.min().unwrap_or(give_up).min(give_up))
             }
-            Stage::Loading(_) => Some(Duration::ZERO),
+            Stage::Loading(sealed) => sealed.may_load.then_some(Duration::ZERO),
         }
     }
 
     fn receive(
         &mut self,
         now: Duration,
-        snapshots: &Snapshots<D>,
+        files: &mut Files<'_, D>,
         settings: &Settings,
         letters: &mut Vec<Letter>,
-    ) -> Result<Option<Loaded>, Ended> {
+    ) -> Result<Option<Received>, Ended> {
         let wanted = self.wanted;
         let Stage::Receiving(receiving) = &mut self.stage else {
             return Ok(None);
         };
         receiving.note_arrivals(now, settings);
-        if let Err(error) = receiving.write(wanted, snapshots) {
+        self.progressed = receiving.sink.is_checking();
+        if let Err(error) = receiving.write(files) {
             self.start_over();
-            return Err(error.into());
+            return Err(error);
         }
         if let Some((length, checksum)) = receiving.whole
-            && receiving.offset == length
+            && receiving.sink.offset == length
         {
-            if receiving.crc != checksum {
-                return Err(self.fail(TransferError::Checksum));
-            }
-            return self.seal();
+            return self.seal(checksum);
         }
         receiving.ask(now, wanted, settings, letters);
         Ok(None)
     }
 
-    fn seal(&mut self) -> Result<Option<Loaded>, Ended> {
+    fn seal(&mut self, checksum: u32) -> Result<Option<Received>, Ended> {
         let Stage::Receiving(receiving) = self.take_stage() else {
             return Ok(None);
         };
-        let bytes = receiving.offset;
-        let writer = receiving.writer.expect("a snapshot has bytes");
-        let file = writer.seal()?;
-        let reader = match file.read() {
-            Ok(reader) => reader,
+        let bytes = receiving.sink.offset;
+        let file = receiving.sink.seal(checksum)?;
+        let meta = match read_head(&file, self.wanted.id) {
+            Ok(meta) => Box::new(meta),
             Err(error) => {
                 file.abandon().ok();
-                return Err(error.into());
+                return Err(error);
             }
         };
-        let loading = Loading::new(reader);
         self.stage = Stage::Loading(Box::new(Sealed {
             file,
-            loading,
+            may_load: false,
+            loading: None,
             bytes,
         }));
-        Ok(None)
+        let (id, transfer) = (self.wanted.local_id(), self.number);
+        Ok(Some(Received::Verified { id, transfer, meta }))
     }
 
-    fn load(&mut self) -> Result<Option<Loaded>, Ended> {
+    fn load(&mut self, now: Duration, files: &mut Files<'_, D>) -> Result<Option<Received>, Ended> {
         let Stage::Loading(sealed) = &mut self.stage else {
             return Ok(None);
         };
-        match sealed.loading.step() {
-            Ok(true) => return Ok(None),
-            Ok(false) => {}
-            Err(error) => {
-                self.start_over();
-                return Err(error.into());
-            }
-        }
-        let Stage::Loading(sealed) = self.take_stage() else {
+        let took = sealed
+            .loading
+            .as_ref()
+            .map_or(Duration::ZERO, |it| now - it.1);
+        let Some(loaded) = sealed
+            .step(now, self.wanted.id.shard, files.tiering)
+            .transpose()
+        else {
             return Ok(None);
         };
-        let Sealed { file, loading, .. } = *sealed;
-        let offered = self.wanted.id;
-        let loaded = match loading.finish() {
-            Ok((meta, _)) if (meta.term, meta.index) != (offered.term, offered.index) => {
-                Err(TransferError::OtherEntry {
-                    offered: offered.index,
-                    found: meta.index,
-                })
-            }
-            Ok(loaded) => Ok(loaded),
-            Err(error) => Err(TransferError::Load(error)),
+        let Stage::Loading(sealed) = self.take_stage() else {
+            return Ok(None);
         };
         let (meta, keyspace) = match loaded {
             Ok(loaded) => loaded,
             Err(error) => {
-                file.abandon().ok();
-                return Err(Ended::Failed(error));
+                sealed.file.abandon().ok();
+                return Err(Ended::NotLoaded(error, took));
             }
         };
-        Ok(Some(Loaded {
-            id: self.wanted.local_id(),
-            meta,
+        let id = self.wanted.local_id();
+        let published = sealed.file.publish().map(|_| sealed.bytes);
+        Ok(Some(Received::Loaded {
+            bytes: published.map_err(|error| Ended::NotLoaded(error.into(), took))?,
+            left_behind: files.snapshots.remove_older(id).err(),
+            id,
+            meta: Box::new(meta),
             keyspace: Box::new(keyspace),
-            bytes: file.publish()?,
         }))
+    }
+}
+
+fn read_head<D: Disk>(
+    file: &SealedSnapshot<D>,
+    offered: SnapshotId,
+) -> Result<SnapshotMeta, Ended> {
+    let meta = Loading::new(file.read()?).into_meta()?;
+    if (meta.term, meta.index) != (offered.term, offered.index) {
+        let (offered, found) = (offered.index, meta.index);
+        return Err(Ended::Failed(TransferError::OtherEntry { offered, found }));
+    }
+    Ok(meta)
+}
+
+impl<D: Disk> Sealed<D> {
+    /// Loads a chunk, and returns the content after the last one.
+    fn step(
+        &mut self,
+        now: Duration,
+        shard: ShardId,
+        tiering: &Arc<Tiering<D>>,
+    ) -> Result<Option<(SnapshotMeta, ShardState)>, TransferError> {
+        let (mut loading, began) = match self.loading.take() {
+            Some(loading) => loading,
+            None if self.may_load => (tiering.loading(shard, self.file.read()?)?, now),
+            None => return Ok(None),
+        };
+        if !loading.step()? {
+            return Ok(Some(loading.finish()?));
+        }
+        if let Some(state) = loading.partial() {
+            tiering.check_untiered(state)?;
+        }
+        self.loading = Some((loading, began));
+        Ok(None)
     }
 }
 
@@ -391,19 +449,22 @@ impl<D: Disk> Receiving<D> {
     }
 
     /// Writes what has come and follows what is written.
-    fn write(&mut self, wanted: Wanted, snapshots: &Snapshots<D>) -> Result<(), SnapshotError> {
-        while let Some(first) = self.asked.first_entry()
-            && *first.key() == self.offset
+    fn write(&mut self, files: &mut Files<'_, D>) -> Result<(), Ended> {
+        let Some((length, _)) = self.whole else {
+            return Ok(());
+        };
+        while !self.sink.is_checking()
+            && let Some(first) = self.asked.first_entry()
+            && *first.key() == self.sink.offset
             && let Some(bytes) = first.get().arrived.as_ref()
         {
-            let writer = match &mut self.writer {
-                Some(writer) => writer,
-                none => none.insert(snapshots.create(wanted.local_id())?),
-            };
-            writer.write(bytes)?;
-            self.crc = crc32c::crc32c_append(self.crc, bytes);
-            self.offset += bytes.len() as u64;
+            self.sink.write(bytes, length, files)?;
             first.remove();
+        }
+        if self.sink.is_checking() {
+            // These were requested before the manifest was known.
+            self.asked.clear();
+            self.sink.check(files)?;
         }
         Ok(())
     }
@@ -425,13 +486,13 @@ impl<D: Disk> Receiving<D> {
             .sum();
         let mut next = match self.asked.last_key_value() {
             Some((offset, asked)) => offset + u64::from(asked.bytes),
-            None => self.offset,
+            None => self.sink.offset,
         };
         // Before the first piece has come, nobody knows how many there are.
-        while next < length
+        while next < length.min(self.sink.end)
             && (self.asked.is_empty() || (self.whole.is_some() && on_its_way < pace.window()))
         {
-            let bytes = pace.piece(settings);
+            let bytes = (self.sink.end - next).min(pace.piece(settings).into()) as u32;
             on_its_way += u64::from(bytes);
             let asked = Asked {
                 bytes,

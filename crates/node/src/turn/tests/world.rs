@@ -42,6 +42,8 @@ pub(super) struct Node {
     pub(super) turn: Turn,
     pub(super) inputs: Inputs,
     pub(super) out: Outputs,
+    /// The last [`Outputs::entries`].
+    pub(super) entries: Option<shard::WantedEntries>,
     pub(super) outside: FakeOutside,
     /// What became of requests of sessions here, each of which is answered once.
     pub(super) answers: BTreeMap<u64, Outcome>,
@@ -242,6 +244,7 @@ impl World {
                 turn,
                 inputs: Inputs::default(),
                 out: Outputs::default(),
+                entries: None,
                 outside: FakeOutside {
                     now: Duration::ZERO,
                     ahead: Duration::ZERO,
@@ -387,6 +390,7 @@ impl World {
             let former = node.answers.insert(response.ticket.0, response.outcome);
             assert!(former.is_none(), "a request was answered twice");
         }
+        node.entries = node.out.entries.clone().or(node.entries.take());
         let parcels: Vec<Parcel> = node.out.outbox.drain().collect();
         for mut parcel in parcels {
             parcel.join();
@@ -449,6 +453,15 @@ impl World {
             node.inputs.job = Some(job.run(&mut node.outside.keyspace));
             self.settle();
         }
+    }
+
+    /// Runs the fetches that a node has asked for so far, and returns their number.
+    pub(super) fn run_fetches(&mut self, at: At) -> usize {
+        let out = &mut self.nodes[at].out;
+        let count = out.fetches.len() + out.read_fetches.len();
+        (out.fetches.drain(..).chain(out.read_fetches.drain(..))).for_each(|it| it.run());
+        self.settle();
+        count
     }
 
     /// Half a heartbeat passes.

@@ -110,7 +110,7 @@ pub(super) const REFUSED: &[(&str, &[&str], &str)] = &[
 
 /// Those that tune a mechanism which Piccolo lacks. A `*` stands for any ending.
 const WITHOUT_EFFECT: &str = "
-    active-defrag-* activedefrag always-show-logo aof-* aof_rewrite_cpulist appenddirname appendfilename array-*
+    active-defrag-* always-show-logo aof-* aof_rewrite_cpulist appenddirname appendfilename array-*
     bgsave-cpulist bgsave_cpulist bind-source-addr bio-cpulist bio_cpulist cluster-* commandlog-* dbfilename
     disable-thp dual-channel-replication-enabled enable-debug-command enable-module-command enable-protected-configs
     events-per-io-thread extended-redis-compatibility hash-seed hide-user-data-from-log ignore-warnings io-threads*

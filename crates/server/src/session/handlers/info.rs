@@ -88,6 +88,7 @@ const SECTIONS: &[Section] = &[
     section("Clients", sections::clients),
     section("Memory", sections::memory).showing_writes(),
     section("Persistence", sections::persistence).showing_writes(),
+    section("Tiering", sections::tiering),
     section("Stats", sections::stats),
     section("Replication", sections::replication),
     section("CPU", sections::cpu),

@@ -257,7 +257,9 @@ fn exceeds_maxmemory(session: &Session, kind: Kind, names: &[&[u8]]) -> bool {
     let new = names.iter().filter(|name| !known.contains(**name));
     let added: usize = new.map(|name| subscription_bytes(name)).sum();
     let data = match shared.settings.text_of("maxmemory-policy").as_str() {
-        "noeviction" => shared.metrics.memory_used().0,
+        "noeviction" => {
+            (shared.store().pinned_bytes()).unwrap_or_else(|| shared.metrics.memory_used().0)
+        }
         _ => 0,
     };
     added > 0 && data + (shared.pubsub.memory_bytes() + added) as u64 > limit

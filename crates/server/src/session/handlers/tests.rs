@@ -98,6 +98,7 @@ impl Node {
             fsync: Fsync::EverySec,
             segment_size_bytes: 1 << 20,
             snapshot_every_bytes: None,
+            tiering: runtime::tiering::Settings::default(),
             node: NodeId(1),
             heartbeat: Duration::from_millis(100),
             election: Duration::from_millis(500),

@@ -40,11 +40,6 @@ impl Parameter {
 /// All of them, by name.
 pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter {
-        name: "activedefrag",
-        get: |_| "no".into(),
-        set: Set::Never("the allocator, mimalloc, does not support active defragmentation"),
-    },
-    Parameter {
         name: "appendfsync",
         get: |shared| match shared.store().fsync() {
             Fsync::Always => "always".into(),

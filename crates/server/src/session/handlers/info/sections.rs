@@ -145,7 +145,8 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
         "mem_allocator",
         runtime::small_address_space().map_or("mimalloc", |_| "libc"),
     );
-    fields.put("active_defrag_running", 0);
+    let cpu_percent = shared.store().defrag.stats().cpu_percent;
+    fields.put("active_defrag_running", cpu_percent);
     let (pending, freed) = shared.store().lazy_frees();
     fields.put("lazyfree_pending_objects", pending);
     fields.put("lazyfreed_objects", freed);
@@ -187,6 +188,35 @@ pub(super) fn persistence(shared: &Shared, fields: &mut Fields) {
     fields.put("module_fork_in_progress", 0);
 }
 
+/// All fields are present with tiering off too, so that their metrics have no gaps.
+pub(super) fn tiering(shared: &Shared, fields: &mut Fields) {
+    let stats = shared.store().tiering_stats().unwrap_or_default();
+    let tier = shared.store().tier_report().unwrap_or_default();
+    fields.put(
+        "tiering_enabled",
+        u8::from(stats.disk_limit_bytes.is_some()),
+    );
+    fields.put("tiering_hot_bytes", tier.memory_bytes());
+    fields.put("tiering_pinned_bytes", tier.pinned_bytes());
+    fields.put("tiering_cached_bytes", stats.loaded_bytes);
+    fields.put("tiering_cold_bytes", tier.cold_bytes());
+    fields.put("tiering_cold_keys", stats.cold_keys);
+    fields.put("tiering_disk_bytes", stats.disk_bytes);
+    fields.put("tiering_disk_limit", stats.disk_limit_bytes.unwrap_or(0));
+    fields.put("tiering_disk_full", u8::from(stats.is_full));
+    fields.put("tiering_segments", stats.segments);
+    fields.put("tiering_used_ratio", tier.usage.used_permille as f64 / 1e3);
+    fields.put("tiering_loads", stats.loads);
+    fields.put("tiering_read_bytes", stats.read_bytes);
+    fields.put("tiering_spilled_bytes", stats.spilled_bytes);
+    fields.put("tiering_compacted_bytes", stats.compacted_bytes);
+    fields.put("tiering_damaged_reads", stats.damaged);
+    let hit_rate = tier.usage.hit_rate().unwrap_or(1.0);
+    fields.put("tiering_hit_rate", format_args!("{hit_rate:.4}"));
+    fields.put("tiering_reads", stats.reads);
+    fields.put("tiering_read_mean_usec", tier.usage.read_micros);
+}
+
 pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
     let totals = shared.metrics.totals();
     let [commands, input, output] = shared.metrics.rates();
@@ -217,8 +247,18 @@ pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
     fields.put("total_forks", 0);
     fields.put("migrate_cached_sockets", 0);
     fields.put("slave_expires_tracked_keys", 0);
-    fields.put("active_defrag_hits", 0);
-    fields.put("active_defrag_misses", 0);
+    let defrag = shared.store().defrag.stats();
+    let current = defrag
+        .running_since
+        .map(|it| it.elapsed())
+        .unwrap_or_default();
+    fields.put("active_defrag_hits", defrag.hits);
+    fields.put("active_defrag_misses", defrag.misses);
+    fields.put(
+        "total_active_defrag_time",
+        (defrag.time + current).as_millis(),
+    );
+    fields.put("current_active_defrag_time", current.as_millis());
     let tracking = shared.tracking.metrics();
     fields.put("tracking_total_keys", tracking.keys);
     fields.put("tracking_total_items", tracking.items);

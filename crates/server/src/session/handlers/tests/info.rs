@@ -32,6 +32,7 @@ fn what_grows_with_the_commands_is_told_when_asked_for() {
         "Clients",
         "Memory",
         "Persistence",
+        "Tiering",
         "Stats",
         "Replication",
         "CPU",

@@ -1,0 +1,88 @@
+//! Fetches the cold values of a batch of reads on this node's replicas, those of all commands and shards in parallel.
+
+use std::collections::BTreeMap;
+
+use base::{ShardId, SlotMap};
+use commands::cold_reads::{read_ahead, with_other_keys};
+use commands::split::{self, Route};
+use commands::{ReadContext, SHORT_BYTES, effort};
+use keyspace::NoTouch;
+use keyspace::tier::{self, Fetch, Miss};
+use shard::Commands;
+
+use super::local::Call;
+use super::read_index::execute;
+use crate::host::join_all;
+use crate::{Freshness, Host, Replicas};
+
+/// The limits of one round: its commands, and the bytes of its fetches. A larger command is left to its shards.
+const COMMANDS_MAX: usize = 1024;
+const BYTES_MAX: usize = 4 << 20;
+
+/// One round of fetches. Their values load without blocking for as long as it exists.
+#[derive(Default)]
+pub(super) struct Prefetch {
+    /// For each shard, what the commands need and what to read ahead.
+    fetches: BTreeMap<ShardId, (Vec<Fetch>, Vec<Fetch>)>,
+    bytes: usize,
+    effort: usize,
+    is_submitted: bool,
+}
+
+impl Prefetch {
+    /// Runs the first of these commands for their misses. The caller must hold no view.
+    pub(super) fn plan<'c>(
+        calls: impl Iterator<Item = Call<'c>>,
+        slots: &SlotMap,
+        replicas: &impl Replicas,
+    ) -> Option<Box<Prefetch>> {
+        let (mut plan, _no_touch) = (Prefetch::default(), NoTouch::begin());
+        calls.take(COMMANDS_MAX).try_for_each(|call| {
+            match split::route(&call.command.spec, call.args, slots) {
+                Route::One(shard) => plan.add(call, shard, replicas),
+                Route::Several(parts, _) => {
+                    (parts.iter()).try_for_each(|it| plan.add(call.with(it), it.shard, replicas))
+                }
+                _ => None,
+            }
+        });
+        (!plan.fetches.is_empty()).then(|| Box::new(plan))
+    }
+
+    /// `None` ends the plan.
+    fn add(&mut self, call: Call<'_>, shard: ShardId, replicas: &impl Replicas) -> Option<()> {
+        let (Call { command, db, args }, view) = (call, replicas.read(shard, Freshness::Stale)?);
+        let (now, random) = (view.now(), 0);
+        let result = tier::try_read(|| {
+            self.effort = (self.effort).saturating_add(effort(&command.spec, args, &view, db));
+            (self.effort <= SHORT_BYTES && !tier::has_missed(&view)).then_some(())?;
+            execute(&view, command, args, ReadContext { db, now, random }).map(drop)
+        });
+        let Err(Miss::Cold(misses)) = result else {
+            return result.ok()?;
+        };
+        let misses = with_other_keys(misses, command, args, &view, db);
+        self.bytes += misses.iter().map(Fetch::size_bytes).sum::<usize>();
+        (self.bytes <= BYTES_MAX).then(|| {
+            let (needed, ahead) = self.fetches.entry(shard).or_default();
+            needed.extend(misses);
+            ahead.extend(read_ahead(command, args, &view, db));
+        })
+    }
+
+    pub(super) fn is_submitted(&self) -> bool {
+        self.is_submitted
+    }
+
+    /// Waits for the fetches, unless the replicas refuse them. The commands then miss again, and queue at their shards.
+    pub(super) async fn submit(&mut self, host: &impl Host) {
+        self.is_submitted = true;
+        let requests = self.fetches.iter_mut().map(|(shard, (needed, ahead))| {
+            host.submit(
+                *shard,
+                Commands::fetching(needed.clone(), std::mem::take(ahead)),
+            )
+        });
+        join_all(requests).await;
+    }
+}

@@ -1,0 +1,42 @@
+//! A sample of the keys that reads find in memory: the first ones after each [`HotKeys::take`].
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use base::{Db, lock};
+
+/// Longer keys are not sampled.
+const KEY_BYTES_MAX: usize = 512;
+
+/// See the module. Once it is full, it costs a read one load of a counter.
+#[derive(Default)]
+pub struct HotKeys {
+    wanted: AtomicUsize,
+    keys: Mutex<Vec<(Db, Vec<u8>)>>,
+}
+
+impl HotKeys {
+    /// Whether the sample takes more keys.
+    #[inline]
+    pub fn is_open(&self) -> bool {
+        self.wanted.load(Relaxed) > 0
+    }
+
+    /// Adds keys until it is full.
+    #[cold]
+    pub fn add<'k>(&self, db: Db, keys: impl Iterator<Item = &'k [u8]>) {
+        let mut sample = lock(&self.keys);
+        let keys = keys.filter(|key| key.len() <= KEY_BYTES_MAX);
+        for key in keys.take(self.wanted.load(Relaxed)) {
+            sample.push((db, key.to_vec()));
+            self.wanted.fetch_sub(1, Relaxed);
+        }
+    }
+
+    /// Returns the sample, and begins one of `next` keys.
+    pub fn take(&self, next: usize) -> Vec<(Db, Vec<u8>)> {
+        let mut sample = lock(&self.keys);
+        self.wanted.store(next, Relaxed);
+        std::mem::take(&mut sample)
+    }
+}

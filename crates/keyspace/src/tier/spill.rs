@@ -1,0 +1,445 @@
+//! Moving values to the disk, and from one segment to another.
+//!
+//! A [`Spill`] is planned with the keyspace, written without it, and finished with it. It skips what has changed in between.
+//! Both kinds walk in the order of snapshots, so that reading all values later is a merge of a few sequential runs.
+
+use std::cmp::Reverse;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use base::{Db, Timestamp};
+
+use super::copies::Copies;
+use super::parts::{self, PartMoves};
+use super::{Extent, Parted, Spillable, Store, Stub};
+use crate::tables::entry::{Entry, Item};
+use crate::tables::places::Placed;
+use crate::tables::prefetch::LOOKAHEAD;
+use crate::types::object::Object;
+use crate::{Keyspace, ShardState};
+
+/// A plan visits at most this many keys.
+const VISITS: usize = 2048;
+/// It compares at most this many values.
+const CANDIDATES: usize = 512;
+/// It takes no further value beyond this size.
+pub(super) const PLAN_BYTES: usize = 512 << 10;
+/// Unless it is urgent, it takes the coldest one of so many values.
+const SAMPLE: usize = 3;
+/// After a pass that could not free enough, the next one waits for growth by this fraction.
+const FLOOR_DIVISOR: usize = 32;
+/// The first and the last part of a list or stream stay hot until it has been idle for this long, or for this many writes to others.
+const IDLE_SECONDS: u64 = 2;
+const IDLE_WRITES: u32 = 256;
+const URGENT_IDLE_WRITES: u32 = 16;
+/// Recent use protects neither a larger end nor more loaded copies of parts.
+const PROTECTED_BYTES: usize = 128 << 10;
+
+/// A position in a walk over all keys: database, slot, hash, and the rank of a part of that key. The default is the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Cursor(usize, usize, u64, usize);
+
+impl Cursor {
+    /// Visits the next keys while `visit` returns true, and a bounded number of them. Returns true after the last key, and is at
+    /// the start again then.
+    pub fn walk<'k>(
+        &mut self,
+        keyspace: &'k Keyspace,
+        mut visit: impl FnMut(Db, Entry<'k>) -> bool,
+    ) -> bool {
+        let (hasher, mut left) = (keyspace.hasher, VISITS);
+        for (db, database) in keyspace.databases.iter() {
+            let number = usize::from(db.number());
+            let (first_db, first_slot, hash) = (self.0, self.1, self.2).max((number, 0, 0));
+            if number < first_db {
+                continue;
+            }
+            for (slot, table) in database.slots_from(first_slot) {
+                let low = if slot.index() == first_slot { hash } else { 0 };
+                let items = || table.table.range(hasher, low, u64::MAX).map(|it| it.1);
+                let mut ahead = items();
+                ahead.by_ref().take(LOOKAHEAD).for_each(Placed::prefetch);
+                for item in items() {
+                    ahead.next().inspect(|it| it.prefetch());
+                    let entry = item.occupied();
+                    if left == 0 {
+                        *self = Cursor(number, slot.index(), hasher.hash(entry.key()), 0);
+                        return false;
+                    }
+                    left = if visit(db, entry) { left - 1 } else { 0 };
+                }
+            }
+        }
+        *self = Cursor::default();
+        true
+    }
+
+    /// The same, and it adds the `wanted` parts of lists and streams to a spill, among the ranks that `ranks_of` gives. It may stop
+    /// within such a value, which it visits after its last part.
+    fn walk_parts<'k>(
+        &mut self,
+        keyspace: &'k Keyspace,
+        spill: &mut Spill,
+        ranks_of: impl Fn(&dyn Parted) -> Range<usize>,
+        wanted: impl Fn(&dyn Spillable) -> bool,
+        mut visit: impl FnMut(Db, Entry<'k>) -> bool,
+    ) {
+        let (start, mut within, mut bytes, mut visits) = (*self, None, 0, 0);
+        let ends_pass = self.walk(keyspace, |db, entry| {
+            if let Some(value) = entry.object().and_then(Object::parted) {
+                let (place, mut ranks) = (keyspace.hasher.place(entry.key()), ranks_of(value));
+                let at = |rank| Cursor(db.number().into(), place.slot.index(), place.hash, rank);
+                if start == at(start.3) {
+                    ranks.start = start.3.clamp(ranks.start, ranks.end);
+                }
+                visits += ranks.len();
+                let moves = PartMoves::select(value, &mut ranks, &wanted);
+                bytes += moves.bytes;
+                spill.add_parts(db, entry, moves);
+                within = ranks.next().map(at);
+            }
+            within.is_none() && visit(db, entry) && bytes < PLAN_BYTES && visits < parts::VISITS
+        });
+        *self = within.unwrap_or(*self);
+        spill.ends_pass = ends_pass && within.is_none();
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct Spill {
+    moves: Vec<Move>,
+    parts: Vec<(Db, Box<[u8]>, PartMoves)>,
+    /// What was taken out of the keyspace. It is freed with the spill.
+    garbage: Vec<Item>,
+    copies: Vec<Copies>,
+    /// The memory that the plan has freed, or will free.
+    pub freed_bytes: usize,
+    /// Whether its walk has passed the last key.
+    pub ends_pass: bool,
+}
+
+struct Move {
+    db: Db,
+    key: Box<[u8]>,
+    source: Source,
+    /// Once it is written.
+    target: Option<Extent>,
+}
+
+enum Source {
+    /// A copy of a hot entry, and the address of the original.
+    Hot(Item, usize),
+    Cold(Extent),
+}
+
+impl Move {
+    fn new(db: Db, entry: Entry<'_>, source: Source) -> Move {
+        Move {
+            db,
+            key: entry.key().into(),
+            source,
+            target: None,
+        }
+    }
+}
+
+/// The ranks of the first and the last part, if they are hot.
+fn hot_ends(value: &dyn Parted) -> impl Iterator<Item = usize> {
+    let len = value.parts_len();
+    let ends = [0, len.saturating_sub(1)].into_iter().take(len);
+    ends.filter(|rank| value.part(*rank).stub().is_none())
+}
+
+/// The ranks between them, unless all those parts are cold.
+fn hot_middle(value: &dyn Parted) -> Range<usize> {
+    match value.parts_len() {
+        len if len > value.cold().sums().count + hot_ends(value).count() => 1..len - 1,
+        _ => 0..0,
+    }
+}
+
+impl Spill {
+    /// Takes the least recently used of the next values, or all of them if it `is_urgent`. Loaded copies are dropped at once.
+    /// The middle of a list or stream is always taken.
+    pub fn plan(state: &mut ShardState, now: Timestamp, is_urgent: bool) -> Spill {
+        let mut spill = Spill::default();
+        let min_bytes = state.tier.store.as_ref().and_then(|it| it.min_bytes());
+        let sample = if is_urgent { 1 } else { SAMPLE };
+        let (mut hand, mut candidates, mut total) = (state.tier.hand, Vec::new(), 0);
+        // A rollback must find the parts that it changes in memory.
+        let part_bytes = min_bytes.filter(|_| !state.undo.is_open());
+        let middle = |value: &dyn Parted| part_bytes.map_or(0..0, |_| hot_middle(value));
+        let wanted = |part: &dyn Spillable| {
+            parts::is_worth_spilling(part) || part_bytes == Some(0) && part.stub().is_none()
+        };
+        let ends = |entry: Entry<'_>, value: &dyn Parted| {
+            let is_idle = entry.idle_seconds(now) >= IDLE_SECONDS
+                || state.versions.next().wrapping_sub(entry.version())
+                    > if is_urgent {
+                        URGENT_IDLE_WRITES
+                    } else {
+                        IDLE_WRITES
+                    };
+            let least = part_bytes.map(|min| {
+                if is_idle || min == 0 {
+                    min
+                } else {
+                    PROTECTED_BYTES
+                }
+            });
+            let mut moves = PartMoves::default();
+            for rank in hot_ends(value) {
+                if least.is_some_and(|least| value.part(rank).size_bytes() >= least) {
+                    moves.push(rank, value.part(rank));
+                }
+            }
+            moves
+        };
+        let mut loaded = Vec::new();
+        hand.walk_parts(state, &mut spill, middle, wanted, |db, entry| {
+            let parted = entry.object().and_then(Object::parted);
+            let bytes = match entry.stub() {
+                None if parted.is_some() => parted.and_then(|value| {
+                    let mut copies = value.cold().loaded_bytes();
+                    if copies > PROTECTED_BYTES {
+                        loaded.push((db, entry.key().to_vec()));
+                        copies = 0;
+                    }
+                    Some(copies + ends(entry, value).bytes).filter(|it| *it > 0)
+                }),
+                Some(stub) => stub
+                    .cold
+                    .loaded()
+                    .map(|_| entry.memory_bytes().saturating_sub(entry.key().len())),
+                None => {
+                    (entry.spillable_bytes()).filter(|it| min_bytes.is_some_and(|min| *it >= min))
+                }
+            };
+            if let Some(bytes) = bytes {
+                let later_writes = state.versions.next().wrapping_sub(entry.version());
+                let uses = entry.stub().map_or(1, Stub::age);
+                let warmth = (uses / 2, Reverse((entry.idle_seconds(now), later_writes)));
+                candidates.push((warmth, candidates.len(), db, entry, bytes));
+                total += bytes;
+            }
+            candidates.len() < sample
+                || candidates.len() < CANDIDATES && total < sample * PLAN_BYTES
+        });
+        candidates.sort_unstable_by_key(|it| (it.0, it.1));
+        candidates.truncate(candidates.len().div_ceil(sample));
+        candidates.sort_unstable_by_key(|it| it.1);
+        for (_, _, db, entry, bytes) in candidates {
+            if let Some(value) = entry.object().and_then(Object::parted) {
+                spill.add_parts(db, entry, ends(entry, value));
+                loaded.push((db, entry.key().to_vec()));
+                continue;
+            }
+            spill.freed_bytes += bytes.max(1);
+            if entry.stub().is_some() {
+                loaded.push((db, entry.key().to_vec()));
+            } else {
+                let copy = Source::Hot(Item::copy_of(entry, &entry.head()), entry.address());
+                spill.moves.push(Move::new(db, entry, copy));
+            }
+        }
+        spill.freed_bytes += spill.parts.iter().map(|it| it.2.bytes).sum::<usize>();
+        for (db, key) in loaded {
+            reshape(state, db, &key, |item| spill.unload(item));
+        }
+        // Unless it is urgent, it may have taken loaded copies in place of hot values.
+        let has_found = spill.has_writes() || !is_urgent && total > 0 || part_bytes.is_none();
+        let hot = state.tier_sums().hot;
+        state.tier.stuck.note(hot, has_found, spill.ends_pass);
+        state.tier.hand = hand;
+        spill
+    }
+
+    fn add_parts(&mut self, db: Db, entry: Entry<'_>, moves: PartMoves) {
+        if !moves.is_empty() {
+            self.parts.push((db, entry.key().into(), moves));
+        }
+    }
+
+    /// Takes over the loaded copies of a value.
+    fn unload(&mut self, item: &mut Item) -> Option<()> {
+        if let Some(stub) = item.stub_mut() {
+            self.garbage.push(stub.cold.unload()?);
+        } else {
+            let runs = item.object_mut()?.parted_mut()?.cold_mut();
+            self.freed_bytes += runs.loaded_bytes();
+            self.copies.push(runs.unload()?);
+        }
+        Some(())
+    }
+
+    /// Takes the next values that are in [retiring](super::Segment::set_retiring) segments. A pass may miss what moves
+    /// behind the cursor meanwhile, by a rename or by pops.
+    pub fn relocate(keyspace: &Keyspace, cursor: &mut Cursor) -> Spill {
+        let (mut spill, mut bytes) = (Spill::default(), 0);
+        let ranks = |value: &dyn Parted| 0..value.parts_len() * usize::from(value.cold().any());
+        let wanted = |part: &dyn Spillable| {
+            part.stub()
+                .is_some_and(|it| it.extent.segment.is_retiring())
+        };
+        let mut moves = Vec::new();
+        cursor.walk_parts(keyspace, &mut spill, ranks, wanted, |db, entry| {
+            if let Some(extent) = entry.extent().filter(|it| it.segment.is_retiring()) {
+                bytes += extent.size_bytes();
+                moves.push(Move::new(db, entry, Source::Cold(extent.clone())));
+            }
+            bytes < PLAN_BYTES
+        });
+        Spill { moves, ..spill }
+    }
+
+    /// Whether there is anything to write.
+    pub fn has_writes(&self) -> bool {
+        !self.moves.is_empty() || !self.parts.is_empty()
+    }
+
+    /// Writes the values. It blocks. A damaged value stays where it is.
+    pub fn write(&mut self, store: &dyn Store) -> io::Result<()> {
+        self.write_with(|bytes| store.append(bytes))
+    }
+
+    /// The same, with a function in place of [`Store::append`].
+    pub fn write_with(
+        &mut self,
+        append: impl FnOnce(&[u8]) -> io::Result<(Arc<super::Segment>, u32)>,
+    ) -> io::Result<()> {
+        let (mut bytes, mut ranges) = (Vec::new(), Vec::<Range<usize>>::new());
+        self.moves.retain(|it| {
+            let start = bytes.len();
+            match &it.source {
+                Source::Hot(copy, _) => copy.occupied().write_cold(&mut bytes),
+                Source::Cold(extent) => match extent.read() {
+                    Ok(read) => bytes.extend(read),
+                    Err(error) => {
+                        let key = it.key[..it.key.len().min(128)].escape_ascii();
+                        *base::lock(&extent.segment.counters.last_damage) =
+                            format!("key '{key}', {error}");
+                        return false;
+                    }
+                },
+            }
+            ranges.push(start..bytes.len());
+            true
+        });
+        self.parts.retain_mut(|(_, _, moves)| {
+            moves.encode(&mut bytes);
+            !moves.is_empty()
+        });
+        if self.has_writes() {
+            let (segment, offset) = append(&bytes)?;
+            for (_, _, moves) in &mut self.parts {
+                moves.note_written(&segment, offset, &bytes);
+            }
+            for (it, range) in self.moves.iter_mut().zip(ranges) {
+                it.target = Some(Extent::of(
+                    &segment,
+                    offset + range.start as u32,
+                    &bytes[range],
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the written values with their stubs. The state must have the store that it had for the plan. Drop the spill
+    /// afterwards, without holding the keyspace.
+    pub fn finish(&mut self, state: &mut ShardState) {
+        let (hasher, may_freeze) = (state.hasher, !state.undo.is_open());
+        for (db, key, moves) in &mut self.parts {
+            reshape(state, *db, key, |item| {
+                moves.finish(item.object_mut()?.parted_mut()?, may_freeze)
+            });
+        }
+        for it in &mut self.moves {
+            let Some(target) = it.target.take() else {
+                continue;
+            };
+            let old = reshape(state, it.db, &it.key, |item| match &it.source {
+                Source::Hot(copy, address) => {
+                    let entry = item.occupied();
+                    let is_same = entry.address() == *address
+                        && entry.version() == copy.occupied().version()
+                        && entry.stub().is_none();
+                    let stub = is_same.then(|| Stub::of(entry, target, hasher))?;
+                    Some(item.freeze(stub))
+                }
+                Source::Cold(extent) => {
+                    let stub = item.stub_mut().filter(|it| it.cold.extent == *extent)?;
+                    stub.cold.extent = target;
+                    None
+                }
+            });
+            self.garbage.extend(old);
+        }
+    }
+}
+
+/// Changes how a key is stored but not its content, so neither a snapshot nor the undo log need to know.
+fn reshape<R>(
+    keyspace: &mut Keyspace,
+    db: Db,
+    key: &[u8],
+    change: impl FnOnce(&mut Item) -> Option<R>,
+) -> Option<R> {
+    let (hasher, place) = (keyspace.hasher, keyspace.hasher.place(key));
+    let spot = keyspace.database(db).find(hasher, place, key).ok()?;
+    keyspace
+        .database_mut(db)
+        .update(hasher, place, spot, change)
+}
+
+impl ShardState {
+    /// Spills as much as the [store asks for](Store::excess_bytes), as far as possible. It blocks, so it is for those who keep the
+    /// keyspace from the background task for long: loaders, replays and jobs.
+    #[inline]
+    pub fn relieve(&mut self) -> io::Result<()> {
+        match self.tier.store.clone() {
+            Some(store) => self.relieve_to(&*store, 0),
+            None => Ok(()),
+        }
+    }
+
+    /// For a state outside a node, after each replayed entry.
+    ///
+    /// # Errors
+    /// An entry has met a damaged value, or the state fits neither into memory nor on the disk.
+    pub fn check_replay(&self) -> io::Result<()> {
+        if let Some(damage) = &self.tier.damage {
+            return Err(io::Error::other(format!(
+                "a write needs a damaged value: {}",
+                damage.cause
+            )));
+        }
+        (self.tier.store.as_ref()).map_or(Ok(()), |it| it.admit(self.memory_used()))
+    }
+
+    /// Also makes room for `more_bytes` that are not in the keyspace yet.
+    pub(crate) fn relieve_to(&mut self, store: &dyn Store, more_bytes: usize) -> io::Result<()> {
+        let used = self.memory_used() + more_bytes;
+        let (mut excess, mut passes) = (store.excess_bytes(used), 0);
+        let floor = self.tier.floor_bytes.min(used);
+        self.tier.floor_bytes = floor;
+        if used < floor + floor / FLOOR_DIVISOR && store.min_bytes() != Some(0) {
+            return Ok(());
+        }
+        while excess > 0 && passes < 2 {
+            let mut spill = Spill::plan(self, self.stamp, true);
+            spill.write(store)?;
+            spill.finish(self);
+            excess = excess.saturating_sub(spill.freed_bytes);
+            passes += usize::from(spill.ends_pass);
+        }
+        self.tier.floor_bytes = if excess > 0 {
+            self.memory_used() + more_bytes
+        } else {
+            0
+        };
+        Ok(())
+    }
+}

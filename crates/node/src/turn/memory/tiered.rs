@@ -1,0 +1,297 @@
+//! The limits of a shard that has a replica with [tiering](crate::memory::tiers), and backpressure for its spilling.
+//!
+//! Each member's node has its own bounds: on all its data, and with tiering also on the pinned data. The leader evicts for the
+//! largest excess, and the tightest bound of each kind goes into the budget. So it does not matter who leads.
+//!
+//! Budgets do not bound the values that can spill but have not. Instead, a leader's writes wait for its own spilling. A follower
+//! stops applying, and then stops taking entries, so a lagging majority stops commits and thereby the leader.
+
+use std::time::Duration;
+
+use base::{Feature, NodeId, ShardId};
+use keyspace::{Budget, Measure, Policy, ShardState, TierBudget};
+use meta::{Role, TierDisk};
+use shard::Shard;
+
+use super::SMALL_BYTES;
+use super::ceilings::{Bound, Demand};
+use crate::TurnConfig;
+use crate::memory::shares::of_others;
+use crate::memory::tiers::{Sizes, gap_bytes, stored_limit_bytes};
+use crate::memory::{Capacity, Limits, NodeMemory};
+
+/// A leader has heard of a full disk after this long.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
+
+/// The nodes of the shard, as of the last tick.
+pub(super) struct Tiered {
+    shard: ShardId,
+    /// This node, and then the members that have ever reported.
+    hosts: Vec<Host>,
+    /// Whether values cannot spill here, or on so many voters that the others are no majority.
+    is_disk_full: bool,
+    /// For how long they could not spill here, and since when.
+    full: Option<(Duration, Duration)>,
+}
+
+struct Host {
+    node: NodeId,
+    capacity: Option<Capacity>,
+    disk: Option<TierDisk>,
+    /// Whether spilling can lower its resident memory.
+    can_spill: bool,
+}
+
+/// What the nodes of the shard have left.
+pub(super) struct Room {
+    /// The tightest bound on all data, and whether it is a disk limit.
+    data: Option<(Bound, bool)>,
+    pinned: Option<Bound>,
+    /// What this shard must evict.
+    pub(super) excess: (usize, Measure),
+    /// The least memory below a hard limit.
+    free_bytes: usize,
+    /// The least memory below a limit on resident memory, and the same for the nodes that cannot spill.
+    spare_bytes: (usize, usize),
+    string_bytes: usize,
+    /// Whether moves, transactions and scripts must stop for a disk.
+    is_disk_exhausted: bool,
+    is_disk_full: bool,
+}
+
+impl Tiered {
+    /// `None` if no node of the shard has tiering.
+    pub(super) fn new(
+        memory: &NodeMemory,
+        config: &TurnConfig,
+        shard: Option<&Shard>,
+        before: Option<&Tiered>,
+        now: Duration,
+    ) -> Option<Tiered> {
+        let members = shard.map_or(&[][..], |shard| shard.membership().members());
+        let tiers = memory.tiers();
+        let others = members.iter().filter(|it| it.node != config.node);
+        let others = others.filter_map(|it| Some((it.node, tiers.reports.get(&it.node)?.disk)));
+        let disks = [(config.node, tiers.disk)].into_iter().chain(others);
+        if config.format.lacks(Feature::Tiering) || disks.clone().all(|it| it.1.is_none()) {
+            return None;
+        }
+        let hosts = disks.map(|(node, disk)| {
+            let reported = tiers
+                .reports
+                .get(&node)
+                .into_iter()
+                .flat_map(|it| &it.shards);
+            let held: Sizes = reported.map(|it| it.1).sum();
+            let has_hot = held.memory > held.bytes(Measure::Pinned) + SMALL_BYTES;
+            Host {
+                node,
+                capacity: memory.capacity([node].into_iter(), config.format),
+                disk,
+                can_spill: has_hot && disk.is_some_and(|it| !it.is_full),
+            }
+        });
+        let voters = members.iter().filter(|it| it.role == Role::Voter);
+        let reports = voters.clone().filter_map(|it| tiers.reports.get(&it.node));
+        let down = reports.clone().filter(|it| !it.is_live).count();
+        let full = reports.filter(|it| it.is_live && it.disk.is_some_and(|disk| disk.is_full));
+        let (full, is_full_here) = (full.count(), tiers.disk.is_some_and(|it| it.is_full));
+        Some(Tiered {
+            shard: config.shard,
+            hosts: hosts.collect(),
+            is_disk_full: is_full_here || full > 0 && 2 * (full + down) >= voters.count(),
+            full: is_full_here.then(|| {
+                let since = before.and_then(|it| it.full).map_or(now, |it| it.1);
+                (now.saturating_sub(since), since)
+            }),
+        })
+    }
+
+    /// `retained` is the memory that snapshots hold here. The other nodes are taken to hold as much.
+    pub(super) fn room(&self, memory: &NodeMemory, state: &ShardState, retained: usize) -> Room {
+        let (eviction, own, tiers) = (state.eviction(), Sizes::of(state), memory.tiers());
+        let mut room = Room {
+            data: None,
+            pinned: None,
+            excess: (0, Measure::Whole),
+            free_bytes: usize::MAX,
+            spare_bytes: (usize::MAX, usize::MAX),
+            string_bytes: usize::MAX,
+            is_disk_exhausted: self.is_disk_full,
+            is_disk_full: self.is_disk_full,
+        };
+        // A move holds its batch twice. That must stop the move before it fills a node, but is no reason to evict.
+        let staged = 2 * (state.staging.bytes() - state.staging.memory_bytes());
+        for host in &self.hosts {
+            let Some(limits) = Limits::new(eviction.limit_bytes, host.capacity) else {
+                continue;
+            };
+            let others = || tiers.beside(host.node, self.shard);
+            let held: Sizes = others().chain([own]).sum();
+            let spare = if host.can_spill {
+                usize::MAX
+            } else {
+                limits.spare_bytes
+            };
+            let mut bound = |measure, soft: usize, hard, may_evict| {
+                let used = held.bytes(measure);
+                let evicts = may_evict && eviction.policy != Policy::NoEviction;
+                let spare = if measure == Measure::Stored {
+                    usize::MAX
+                } else {
+                    spare
+                };
+                let mut bound = Bound {
+                    used,
+                    soft,
+                    hard,
+                    spare,
+                    evicts,
+                    of_others: 0,
+                };
+                if evicts && used > soft {
+                    let others = others().map(|it| it.evictable_bytes(measure)).collect();
+                    bound.of_others = of_others(others, own.evictable_bytes(measure), used - soft);
+                    let share = used - soft - bound.of_others;
+                    if share > room.excess.0 {
+                        room.excess = (share, measure);
+                    }
+                }
+                bound
+            };
+            let (soft, hard) = (
+                limits.soft_bytes,
+                limits.hard_bytes.saturating_sub(retained),
+            );
+            let mut in_memory = held.bytes(Measure::Whole) + retained + staged;
+            let data = if let Some(disk) = host.disk {
+                let pinned = bound(Measure::Pinned, soft, hard, !limits.is_guard);
+                room.pinned = room.pinned.into_iter().chain([pinned]).min_by_key(left);
+                in_memory = in_memory.min((pinned.used + retained).max(soft - gap_bytes(soft)));
+                let soft = stored_limit_bytes(soft, disk.limit_bytes);
+                let hard = soft.saturating_add(disk.limit_bytes as usize / 6);
+                let most = match staged {
+                    0 => hard,
+                    // Spills fail an eighth of the limit above `soft`.
+                    _ => soft.saturating_add(disk.limit_bytes as usize / 16),
+                };
+                room.is_disk_exhausted |= held.bytes(Measure::Stored) + staged > most;
+                (bound(Measure::Stored, soft, hard, true), true)
+            } else {
+                (bound(Measure::Whole, soft, hard, !limits.is_guard), false)
+            };
+            room.data = room
+                .data
+                .into_iter()
+                .chain([data])
+                .min_by_key(|it| left(&it.0));
+            room.free_bytes = (room.free_bytes).min(limits.hard_bytes.saturating_sub(in_memory));
+            let (least, firm) = room.spare_bytes;
+            room.spare_bytes = (least.min(limits.spare_bytes), firm.min(spare));
+            room.string_bytes = room.string_bytes.min(limits.string_bytes);
+        }
+        room
+    }
+
+    /// The memory that this node has left for reads, if its data and snapshots take `held` bytes.
+    pub(super) fn free_here(&self, state: &ShardState, held: usize) -> usize {
+        let limits = Limits::new(state.eviction().limit_bytes, self.hosts[0].capacity);
+        limits.map_or(usize::MAX, |it| it.free_bytes(held))
+    }
+
+    /// Whether the stage must wait until values of this replica have spilled. The node's data and snapshots take `held` bytes.
+    pub(super) fn lags(
+        &self,
+        memory: &NodeMemory,
+        state: &ShardState,
+        held: usize,
+        stage: Stage,
+    ) -> bool {
+        let here = &self.hosts[0];
+        // The spill target follows the same setting, which this replica may not have applied yet.
+        let limits = here
+            .disk
+            .and(Limits::new(memory.maxmemory(), here.capacity));
+        let Some(limits) = limits else { return false };
+        let gap = gap_bytes(limits.soft_bytes);
+        let mark = match (stage, self.full) {
+            // Growth is refused, and deletes must get through.
+            (Stage::Propose | Stage::Lead, Some(_)) => return false,
+            // Only a minority gets as far. It stays behind, as it does with a full log.
+            (Stage::Follow, Some((time, _))) if time >= REPORT_DELAY => limits.hard_bytes,
+            (Stage::Propose | Stage::Follow, _) => limits.soft_bytes - gap,
+            (Stage::Lead, None) => limits.soft_bytes,
+        };
+        held > mark && state.tier_sizes().hot > gap / 4 / memory.shards()
+    }
+}
+
+/// Where writes can wait for spilling.
+#[derive(Clone, Copy)]
+pub(super) enum Stage {
+    Propose,
+    /// Apply on a leader.
+    Lead,
+    /// Apply on any other replica.
+    Follow,
+}
+
+/// The growth that a bound allows; negative beyond it.
+fn left(bound: &Bound) -> i128 {
+    (bound.soft as i128 - bound.used as i128).min(bound.spare as i128)
+}
+
+impl Room {
+    /// The budget, and whether the writes are a burst.
+    pub(super) fn budget(&self, state: &ShardState, demand: &Demand) -> (Budget, bool) {
+        let (size, spillable_bytes) = (state.data_bytes(), state.tier_sizes().spillable);
+        let ceilings = |size, bound: Option<Bound>| {
+            bound.map_or((usize::MAX, usize::MAX), |it| demand.ceilings(size, &it))
+        };
+        let data = self.data.map(|it| it.0);
+        let (refuse_bytes, evict_bytes) = match self.is_disk_full {
+            // Evicting cold keys for hot ones would only fill the memory.
+            true => (0, usize::MAX),
+            false => ceilings(size, data),
+        };
+        let pinned = ceilings(size - spillable_bytes, self.pinned);
+        // Plain writes have waited for the resident memory of a node that spills, and are not refused for it.
+        let (least, firm) = self.spare_bytes;
+        let spare = least.max(demand.plain_bytes()).min(firm);
+        let headroom = match self.is_disk_exhausted {
+            true => 0,
+            false => (self.free_bytes / demand.leaders).min(spare),
+        };
+        let budget = Budget {
+            refuse_bytes,
+            evict_bytes,
+            hard_bytes: size.saturating_add(headroom.max(SMALL_BYTES)),
+            string_bytes: self.string_bytes,
+            tier: Some(TierBudget {
+                refuse_bytes: pinned.0,
+                evict_bytes: pinned.1,
+                spillable_bytes,
+                is_disk_limit: self.is_disk_full || self.data.is_some_and(|it| it.1),
+            }),
+        };
+        let free = data
+            .iter()
+            .chain(&self.pinned)
+            .map(|it| it.soft.saturating_sub(it.used));
+        let share = free.fold(self.free_bytes / 8, usize::min) / demand.shards;
+        (
+            budget,
+            demand.predicted > share.max(SMALL_BYTES) || demand.has_large_replies,
+        )
+    }
+
+    /// Whether the writes would get a larger budget later, and may need it. `is_held` says whether entries in flight or snapshots
+    /// take memory, and `has_shrunk` whether some was just freed.
+    pub(super) fn will_grow(&self, demand: &Demand, is_held: bool, has_shrunk: bool) -> bool {
+        let growth = demand.predicted.saturating_add(demand.plain_bytes());
+        let (least, firm) = self.spare_bytes;
+        !self.is_disk_full
+            && (is_held && growth > (self.free_bytes / demand.leaders).max(SMALL_BYTES)
+                || growth > least && (least < firm || is_held || has_shrunk))
+    }
+}

@@ -1,0 +1,247 @@
+//! One attempt of a request that only reads.
+//!
+//! All replies come from the same attempt, so they show one state. After a miss, the later commands run only to find their
+//! cold values, which are then fetched in parallel. A long pipeline is answered in parts: its coordinator sends the rest again.
+//!
+//! A command that cannot be repeated, needs too much at once, or keeps finding further cold values runs in a job and blocks.
+
+use base::{Db, Feature, Timestamp};
+use commands::cold_reads::{read_ahead, try_read, with_other_keys};
+use commands::transient::{self, NO_MEMORY, SHORT_OF_MEMORY};
+use commands::{Command, ReadContext, Reply, ScriptObserver, cross};
+use keyspace::tier::{self, Fetch, Miss};
+use keyspace::{Lookups, ShardState};
+
+use super::cold::{Cold, charged_bytes};
+use crate::apply::{UNLIMITED, charge_read, decode_read, read_all, run_uncounted};
+use crate::request::{Commands, Response};
+
+/// The later commands of a pipeline add fetches up to this size.
+const PIPELINE_BYTES: usize = 4 << 20;
+/// No command holds more fetches than this, or half the limit of its reply.
+const COMMAND_BYTES: usize = 256 << 20;
+/// After so many rounds of fetches, a pipeline gets the replies that it has.
+const PIPELINE_ROUNDS: u8 = 3;
+/// After so many, a command blocks.
+const ROUNDS_MAX: u8 = 12;
+
+/// What an attempt has led to.
+#[derive(Debug)]
+pub(crate) enum Attempted {
+    /// The replies, and what a consumer of a list or stream needs next.
+    Done(Vec<Reply<'static>>, Vec<Fetch>),
+    /// The replies, of which one is the error for a damaged value.
+    Damaged(Vec<Reply<'static>>),
+    /// It needs these first.
+    Cold(Vec<Fetch>),
+    /// It must run in a job that blocks.
+    Blocks,
+    /// It takes too long for a turn.
+    Long,
+}
+
+/// `short_bytes` is the allowance of the turn, as for [`read_all`]; a job has none.
+#[inline]
+pub(crate) fn attempt(
+    commands: &mut Commands,
+    state: &ShardState,
+    (now, random): (Timestamp, u64),
+    short_bytes: Option<&mut usize>,
+) -> Attempted {
+    let (is_job, mut unlimited) = (short_bytes.is_none(), UNLIMITED);
+    let short_bytes = short_bytes.unwrap_or(&mut unlimited);
+    if !state.tier.is_on() {
+        let replies = read_all(commands, state, now, random, short_bytes);
+        return replies.map_or(Attempted::Long, |it| Attempted::Done(it, Vec::new()));
+    }
+    if commands.is_empty() {
+        let cold = commands.cold.get_or_insert_default();
+        return match cold.rounds == 0 && !cold.fetches.is_empty() {
+            true => Attempted::Cold(std::mem::take(&mut cold.fetches)),
+            false => Attempted::Done(Vec::new(), std::mem::take(&mut cold.ahead)),
+        };
+    }
+    let (db, first) = (Db::default(), Cold::default());
+    let attempt = Attempt {
+        commands,
+        state,
+        cold: commands.cold.as_deref().unwrap_or(&first),
+        context: ReadContext { db, now, random },
+        is_job,
+        short_bytes,
+        replies: Vec::with_capacity(commands.len()),
+        reply_bytes: 0,
+        counted: Lookups::of_thread(),
+        misses: Vec::new(),
+        miss_bytes: 0,
+        ahead: Vec::new(),
+        has_served: false,
+        has_run_script: false,
+        is_damaged: false,
+        may_end: false,
+    };
+    attempt.run()
+}
+
+struct Attempt<'a> {
+    commands: &'a Commands,
+    state: &'a ShardState,
+    cold: &'a Cold,
+    context: ReadContext,
+    is_job: bool,
+    short_bytes: &'a mut usize,
+    /// Up to the first miss.
+    replies: Vec<Reply<'static>>,
+    reply_bytes: usize,
+    /// The lookups of the thread after the last of those.
+    counted: Lookups,
+    misses: Vec<Fetch>,
+    miss_bytes: usize,
+    ahead: Vec<Fetch>,
+    /// One of the replies is for a client.
+    has_served: bool,
+    /// One is that of a script, whose calls would be counted again.
+    has_run_script: bool,
+    is_damaged: bool,
+    /// The replies may be returned without the rest.
+    may_end: bool,
+}
+
+impl Attempt<'_> {
+    #[inline(never)]
+    fn run(mut self) -> Attempted {
+        let (state, cold, before) = (self.state, self.cold, self.counted);
+        if let Some(early) = self.run_commands() {
+            return early;
+        }
+        if !self.misses.is_empty() {
+            let limit = COMMAND_BYTES.min(transient::limit(state) / 2);
+            let bytes = cold.held_bytes() + self.miss_bytes;
+            // One value is fetched whatever its size.
+            let is_too_large = bytes > limit && cold.fetches.len() + self.misses.len() > 1;
+            let wants_end = is_too_large
+                || self.has_run_script
+                || cold.rounds >= PIPELINE_ROUNDS
+                || cold.rounds > 0 && bytes > PIPELINE_BYTES;
+            match self.may_end && wants_end {
+                true => {}
+                false if is_too_large || cold.rounds >= ROUNDS_MAX => return Attempted::Blocks,
+                false => return Attempted::Cold(self.misses),
+            }
+        }
+        *self.short_bytes = self.short_bytes.saturating_sub(self.reply_bytes / 4);
+        state.metrics.note_lookups(self.counted.since(before));
+        match self.is_damaged {
+            true => Attempted::Damaged(self.replies),
+            false => Attempted::Done(self.replies, self.ahead),
+        }
+    }
+
+    /// Returns an outcome that voids the replies so far.
+    fn run_commands(&mut self) -> Option<Attempted> {
+        let (commands, state) = (self.commands, self.state);
+        let (mut reads, mut args) = (&commands.reads[..], Vec::new());
+        let _observing = commands.caller.scripts.as_ref().map(ScriptObserver::begin);
+        while !reads.is_empty()
+            && transient::fits(state, self.reply_bytes)
+            && self.reply_bytes <= Response::LIMIT_BYTES
+        {
+            let (command, db) = decode_read(&mut reads, &mut args);
+            self.context.db = db;
+            let is_script = cross::runs_script(&command.spec);
+            let is_of_client = is_script || commands::by_id(command.id).is_some();
+            let blocks = self.cold.blocks || !cross::step::may_repeat(command, &args);
+            if !self.misses.is_empty() {
+                match !blocks && self.look_ahead(command, &args) {
+                    true => continue,
+                    false => break,
+                }
+            }
+            self.may_end =
+                self.has_served && is_of_client && state.logged_format().has(Feature::CrossShard);
+            let read = || self.read(command, &args);
+            let result = match (blocks, commands.cold.is_some()) {
+                (true, _) => self.read_blocking(command, &args)?,
+                (false, true) => tier::try_read(read),
+                (false, false) => try_read(state, (command, db, &args), read),
+            };
+            let reply = match result {
+                Ok(None) => return Some(Attempted::Long),
+                Ok(Some(reply)) if reply.is_error() && reply == SHORT_OF_MEMORY => {
+                    return Some(Attempted::Done(vec![reply], Vec::new()));
+                }
+                Ok(Some(reply)) => reply,
+                Err(Miss::Damaged(damage)) => {
+                    self.is_damaged = true;
+                    let key = command.spec.key_positions(&args).next();
+                    commands::damaged(&damage, key.map(|key| args[key]))
+                }
+                Err(Miss::Cold(_)) if blocks => NO_MEMORY,
+                Err(Miss::Cold(fetches)) => {
+                    let fetches = with_other_keys(fetches, command, &args, state, db);
+                    (self.miss_bytes, self.misses) = (charged_bytes(&fetches), fetches);
+                    if is_script {
+                        self.look_ahead(command, &args);
+                    }
+                    continue;
+                }
+            };
+            self.replies.push(reply);
+            self.counted = Lookups::of_thread();
+            self.ahead.extend(read_ahead(command, &args, state, db));
+            self.has_served |= is_of_client;
+            self.has_run_script |= is_script;
+        }
+        None
+    }
+
+    /// `None` if the turn has no time for it.
+    fn read(&mut self, command: &Command, args: &[&[u8]]) -> Option<Reply<'static>> {
+        let (state, context) = (self.state, self.context);
+        charge_read(self.short_bytes, command, args, state, context.db)?;
+        // The estimate is wrong then.
+        (!tier::has_missed(state)).then_some(())?;
+        let reply = run_uncounted(command, args, state, context, self.commands.no_touch, true);
+        self.reply_bytes += reply.memory_bytes();
+        Some(reply)
+    }
+
+    /// `None` if the replies so far should leave first, so that the job ends and the rest need not block.
+    fn read_blocking(
+        &mut self,
+        command: &Command,
+        args: &[&[u8]],
+    ) -> Option<Result<Option<Reply<'static>>, Miss>> {
+        let (state, limit) = (self.state, transient::limit(self.state));
+        match self.is_job {
+            false => Some(Ok(None)),
+            true if self.may_end => None,
+            true => Some(tier::read_within(state, limit, || self.read(command, args))),
+        }
+    }
+
+    /// Adds the misses of a command after the first one; of a script, those of its declared keys. Returns whether to go on.
+    fn look_ahead(&mut self, command: &Command, args: &[&[u8]]) -> bool {
+        let (state, db) = (self.state, self.context.db);
+        let result = tier::try_read(|| {
+            if !cross::runs_script(&command.spec) {
+                return self.read(command, args).is_some();
+            }
+            let keys = command.spec.key_positions(args);
+            for entry in keys.filter_map(|key| state.entry(db, args[key])) {
+                entry.warm();
+            }
+            true
+        });
+        let Err(Miss::Cold(fetches)) = result else {
+            return result.unwrap_or(true);
+        };
+        let fetches = with_other_keys(fetches, command, args, state, db);
+        let bytes = self.miss_bytes + charged_bytes(&fetches);
+        if bytes <= PIPELINE_BYTES {
+            self.miss_bytes = bytes;
+            self.misses.extend(fetches);
+        }
+        bytes <= PIPELINE_BYTES
+    }
+}
