@@ -155,8 +155,8 @@ impl ObjectStore {
         };
         let point: Point = Plain::decode(&self.content.0[name], "point").expect("it is one");
         let view = View::of(&self.content);
-        let states =
-            (point.shards.iter()).map(|it| at_once(read::restore(&view, it, time, &|_| {})));
+        let states = (point.shards.iter())
+            .map(|it| at_once(read::restore(&view, it, time, &|| None, &|_| {})));
         let states: Vec<_> = (states.collect::<Result<_>>())
             .or_else(|it| violated(Invariant::Archive, format!("{name}: {it}")))?;
         let digests = Vec::from_iter(states.iter().map(state_digest));
@@ -188,7 +188,7 @@ impl ObjectStore {
             requests: Cell::new(requests),
             content: &self.content.kept(),
         };
-        let verified = at_once(read::verify(&view, &|_| {}, &mut |_, _| {}));
+        let verified = at_once(read::verify(&view, &|| None, &|_| {}, &mut |_, _| {}));
         match verified.expect("the content is available").faults.first() {
             Some((_, fault)) => violated(Invariant::Archive, format!("beside retention, {fault}")),
             None => Ok(()),
@@ -209,7 +209,7 @@ impl ObjectStore {
             self.checked.0 += u64::from(is_equal.is_some());
             differing = differing.or((is_equal == Some(false)).then_some((shard, index)));
         };
-        let verified = at_once(read::verify(&kept, &|_| {}, &mut visit));
+        let verified = at_once(read::verify(&kept, &|| None, &|_| {}, &mut visit));
         let verified = verified.expect("the content is available");
         self.checked.1 += verified.digests as u64;
         if let Some((time, fault)) = verified.faults.first() {
@@ -226,7 +226,7 @@ impl ObjectStore {
                 return Ok(());
             };
             for shard in &newest.fetch(&kept).await?.shards {
-                read::restore(&kept, shard, newest.name.time, &|_| {}).await?;
+                read::restore(&kept, shard, newest.name.time, &|| None, &|_| {}).await?;
             }
             Ok(())
         };

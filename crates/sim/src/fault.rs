@@ -53,6 +53,8 @@ pub enum Effect {
     Sent,
     /// A snapshot was put in place, the log does not tell of it yet.
     SnapshotPlaced,
+    /// Compaction has written or deleted a segment.
+    Compacted,
 }
 
 /// A request of the protocol for transactions across shards: see [`commands::cross`].
@@ -285,6 +287,11 @@ pub enum Fault {
         /// For how long.
         lasts: Duration,
     },
+    /// A bit flips in each segment of values.
+    ValueRot {
+        /// Where.
+        machine: Machine,
+    },
     /// A wall clock jumps.
     ClockJump {
         /// Where.
@@ -396,6 +403,7 @@ impl Fault {
             | Fault::ClockDrift { lasts, .. }
             | Fault::Drain { lasts, .. } => lasts,
             Fault::Cut { .. }
+            | Fault::ValueRot { .. }
             | Fault::ClockJump { .. }
             | Fault::Snapshot { .. }
             | Fault::Lead { .. }

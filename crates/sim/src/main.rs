@@ -16,12 +16,13 @@ use sim::fault::ProtocolStep;
 use sim::invariants::Violation;
 use sim::plan::{Disaster, Plan, file};
 use sim::planted::Planted;
+use sim::process::TieringCounts;
 use sim::run::run;
 use sim::run::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--slow] [--memory] [--disasters] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--slow] [--memory] [--disasters] [--tiering] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -39,6 +40,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --slow        keeps machines slow or hung, and demands progress from the others meanwhile
   --memory      writes several times as much as maxmemory or the memory guard allows
   --disasters   runs only the disasters: lost majorities, quarantines, and reverted disks beside an archive
+  --tiering     also keeps values on disk, with cold, hot and random replicas
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
   --save FILE   writes the shortest failing plan to FILE
@@ -65,6 +67,7 @@ struct Options {
     slow: bool,
     memory: bool,
     disasters: bool,
+    tiering: bool,
     planted: Option<Planted>,
     trace: bool,
     keep_going: bool,
@@ -75,7 +78,7 @@ struct Options {
 
 impl Options {
     fn plan_of(&self, seed: u64) -> Plan {
-        match self.transactions {
+        let plan = match self.transactions {
             _ if self.table => Plan::with_table(seed),
             _ if self.failovers => Plan::with_failovers(seed),
             _ if self.slow => Plan::with_slow_machines(seed),
@@ -87,6 +90,11 @@ impl Options {
             _ if self.resizes => Plan::with_resizes(seed),
             true => Plan::with_transactions(seed),
             false => Plan::of(seed),
+        };
+        if self.tiering {
+            plan.with_tiering()
+        } else {
+            plan
         }
     }
 }
@@ -107,6 +115,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         slow: false,
         memory: false,
         disasters: false,
+        tiering: false,
         planted: None,
         trace: false,
         keep_going: false,
@@ -140,6 +149,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--resizes" => options.resizes = true,
             "--table" => options.table = true,
             "--calls" => options.calls = true,
+            "--tiering" => options.tiering = true,
             "--slow" => options.slow = true,
             "--memory" => options.memory = true,
             "--disasters" => options.disasters = true,
@@ -195,6 +205,7 @@ struct Found {
     compared: usize,
     exports: u64,
     lossy: u64,
+    tiering: TieringCounts,
     runs: u64,
     /// The number of runs with a crash at each step of the commit protocol.
     crashed_at: BTreeMap<ProtocolStep, u64>,
@@ -248,6 +259,9 @@ fn main() -> ExitCode {
         found.crashed_at
     );
     println!("disasters (all, beside an archive): {:?}", found.disasters);
+    if options.tiering {
+        println!("{:?}", found.tiering);
+    }
     let Some((seed, violation)) = found.failures.first() else {
         return ExitCode::SUCCESS;
     };
@@ -324,6 +338,9 @@ fn search(options: &Options, began: Instant) -> Found {
                                 let counts = found.disasters.entry(disaster).or_default();
                                 *counts = (counts.0 + 1, counts.1 + u64::from(plan.archive));
                             }
+                            found.tiering.fetches += report.tiering.fetches;
+                            found.tiering.compactions += report.tiering.compactions;
+                            found.tiering.flips += report.tiering.flips;
                             found.lossy += u64::from(report.lost_writes);
                         }
                         Err(violation) => {

@@ -146,6 +146,7 @@ pub fn snapshot(snapshots: &Snapshots<MemDisk>, id: SnapshotId) -> Result<u64, S
     append(&mut bytes, 8);
     keyspace(&state, &mut bytes);
     let mut writer = snapshots.create(id)?;
+    writer.set_segments(reader.segments().to_vec());
     if let Err(error) = writer.write(&bytes) {
         // The first error counts; what is left has a temporary name.
         writer.abandon().ok();

@@ -25,11 +25,13 @@ mod queues;
 mod resizes;
 mod slow;
 mod storage;
+mod tiering;
 mod versions;
 
 pub use disasters::Disaster;
 pub use memory::MemoryLimit;
 pub use storage::{Storage, SyncMode};
+pub use tiering::Temperature;
 
 /// Everything about a run that is decided beforehand.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +78,9 @@ pub struct Plan {
     /// If set, clients write only to exceed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryLimit>,
+    /// With tiering, the first machine that is [cold](Temperature).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cold_machine: Option<Machine>,
     /// Whether each node has publishers and subscribers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pubsub: bool,
@@ -264,6 +269,7 @@ impl Plan {
             spares_majority: false,
             progress: None,
             memory: None,
+            cold_machine: None,
             pubsub: false,
             events: true,
             newer,

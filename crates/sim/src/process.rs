@@ -5,6 +5,7 @@ mod archive;
 mod calls;
 mod connection;
 mod driver;
+mod fetches;
 mod follower_reads;
 mod host;
 mod jobs;
@@ -23,6 +24,7 @@ mod resize;
 mod snapshots;
 mod start;
 mod steps;
+mod tiering;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -50,6 +52,7 @@ use crate::scene::{CrashAt, Event, Scene};
 
 pub use self::requests::{Caller, FrontEnd};
 pub use self::start::{Former, StartError, Starting, files, forget_identity, take_torn_record};
+pub use self::tiering::{TieringCounts, rot_values};
 
 /// Settings that all nodes of a run share.
 #[derive(Clone, Debug)]
@@ -104,6 +107,8 @@ pub struct Settings {
     pub hosts: Vec<peer::HostAddr>,
     /// The fsync modes and the limits of backpressure.
     pub storage: crate::plan::Storage,
+    /// See [`Plan::cold_machine`](crate::plan::Plan::cold_machine).
+    pub cold_machine: Option<crate::network::Machine>,
 }
 
 impl Settings {
@@ -124,6 +129,8 @@ struct ShardHost {
     keyspace: ShardState,
     /// Under way elsewhere.
     job: Option<Job>,
+    /// Likewise, each with the true time of its end.
+    fetches: Vec<(Duration, keyspace::tier::Fetch)>,
     dispatched: Dispatched,
     /// Entries after this one count as replay cost.
     replay_from: u64,
@@ -149,6 +156,8 @@ pub struct Process {
     next_turns: BTreeMap<ShardId, Duration>,
     tasks: Option<Box<Tasks>>,
     snapshots: Option<Arc<wal::Snapshots<MemDisk>>>,
+    /// Its values on disk, once its shards have started.
+    pub tiering: Option<Arc<node::tiering::Tiering<MemDisk>>>,
     wanted_snapshots: BTreeSet<ShardId>,
     /// Created when the shards start, for a planted bug.
     former_replicas: Vec<(ShardId, ReplicaId)>,
@@ -453,6 +462,7 @@ impl Process {
             inputs: Inputs::default(),
             keyspace,
             job: None,
+            fetches: Vec::new(),
             dispatched: Dispatched::default(),
             lease: Lease::default(),
             term_since: Duration::ZERO,
@@ -513,7 +523,7 @@ impl Process {
             }
             let due: Vec<ShardId> = self.due.iter().copied().collect();
             for shard in due {
-                self.turn(shard, clock, scene);
+                tiering::with_disk(false, || self.turn(shard, clock, scene));
                 is_busy = true;
                 if self.halted.is_some() {
                     return self.set_alarm(clock, scene);
@@ -522,7 +532,7 @@ impl Process {
                     return;
                 }
             }
-            is_busy |= self.serve_clients(clock, scene);
+            is_busy |= tiering::with_disk(false, || self.serve_clients(clock, scene));
             self.run_tasks(now.monotonic, scene);
             if self.doom.is_some() {
                 return;

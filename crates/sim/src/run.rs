@@ -31,7 +31,7 @@ fn keep_panics() {
         let usual = std::panic::take_hook();
         set_hook(Box::new(move |panic| {
             let is_kept = RUNS.with(|runs| *runs.borrow());
-            if !is_kept {
+            if !is_kept || cfg!(panic = "abort") {
                 return usual(panic);
             }
             LAST_PANIC.with(|last| *last.borrow_mut() = Some(panic.to_string()));

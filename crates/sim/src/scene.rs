@@ -5,7 +5,7 @@ pub mod queue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{NodeId, Rng, ShardId};
+use base::{NodeId, ReplicaId, Rng, ShardId};
 use commands::Reply;
 
 use crate::fault::{Death, Effect, Machines, ProtocolStep, SlowStep, StepCrash, Victim};
@@ -60,6 +60,15 @@ pub enum Event {
     },
     /// A long read or apply is done.
     Job {
+        /// Where.
+        machine: Machine,
+        /// Whose.
+        process: u64,
+        /// Of which shard.
+        shard: ShardId,
+    },
+    /// A read of a cold value is done.
+    Fetched {
         /// Where.
         machine: Machine,
         /// Whose.
@@ -163,6 +172,12 @@ pub struct NoiseLevel {
 
 /// See the module.
 pub struct Scene {
+    /// When a leader last stepped down for a damaged value. A flipped bit takes effect only when it is read.
+    pub damage_met_at: Option<Duration>,
+    /// The replica that each shard was last ordered to remove.
+    pub removals: BTreeMap<ShardId, ReplicaId>,
+    /// The use of segments so far.
+    pub tiering: crate::process::TieringCounts,
     /// What is to happen.
     pub queue: EventQueue<Event>,
     /// The network.

@@ -37,7 +37,7 @@ use crate::plan::{Disaster, Plan};
 use crate::planted::Planted;
 use crate::process::log::new_disk;
 use crate::process::peers::address;
-use crate::process::{Former, Process, Settings};
+use crate::process::{Former, Process, Settings, TieringCounts};
 use crate::scene::queue::EventQueue;
 use crate::scene::{Event, NoiseLevel, Scene};
 
@@ -134,6 +134,8 @@ pub struct Report {
     pub restored: (u64, u64),
     /// The effects of the plan's memory limit.
     pub pressure: Pressure,
+    /// The use of segments.
+    pub tiering: TieringCounts,
     /// See [`Witness::may_have_lost_writes`].
     pub lost_writes: bool,
     /// The disaster that ended it. The other fields describe the time before.
@@ -166,6 +168,9 @@ impl World {
             chance: Rng::of(plan.seed, 11),
             witness: Witness::default(),
             violation: None,
+            damage_met_at: None,
+            removals: Default::default(),
+            tiering: TieringCounts::default(),
             planted,
             newer: plan.newer,
             patient: plan.patient,
@@ -188,6 +193,7 @@ impl World {
             store: crate::archive::ObjectStore::new(plan.seed),
         };
         let settings = Settings {
+            cold_machine: plan.cold_machine,
             heartbeat: Duration::from_millis(100),
             election: Duration::from_millis(500),
             patience: Duration::from_secs(2),
@@ -347,6 +353,7 @@ impl World {
             crashed_at: self.scene.crashed_at.clone(),
             finished,
             pressure: pressure.unwrap_or_default(),
+            tiering: self.scene.tiering,
             restored: self.scene.store.checked,
             lost_writes: self.scene.witness.may_have_lost_writes(),
             fingerprint: self.scene.chance.draw() ^ self.events,
@@ -380,6 +387,7 @@ impl World {
             | Event::Alarm { machine, .. }
             | Event::Synced { machine, .. }
             | Event::Job { machine, .. }
+            | Event::Fetched { machine, .. }
             | Event::Readable(machine)
             | Event::Leave { machine, .. }
             | Event::Late { machine, .. } => self.at(machine, event),
@@ -445,6 +453,11 @@ impl World {
                 shard,
                 ..
             } if is_this(number) => process.end_job(shard, clock, scene),
+            Event::Fetched {
+                process: number,
+                shard,
+                ..
+            } if is_this(number) => process.end_fetch(shard, clock, scene),
             Event::Leave {
                 process: number,
                 call,

@@ -15,6 +15,7 @@ mod round_trips;
 mod seeds;
 mod settings;
 mod slow;
+mod tiering;
 mod transactions;
 mod trials;
 mod versions;

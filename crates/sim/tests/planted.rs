@@ -59,7 +59,7 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::ScanPastPrepared => &[387],
         Planted::FollowerReadsTooEarly => &[1],
         Planted::FollowerReadsOutOfOrder => &[4, 93],
-        Planted::SkippedCutValidation => &[269, 219],
+        Planted::SkippedCutValidation => &[309],
         Planted::StaleReadIndex => &[79],
         Planted::AnswerToPreviousProcess => &[79],
         Planted::FollowerReadsTorn => &[4, 93, 213],

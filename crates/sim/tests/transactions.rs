@@ -32,6 +32,7 @@ fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duratio
         spares_majority: false,
         progress: None,
         memory: None,
+        cold_machine: None,
         pubsub: false,
         events: true,
         newer: Machines(if format == Format::LATEST { 0 } else { 2 }),

@@ -109,6 +109,8 @@ pub struct PubSub {
     pub publications: Vec<Publication>,
     /// Also those that have gone.
     pub subscribers: Vec<Subscriber>,
+    /// When a leader last had a format in which the messages of scripts bypass the ordered log.
+    pub unordered_until: Duration,
 }
 
 impl PubSub {
@@ -166,6 +168,7 @@ impl PubSub {
         let is_missing = |(number, it): &(usize, &Publication)| {
             it.ended.is_some()
                 && !seen.contains(number)
+                && (it.counter.is_none() || it.began > self.unordered_until)
                 && (is_prompt(it) || !order.contains(&None))
         };
         let missing = self.publications.iter().enumerate().find(is_missing);

@@ -9,7 +9,8 @@ use super::{Invariant, Violation, violated};
 /// # Errors
 /// It was deposed.
 pub fn check(shard: &Shard, term: u64) -> Result<(), Violation> {
-    if shard.is_leader() || shard.has_transferred_in(term) {
+    // A bit that flipped earlier takes effect when a write needs its value.
+    if shard.is_leader() || shard.has_transferred_in(term) || shard.may_have_diverged() {
         return Ok(());
     }
     let (replica, shard) = (shard.replica().0, shard.id().0);

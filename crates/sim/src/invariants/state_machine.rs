@@ -121,11 +121,15 @@ impl StateMachine {
                 );
             }
         }
-        if shard.is_applying() {
-            // The keyspace already holds a part of the next entry.
+        if shard.is_applying() || !shard.has_state() {
+            // The keyspace already holds a part of the next entry, or the same turn has dropped it for a snapshot.
             return Ok(());
         }
         if self.has_lost && is_given_up(upto, shard.applied_term()) {
+            return Ok(());
+        }
+        if shard.may_have_diverged() {
+            // A write has met a damaged value. The replica must be replaced, which the end of the run checks.
             return Ok(());
         }
         let digest = digest(keyspace);
@@ -232,7 +236,7 @@ pub fn digest(keyspace: &ShardState) -> u64 {
         keyspace.for_each(db, Timestamp::ZERO, &mut |entry| {
             mix(fingerprint(entry.key()));
             mix(entry.kind() as u64);
-            entry.for_each_piece(&mut |piece| mix(fingerprint(piece)));
+            mix(entry.content_hash());
             mix(entry.expires_at().map_or(0, Timestamp::millis));
         });
     }

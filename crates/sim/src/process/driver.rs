@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::{ReplicaId, ShardId};
 use keyspace::ShardState;
-use node::dispatch::{Driver, Storage};
+use node::dispatch::{Driver, Keyspaces, Storage};
 use node::transfer::{Input, Making};
 use node::wire::Parcel;
 use node::{ControlInput, FromPeer, Order, ReplayCost};
@@ -35,7 +35,7 @@ impl Process {
 
 impl SimDriver<'_> {
     /// Whether the process is alive after this crash point.
-    fn survives(&mut self, effect: Effect) -> bool {
+    pub(super) fn survives(&mut self, effect: Effect) -> bool {
         if self.process.doom.is_none()
             && let Some(crash) = self.scene.reach(self.process.home.machine, effect)
         {
@@ -133,6 +133,34 @@ impl Driver for SimDriver<'_> {
         if self.process.doom.is_none() && self.scene.hang_of(self.process.home.machine).is_none() {
             self.log().purge(shard, (replica, index));
         }
+    }
+}
+
+impl Keyspaces for SimDriver<'_> {
+    fn keyspaces(&self) -> Vec<ShardId> {
+        self.shards()
+    }
+
+    fn peek_keyspace<R>(
+        &mut self,
+        shard: ShardId,
+        work: impl FnOnce(&ShardState) -> R,
+    ) -> Option<R> {
+        let host = self.process.host(shard);
+        (!host.turn.is_applying()).then(|| work(&host.keyspace))
+    }
+
+    fn try_keyspace<R>(
+        &mut self,
+        shard: ShardId,
+        work: impl FnOnce(&mut ShardState) -> R,
+    ) -> Option<R> {
+        let host = self.process.host(shard);
+        (!host.turn.is_applying() && host.job.is_none()).then(|| work(&mut host.keyspace))
+    }
+
+    fn ask_for_snapshot(&mut self, shard: ShardId) {
+        self.want_snapshot(shard);
     }
 }
 

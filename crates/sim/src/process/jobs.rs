@@ -31,7 +31,7 @@ impl Process {
                 }
                 (scene.chance.millis(1, 1_000)).min(scene.faults_end - scene.now())
             }
-            Job::Apply(_) | Job::Trial(_) => self.apply_time(scene),
+            Job::Apply(_) | Job::Trial(_) | Job::Release(_) => self.apply_time(scene),
         };
         if matches!(job, Job::Apply(_)) && scene.has(Planted::ApplyBlocksConsensus) {
             self.paused = self.paused.max(takes);

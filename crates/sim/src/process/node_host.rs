@@ -15,8 +15,7 @@ use coordinator::capture::{FileId, Files};
 use coordinator::message::Capture;
 use coordinator::read_index::ReadIndexes;
 use keyspace::ShardState;
-use node::{Fsync, Position, SnapshotFailure};
-use wal::SnapshotReader;
+use node::{Fsync, PlainFile, Position, SnapshotFailure};
 use wal::testing::MemDisk;
 
 use super::Process;
@@ -39,6 +38,7 @@ pub(super) struct NodeState {
     pub(super) cluster: Option<(base::ClusterId, base::Format)>,
     pub(super) kept_logs: BTreeMap<ShardId, u64>,
     pub(super) archive_error: Option<String>,
+    tiering: Option<Arc<node::tiering::Tiering<MemDisk>>>,
     errands: Vec<Errand>,
     pub(super) has_new_errands: bool,
     /// For [`Planted::StaleReadIndex`].
@@ -48,7 +48,7 @@ pub(super) struct NodeState {
 pub(super) enum File {
     Pending,
     Pinned(Slot<Written>),
-    Open(Box<SnapshotReader<MemDisk>>),
+    Open(Box<PlainFile<MemDisk>>),
 }
 
 impl Port {
@@ -196,6 +196,13 @@ impl Files for Port {
         index: u64,
     ) -> Result<Option<u64>, SnapshotFailure> {
         let slot = self.on_process(move |process, _, _| {
+            process
+                .front
+                .port
+                .node
+                .borrow_mut()
+                .tiering
+                .clone_from(&process.tiering);
             Some(process.tasks.as_mut().map(|it| it.begin(shard, index)))
         });
         let slot = slot.await.ok_or(SnapshotFailure::NoReplica)?;
@@ -205,13 +212,22 @@ impl Files for Port {
         }))
     }
 
-    async fn open(&self, file: FileId, _: ShardId) -> Capture {
+    async fn open(&self, file: FileId, shard: ShardId) -> Capture {
         let Some(File::Pinned(pin)) = self.replace_file(file, File::Pending) else {
             return Capture::Unavailable("closed".into());
         };
         match self.filled(pin).await {
             Ok((index, reader)) => {
-                self.replace_file(file, File::Open(Box::new(reader)));
+                let tiering = self
+                    .node
+                    .borrow()
+                    .tiering
+                    .clone()
+                    .expect("a snapshot was taken");
+                match PlainFile::new(reader, shard, &tiering) {
+                    Ok(plain) => self.replace_file(file, File::Open(Box::new(plain))),
+                    Err(error) => return Capture::Disk(error.to_string()),
+                };
                 Capture::Index(index)
             }
             Err(failure) => Capture::Disk(failure.to_string()),
@@ -220,11 +236,12 @@ impl Files for Port {
 
     async fn read_chunk(&self, file: FileId, chunk: u64) -> Capture {
         match self.node.borrow_mut().files.get_mut(&file) {
-            Some(File::Open(reader)) if chunk >= reader.chunks() => Capture::Chunk(Vec::new()),
-            Some(File::Open(reader)) => match reader.chunk(chunk) {
-                Ok(bytes) => Capture::Chunk(bytes.to_vec()),
-                Err(error) => Capture::Disk(error.to_string()),
-            },
+            Some(File::Open(reader)) => {
+                match super::tiering::with_disk(true, || reader.chunk(chunk)) {
+                    Ok(bytes) => Capture::Chunk(bytes),
+                    Err(error) => Capture::Disk(error.to_string()),
+                }
+            }
             _ => Capture::Unavailable("closed".into()),
         }
     }

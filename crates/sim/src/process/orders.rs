@@ -2,7 +2,7 @@
 
 use node::dispatch::{self, Driver};
 use node::wire::Kind;
-use node::{Action, ControlInput, HostState, HostView, Io};
+use node::{Action, ControlInput, HostState, HostView, Io, ShardOrder};
 
 use super::StartError;
 use super::{Doom, Process};
@@ -70,7 +70,12 @@ impl Process {
                 Io::SlowNodes(slow) => self.front.port.calls.set_slow_nodes(slow),
                 Io::StartShards => self.start_shards(clock, scene)?,
                 Io::OrderSettings => self.known.clone().order_shards(&mut self.driver(scene)),
-                Io::Order(shard, order) => self.driver(scene).order(shard, order.into()),
+                Io::Order(shard, order) => {
+                    if let ShardOrder::Remove { replica, .. } = order {
+                        scene.removals.insert(shard, replica);
+                    }
+                    self.driver(scene).order(shard, order.into());
+                }
                 Io::Send(to, body) => {
                     dispatch::send(&mut self.driver(scene), to, Kind::Control, &body);
                 }

@@ -135,10 +135,10 @@ impl Replicas for Local<'_> {
 }
 
 impl Process {
-    /// The keyspace of a shard, unless a worker is applying entries to it.
+    /// The keyspace of a shard, unless a worker is applying entries to it or it was dropped for a snapshot.
     pub(super) fn keyspace(&self, shard: ShardId) -> Option<&ShardState> {
         let host = self.shards.get(&shard)?;
-        (!host.turn.is_applying()).then_some(&host.keyspace)
+        (!host.turn.is_applying() && !host.keyspace.is_absent).then_some(&host.keyspace)
     }
 
     /// Takes the pause that struck during a read, and shows the replica to the witness.

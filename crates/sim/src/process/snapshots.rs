@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ShardId;
+use node::tiering::Tiering;
 use node::transfer::{Input, Settings, Transfers};
 use node::{SnapshotFailure, SnapshotPolicy, SnapshotStep, Snapshotter};
 use wal::testing::MemDisk;
 use wal::{SnapshotReader, Snapshots};
 
 use super::Process;
+use super::tiering::TieringTasks;
 use crate::scene::Scene;
 
 /// Where a future finds an outcome.
@@ -30,6 +32,7 @@ pub(super) struct Tasks {
     /// No snapshot replaces one for which a capture waits.
     pins: BTreeMap<ShardId, Vec<Slot<Written>>>,
     snapshotter: Snapshotter<MemDisk>,
+    tiering: Option<TieringTasks>,
     is_idle: bool,
     next_step: Duration,
     transfers: Transfers<MemDisk>,
@@ -39,7 +42,12 @@ pub(super) struct Tasks {
 }
 
 impl Tasks {
-    pub(super) fn new(snapshots: &Arc<Snapshots<MemDisk>>, policy: SnapshotPolicy) -> Tasks {
+    pub(super) fn new(
+        snapshots: &Arc<Snapshots<MemDisk>>,
+        tiering: &Arc<Tiering<MemDisk>>,
+        memory: &Arc<node::NodeMemory>,
+        policy: SnapshotPolicy,
+    ) -> Tasks {
         let settings = Settings {
             // So that even small states travel in several pieces.
             chunk_bytes: 256,
@@ -50,10 +58,11 @@ impl Tasks {
             waiters: BTreeMap::new(),
             beginnings: VecDeque::new(),
             pins: BTreeMap::new(),
-            snapshotter: Snapshotter::new(Arc::clone(snapshots), policy),
+            snapshotter: Snapshotter::new(Arc::clone(snapshots), Arc::clone(tiering), policy),
+            tiering: TieringTasks::new(tiering, memory, snapshots),
             is_idle: false,
             next_step: Duration::ZERO,
-            transfers: Transfers::new(Arc::clone(snapshots), settings),
+            transfers: Transfers::new(Arc::clone(snapshots), Arc::clone(tiering), settings),
             next_poll: Duration::MAX,
             poll_after: None,
         }
@@ -89,7 +98,11 @@ impl Tasks {
     }
 
     pub(super) fn due(&self) -> Duration {
-        self.next_step.min(self.next_poll)
+        let tiering = self
+            .tiering
+            .as_ref()
+            .map_or(Duration::MAX, TieringTasks::due);
+        self.next_step.min(self.next_poll).min(tiering)
     }
 }
 
@@ -109,6 +122,9 @@ impl Process {
         if now >= tasks.next_poll {
             let due = tasks.transfers.poll(now, &mut self.driver(scene));
             tasks.next_poll = due.unwrap_or(Duration::MAX);
+        }
+        if let Some(tiering) = &mut tasks.tiering {
+            tiering.run(self, now, scene);
         }
         let is_asked = !tasks.requests.is_empty() || !tasks.beginnings.is_empty();
         let is_woken = tasks.is_idle && (is_asked || !self.wanted_snapshots.is_empty());

@@ -221,6 +221,7 @@ impl Process {
             next_turns: BTreeMap::new(),
             tasks: None,
             snapshots: None,
+            tiering: None,
             wanted_snapshots: BTreeSet::new(),
             former_replicas: former.map_or(Vec::new(), |former| former.replicas),
             started: None,
@@ -270,10 +271,12 @@ impl Process {
         if scene.has(Planted::VotesAtOnce) {
             now = now.saturating_sub(10 * settings.election);
         }
+        let temperature = crate::plan::Temperature::of(self.home.machine, settings.cold_machine);
+        let tiering = super::tiering::settings(temperature, chance);
         let mut recovered = recover(
             &self.disk,
             &dirs(),
-            options(),
+            (options(), tiering),
             now,
             &mut |shard, replica| shard::Config {
                 shard,
@@ -319,7 +322,8 @@ impl Process {
             log_chance,
         ));
         let snapshots = self.snapshots.insert(Arc::new(recovered.snapshots));
-        self.tasks = Some(Box::new(Tasks::new(snapshots, policy)));
+        let tiering = self.tiering.insert(recovered.tiering);
+        self.tasks = Some(Box::new(Tasks::new(snapshots, tiering, &memory, policy)));
         self.started = Some((map.hash_seed, memory));
         for (turn, keyspace) in shards {
             if let Some(replica) = turn.shard() {

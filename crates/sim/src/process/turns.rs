@@ -27,6 +27,7 @@ impl Process {
             memory_limit_bytes: limit as u64,
             refuses_writes: self.log.as_ref().is_some_and(|log| log.is_full()),
             set_aside: String::new(),
+            tier: self.started.as_ref().and_then(|it| it.1.tier_status()),
             replicas: replicas.collect(),
         }
     }
@@ -42,6 +43,9 @@ impl Process {
         let term = host.turn.shard().map_or(0, shard::Shard::term);
         let pause_in_read = scene.pause_in_read(machine);
         if self.settings.has_pubsub {
+            if led.0 && self.known.format().lacks(base::Feature::OrderedMessages) {
+                scene.witness.pubsub.unordered_until = scene.now();
+            }
             (host.keyspace.events).want(Classes::default().with(Class::String));
         }
         let mut outside = SimOutside {
@@ -98,6 +102,9 @@ impl Process {
             if self.settings.spares_majority {
                 scene.judge(minority::check_time(shard, &host.keyspace, scene.now()));
             }
+            if led.0 && replica.may_have_diverged() {
+                scene.damage_met_at = Some(scene.now());
+            }
             let stall = &self.settings.apply_stall;
             if led.0 && !stall.is_empty() && scene.now() >= stall.start && !scene.is_in_disaster {
                 scene.judge(stable_leader::check(replica, term));
@@ -134,6 +141,9 @@ impl Process {
     pub(super) fn hand_out(&mut self, shard: ShardId, mut out: Outputs, scene: &mut Scene) {
         if let Some(job) = out.job.take() {
             self.begin_job(shard, job, scene);
+        }
+        for fetch in out.fetches.drain(..).chain(out.read_fetches.drain(..)) {
+            self.begin_fetch(shard, fetch, scene);
         }
         self.deliver_events(shard, &mut out, scene);
         for response in out.responses.drain(..) {

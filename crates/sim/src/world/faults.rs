@@ -12,7 +12,7 @@ use super::World;
 use crate::fault::{Death, DiskFate, Fault, StepCrash, Victim};
 use crate::network::Machine;
 use crate::planted::Planted;
-use crate::process::{Former, files};
+use crate::process::{Former, files, rot_values};
 use crate::scene::{CrashAt, Event, NoiseLevel};
 
 /// An operator asks again after so long, as long as a wish lasts.
@@ -104,6 +104,11 @@ impl World {
             }
             Fault::DiskFull { machine, .. } => {
                 self.sites[machine.index()].disk.set_free_bytes(Some(0));
+            }
+            Fault::ValueRot { machine } => {
+                if self.may_lose_disk(machine) {
+                    rot_values(&self.sites[machine.index()].disk, &mut self.scene);
+                }
             }
             Fault::ClockJump { machine, millis } => {
                 self.note_clocks();
@@ -336,18 +341,29 @@ impl World {
         let replicas = processes.flat_map(|process| process.replicas());
         for (replica, _) in replicas {
             // A promotion that is in the log takes effect, however late it is applied.
-            let may_promote = replica.is_leader() && replica.change_pending();
+            let is_changing = replica.is_leader() && replica.change_pending();
             let voters: Vec<_> = replica
                 .membership()
                 .members()
                 .iter()
-                .filter(|member| member.role == Role::Voter || may_promote && member.node == node)
+                .filter(|member| member.role == Role::Voter || is_changing && member.node == node)
                 .collect();
             let kept = voters
                 .iter()
                 .filter(|member| member.node != node && alive.contains(&member.node))
                 .filter(|member| self.has_state(member.node, replica.id(), member.replica));
-            if !voters.is_empty() && kept.count() * 2 <= voters.len() {
+            // So does a removal.
+            let removed = self
+                .scene
+                .removals
+                .get(&replica.id())
+                .filter(|_| is_changing);
+            let stays = |member: &&&meta::Member| Some(&member.replica) != removed;
+            let staying = voters.iter().filter(stays).count();
+            if !voters.is_empty()
+                && (kept.clone().count() * 2 <= voters.len()
+                    || kept.filter(stays).count() * 2 <= staying)
+            {
                 return false;
             }
         }

@@ -69,6 +69,7 @@ impl World {
             // At the first look one may just be handing over.
             if let Some(shard) = without
                 && now >= self.quiet_since() + EVERY
+                && (self.scene.damage_met_at).is_none_or(|at| now >= at + LEADER_WITHIN)
             {
                 self.scene.judge(violated(
                     Invariant::Liveness,
@@ -199,6 +200,21 @@ impl World {
                     process.identity().node == member.node && replica.replica() == member.replica
                 });
                 let Some((_, replica, state)) = found else {
+                    // A wiped node stays a member. If its successor was removed, no node may be left to take over its vote.
+                    let entry = map.and_then(|it| it.nodes.get(&member.node));
+                    let mut running = processes().map(|it| it.identity().node);
+                    if entry.is_some_and(|it| it.state == meta::NodeState::Member)
+                        && self
+                            .sites
+                            .iter()
+                            .all(|it| it.process.is_some() || !it.is_wanted())
+                        && running.all(|it| {
+                            it != member.node && leader.membership().of_node(it).is_some()
+                        })
+                        && leader.membership().members().len() <= self.wanted_voters().1
+                    {
+                        continue;
+                    }
                     return Some(format!(
                         "replica {} of shard {} is nowhere",
                         member.replica.0, shard.0
@@ -290,6 +306,7 @@ impl World {
         commands: &[Words],
     ) -> bool {
         self.must_be_up(&self.sites[machine.index()], called)
+            && (self.scene.damage_met_at).is_none_or(|at| called >= at + LEADER_WITHIN)
             && !self.shortages.excuse(machine, called, commands)
     }
 
