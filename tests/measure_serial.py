@@ -9,6 +9,7 @@ import os
 import statistics
 import sys
 import tempfile
+from contextlib import suppress
 
 from support.cluster import Cluster
 from support.node import Node, run
@@ -54,7 +55,8 @@ def measure(cluster):
     os.sched_setaffinity(0, rest)
     for node in cluster.nodes:
         for thread in map(int, os.listdir(f"/proc/{node.process.pid}/task")):
-            os.sched_setaffinity(thread, [own] if thread == leader.process.pid else rest)
+            with suppress(ProcessLookupError):
+                os.sched_setaffinity(thread, [own] if thread == leader.process.pid else rest)
     bench(leader, "--op fill")
     print("| load | CPU, µs | shard, µs | of which apply, µs | peers, µs |", *(f"{cores} cores |" for cores in CORES))
     print("| --- |" + " --: |" * (4 + len(CORES)))

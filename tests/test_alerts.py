@@ -86,3 +86,28 @@ def test_the_memory_alert_follows_the_limit_that_refuses_writes(assert_firing, m
         f'redis_instance_info{{maxmemory_policy="{policy}"}}': 1,
     }
     assert_firing("PiccoloMemoryAlmostFull", {name: f"{it}+0x10" for name, it in series.items()}, [""] * fires)
+
+
+@pytest.mark.parametrize(
+    ("used", "policy", "fires"), [(0.5, "noeviction", 0), (0.95, "noeviction", 1), (1, "allkeys-lru", 0)]
+)
+def test_a_tiered_node_alerts_on_its_capacity_and_not_on_its_memory(assert_firing, used, policy, fires):
+    values = {
+        "redis_memory_used_bytes": 97,
+        "redis_memory_max_bytes": 100,
+        "piccolo_tiering_enabled": 1,
+        "piccolo_tiering_used_ratio": used,
+        f'redis_instance_info{{maxmemory_policy="{policy}"}}': 1,
+    }
+    series = {name: f"{it}+0x10" for name, it in values.items()}
+    assert_firing("PiccoloMemoryAlmostFull", series, [])
+    assert_firing("PiccoloTieringAlmostFull", series, [""] * fires)
+
+
+@pytest.mark.parametrize("fault", [0, 1])
+def test_a_full_slow_or_damaged_tier_alerts_even_from_the_first_scrape(assert_firing, fault):
+    series = {f"piccolo_tiering_{it}": f"{fault}+0x10" for it in ("disk_full", "damaged_reads_total")}
+    for bound, reads in {"0.01": 100 - 50 * fault, "0.25": 100, "+Inf": 100}.items():
+        series[f'piccolo_tiering_read_duration_seconds_bucket{{le="{bound}"}}'] = f"0+{reads}x10"
+    for alert in ("PiccoloTieringDiskFull", "PiccoloSlowColdReads", "PiccoloValuesDamaged"):
+        assert_firing(alert, series, [""] * fault)

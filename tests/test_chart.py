@@ -74,6 +74,9 @@ def test_the_chart_has_the_version_of_the_workspace():
         ("piccolo --set extraEnv[0].name=PICCOLO_REDIS_BIND_PORT", "PICCOLO_REDIS_BIND_PORT is managed by the chart"),
         ("piccolo --set extraVolumes[0].name=data", "the name data is taken"),
         ("piccolo --set extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/a", "a is not in extraVolumes"),
+        ("piccolo --set tiering.diskLimit=7169Mi", "needs volumes of 11Gi.*have 10Gi"),
+        ("piccolo --set tiering.diskLimit=5G,resources.limits.memory=2000000000", "needs volumes of 11Gi"),
+        ("piccolo --set tiering.diskLimit=5GiB", "tiering.diskLimit.*Gi"),
         ("my.cache", "choose another release name"),
     ],
 )
@@ -157,3 +160,13 @@ def test_each_hook_has_a_client_certificate_that_the_nodes_accept(helm, make_nod
 
 def test_the_default_grace_period_leaves_time_for_a_drain(helm):
     assert rendered(helm, "")["StatefulSet"]["template"]["spec"]["terminationGracePeriodSeconds"] == 900
+
+
+@pytest.mark.parametrize(
+    ("values", "limit"),
+    [("=null", 0), (".diskLimit=7Gi", 7 << 30), (".diskLimit=1.5T,tiering.volumeSize=2Ti", 15 * 10**11)],
+)
+def test_the_disk_limit_of_tiering_reaches_the_node(helm, make_node, values, limit):
+    (container,) = rendered(helm, f"--set tiering{values}")["StatefulSet"]["template"]["spec"]["containers"]
+    env = {name: text for name, text in variables(container).items() if "TIERING" in name}
+    assert make_node().start(**env).client().info("tiering")["tiering_disk_limit"] == limit

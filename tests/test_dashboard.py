@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from support import importing
+from support import importing, tiering
 from support.node import ROOT, binary, environment
 from support.sizes import full_only
 from support.web import url
@@ -51,6 +51,13 @@ def test_the_console_queues_no_line_and_cancels_a_blocked_command(browse, make_n
 
 def test_full_memory_is_reported_as_refused_writes_or_eviction(browse, make_node):
     browse("memory", [make_node(redis__password=PASSWORD).start()])
+
+
+def test_a_tiered_node_shows_its_tiers_and_alerts_only_on_its_capacity(browse, make_node):
+    node = make_node(redis__password=PASSWORD, **tiering.tiered()).start()
+    tiering.fill(node, range(8000))
+    tiering.check(node, range(0, 8000, 10))
+    browse("tiering", [node])
 
 
 def test_an_operator_drains_transfers_and_sees_a_failover(browse, make_cluster):

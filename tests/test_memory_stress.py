@@ -14,7 +14,7 @@ from contextlib import suppress
 
 import pytest
 
-from support import disk
+from support.memory_cap import shown_limit
 from support.resp import Closed, Connection, ReplyError, command
 from support.sizes import FULL
 from support.waiting import wait_until
@@ -40,15 +40,7 @@ EXPECTED_ERRORS = re.compile(
 
 def confine(node):
     """Shows the node the limit of a cgroup, in a mount namespace of its own. The test fails where the kernel would end the node."""
-    if reason := disk.missing():
-        pytest.skip(reason)
-    script = f"""
-        mount -t tmpfs tmpfs /sys/fs/cgroup
-        mkdir /sys/fs/cgroup/memory
-        echo {PROCESS_LIMIT} | tee /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes
-        exec "$@"
-    """
-    node.enter = ["unshare", "--mount", "--propagation", "private", "sh", "-ec", script, "sh"]
+    node.enter = shown_limit(PROCESS_LIMIT)
     return node
 
 

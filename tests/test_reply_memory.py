@@ -148,6 +148,9 @@ def test_a_transaction_whose_reads_do_not_fit_deletes_nothing(make_cluster, tag)
     node = cluster.wait_until_ok().nodes[0]
     guard(node)
     with node.connect(timeout=60) as connection:
+        # With more free memory, the fixed limit on replies across shards would come first.
+        for number in range(21):
+            connection.call("SETRANGE", f"{{a}}ballast:{number}", 5 * MIB - 1, "x")
         connection.call("SETRANGE", "{a}big", MIB, "x")
         # One read that is too large, and many that are so together.
         for reads in [("MGET", *["{a}big"] * 900)], [("MGET", *["{a}big"] * 30)] * 30:

@@ -7,6 +7,7 @@ image: {repository: registry.example/piccolo, tag: test, pullPolicy: Always, pul
 auth: {secretName: piccolo}
 tls: {secretName: piccolo-tls, mode: required, clientSecretName: piccolo-clients, clientAuth: required}
 storage: {size: 20Gi, className: fast, tmpSize: 1Gi}
+tiering: {diskLimit: 10Gi, volumeSize: 20Gi}
 resources:
   requests: {cpu: 1, memory: 2Gi}
   limits: {memory: 2Gi}

@@ -113,4 +113,22 @@ async function memory(page, redis) {
   await see('Keys are evicted');
 }
 
-module.exports = { alerts, memory };
+async function tiering(page, redis) {
+  // A large node spills only when its memory is nearly full.
+  await page.route('**/dashboard/cluster?*', async (route) => {
+    const json = await (await route.fetch()).json();
+    for (const sample of json.flatMap((frame) => Object.values(frame.nodes))) sample.memory = 0.97 * sample.memory_limit;
+    await route.fulfill({ json });
+  });
+  await logIn('default', password);
+  for (const text of [/files: [\d.]+ MiB of 256 MiB/, '7.76 MiB of 8 MiB', '8,000']) await see(text);
+  assert.equal(await page.locator('progress.bad[max="8388608"]').or(page.getByText('Memory is')).count(), 0);
+  await page.unrouteAll({ behavior: 'wait' });
+  await go('Metrics');
+  await see('Disk read time');
+  await go('Overview');
+  await redis.config('SET', 'maxmemory', '500kb');
+  await see('of what its memory limit and tiering.disk_limit allow');
+}
+
+module.exports = { alerts, memory, tiering };
