@@ -15,6 +15,7 @@ mod backup;
 mod bare;
 mod bullmq;
 mod capacity;
+mod cgroup;
 mod chart;
 mod cluster;
 mod comparison;
@@ -37,6 +38,7 @@ mod snapshots;
 mod speed;
 mod syncs;
 mod table;
+mod tiering;
 mod tls;
 mod transfers;
 mod types;
@@ -67,7 +69,7 @@ enum Kind {
 }
 
 /// The names for `--only`, in the order in which they run.
-const SUBJECTS: [(&str, Kind); 29] = [
+const SUBJECTS: [(&str, Kind); 30] = [
     ("speed", Kind::Compared("One node", speed::run)),
     (
         "replicated",
@@ -108,6 +110,7 @@ const SUBJECTS: [(&str, Kind); 29] = [
     ("transfers", Kind::Printed(transfers::run)),
     ("snapshots", Kind::Printed(snapshots::run)),
     ("backup", Kind::Printed(backup::run)),
+    ("tiering", Kind::Printed(tiering::run)),
     ("growth", Kind::Printed(growth::run)),
 ];
 
@@ -135,6 +138,8 @@ pub(crate) struct Options {
     /// Nothing is measured: the saved samples are printed, and drawn into this file.
     chart: Option<PathBuf>,
     capacity: capacity::Selection,
+    /// Of `tiering`. Empty: all.
+    parts: Vec<&'static str>,
 }
 
 impl Options {
@@ -154,6 +159,7 @@ impl Options {
             results: None,
             chart: None,
             capacity: capacity::Selection::default(),
+            parts: Vec::new(),
         };
         let mut arguments = arguments.iter();
         while let Some(name) = arguments.next() {
@@ -185,6 +191,7 @@ impl Options {
                 "--baseline" => options.baseline = Some(value()?.into()),
                 "--results" => options.results = Some(value()?.into()),
                 "--chart" => options.chart = Some(value()?.into()),
+                "--parts" => options.parts = tiering::parts(value()?)?,
                 "--layouts" | "--loads" | "--clients" | "--distributions" => {
                     options.capacity.set(name, value()?)?;
                 }
@@ -454,6 +461,7 @@ mod tests {
             results: None,
             chart: None,
             capacity: capacity::Selection::default(),
+            parts: Vec::new(),
         };
         assert_eq!(options, Ok(expected));
     }
@@ -485,6 +493,7 @@ mod tests {
             (&["--keys"], "lacks"),
             (&["--layouts", "9"], "NODES:SHARDS"),
             (&["--loads", "set,put"], "`set,put`"),
+            (&["--parts", "hot,warm"], "`hot,warm`"),
             (&["--fast"], "`--fast`"),
         ] {
             let problem = Options::parse(arguments).unwrap_err();

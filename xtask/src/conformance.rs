@@ -35,6 +35,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const REASONS: &str = "xtask/conformance.txt";
 /// Further reasons, for several nodes or shards.
 const CLUSTER_REASONS: &str = "xtask/conformance-cluster.txt";
+/// Further reasons, with tiering.
+const COLD_REASONS: &str = "xtask/conformance-cold.txt";
 /// Marks a known miss that would leave blocked clients or settings behind for later tests. It is skipped, and counts as missed.
 const DISRUPTIVE: &str = "! ";
 /// How often a file is run at most, if failed tests keep interrupting it.
@@ -51,6 +53,8 @@ pub(crate) struct Options {
     jobs: Option<usize>,
     /// None: it is built.
     binary: Option<PathBuf>,
+    /// Whether every value is forced to disk.
+    is_cold: bool,
     topology: Topology,
 }
 
@@ -93,6 +97,7 @@ impl Options {
                     Ok(shards @ 1..=1024) => options.topology.shards = shards,
                     _ => return Err("--shards is an integer from 1 to 1024".to_owned()),
                 },
+                "--cold" => options.is_cold = true,
                 "--binary" => options.binary = Some(value()?.into()),
                 other => return Err(format!("`{other}` is no option of it")),
             }
@@ -149,6 +154,8 @@ struct Suite {
 /// How to run Piccolo, and the directory for the files of both servers.
 struct Servers {
     piccolo: PathBuf,
+    /// With `--cold`: the values that were loaded from disk during the current suite.
+    cold_loads: Option<AtomicUsize>,
     topology: Topology,
     /// The files and names of the tests that Piccolo does not run.
     disruptive: Vec<(String, String)>,
@@ -173,6 +180,9 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     if options.topology != Topology::default() {
         listed += &fs::read_to_string(workspace.root.join(CLUSTER_REASONS))?;
     }
+    if options.is_cold {
+        listed += &fs::read_to_string(workspace.root.join(COLD_REASONS))?;
+    }
     let (reasons, disruptive) = (reasons(&listed)?, disruptive(&listed));
     let redis = Tools::redis_server_8(&workspace)?;
     let servers = Servers {
@@ -182,6 +192,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
             None => Cargo::new(&workspace).piccolo("release")?,
         },
         topology: options.topology,
+        cold_loads: options.is_cold.then(AtomicUsize::default),
         disruptive,
         scratch: workspace.target.clone(),
     };
@@ -269,6 +280,11 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         has_tests = true;
         println!("\n## {}\n\n{}", suite.title, report.text);
         is_met &= report.unexplained == 0;
+        if let Some(loads) = &servers.cold_loads {
+            let loads = loads.swap(0, Ordering::Relaxed);
+            ensure!(loads > 0, "--cold: no value was loaded from disk");
+            println!("Values loaded from disk: {loads}.");
+        }
         if let Some(target) = suite.target {
             let verdict = if report.reaches(target) {
                 "met"
@@ -392,8 +408,10 @@ impl Suite {
         let start = Instant::now();
         let disruptive = servers.disruptive.iter().filter(|(of, _)| of == file);
         let skipped: Vec<String> = disruptive.map(|(_, test)| test.clone()).collect();
-        let piccolo = self.run_to_the_end(file, &skipped, &servers.scratch, |folder| {
-            servers.topology.start(&servers.piccolo, &folder)
+        let piccolo = self.run_to_the_end(file, &skipped, servers, |folder| {
+            servers
+                .topology
+                .start(&servers.piccolo, &folder, servers.cold_loads.is_some())
         })?;
         let missed = redis.passed.difference(&piccolo.passed).count();
         eprintln!("{file}: {missed} missed, {} s", start.elapsed().as_secs());
@@ -409,7 +427,7 @@ impl Suite {
                 ..Results::default()
             });
         }
-        let results = self.run_to_the_end(file, &[], &servers.scratch, |folder| {
+        let results = self.run_to_the_end(file, &[], servers, |folder| {
             Ok(vec![
                 Recipe::redis(&self.redis, folder, Fsync::Never).start(0)?,
             ])
@@ -427,13 +445,17 @@ impl Suite {
         &self,
         file: &str,
         skipped: &[String],
-        scratch: &Path,
+        servers: &Servers,
         start: impl Fn(PathBuf) -> Result<Vec<Server>>,
     ) -> Result<Results> {
         without_culprits(|culprits| {
-            let folder = tempfile::tempdir_in(scratch)?;
+            let folder = tempfile::tempdir_in(&servers.scratch)?;
             let nodes = start(folder.path().join("server"))?;
-            (self.run)(file, nodes[0].port, &[skipped, culprits].concat())
+            let results = (self.run)(file, nodes[0].port, &[skipped, culprits].concat());
+            if let Some(loads) = &servers.cold_loads {
+                loads.fetch_add(cluster::loads(&nodes), Ordering::Relaxed);
+            }
+            results
         })
     }
 }

@@ -65,6 +65,7 @@ cargo xtask COMMAND
              --binary PATH    uses this binary instead of building a release
              --nodes N        runs against the first of N nodes [default: 1]
              --shards N       with more than one, removes the hash tags from the suites' keys [default: 1]
+             --cold           forces every value to disk; fails if a suite loads none from there
   check-history FILE...
            checks client histories for linearizability; the file format is described in
            crates/sim/src/history/file.rs
@@ -72,7 +73,7 @@ cargo xtask COMMAND
              --only NAMES     subjects, separated by commas: speed, replicated, publish, lua, memory, peak,
                               latency, values, aof, mix, bullmq, keys (these together: overview), types,
                               unions, disk, tls, restart, cluster, capacity, failover, slow, shared, regional,
-                              transfers, snapshots, backup, growth
+                              transfers, snapshots, backup, tiering, growth
              --rounds N       rounds per comparison; the median is reported [default: 5]
              --seconds S      duration of a throughput round [default: 3]
              --keys N         number of keys [default: 1000000; memory, restart, snapshots: 5000000;
@@ -87,6 +88,7 @@ cargo xtask COMMAND
              --loads NAMES         capacity: set, set-pipeline, get-pipeline, mset, jobs, 16-shards [default: all]
              --distributions NAMES capacity: uniform, zipf [default: both]
              --clients NAMES       capacity: ordinary, cluster [default: both]
+             --parts NAMES         tiering: reads, hot, memory, disk, failover [default: all]
 
 A check or a test that could not run is reported as SKIPPED, by name, and with PICCOLO_NO_SKIPS=1 as FAILED.
 The last line is: N passed, N failed, N skipped. Exit codes: 0 success, 1 failure, 2 usage error.";

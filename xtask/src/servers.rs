@@ -84,6 +84,17 @@ impl Recipe {
         }
     }
 
+    /// Kvrocks with its defaults.
+    pub(crate) fn kvrocks(program: &Path, folder: PathBuf) -> Recipe {
+        Recipe {
+            name: "kvrocks",
+            program: program.to_owned(),
+            folder,
+            arguments: words(&["--bind", "127.0.0.1", "--dir", ".", "--log-dir", "stdout"]),
+            port_arguments: words(&["--port", ""]),
+        }
+    }
+
     /// Piccolo with its defaults but for ports, folder and fsync.
     pub(crate) fn piccolo(program: &Path, folder: PathBuf, fsync: Fsync) -> Result<Recipe> {
         // It names the folder of the node, so it stays the same through restarts.
@@ -149,6 +160,23 @@ impl Recipe {
         self.arguments
             .extend(arguments.split(' ').map(str::to_owned));
         self
+    }
+
+    /// The same, started by a program that executes the rest of its arguments.
+    pub(crate) fn through(mut self, wrapper: &str, arguments: &[&str]) -> Recipe {
+        let program = std::mem::replace(&mut self.program, wrapper.into());
+        self.arguments = [
+            words(arguments),
+            vec![program.display().to_string()],
+            self.arguments,
+        ]
+        .concat();
+        self
+    }
+
+    /// Piccolo with tiering that moves every value to disk as soon as it can.
+    pub(crate) fn all_cold(self) -> Recipe {
+        self.through("env", &["PICCOLO_TEST_TIERING=cold"])
     }
 
     /// The same with its files elsewhere.

@@ -107,6 +107,12 @@ impl Tools {
             .context("redis-server 8.8 is not available")
     }
 
+    /// Kvrocks 2.14, for benchmarks.
+    pub(crate) fn kvrocks(workspace: &Workspace) -> Result<PathBuf> {
+        conda::bring(&workspace.target.join("test-tools"), "kvrocks", "2.14")
+            .context("kvrocks 2.14 is not available")
+    }
+
     /// Valkey 9.1, for benchmarks.
     pub(crate) fn valkey_server(workspace: &Workspace) -> Result<PathBuf> {
         conda::bring(&workspace.target.join("test-tools"), "valkey-server", "9.1")

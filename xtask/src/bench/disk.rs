@@ -95,7 +95,7 @@ fn allocated_at_rest(side: &Side) -> Result<f64> {
 
 /// The blocks of all files under a path, in bytes: preallocated space counts, and holes do not. A file that the server removes
 /// meanwhile counts as empty.
-fn allocated_bytes(path: &Path) -> io::Result<u64> {
+pub(super) fn allocated_bytes(path: &Path) -> io::Result<u64> {
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
         Ok(metadata) if metadata.is_dir() => fs::read_dir(path)?

@@ -63,6 +63,17 @@ impl<'a> Load<'a> {
 
     /// One round, in commands per second. A refusal is an error, and so is a miss of `get`.
     pub(super) fn run(self, bench: &Bench<'_>, address: &str) -> Result<Sample> {
+        self.run_with(bench, address, bench.options.seconds, &[])
+    }
+
+    /// The same with another length, and more options of the generator.
+    pub(super) fn run_with(
+        self,
+        bench: &Bench<'_>,
+        address: &str,
+        seconds: f64,
+        options: &[&str],
+    ) -> Result<Sample> {
         let mut command = program(&bench.piccolo);
         command
             .args(["bench", "--json", "--no-fill", "--address", address])
@@ -71,7 +82,8 @@ impl<'a> Load<'a> {
             .args(["--clients", &self.clients.to_string()])
             .args(["--keys", &self.keys.to_string()])
             .args(["--value-size", &self.value_bytes.to_string()])
-            .args(["--seconds", &bench.options.seconds.to_string()]);
+            .args(["--seconds", &seconds.to_string()])
+            .args(options);
         if let Some(cacert) = self.cacert {
             command.arg("--cacert").arg(cacert);
         }

@@ -266,7 +266,7 @@ pub(crate) fn cluster(binary: &Path, directory: &Path, shards: u32) -> Result<Ve
     Ok(nodes)
 }
 
-fn shards_led(nodes: &[Server]) -> Result<Vec<u32>> {
+pub(super) fn shards_led(nodes: &[Server]) -> Result<Vec<u32>> {
     let led = |node: &Server| -> Result<u32> {
         let mut connection = Connection::open(node.port, TIMEOUT)?;
         Ok(connection.info("piccolo", "shards_led")?.parse()?)

@@ -36,7 +36,12 @@ impl Default for Topology {
 
 impl Topology {
     /// Starts the nodes and waits until the cluster is healthy. The suite is to use the first one.
-    pub(super) fn start(self, binary: &Path, directory: &Path) -> Result<Vec<Server>> {
+    pub(super) fn start(
+        self,
+        binary: &Path,
+        directory: &Path,
+        is_cold: bool,
+    ) -> Result<Vec<Server>> {
         let settings = format!(
             "--set http.enabled=false --set cluster.shards={}",
             self.shards
@@ -46,6 +51,7 @@ impl Topology {
         let nodes = thread::scope(|scope| {
             let starts = recipes
                 .into_iter()
+                .map(|recipe| if is_cold { recipe.all_cold() } else { recipe })
                 .map(|recipe| scope.spawn(|| recipe.with_arguments(&settings).start(0)));
             let starts: Vec<_> = starts.collect();
             let nodes = starts
@@ -83,6 +89,16 @@ impl Topology {
         remove_tags(&copy.join("tests"))?;
         Ok(copy)
     }
+}
+
+/// How many values the nodes have loaded from disk. One that has crashed, or that a test has locked, counts as 0.
+pub(super) fn loads(nodes: &[Server]) -> usize {
+    let of = |node: &Server| -> Result<usize> {
+        Ok(Connection::open(node.port, PATIENCE)?
+            .info("tiering", "tiering_loads")?
+            .parse()?)
+    };
+    nodes.iter().flat_map(of).sum()
 }
 
 fn remove_tags(directory: &Path) -> Result<()> {

@@ -34,6 +34,7 @@ const FILES: &[(&str, &[&str])] = &[
             "scripts.rs",
             "snapshot.rs",
             "state.rs",
+            "tier/spill.rs",
             "undo/trial.rs",
         ],
     ),

@@ -1,4 +1,4 @@
-//! Redis 8.8, Valkey 9.1, rclone, Helm and the Kubernetes control plane: from the path, else from conda-forge if `micromamba` is installed.
+//! Redis 8.8, Valkey 9.1, Kvrocks, rclone, Helm and the Kubernetes control plane: from the path, else from conda-forge if `micromamba` is installed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -53,7 +53,8 @@ pub(super) fn bring(folder: &Path, name: &str, version: &str) -> Result<PathBuf>
 }
 
 fn is_usable(server: &Path, arguments: &[&str], version: &str) -> bool {
-    let forms = ["v=", "v", "etcd Version: "].map(|prefix| format!("{prefix}{version}."));
+    let forms = ["v=", "v", "etcd Version: ", "kvrocks version "]
+        .map(|prefix| format!("{prefix}{version}."));
     output(program(server).args(arguments))
         .is_ok_and(|text| forms.iter().any(|it| text.contains(it)))
 }
