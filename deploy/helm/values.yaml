@@ -37,6 +37,13 @@ storage:
   # The limit of /tmp, which `piccolo import` and `piccolo restore` use. A pod that exceeds it is evicted.
   tmpSize: 10Gi
 
+tiering:
+  # A size such as 200Gi moves cold values to the volume, up to that much. The volume must also hold the log and snapshots:
+  # leave three times the memory limit.
+  diskLimit: ""
+  # The size of the volumes for that check, if their claims were enlarged beyond storage.size.
+  volumeSize: ""
+
 resources:
   # The memory request defaults to the limit.
   requests: {cpu: 500m}

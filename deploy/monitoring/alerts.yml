@@ -143,17 +143,52 @@ groups:
           summary: "{{ $labels.instance }} cannot write snapshots, so its log grows."
 
       - alert: PiccoloMemoryAlmostFull
-        # A cache that evicts is meant to be full.
+        # A cache that evicts is meant to be full, and so is the memory of a node with tiering.
         expr: >-
           redis_memory_used_bytes / (
             (piccolo_memory_guard_bytes > 0 and redis_memory_max_bytes == 0)
             or (redis_memory_max_bytes > 0 and on (namespace, job, instance) redis_instance_info{maxmemory_policy="noeviction"})
-          ) > 0.9
+          ) > 0.9 unless piccolo_tiering_enabled == 1
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is close to the memory limit at which it refuses writes."
+
+      - alert: PiccoloTieringAlmostFull
+        expr: >-
+          piccolo_tiering_used_ratio > 0.9
+          unless (redis_memory_max_bytes > 0 and on (namespace, job, instance) redis_instance_info{maxmemory_policy!="noeviction"})
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} holds {{ $value | humanizePercentage }} of what its memory and tiering.disk_limit allow."
+
+      - alert: PiccoloTieringDiskFull
+        expr: piccolo_tiering_disk_full == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot move values to disk. Free space, or raise tiering.disk_limit."
+
+      - alert: PiccoloSlowColdReads
+        expr: histogram_quantile(0.9, rate(piccolo_tiering_read_duration_seconds_bucket[5m])) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has a slow disk, which delays commands on cold values."
+
+      - alert: PiccoloValuesDamaged
+        expr: >-
+          piccolo_tiering_damaged_reads_total > 0
+          unless piccolo_tiering_damaged_reads_total == piccolo_tiering_damaged_reads_total offset 2h
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged values on its disk. See `piccolo events`."
 
       - alert: PiccoloWritesRefusedForMemory
         expr: rate(redis_errors_total{err="OOM"}[5m]) > 0 and on (namespace, job, instance) piccolo_node_info

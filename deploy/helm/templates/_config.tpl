@@ -1,3 +1,10 @@
+{{/* A Kubernetes quantity in bytes. */}}
+{{- define "piccolo.bytes" -}}
+{{- $units := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- $unit := regexFind "[a-zA-Z]*$" (toString .) }}
+{{- mulf (trimSuffix $unit (toString .)) (get $units $unit) | int64 }}
+{{- end }}
+
 {{/* The configuration keys that follow from the values. None depends on `replicas`, so scaling restarts no pod. */}}
 {{- define "piccolo.keys" -}}
 {{- $any := has "IPv6" .Values.ipFamilies | ternary "::" "0.0.0.0" | quote -}}
@@ -25,6 +32,9 @@ redis.tls_port: "6380"
 redis.plaintext: "{{ eq .Values.tls.mode "optional" }}"
 http.tls: "true"
 {{- end }}
+{{- with (.Values.tiering).diskLimit }}
+tiering.disk_limit: "{{ include "piccolo.bytes" . }}"
+{{- end }}
 {{- with .Values.backup }}
 {{- if .url }}
 backup.url: {{ quote .url }}
@@ -48,7 +58,7 @@ backup.other_key_file: /backup-other-key/key
 {{/* Those keys and the ones in `config`, as environment variables. */}}
 {{- define "piccolo.configEnv" -}}
 {{- $keys := include "piccolo.keys" . | fromYaml }}
-{{- $fixed := list "node.name" "node.zone" "node.data_dir" "discovery.bind_port" "discovery.secret" "redis.bind_port" "redis.password" "http.bind_port" "http.enabled" "http.tls" "tls.client_auth" }}
+{{- $fixed := list "node.name" "node.zone" "node.data_dir" "discovery.bind_port" "discovery.secret" "redis.bind_port" "redis.password" "http.bind_port" "http.enabled" "http.tls" "tls.client_auth" "tiering.disk_limit" }}
 {{- range $section, $table := .Values.config }}
   {{- range $name, $value := $table }}
     {{- $key := printf "%s.%s" $section $name }}

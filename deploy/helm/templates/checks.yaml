@@ -39,6 +39,13 @@
 {{- if and (hasPrefix "file:" .Values.backup.url) (not $isMounted) }}
   {{- fail "backup.url must be s3://BUCKET/PREFIX, or a directory in extraVolumeMounts that all pods share" }}
 {{- end }}
+{{- with (.Values.tiering).diskLimit }}
+  {{- $volume := $.Values.tiering.volumeSize | default $.Values.storage.size }}
+  {{- $needed := include "piccolo.bytes" $.Values.resources.limits.memory | mul 3 | add (include "piccolo.bytes" .) }}
+  {{- if gt $needed (include "piccolo.bytes" $volume | int64) }}
+    {{- fail (printf "tiering.diskLimit=%s needs volumes of %vGi, with three times the memory limit for the log and snapshots, but they have %s; raise storage.size, or enlarge the claims and set tiering.volumeSize" . (divf $needed 1073741824 | ceil) $volume) }}
+  {{- end }}
+{{- end }}
 {{- $millis := dict }}
 {{- range $kind, $amounts := .Values.resources }}
   {{- $cpu := toString $amounts.cpu }}
