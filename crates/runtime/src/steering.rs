@@ -206,7 +206,7 @@ impl Steering {
                 }
                 due = ticks.tick() => {
                     *lock(&self.stalls_at) = Some((now() + STALLED + 2 * heartbeat, platform::Thread::current()));
-                    self.files.flush().await;
+                    self.files.flush(self.log_stall()).await;
                     self.tick(&peers);
                     if let Some(vitals) = self.sampler.sample(&self.store, &peers, due.elapsed()) {
                         self.hear(ControlInput::Vitals(vitals));
@@ -214,6 +214,12 @@ impl Steering {
                 }
             }
         }
+    }
+
+    /// The age of the log's unfinished sync.
+    fn log_stall(&self) -> Duration {
+        let delay = self.store.running().map(|it| it.log.delay(now()));
+        (delay.filter(|it| it.is_unfinished)).map_or(Duration::ZERO, |it| it.time)
     }
 
     fn hear(&mut self, input: ControlInput) {
@@ -369,7 +375,7 @@ impl Steering {
             self.publish_view();
             let Some(io) = io else { return Ok(self) };
             match io {
-                Io::Write(file, write) => self.files.write(file, write).await,
+                Io::Write(file, write) => self.files.write(file, write, self.log_stall()).await,
                 Io::ProbeDisk => self
                     .store
                     .running()

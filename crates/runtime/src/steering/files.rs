@@ -9,7 +9,7 @@ use base::lock;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::{debug, warn};
 
-/// The task waits this long for a write.
+/// The task waits for a write until the disk has been stalled this long. Meanwhile it cannot report the stall.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Write = Box<dyn FnOnce() + Send>;
@@ -81,19 +81,19 @@ impl Files {
         lock(&self.usage).clone()
     }
 
-    /// Carries out [`node::Io::Write`].
-    pub(super) async fn write(&mut self, file: &'static str, write: Write) {
+    /// Carries out [`node::Io::Write`]. `stalled` is the age of the log's unfinished sync.
+    pub(super) async fn write(&mut self, file: &'static str, write: Write, stalled: Duration) {
         self.queued.insert(file, write);
-        self.flush().await;
+        self.flush(stalled).await;
     }
 
     /// Runs the queued writes, unless earlier ones still hang.
-    pub(super) async fn flush(&mut self) {
+    pub(super) async fn flush(&mut self, stalled: Duration) {
         let Some(writes) = self.take_queued() else {
             return;
         };
         let mut writing = spawn_blocking(writes);
-        match tokio::time::timeout(WRITE_TIMEOUT, &mut writing).await {
+        match tokio::time::timeout(WRITE_TIMEOUT.saturating_sub(stalled), &mut writing).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => warn!(%error, "cannot write to the data directory"),
             Err(_) => self.overdue = Some(writing),
@@ -126,5 +126,25 @@ pub(super) fn write_at_exit(write: impl FnOnce() + Send + 'static) {
     }));
     if written.recv_timeout(TIMEOUT).is_err() {
         tracing::warn!("the disk has not stored the last events or the cluster map in time");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_write_waits_less_behind_a_stalled_log() {
+        let (release, hung) = std::sync::mpsc::channel::<()>();
+        let mut files = Files::open(Path::new("."));
+        let write = Box::new(move || hung.recv().unwrap_or(()));
+        // Timers fire in the order of their deadlines, however late.
+        tokio::select! {
+            biased;
+            () = files.write("map", write, WRITE_TIMEOUT / 10 * 9) => {}
+            () = tokio::time::sleep(WRITE_TIMEOUT / 2) => panic!("it still waits"),
+        }
+        assert!(files.overdue.is_some());
+        drop(release);
     }
 }
