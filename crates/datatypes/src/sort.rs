@@ -404,15 +404,15 @@ fn sort_elements<'k>(
     Ok(sorted.into_iter().map(|(_, element)| element).collect())
 }
 
-/// What a call answers with or stores.
+/// What a call answers with or stores: strings and nulls.
 fn results<'k>(
     data: Data<'k>,
     key: &[u8],
     sorting: &Sorting<'_>,
-) -> Result<Vec<Option<Element<'k>>>, Reply<'static>> {
+) -> Result<Vec<Reply<'k>>, Reply<'static>> {
     let elements = sorted(data, key, sorting)?.into_iter();
     if sorting.gets.is_empty() {
-        return Ok(elements.map(Some).collect());
+        return Ok(elements.map(Reply::from).collect());
     }
     let patterns: Vec<_> = sorting.gets.iter().map(|get| Pattern::new(get)).collect();
     // There may be as many patterns as there are elements.
@@ -425,28 +425,35 @@ fn results<'k>(
     let mut bytes = 0;
     for element in elements {
         for pattern in &patterns {
-            let found = pattern.get(element, data);
-            bytes += found.map_or(0, |it| it.len());
-            results.push(found);
+            let found = match pattern.detached(element, data) {
+                None => pattern.get(element, data).map(Element::to_bytes),
+                Some(copy) => {
+                    let keyspace = &**copy;
+                    let found = pattern.get(element, Data { keyspace, ..data });
+                    found.map(|it| it.to_bytes().into_owned().into())
+                }
+            };
+            bytes += found.as_ref().map_or(0, |it| it.len());
+            results.push(found.map_or(Reply::Null, Reply::Bulk));
         }
         transient::check_loaded(data.keyspace, || bytes)?;
     }
     Ok(results)
 }
 
-fn answer<'k>(results: Vec<Option<Element<'k>>>) -> Reply<'k> {
-    let each = results.into_iter();
-    Reply::Array(
-        each.map(|one| one.map_or(Reply::Null, Reply::from))
-            .collect(),
-    )
+/// What a result is stored as: a null is an empty string.
+fn stored<'r>(result: &'r Reply<'_>) -> &'r [u8] {
+    match result {
+        Reply::Bulk(bytes) => bytes,
+        _ => &[],
+    }
 }
 
 fn sort_ro<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let ReadContext { db, now, .. } = context;
     let sorting = Sorting::parse(args, false)?;
     let data = Data { keyspace, db, now };
-    Ok(answer(results(data, args[1], &sorting)?))
+    Ok(Reply::Array(results(data, args[1], &sorting)?))
 }
 
 fn sort(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
@@ -458,21 +465,16 @@ fn sort(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     if keyspace.tier.may_block && keyspace::tier::has_damage() {
         return Err(keyspace::WrongKind.into());
     }
-    let found = results.iter().map(|it| it.unwrap_or(Element::Bytes(b"")));
+    let found = results.iter().map(|it| Element::Bytes(stored(it)));
     transient::check_copy(keyspace, found)?;
-    let results = match answer(results).into_owned() {
+    let results = match Reply::Array(results).into_owned() {
         Reply::Array(results) => results,
         refusal => return Err(refusal),
     };
     let Some(destination) = sorting.destination.map(|at| args[at]) else {
         return Ok(Reply::Array(results));
     };
-    // What a pattern does not lead to is an empty string there.
-    let elements = results.iter().map(|one| match one {
-        Reply::Bulk(bytes) => &bytes[..],
-        _ => &[],
-    });
-    let elements: Vec<&[u8]> = elements.collect();
+    let elements: Vec<&[u8]> = results.iter().map(stored).collect();
     if elements.is_empty() {
         delete(keyspace, db, destination);
         return Ok(Reply::ZERO);

@@ -1,7 +1,7 @@
 //! The memory that one entry may take for values that spill whole.
 
 use base::{Db, Format};
-use commands::by_name;
+use commands::{Handler, ReadContext, by_name};
 use keyspace::{Budget, Expiry, TierBudget};
 
 use super::{Pair, estimates};
@@ -23,10 +23,8 @@ fn filled() -> Pair {
         let budget = Budget {
             hard_bytes: state.data_bytes() + (1 << 20),
             tier: Some(TierBudget {
-                refuse_bytes: usize::MAX,
-                evict_bytes: usize::MAX,
                 spillable_bytes: state.tier_sizes().spillable,
-                is_disk_limit: false,
+                ..TierBudget::UNLIMITED
             }),
             ..Budget::UNLIMITED
         };
@@ -122,4 +120,27 @@ fn a_sort_by_more_text_than_fits_is_refused_on_all_replicas() {
         let reply = replica.call(&["sort", "ids", "by", "*", "alpha", "store", "d"]);
         assert!(reply.to_string().contains("OOM"), "{reply}");
     }
+}
+
+#[test]
+fn a_sort_that_gets_fields_keeps_few_of_their_hashes() {
+    let mut pair = filled();
+    let long = "v".repeat(1 << 20);
+    for replica in [&mut pair.hot, &mut pair.cold] {
+        replica.keyspace.set_budget(Budget::UNLIMITED);
+        for id in (0..70).map(|it| it.to_string()) {
+            replica.call(&["hset", &format!("h{id}"), "name", &id, "long", &long]);
+            replica.call(&["rpush", "ids", &id]);
+        }
+    }
+    let (call, now) = (["sort_ro", "ids", "get", "h*->name"], pair.cold.now);
+    let (args, db) = (call.map(str::as_bytes), Db::default());
+    let Handler::Read(run) = by_name(args[0]).unwrap().handler else {
+        panic!("it is a read");
+    };
+    let [hot, cold] = [&pair.hot, &pair.cold]
+        .map(|it| run(&it.keyspace, &args, ReadContext { db, now, random: 1 }));
+    assert_eq!(cold, hot);
+    assert!(pair.store.reads() >= 70);
+    assert!(pair.cold.keyspace.tier.loaded_bytes() < 20 << 20);
 }

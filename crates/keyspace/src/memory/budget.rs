@@ -46,6 +46,16 @@ pub struct TierBudget {
     pub is_disk_limit: bool,
 }
 
+impl TierBudget {
+    /// Values may be cold, but there is no further ceiling.
+    pub const UNLIMITED: TierBudget = TierBudget {
+        refuse_bytes: usize::MAX,
+        evict_bytes: usize::MAX,
+        spillable_bytes: 0,
+        is_disk_limit: false,
+    };
+}
+
 impl Budget {
     /// The budget of format 1 entries, and between entries.
     pub const UNLIMITED: Budget = Budget {
