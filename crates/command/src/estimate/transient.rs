@@ -112,10 +112,8 @@ pub fn check_loaded(
     keyspace: &Keyspace,
     bytes: impl FnOnce() -> usize,
 ) -> Result<(), Reply<'static>> {
-    let may_be_cold = match keyspace.is_applying() {
-        true => keyspace.budget().tier.is_some(),
-        false => keyspace.tier.is_on(),
-    };
+    let may_be_cold =
+        keyspace.budget().tier.is_some() || !keyspace.is_applying() && keyspace.tier.is_on();
     if !may_be_cold {
         return Ok(());
     }

@@ -11,7 +11,7 @@ use command::spec::spans_keyspace;
 use command::split::elements;
 use command::{Command, Handler, Reply, Role, Shortcut, WriteContext};
 use datatypes::keys::scan::parse_cursor;
-use keyspace::{Budget, Expiry, Keyspace, ShardState};
+use keyspace::{Budget, Expiry, Keyspace, ShardState, TierBudget};
 
 use super::atomic_import::as_on_replica;
 use super::deferred::{self, Deferred};
@@ -171,9 +171,13 @@ impl<'k> Overlay<&'k ShardState> {
             None if command.handler.is_write() => self.limit_bytes - self.bytes,
             None => (self.limit_bytes - self.bytes).min(self.base.memory_headroom()),
         };
+        // Its copies share the cold parts of the keys, so what a command loads has the same limit.
+        let tier = self.base.budget().tier.map(|_| TierBudget::UNLIMITED);
         let scratch = self.scratch();
         let before = scratch.data_bytes();
         transient::grant(scratch, free);
+        let granted = *scratch.budget();
+        scratch.set_budget(Budget { tier, ..granted });
         let reply = run_within(scratch, command, args, context, transient::limit).reply;
         scratch.set_budget(Budget::UNLIMITED);
         if reply == NO_MEMORY {

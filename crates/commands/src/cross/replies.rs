@@ -179,15 +179,17 @@ mod tests {
             });
             fill.unwrap();
         }
+        let fill = state.change_list(db, b"q", keyspace::Absent::Make, |it| {
+            it.push(keyspace::End::Tail, &[&[0; 1 << 20][..]; 70]);
+        });
+        fill.unwrap();
         state.relieve().unwrap();
         state.set_format(base::Format::LATEST);
         let budget = keyspace::Budget {
             hard_bytes: state.data_bytes() + (1 << 20),
             tier: Some(keyspace::TierBudget {
-                refuse_bytes: usize::MAX,
-                evict_bytes: usize::MAX,
                 spillable_bytes: state.tier_sizes().spillable,
-                is_disk_limit: false,
+                ..keyspace::TierBudget::UNLIMITED
             }),
             ..keyspace::Budget::UNLIMITED
         };
@@ -198,6 +200,7 @@ mod tests {
             (format!("dbsize;{}", each("hset # g 1;")), false),
             (format!("sunionstore d{}", each(" #")), false),
             (each("hset # g 1;"), true),
+            ("rpush q x;lrange q 0 -1;del q".into(), false),
         ] {
             let mut ops = Vec::new();
             for call in calls.split_terminator(';') {
