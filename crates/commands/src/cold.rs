@@ -43,6 +43,21 @@ pub fn misses(command: &Command, args: &[&[u8]], state: &ShardState, db: Db) -> 
     }
 }
 
+/// About the cold data that a write may bring into memory and change, so that it stays there until it spills again. It may record damage.
+pub fn thawed_bytes(command: &Command, args: &[&[u8]], state: &ShardState, db: Db) -> usize {
+    if is_blind(command, args) {
+        return 0;
+    }
+    let mut is_bounded = true;
+    let missed = attempt(|| is_bounded = anticipate(command, args, state, db)).err();
+    let missed = missed.iter().flatten().map(Fetch::size_bytes).sum();
+    // The budget bounds a script.
+    let takes_all_parts = !is_bounded && !runs_script(&command.spec);
+    let whole = entries(command, args, state, db)
+        .filter(|it| it.extent().is_some() || takes_all_parts && it.has_cold_parts());
+    whole.map(|it| it.data_bytes()).sum::<usize>().max(missed)
+}
+
 /// As [`warm`], but it also loads what is known of a script.
 fn anticipate(command: &Command, args: &[&[u8]], state: &ShardState, db: Db) -> bool {
     if runs_script(&command.spec) {

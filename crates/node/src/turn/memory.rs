@@ -20,7 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Db, Feature, ShardId};
+use commands::cold;
 use commands::eviction::{EVICT, FULL, NO, YES};
+use keyspace::tier::take_damage;
 use keyspace::{Budget, Coldness, Keyspace, Measure, Policy, Relief, ShardState};
 use shard::{Commands, Priority, Request, Shard};
 
@@ -90,6 +92,8 @@ pub(super) struct Memory {
     tiered: Option<Tiered>,
     /// What the node has of this shard's tiers.
     sizes: Option<Sizes>,
+    /// With a full disk: the cold data that entries in flight bring into memory, and the last of them.
+    thawing: (usize, EntryId),
     /// The last result of [`Memory::check_spilling`].
     pub(super) holds_apply: bool,
 }
@@ -117,6 +121,7 @@ impl Memory {
             refuses: false,
             tiered: None,
             sizes: None,
+            thawing: (0, (0, 0)),
             holds_apply: false,
         }
     }
@@ -307,9 +312,47 @@ impl Memory {
         self.recent_peak.0 > self.node.used_bytes() + SMALL_BYTES
     }
 
+    /// The memory of the node's data and snapshots.
+    fn held(&self, keyspace: &ShardState) -> usize {
+        keyspace.live_bytes() + self.elsewhere() + self.retained(keyspace)
+    }
+
     fn lags(&self, keyspace: &ShardState, stage: Stage) -> bool {
-        let held = keyspace.live_bytes() + self.elsewhere() + self.retained(keyspace);
-        (self.tiered.as_ref()).is_some_and(|it| it.lags(&self.node, keyspace, held, stage))
+        (self.tiered.as_ref())
+            .is_some_and(|it| it.lags(&self.node, keyspace, self.held(keyspace), stage))
+    }
+
+    /// While values cannot spill here, takes out the writes that would keep more of them in memory than fits, such as `HDEL`.
+    #[inline]
+    pub(super) fn take_unspillable(
+        &mut self,
+        shard: &Shard,
+        writes: &mut Vec<Request>,
+        outside: &mut impl Outside,
+    ) -> Option<Vec<Request>> {
+        let tiered = self.tiered.as_ref()?;
+        let before = self.thawing.0 * usize::from(!is_done(shard, self.thawing.1));
+        let mut thawing = before;
+        let refused = outside.read_keyspace(|state| {
+            let room = tiered.thaw_room(state, self.held(state))?;
+            let is_too_much = |request: &mut Request| {
+                let mut bytes = 0;
+                request.commands.for_each_write(|command, db, args| {
+                    bytes += cold::thawed_bytes(command, args, state, db);
+                });
+                // The command itself will meet it.
+                take_damage();
+                let is_refused = bytes > room.saturating_sub(thawing)
+                    && request.commands.priority(state) != Priority::Recovery;
+                thawing += bytes * usize::from(!is_refused);
+                is_refused
+            };
+            Some(writes.extract_if(.., is_too_much).collect())
+        });
+        if thawing > before {
+            self.thawing = (thawing, (shard.term(), shard.last_index() + 1));
+        }
+        refused
     }
 
     /// Decides whether committed entries wait until values have spilled. No job may have the keyspace.

@@ -179,6 +179,11 @@ impl Turn {
                     requests.splice(..0, writes);
                     return;
                 };
+                if let Some(shard) = &self.shard
+                    && let Some(refused) = self.memory.take_unspillable(shard, &mut writes, outside)
+                {
+                    self.refuse_busy(refused.into_iter(), out);
+                }
                 if writes.iter().any(|it| it.commands.may_serve()) {
                     self.halt_pipelined_pops(&mut writes);
                 }

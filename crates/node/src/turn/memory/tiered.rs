@@ -4,7 +4,8 @@
 //! largest excess, and the tightest bound of each kind goes into the budget. So it does not matter who leads.
 //!
 //! Budgets do not bound the values that can spill but have not. Instead, a leader's writes wait for its own spilling. A follower
-//! stops applying, and then stops taking entries, so a lagging majority stops commits and thereby the leader.
+//! stops applying, and then stops taking entries, so a lagging majority stops commits and thereby the leader. A leader whose disk is
+//! full cannot wait, because deletes must get through. It refuses the changes of cold values that would not fit into its memory.
 
 use std::time::Duration;
 
@@ -197,6 +198,11 @@ impl Tiered {
     pub(super) fn free_here(&self, state: &ShardState, held: usize) -> usize {
         let limits = Limits::new(state.eviction().limit_bytes, self.hosts[0].capacity);
         limits.map_or(usize::MAX, |it| it.free_bytes(held))
+    }
+
+    /// The memory for changed cold values, if they could not spill again here.
+    pub(super) fn thaw_room(&self, state: &ShardState, held: usize) -> Option<usize> {
+        self.full.map(|_| self.free_here(state, held))
     }
 
     /// Whether the stage must wait until values of this replica have spilled. The node's data and snapshots take `held` bytes.

@@ -9,6 +9,7 @@ use meta::{NodeStatus, ShardTiers, TierDisk};
 
 use super::world::{At, ELECTION, World, node_id};
 use crate::NodeMemory;
+use crate::wire::Outcome;
 
 const MIB: usize = 1 << 20;
 /// Its guard is 4.7 MiB, and its spill target 3.5.
@@ -99,17 +100,24 @@ impl Cluster {
             memory.note_statuses(statuses.iter().map(|it| (it.0, &it.1)));
         }
         self.world.tick();
-        (0..3).for_each(|at| self.world.run_jobs(at));
+        for at in 0..3 {
+            self.world.run_fetches(at);
+            self.world.run_jobs(at);
+        }
     }
 
-    fn await_reply(&mut self, ticket: u64) -> String {
+    fn await_answer(&mut self, ticket: u64) -> Outcome {
         for _ in 0..200 {
             self.tick();
-            if self.world.answer(ticket).is_some() {
-                return format!("{:?}", self.world.replies(ticket).last().unwrap());
+            if let Some(answer) = self.world.answer(ticket) {
+                return answer.clone();
             }
         }
         panic!("no reply");
+    }
+
+    fn await_reply(&mut self, ticket: u64) -> String {
+        format!("{:?}", self.await_answer(ticket).unwrap().last().unwrap())
     }
 
     fn call(&mut self, calls: &[&[&str]]) -> String {
@@ -292,6 +300,36 @@ fn a_full_disk_refuses_growth_and_lets_deletes_through() {
         assert_eq!(cluster.call(&[&["flushdb"]]), "Ok");
         assert_eq!(cluster.data_mib(), 0);
     }
+}
+
+#[test]
+fn changes_of_cold_values_that_cannot_spill_again_stop_at_the_hard_limit() {
+    let mut cluster = Cluster::new([LARGE_DISK; 3], &[]);
+    let keys = Vec::from_iter((0..200).map(|it| format!("{{k}}{it}")));
+    for key in &keys {
+        cluster.call(&[&["hset", key, "short", "1", "long", &"v".repeat(VALUE)]]);
+    }
+    cluster.spills[0] = false;
+    cluster.memory[0].note_disk(disk(1 << 40, true));
+    cluster.tick();
+    let mut refused = Vec::new();
+    for keys in keys.chunks(20) {
+        let ask = |key: &String| cluster.world.ask(cluster.at[0], &[&["hdel", key, "short"]]);
+        let tickets = Vec::from_iter(keys.iter().map(ask));
+        for (key, ticket) in keys.iter().zip(tickets) {
+            refused.extend(cluster.await_answer(ticket).is_err().then_some(key));
+        }
+    }
+    assert!(cluster.state(0).memory_used() < 6 * MIB);
+    assert!((100..180).contains(&refused.len()), "{}", refused.len());
+    assert_eq!(cluster.call(&[&["del", refused[0]]]), "Integer(1)");
+    cluster.spills[0] = true;
+    cluster.memory[0].note_disk(disk(1 << 40, false));
+    cluster.tick();
+    assert_eq!(
+        cluster.call(&[&["hdel", refused[1], "short"]]),
+        "Integer(1)"
+    );
 }
 
 #[test]
