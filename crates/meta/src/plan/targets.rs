@@ -35,7 +35,7 @@ pub(super) struct Target {
     reluctant: BTreeSet<NodeId>,
     /// The node that keeps a non-voting copy beside a sole voter.
     pub(super) standby: Option<NodeId>,
-    /// Whether it would get a voter on another node, if one had the memory.
+    /// Whether it would get a voter or a standby on another node, if one had the memory.
     pub(super) lacks_memory: bool,
     /// One replica.
     size: Load,
@@ -73,14 +73,18 @@ impl Target {
         // It ends up with a replica of every shard.
         let sizes = (0..view.map.shards).map(|it| view.shard_bytes(ShardId(it)));
         let bytes = sizes.fold(0, u64::saturating_add);
-        self.standby = others.find(|&node| match view.map.placed_on(shard, node) {
-            None => view.takes_replicas(node) && view.fits_memory(node, bytes),
-            Some((_, placement)) => {
-                placement.role == Role::Learner
-                    && view.state(node) != Some(NodeState::Leaving)
-                    && !view.is_gone(node)
-            }
-        });
+        self.standby = others
+            .clone()
+            .find(|&node| match view.map.placed_on(shard, node) {
+                None => view.takes_replicas(node) && view.fits_memory(node, bytes),
+                Some((_, placement)) => {
+                    placement.role == Role::Learner
+                        && view.state(node) != Some(NodeState::Leaving)
+                        && !view.is_gone(node)
+                }
+            });
+        let is_too_small = |node| view.takes_replicas(node) && !view.fits_memory(node, bytes);
+        self.lacks_memory |= self.standby.is_none() && others.any(is_too_small);
     }
 }
 
@@ -336,6 +340,8 @@ impl Targets {
         !seen.change_pending
             && view.wish(shard).is_none()
             && target.standby.is_none()
+            // The learner of a move would become the standby that does not fit.
+            && !(target.lacks_memory && target.wants_standby(view))
             && members.len() == target.nodes.len()
             && view.map.placements_of(shard).count() == members.len()
             && members.iter().all(|member| {

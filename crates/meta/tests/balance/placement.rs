@@ -191,6 +191,19 @@ fn a_lost_zone_is_not_rebuilt_beyond_the_memory_guard() {
 }
 
 #[test]
+fn a_standby_that_does_not_fit_is_reported() {
+    for (limit_mib, short) in [(150, 2), (500, 0)] {
+        let mut model = Model::founded(1, 2, 3, 1);
+        model.shard_bytes = model.map.shard_ids().map(|it| (it, 100 * MIB)).collect();
+        model.memory_limits = [(NodeId(2), limit_mib * MIB)].into();
+        model.join(2);
+        model.settle();
+        let reported = shards_without_memory(&model.map, &model.observed(), &model.config);
+        assert_eq!(reported.len(), short);
+    }
+}
+
+#[test]
 fn new_nodes_relieve_those_that_are_over_their_guard() {
     let mut model = Model::founded(3, 2, 3, 1);
     model.shard_bytes = model.map.shard_ids().map(|it| (it, 95 * MIB)).collect();
