@@ -258,9 +258,15 @@ impl<'a, D: Disk> Window<'a, D> {
             if self.buffer.len() < size {
                 self.buffer.resize(size, 0);
             }
-            let count = self.segment.file.read_at(&mut self.buffer[..size], offset);
-            self.length = count.map_err(|e| WalError::io("read", &self.segment.path, e))?;
-            self.start = offset;
+            // The beginning of a block is usually here already, and large blocks would be read almost twice.
+            let from = offset.checked_sub(self.start).map(|it| it as usize);
+            let from = from.map_or(self.length, |it| it.min(self.length));
+            let kept = self.length - from;
+            self.buffer.copy_within(from..self.length, 0);
+            (self.start, self.length) = (offset, kept);
+            let count =
+                (self.segment.file).read_at(&mut self.buffer[kept..size], offset + kept as u64);
+            self.length += count.map_err(|e| WalError::io("read", &self.segment.path, e))?;
         }
         let from = (offset - self.start) as usize;
         Ok(&self.buffer[from.min(self.length)..(from + length).min(self.length)])

@@ -119,3 +119,41 @@ fn a_node_keeps_its_log_its_snapshots_and_its_identity() {
     assert_eq!(bytes, 1_000_000);
     assert_eq!(data_dir.load_identity().unwrap(), Some(identity));
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_start_reads_large_entries_once() {
+    const SEGMENT_BYTES: u64 = 8 << 20;
+    let read_bytes = || -> u64 {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.split_whitespace().nth(1).unwrap().parse().unwrap()
+    };
+    let (folder, payload) = (tempfile::tempdir().unwrap(), &vec![7; 600 << 10]);
+    let options = Options {
+        segment_size_bytes: SEGMENT_BYTES,
+    };
+    let open = || {
+        let disk = Arc::new(RealDisk);
+        Wal::open(disk, folder.path(), options, &mut |_| Ok(()), &mut |_| {}).unwrap()
+    };
+    let (mut wal, _) = open();
+    for index in 1..=12 {
+        let term = 1;
+        append(
+            &mut wal,
+            Body::Entry {
+                term,
+                index,
+                payload,
+            },
+        );
+        wal.sync().unwrap();
+        wal.mark_synced().unwrap();
+    }
+    drop(wal);
+    let before = read_bytes();
+    assert_eq!(open().1.records, 12);
+    // The end of the segment is also searched for torn blocks.
+    let read = read_bytes() - before;
+    assert!(read < SEGMENT_BYTES + (2 << 20), "{read}");
+}
