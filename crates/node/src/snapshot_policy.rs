@@ -7,6 +7,7 @@
 //!
 //! Snapshots are local to a replica and change no state, so replicas need not agree on any of this.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ const ARCHIVE_SEGMENTS: u64 = 16;
 const SLOW_AFTER: Duration = Duration::from_secs(60);
 /// After this long without a new segment, the log of a node with cold values is kept short for the sake of restarts.
 const QUIET_AFTER: Duration = Duration::from_secs(3);
-/// A snapshot is due once a restart would read one part in so many of the cold values' size. The log grows on meanwhile.
+/// A snapshot should be done before a restart would read one part in so many of the cold values' size.
 const RESTART_DIVISOR: u64 = 8;
 
 /// See the module.
@@ -46,6 +47,8 @@ pub struct SnapshotPolicy {
     /// The size of the log when it was last noted, and when it last grew.
     log_bytes: u64,
     grown_at: Duration,
+    /// Its size after it last shrank: about what it had grown by during a snapshot.
+    left_bytes: u64,
     is_slow: bool,
     is_quiet: bool,
     /// The size of the node's values on disk.
@@ -83,6 +86,7 @@ impl SnapshotPolicy {
             sizes: BTreeMap::new(),
             log_bytes: 0,
             grown_at: Duration::ZERO,
+            left_bytes: 0,
             is_slow: false,
             is_quiet: false,
             cold_bytes: 0,
@@ -97,8 +101,10 @@ impl SnapshotPolicy {
 
     /// Records the size of the segments in use.
     pub(crate) fn note_log(&mut self, bytes: u64, now: Duration) {
-        if bytes > std::mem::replace(&mut self.log_bytes, bytes) {
-            self.grown_at = now;
+        match bytes.cmp(&std::mem::replace(&mut self.log_bytes, bytes)) {
+            Ordering::Greater => self.grown_at = now,
+            Ordering::Less => self.left_bytes = bytes,
+            Ordering::Equal => {}
         }
         self.is_slow = now >= self.grown_at + SLOW_AFTER;
         self.is_quiet = now >= self.grown_at + QUIET_AFTER;
@@ -158,6 +164,11 @@ impl SnapshotPolicy {
         pin.log_bytes > usual.saturating_add(ARCHIVE_SEGMENTS * self.segment_size_bytes)
     }
 
+    /// Whether the log grows fast and is kept short for restarts, so that a snapshot must begin and end without delay.
+    pub(crate) fn is_pressing(&self) -> bool {
+        !self.is_quiet && self.log_bytes_for_restart() < self.left_bytes.saturating_mul(2)
+    }
+
     /// Snapshots are cheap where most data is cold, and the log is then most of what a restart reads.
     fn log_bytes_for_restart(&self) -> u64 {
         let snapshots: u64 = self.sizes.values().sum();
@@ -170,7 +181,7 @@ impl SnapshotPolicy {
             snapshots
         };
         (self.cold_bytes / RESTART_DIVISOR)
-            .saturating_sub(snapshots)
+            .saturating_sub(snapshots + self.left_bytes)
             .max(least + self.segment_size_bytes)
     }
 
@@ -245,6 +256,20 @@ mod tests {
         }
         policy.note_snapshot(ShardId(0), 128);
         assert!(!is_due(&policy, 192));
+    }
+
+    #[test]
+    fn a_snapshot_is_due_earlier_by_what_the_log_grew_during_the_last() {
+        let mut policy = SnapshotPolicy::new(None, 64);
+        policy.note_snapshot(ShardId(0), 10);
+        policy.note_cold(2400);
+        for (left, most, is_pressing) in [(0, 290, false), (64, 226, false), (128, 162, true)] {
+            for bytes in [1000, left] {
+                policy.note_log(bytes, Duration::ZERO);
+            }
+            assert!(!is_due(&policy, most) && is_due(&policy, most + 1));
+            assert_eq!(policy.is_pressing(), is_pressing);
+        }
     }
 
     #[test]

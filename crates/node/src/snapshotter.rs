@@ -143,6 +143,11 @@ impl<D: Disk> Snapshotter<D> {
         }
     }
 
+    /// Whether writes are about to outrun the snapshots of a node with cold values. The driver then pauses less between steps.
+    pub fn is_pressing(&self) -> bool {
+        self.policy.is_pressing()
+    }
+
     /// The log index of the shard's snapshot, if one has begun and is not done.
     pub fn begun_at(&self, shard: ShardId) -> Option<u64> {
         match self.round.get(&shard)? {
@@ -236,6 +241,7 @@ impl<D: Disk> Snapshotter<D> {
                 _ if !self.failed.is_empty() => PAUSE,
                 // Another shard may pin the log now.
                 Some(_) => NEXT_LOOK,
+                None if self.is_pressing() => LOOK_EVERY / 20,
                 None => LOOK_EVERY,
             });
         };

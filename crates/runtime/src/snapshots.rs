@@ -276,7 +276,7 @@ fn run(
                     snapshotter.plan(wanted, waiters.keys().copied(), driver);
                 }
             }
-            // The keyspace's lock is not fair: a pause lets the cores go first, and leaves them at least half of the time.
+            // The keyspace's lock is not fair: a pause lets the cores go first, and usually leaves them half of the time.
             SnapshotStep::Working => {
                 writing_since.get_or_insert(began);
                 let now = SystemClock.monotonic();
@@ -287,7 +287,8 @@ fn run(
                     pauses_until = now + PAUSES_AFTER_CONTENTION;
                 }
                 if now < pauses_until {
-                    std::thread::sleep(PAUSE_MOST.min(now - began));
+                    let divisor = if snapshotter.is_pressing() { 8 } else { 1 };
+                    std::thread::sleep(PAUSE_MOST.min((now - began) / divisor));
                 }
             }
             SnapshotStep::Done(_, Err(SnapshotFailure::Stopping)) => demands.stop(),
