@@ -166,7 +166,9 @@ impl SnapshotPolicy {
 
     /// Whether the log grows fast and is kept short for restarts, so that a snapshot must begin and end without delay.
     pub(crate) fn is_pressing(&self) -> bool {
-        !self.is_quiet && self.log_bytes_for_restart() < self.left_bytes.saturating_mul(2)
+        // `is_quiet` cannot tell: a snapshot may free as many segments as were added meanwhile.
+        let grown_bytes = self.left_bytes.saturating_sub(self.segment_size_bytes);
+        self.log_bytes_for_restart() < grown_bytes.saturating_mul(4)
     }
 
     /// Snapshots are cheap where most data is cold, and the log is then most of what a restart reads.
@@ -270,6 +272,8 @@ mod tests {
             assert!(!is_due(&policy, most) && is_due(&policy, most + 1));
             assert_eq!(policy.is_pressing(), is_pressing);
         }
+        policy.note_log(128, QUIET_AFTER);
+        assert!(policy.is_pressing());
     }
 
     #[test]

@@ -29,6 +29,8 @@ const NEXT_LOOK: Duration = Duration::from_millis(10);
 /// A snapshot that waited for the keyspace takes one more step for each such time that it waited. With a single step between two
 /// long scripts it would never finish.
 const WAIT_PER_STEP: Duration = Duration::from_millis(4);
+/// So many more while [pressing](Snapshotter::is_pressing). That slows the writes that would outrun it.
+const PRESSING_STEPS: u128 = 8;
 /// The most additional steps in a row.
 const EXTRA_STEPS: u128 = 128;
 /// They also end at this much output, because a step takes a large string whole.
@@ -315,8 +317,9 @@ impl<D: Disk> Snapshotter<D> {
         driver: &mut impl Storage<Disk = D>,
     ) -> Result<Stage<D>, Failure> {
         let id = making.id();
+        let least = u128::from(self.is_pressing()) * PRESSING_STEPS;
         let step = driver.with_keyspace(id.shard, |keyspace, waited| {
-            let extra = waited.as_micros() / WAIT_PER_STEP.as_micros();
+            let extra = least + waited.as_micros() / WAIT_PER_STEP.as_micros();
             let mut steps = (0..=extra.min(EXTRA_STEPS)).map_while(|_| {
                 (making.buffered_bytes() < EXTRA_BYTES).then(|| making.step(keyspace))
             });
