@@ -1,0 +1,43 @@
+//! Errors, and the limit on the time of a query.
+
+use thiserror::Error;
+
+/// Why a call has no result.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum Error {
+    /// The text of the error reply. As in Redis's query engine, it has no code.
+    #[error("{0}")]
+    Invalid(String),
+    /// Its [`Work`] is used up.
+    #[error("Timeout limit was reached: the query needs too much work; make it more selective")]
+    OutOfWork,
+}
+
+/// The steps that a call may still take. One is about 10 ns: a word of a bitmap, a token, or 32 elements of a vector.
+#[derive(Clone, Copy, Debug)]
+pub struct Work {
+    left: u64,
+}
+
+impl Work {
+    /// That many steps.
+    pub fn within(steps: u64) -> Work {
+        Work { left: steps }
+    }
+
+    /// The steps that are left.
+    pub fn left(&self) -> u64 {
+        self.left
+    }
+
+    /// Counts steps.
+    ///
+    /// # Errors
+    /// [`Error::OutOfWork`], and none are left then.
+    #[inline]
+    pub fn spend(&mut self, steps: u64) -> Result<(), Error> {
+        let left = self.left.checked_sub(steps);
+        self.left = left.unwrap_or(0);
+        left.map(drop).ok_or(Error::OutOfWork)
+    }
+}
