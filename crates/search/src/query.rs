@@ -1,10 +1,14 @@
 //! Queries, with their fields and parameters resolved.
 
+mod word;
+
 use std::ops::Bound;
 
 use crate::Error;
 use crate::schema::{FieldId, Schema};
 use crate::text::Language;
+
+pub use word::FUZZY_DISTANCE_MAX;
 
 /// Which documents a search or aggregation finds, and how they are scored.
 #[derive(Clone, Debug, PartialEq)]
