@@ -16,4 +16,4 @@ pub mod text;
 mod value;
 
 pub use limits::{Error, Work};
-pub use value::Value;
+pub use value::{LIST_DEPTH_MAX, NamedValues, OwnedBytes, Value};
