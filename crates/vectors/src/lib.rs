@@ -1,39 +1,16 @@
 //! Distances between vectors, and the nearest neighbours of one. This crate knows neither keys nor commands.
 
-/// How the distance between two vectors is measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Metric {
-    /// The squared Euclidean distance.
-    L2,
-    /// One minus the inner product.
-    InnerProduct,
-    /// One minus the cosine of the angle.
-    Cosine,
-}
+mod element;
+mod kernel;
+mod metric;
+mod rows;
+mod store;
 
-/// The type of the elements in a blob. They are little-endian.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names say it")]
-pub enum Element {
-    Float32,
-    Float64,
-    Float16,
-    BFloat16,
-    Int8,
-    Uint8,
-}
+use std::collections::BTreeSet;
 
-impl Element {
-    /// The size of one.
-    pub fn size_bytes(self) -> usize {
-        todo!()
-    }
-
-    /// The elements of a blob; `None` unless it has exactly `dimensions`, and all are finite as `f32`.
-    pub fn decode(self, blob: &[u8], dimensions: usize) -> Option<Vec<f32>> {
-        todo!()
-    }
-}
+pub use element::Element;
+pub use metric::Metric;
+use store::{Store, tree_bytes};
 
 /// The parameters of an HNSW graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,55 +26,74 @@ pub struct Graph {
 pub struct VectorId(pub u32);
 
 /// A vector that is prepared for comparisons with those of one [`Vectors`].
-pub struct Probe;
+pub struct Probe(Vec<f32>);
 
 /// Vectors of one size, each with the number of its owner. With a [`Graph`], they are linked in the background.
-pub struct Vectors;
+pub struct Vectors {
+    store: Store,
+    /// The live vectors that are not in the graph. Every query scans them.
+    unlinked: BTreeSet<u32>,
+}
 
 impl Vectors {
     /// The seed decides the levels of the graph's nodes.
     pub fn new(dimensions: usize, metric: Metric, graph: Option<Graph>, seed: u64) -> Vectors {
-        todo!()
+        let _ = (graph, seed);
+        Vectors {
+            store: Store::new(dimensions, metric),
+            unlinked: BTreeSet::new(),
+        }
     }
 
     /// Adds a vector in constant time. It is unlinked, but found at once. An owner may have several.
     pub fn insert(&mut self, owner: u32, vector: &[f32]) -> VectorId {
-        todo!()
+        let id = self.store.insert(owner, vector);
+        self.unlinked.insert(id);
+        VectorId(id)
     }
 
     /// Removes one in constant time. [`Vectors::link`] repairs the graph.
     pub fn remove(&mut self, id: VectorId) {
-        todo!()
+        if self.unlinked.remove(&id.0) {
+            self.store.set_owner(id.0, None);
+            self.store.release(id.0);
+        }
     }
 
     /// Whether a stored vector is what `insert` would store for this one.
     pub fn equals(&self, id: VectorId, vector: &[f32]) -> bool {
-        todo!()
+        self.store.owner(id.0).is_some() && self.store.vector(id.0) == self.store.prepare(vector)
     }
 
     /// Gives a vector to another owner, and keeps its links.
     pub fn set_owner(&mut self, id: VectorId, owner: u32) {
-        todo!()
+        if self.store.owner(id.0).is_some() {
+            self.store.set_owner(id.0, Some(owner));
+        }
     }
 
     /// Links and repairs until it has computed about that many distances. Returns how many it has.
     pub fn link(&mut self, distances: usize) -> usize {
-        todo!()
+        let _ = distances;
+        0
     }
 
     /// The vectors that [`Vectors::link`] has yet to link or to remove.
     pub fn backlog(&self) -> usize {
-        todo!()
+        0
     }
 
     /// Prepares a query.
     pub fn probe(&self, vector: &[f32]) -> Probe {
-        todo!()
+        Probe(self.store.prepare(vector))
     }
 
     /// It is never NaN, and has the same bits on every processor.
     pub fn distance(&self, probe: &Probe, id: VectorId) -> f32 {
-        todo!()
+        match self.store.owner(id.0) {
+            Some(_) => self.store.distance(&probe.0, id.0),
+            None => f32::INFINITY,
+        }
     }
 
     /// Visits the owner and distance of candidates for the nearest vectors of `accepted` owners: the `ef` best that a walk of the graph
@@ -110,11 +106,23 @@ impl Vectors {
         accepted: &dyn Fn(u32) -> bool,
         visit: &mut dyn FnMut(u32, f32),
     ) -> Option<usize> {
-        todo!()
+        let _ = (ef, kernel::prefetch);
+        let mut spent = 0;
+        let owned = |&id: &u32| Some((id, self.store.owner(id).filter(|&owner| accepted(owner))?));
+        let unlinked = self.unlinked.iter().filter_map(owned);
+        let left = limit.checked_sub(spent)?;
+        if self.unlinked.len() > left && unlinked.clone().nth(left).is_some() {
+            return None;
+        }
+        for (id, owner) in unlinked {
+            visit(owner, self.store.distance(&probe.0, id));
+            spent += 1;
+        }
+        Some(spent)
     }
 
     /// The memory that it takes, in constant time.
     pub fn memory_bytes(&self) -> usize {
-        todo!()
+        self.store.memory_bytes() + tree_bytes::<u32>(self.unlinked.len())
     }
 }

@@ -1,0 +1,84 @@
+//! The vectors and their owners, by id.
+//!
+//! An id is free, or holds a vector. A removed vector has no owner, and stays until it is released.
+
+use std::collections::BTreeSet;
+
+use crate::Metric;
+use crate::rows::Rows;
+
+pub(crate) struct Store {
+    metric: Metric,
+    dimensions: usize,
+    elements: Rows<f32>,
+    owners: Rows<Option<u32>>,
+    free: BTreeSet<u32>,
+}
+
+impl Store {
+    pub(crate) fn new(dimensions: usize, metric: Metric) -> Store {
+        Store {
+            metric,
+            dimensions,
+            elements: Rows::new(dimensions),
+            owners: Rows::new(1),
+            free: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn prepare(&self, vector: &[f32]) -> Vec<f32> {
+        self.metric.prepare(vector, self.dimensions)
+    }
+
+    pub(crate) fn insert(&mut self, owner: u32, vector: &[f32]) -> u32 {
+        let id = self.free.pop_first().unwrap_or(self.owners.len() as u32);
+        let vector = self.prepare(vector);
+        self.elements.extend_to(id);
+        self.elements.get_mut(id).copy_from_slice(&vector);
+        self.owners.extend_to(id);
+        self.set_owner(id, Some(owner));
+        id
+    }
+
+    /// Frees the id of a removed vector, and all memory if that was the last.
+    pub(crate) fn release(&mut self, id: u32) {
+        assert!(self.free.insert(id), "an id is released once");
+        if self.free.len() == self.owners.len() {
+            self.elements.clear();
+            self.owners.clear();
+            self.free.clear();
+        }
+    }
+
+    pub(crate) fn vector(&self, id: u32) -> &[f32] {
+        self.elements.get(id)
+    }
+
+    /// `None` for every id but that of a live vector.
+    pub(crate) fn owner(&self, id: u32) -> Option<u32> {
+        if (id as usize) < self.owners.len() {
+            self.owners.get(id)[0]
+        } else {
+            None
+        }
+    }
+
+    pub(crate) fn set_owner(&mut self, id: u32, owner: Option<u32>) {
+        self.owners.get_mut(id)[0] = owner;
+    }
+
+    pub(crate) fn distance(&self, prepared: &[f32], id: u32) -> f32 {
+        self.metric.distance(prepared, self.vector(id))
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.elements.memory_bytes()
+            + self.owners.memory_bytes()
+            + tree_bytes::<u32>(self.free.len())
+    }
+}
+
+/// An estimate for a B-tree with that many entries. Ascending insertions leave its nodes half full.
+pub(crate) fn tree_bytes<Entry>(len: usize) -> usize {
+    len * (2 * size_of::<Entry>() + 4)
+}
