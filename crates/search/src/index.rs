@@ -1,5 +1,7 @@
 //! The documents of one shard that a schema covers.
 
+mod layouts;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -73,15 +75,26 @@ pub struct Found {
 
 /// The rank beyond which a document cannot be among the wanted ones.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Cutoff;
+pub struct Cutoff {
+    /// The last wanted hit, if there are as many as wanted.
+    last: Option<Hit>,
+    /// For KNN, the k-th nearest, if there are that many.
+    farthest: Option<Hit>,
+}
 
 /// What scores need to know of all shards. Sums are integers, so that they do not depend on the order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     documents: u64,
     /// For each term of the query, the documents that have it.
-    frequencies: BTreeMap<Vec<u8>, u64>,
+    frequencies: Frequencies,
+    /// For each stem of the query, the documents that have another term with it.
+    stem_frequencies: Frequencies,
+    /// For each field, the tokens in all documents.
+    tokens: Vec<u64>,
 }
+
+type Frequencies = BTreeMap<Vec<u8>, u64>;
 
 impl Statistics {
     /// Adds those of another shard.
