@@ -1,11 +1,51 @@
 //! The definition of an index.
 
+mod parse;
+#[cfg(test)]
+mod tests;
+
 use std::fmt;
 use std::sync::Arc;
+
+use vectors::{Element, Metric};
 
 use crate::Error;
 use crate::expression::Expression;
 use crate::text::{Language, StopWords};
+
+/// The most fields of a schema.
+pub const FIELDS_MAX: usize = 1024;
+/// The most prefixes of a schema.
+pub const PREFIXES_MAX: usize = 1024;
+/// The most stop words of a schema.
+pub const STOP_WORDS_MAX: usize = 1024;
+/// The longest identifier, alias, prefix or stop word.
+pub const NAME_BYTES_MAX: usize = 4096;
+/// The largest `WEIGHT` of a field.
+pub const WEIGHT_MAX: f64 = 1e9;
+/// The largest `DIM`.
+pub const DIMENSIONS_MAX: usize = 32_768;
+/// The largest `M`.
+pub const LINKS_MAX: usize = 512;
+/// The largest `EF_CONSTRUCTION`, which bounds the time for linking one vector.
+pub const EF_CONSTRUCTION_MAX: usize = 4096;
+/// The largest `EF_RUNTIME` of a field.
+pub const EF_RUNTIME_MAX: usize = 1_000_000;
+
+const ELEMENTS: [(&str, Element); 6] = [
+    ("FLOAT32", Element::Float32),
+    ("FLOAT64", Element::Float64),
+    ("FLOAT16", Element::Float16),
+    ("BFLOAT16", Element::BFloat16),
+    ("INT8", Element::Int8),
+    ("UINT8", Element::Uint8),
+];
+
+const METRICS: [(&str, Metric); 3] = [
+    ("L2", Metric::L2),
+    ("IP", Metric::InnerProduct),
+    ("COSINE", Metric::Cosine),
+];
 
 /// The type of the keys that an index has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +93,32 @@ pub struct Identifier {
     pub path: Option<Arc<json::Path>>,
 }
 
+impl Identifier {
+    /// # Errors
+    /// It is not a valid path, for JSON documents.
+    pub fn parse(text: &[u8], key_type: KeyType) -> Result<Identifier, Error> {
+        let invalid = |reason: &dyn fmt::Display| {
+            Error::Invalid(format!("Invalid JSONPath '{}': {reason}", shown(text)))
+        };
+        let path = match key_type {
+            KeyType::Hash => None,
+            KeyType::Json => {
+                let text = str::from_utf8(text).map_err(|it| invalid(&it))?;
+                Some(Arc::new(
+                    json::Path::parse(text).map_err(|it| invalid(&it))?,
+                ))
+            }
+        };
+        let text = text.to_vec();
+        Ok(Identifier { text, path })
+    }
+}
+
+/// The start of a client's argument, for an error message of one line.
+pub(crate) fn shown(text: &[u8]) -> String {
+    String::from_utf8_lossy(&text[..text.len().min(128)]).replace(char::is_control, " ")
+}
+
 impl fmt::Debug for Identifier {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}", self.text.escape_ascii())
@@ -70,7 +136,7 @@ pub struct Field {
     pub kind: FieldKind,
     /// `SORTABLE`.
     pub is_sortable: bool,
-    /// `UNF`: it sorts without lower-casing.
+    /// `UNF`: it sorts without lower-casing. As in Redis, `SORTABLE` implies it for JSON, numbers and case-sensitive tags.
     pub is_unnormalized: bool,
     /// Unless `NOINDEX`.
     pub is_indexed: bool,
@@ -107,19 +173,46 @@ pub enum FieldKind {
     Vector(VectorField),
 }
 
-/// The attributes of a `VECTOR` field.
+impl FieldKind {
+    /// As in `FT.CREATE`.
+    pub fn name(&self) -> &'static str {
+        match self {
+            FieldKind::Text { .. } => "TEXT",
+            FieldKind::Tag { .. } => "TAG",
+            FieldKind::Numeric => "NUMERIC",
+            FieldKind::Geo => "GEO",
+            FieldKind::Vector(_) => "VECTOR",
+        }
+    }
+}
+
+/// The attributes of a `VECTOR` field. `INITIAL_CAP`, `BLOCK_SIZE` and `EPSILON` are hints, which are checked and not kept.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct VectorField {
     /// `TYPE`.
-    pub element: vectors::Element,
+    pub element: Element,
     /// `DIM`.
     pub dimensions: usize,
     /// `DISTANCE_METRIC`.
-    pub metric: vectors::Metric,
+    pub metric: Metric,
     /// For `HNSW`; `None` for `FLAT`.
     pub graph: Option<vectors::Graph>,
     /// `EF_RUNTIME`.
     pub ef_runtime: usize,
+}
+
+impl VectorField {
+    /// Its `TYPE` as in `FT.CREATE`.
+    pub fn element_name(&self) -> &'static str {
+        let found = ELEMENTS.iter().find(|it| it.1 == self.element);
+        found.map_or("", |it| it.0)
+    }
+
+    /// Its `DISTANCE_METRIC` as in `FT.CREATE`.
+    pub fn metric_name(&self) -> &'static str {
+        let found = METRICS.iter().find(|it| it.1 == self.metric);
+        found.map_or("", |it| it.0)
+    }
 }
 
 impl Schema {
@@ -128,7 +221,7 @@ impl Schema {
     /// # Errors
     /// They are invalid, or name an option that is not supported.
     pub fn parse(args: &[&[u8]]) -> Result<Schema, Error> {
-        todo!()
+        parse::schema(args)
     }
 
     /// The field with that name.

@@ -2,6 +2,39 @@
 
 use std::ops::Range;
 
+use rust_stemmers::{Algorithm, Stemmer};
+
+/// The longest term that is stemmed. A longer one is its own stem.
+pub const STEMMED_BYTES_MAX: usize = 128;
+
+/// The default comes first.
+const LANGUAGES: [(&str, Algorithm); 18] = [
+    ("english", Algorithm::English),
+    ("arabic", Algorithm::Arabic),
+    ("danish", Algorithm::Danish),
+    ("dutch", Algorithm::Dutch),
+    ("finnish", Algorithm::Finnish),
+    ("french", Algorithm::French),
+    ("german", Algorithm::German),
+    ("greek", Algorithm::Greek),
+    ("hungarian", Algorithm::Hungarian),
+    ("italian", Algorithm::Italian),
+    ("norwegian", Algorithm::Norwegian),
+    ("portuguese", Algorithm::Portuguese),
+    ("romanian", Algorithm::Romanian),
+    ("russian", Algorithm::Russian),
+    ("spanish", Algorithm::Spanish),
+    ("swedish", Algorithm::Swedish),
+    ("tamil", Algorithm::Tamil),
+    ("turkish", Algorithm::Turkish),
+];
+
+const DEFAULT_STOP_WORDS: [&str; 33] = [
+    "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it",
+    "no", "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these",
+    "they", "this", "to", "was", "will", "with",
+];
+
 /// A language that has a stemmer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Language(u8);
@@ -9,17 +42,25 @@ pub struct Language(u8);
 impl Language {
     /// By its English name in any case. The default is English.
     pub fn by_name(name: &[u8]) -> Option<Language> {
-        todo!()
+        (0..LANGUAGES.len() as u8)
+            .map(Language)
+            .find(|it| name.eq_ignore_ascii_case(it.name().as_bytes()))
     }
 
     /// In lower case.
     pub fn name(self) -> &'static str {
-        todo!()
+        LANGUAGES[usize::from(self.0)].0
     }
 
     /// The stem of a term in lower case, which may be the term itself.
     pub fn stem(self, term: &[u8]) -> Vec<u8> {
-        todo!()
+        let stemmer = Stemmer::create(LANGUAGES[usize::from(self.0)].1);
+        str::from_utf8(term)
+            .ok()
+            .filter(|word| word.len() <= STEMMED_BYTES_MAX)
+            .map(|word| stemmer.stem(word))
+            .filter(|stem| !stem.is_empty())
+            .map_or_else(|| term.to_vec(), |stem| stem.into_owned().into_bytes())
     }
 }
 
@@ -30,21 +71,117 @@ pub struct StopWords(pub Option<Vec<Vec<u8>>>);
 impl StopWords {
     /// Whether a term in lower case is one. `None` stands for the default list.
     pub fn contains(&self, term: &[u8]) -> bool {
-        todo!()
+        match &self.0 {
+            Some(words) => words.iter().any(|word| word == term),
+            None => DEFAULT_STOP_WORDS.iter().any(|it| it.as_bytes() == term),
+        }
     }
 }
 
 /// Unicode lower case. Bytes that are not UTF-8 stay.
 pub fn lower_case(text: &[u8]) -> Vec<u8> {
-    todo!()
+    if text.is_ascii() {
+        return text.to_ascii_lowercase();
+    }
+    let mut lower = Vec::with_capacity(text.len());
+    for chunk in text.utf8_chunks() {
+        // `str::to_lowercase` has a rule for a final sigma, by which a prefix would not match its word.
+        for letter in chunk.valid().chars().flat_map(char::to_lowercase) {
+            lower.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+        }
+        lower.extend_from_slice(chunk.invalid());
+    }
+    lower
 }
 
-/// Whether a byte that is not escaped ends a token.
+/// Whether a byte that is not escaped ends a token. As in Redis, a line break does not.
 pub fn is_separator(byte: u8) -> bool {
-    todo!()
+    matches!(byte, b' ' | b'\t') || byte.is_ascii_punctuation() && !matches!(byte, b'_' | b'\\')
 }
 
 /// Visits each token: its term, in lower case and without escapes, and where it stands. Stop words are among them.
+///
+/// Terms have no control characters, except for an escaped tab, and are never empty.
 pub fn tokenize(text: &[u8], visit: &mut dyn FnMut(&[u8], Range<usize>)) {
-    todo!()
+    let (mut term, mut span, mut is_escaped) = (Vec::new(), 0..0, false);
+    let mut finish = |term: &mut Vec<u8>, span: Range<usize>| {
+        if !term.is_ascii() {
+            visit(&lower_case(term), span);
+        } else if !term.is_empty() {
+            visit(term, span);
+        }
+        term.clear();
+    };
+    for (at, &byte) in text.iter().enumerate() {
+        if !is_escaped && byte == b'\\' {
+            is_escaped = true;
+            continue;
+        }
+        if !is_escaped && is_separator(byte) {
+            finish(&mut term, span.clone());
+        } else if byte == b'\t' || !byte.is_ascii_control() {
+            if term.is_empty() {
+                span.start = at - usize::from(is_escaped);
+            }
+            term.push(byte.to_ascii_lowercase());
+            span.end = at + 1;
+        }
+        is_escaped = false;
+    }
+    finish(&mut term, span);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tokens(text: &str) -> String {
+        let mut found = Vec::new();
+        tokenize(text.as_bytes(), &mut |term, span| {
+            found.push(format!("{}@{span:?}", str::from_utf8(term).unwrap()));
+        });
+        found.join("|")
+    }
+
+    #[test]
+    fn punctuation_separates_tokens_unless_it_is_escaped() {
+        assert_eq!(
+            tokens("The a_b,\tC-3"),
+            "the@0..3|a_b@4..7|c@9..10|3@11..12"
+        );
+        assert_eq!(tokens(r"a\-b \ c\d"), "a-b@0..4| cd@5..10");
+        assert_eq!(tokens(r"a\\ b\"), r"a\@0..3|b@4..5");
+        assert_eq!(tokens(r" .. \"), "");
+    }
+
+    #[test]
+    fn control_characters_are_dropped() {
+        assert_eq!(tokens("a\r\nb.\n \nc\n"), "ab@0..4|c@8..9");
+    }
+
+    #[test]
+    fn lower_case_covers_unicode_and_keeps_other_bytes() {
+        assert_eq!(tokens("ÄRGER ΟΔΟΣ"), "ärger@0..6|οδοσ@7..15");
+        assert_eq!(lower_case(b"A\xff\xc3\x84\xc3"), b"a\xff\xc3\xa4\xc3");
+    }
+
+    #[test]
+    fn each_language_has_its_own_stems() {
+        let stem = |name: &str, term: &[u8]| Language::by_name(name.as_bytes()).unwrap().stem(term);
+        assert_eq!(Language::default().name(), "english");
+        assert_eq!(stem("English", b"running"), b"run");
+        assert_eq!(stem("GERMAN", "häuser".as_bytes()), b"haus");
+        assert_eq!(stem("english", b"\xffrunning"), b"\xffrunning");
+        let long = "running".repeat(20).into_bytes();
+        assert_eq!(stem("english", &long), long);
+        assert_eq!(Language::by_name(b"chinese"), None);
+    }
+
+    #[test]
+    fn a_list_of_stop_words_replaces_the_default() {
+        let own = StopWords(Some(vec![b"foo".to_vec()]));
+        let found = |words: &StopWords| [b"the", b"foo"].map(|it| words.contains(it));
+        assert_eq!(found(&StopWords(None)), [true, false]);
+        assert_eq!(found(&own), [false, true]);
+    }
 }
