@@ -1,9 +1,27 @@
 //! Reads the values of a schema's fields from a hash or a JSON document.
+//!
+//! A path may match several values, or one array of them. Nulls among them are skipped. Whether a document fails depends only on its content.
+
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::borrow::Cow;
 
-use crate::schema::Schema;
-use crate::text::Language;
+use json::{Kind, View};
+use vectors::Element;
+
+use crate::Value;
+use crate::expression::Expression;
+use crate::schema::{Field, FieldId, FieldKind, Identifier, KeyType, Schema, VectorField, shown};
+use crate::text::{Language, lower_case};
+
+/// The steps of [`json::Work`] that the paths of a schema may take in one document, besides [`PATH_STEPS_PER_BYTE`].
+pub const PATH_STEPS_MAX: usize = 4_000_000;
+/// The further steps for each byte of the document's text.
+pub const PATH_STEPS_PER_BYTE: usize = 32;
+
+/// The latitudes beyond this have no geohash, and Redis refuses them.
+const LATITUDE_MAX: f64 = 85.051_128_78;
 
 /// The fields of a hash.
 pub trait Hash {
@@ -19,7 +37,7 @@ pub enum Source<'s> {
     /// A hash.
     Hash(&'s dyn Hash),
     /// A JSON document.
-    Json(json::View<'s>),
+    Json(View<'s>),
 }
 
 /// What one field of a document has. JSON can give several values.
@@ -59,5 +77,284 @@ pub fn extract(
     key: &[u8],
     source: Source<'_>,
 ) -> Result<Option<Extracted>, String> {
-    todo!()
+    if source.key_type() != schema.key_type {
+        return Ok(None);
+    }
+    let mut reader = Reader::new(source);
+    if let Some((_, filter)) = &schema.filter
+        && !reader.passes(filter, schema, key)?
+    {
+        return Ok(None);
+    }
+    let mut fields = Vec::with_capacity(schema.fields.len());
+    for field in &schema.fields {
+        let failure = |reason| format!("Field `{}`: {reason}", shown(&field.name));
+        fields.push(reader.values(field).map_err(failure)?);
+    }
+    let mut read = |identifier: &Option<Identifier>| match identifier {
+        Some(identifier) => reader.first(identifier),
+        None => Ok(Value::Null),
+    };
+    let language = match read(&schema.language_field)? {
+        Value::Text(name) => Language::by_name(&name),
+        _ => None,
+    };
+    let score = match numeric(read(&schema.score_field)?) {
+        Value::Number(score) => score.clamp(0.0, 1.0),
+        _ => schema.default_score,
+    };
+    Ok(Some(Extracted {
+        fields,
+        language: language.unwrap_or(schema.language),
+        score,
+    }))
+}
+
+/// The text by which a `TEXT` field sorts: the first of its [`Values::Texts`].
+pub fn sort_text(schema: &Schema, field: FieldId, source: Source<'_>) -> Option<Vec<u8>> {
+    let field = schema.fields.get(usize::from(field))?;
+    match Reader::new(source).values(field) {
+        Ok(Values::Texts(texts)) if source.key_type() == schema.key_type => {
+            texts.into_iter().next()
+        }
+        _ => None,
+    }
+}
+
+impl Source<'_> {
+    /// The type of its key.
+    pub fn key_type(self) -> KeyType {
+        match self {
+            Source::Hash(_) => KeyType::Hash,
+            Source::Json(_) => KeyType::Json,
+        }
+    }
+}
+
+/// One document, and the work that is left for it.
+struct Reader<'s> {
+    source: Source<'s>,
+    work: json::Work,
+}
+
+impl<'s> Reader<'s> {
+    fn new(source: Source<'s>) -> Reader<'s> {
+        let text_bytes = match source {
+            Source::Hash(_) => 0,
+            Source::Json(root) => root.size().text_bytes,
+        };
+        let work = json::Work::within(PATH_STEPS_MAX + PATH_STEPS_PER_BYTE * text_bytes);
+        Reader { source, work }
+    }
+
+    fn select(&mut self, identifier: &Identifier, root: View<'s>) -> Result<Vec<View<'s>>, String> {
+        let Some(path) = &identifier.path else {
+            return Ok(Vec::new());
+        };
+        let found = path.select(root, &mut self.work).and_then(|found| {
+            // Matches can overlap or repeat, so their copies could be far larger than the document.
+            let bytes = found.iter().map(|it| it.size().text_bytes).sum();
+            self.work.spend(bytes).map(|()| found)
+        });
+        found.map_err(|error| error.to_string())
+    }
+
+    fn first(&mut self, identifier: &Identifier) -> Result<Value, String> {
+        let value = match self.source {
+            Source::Hash(hash) => hash.get(&identifier.text).map(|it| Value::Text(it.into())),
+            Source::Json(root) => self.select(identifier, root)?.first().map(|it| value(*it)),
+        };
+        Ok(value.unwrap_or_default())
+    }
+
+    /// A filter that fails, as for a missing operand, does not hold.
+    fn passes(&mut self, filter: &Expression, schema: &Schema, key: &[u8]) -> Result<bool, String> {
+        let mut values = Vec::new();
+        for name in filter.properties() {
+            values.push(match schema.field(name) {
+                _ if name == b"__key" => Value::Text(key.to_vec()),
+                Some((_, field)) if field.kind == FieldKind::Numeric => {
+                    numeric(self.first(&field.identifier)?)
+                }
+                Some((_, field)) => self.first(&field.identifier)?,
+                None => match Identifier::parse(name, schema.key_type) {
+                    Ok(identifier) => self.first(&identifier)?,
+                    Err(_) => Value::Null,
+                },
+            });
+        }
+        Ok(filter.holds(&|at| &values[at]) == Ok(true))
+    }
+
+    fn values(&mut self, field: &Field) -> Result<Values, String> {
+        match self.source {
+            Source::Hash(hash) => match hash.get(&field.identifier.text) {
+                Some(text) => from_texts(field, vec![text.into_owned()]),
+                None => Ok(Values::Missing),
+            },
+            Source::Json(root) => from_json(field, self.select(&field.identifier, root)?),
+        }
+    }
+}
+
+/// A JSON value as expressions see it. A boolean is 0 or 1, and an array or an object is its text.
+pub(crate) fn value(view: View<'_>) -> Value {
+    match view.kind() {
+        Kind::Null => Value::Null,
+        Kind::Boolean => Value::Number(f64::from(view.boolean() == Some(true))),
+        Kind::Number => view
+            .number()
+            .map_or(Value::Null, |it| Value::Number(it.to_f64())),
+        _ => Value::Text(
+            view.string()
+                .unwrap_or_else(|| view.to_text())
+                .into_owned()
+                .into(),
+        ),
+    }
+}
+
+/// Turns the text of a number into that number, and keeps any other value.
+pub(crate) fn numeric(value: Value) -> Value {
+    match &value {
+        Value::Text(text) => number(text).map_or(value, Value::Number),
+        _ => value,
+    }
+}
+
+fn number(text: &[u8]) -> Option<f64> {
+    let number: f64 = str::from_utf8(text).ok()?.parse().ok()?;
+    let overflows = number.is_infinite() && text.iter().any(u8::is_ascii_digit);
+    (!number.is_nan() && !overflows).then_some(number)
+}
+
+fn point(text: &[u8]) -> Result<(f64, f64), String> {
+    let parse = || {
+        let at = text.iter().position(|it| matches!(it, b',' | b' '))?;
+        Some((
+            number(&text[..at])?,
+            number(text[at + 1..].trim_ascii_start())?,
+        ))
+    };
+    match parse() {
+        Some(point) if point.0.abs() <= 180.0 && point.1.abs() <= LATITUDE_MAX => Ok(point),
+        Some(_) => Err(format!("Invalid geo coordinates: '{}'", shown(text))),
+        None => Err(format!("Invalid geo string: '{}'", shown(text))),
+    }
+}
+
+fn from_texts(field: &Field, texts: Vec<Vec<u8>>) -> Result<Values, String> {
+    let each = texts.iter().map(Vec::as_slice);
+    match &field.kind {
+        FieldKind::Text { .. } => Ok(Values::Texts(texts)),
+        &FieldKind::Tag {
+            separator,
+            is_case_sensitive,
+        } => {
+            // Without a separator, Redis does not trim either.
+            let tags = each
+                .flat_map(|text| text.split(|byte| Some(*byte) == separator))
+                .map(|tag| separator.map_or(tag, |_| tag.trim_ascii()))
+                .filter(|tag| field.indexes_empty || !tag.is_empty())
+                .map(|tag| match is_case_sensitive {
+                    true => tag.to_vec(),
+                    false => lower_case(tag),
+                })
+                .collect();
+            Ok(Values::Tags(
+                tags,
+                texts.into_iter().next().unwrap_or_default(),
+            ))
+        }
+        FieldKind::Numeric => each
+            .map(|text| {
+                number(text).ok_or_else(|| format!("Invalid numeric value: '{}'", shown(text)))
+            })
+            .collect::<Result<_, _>>()
+            .map(Values::Numbers),
+        FieldKind::Geo => each
+            .map(point)
+            .collect::<Result<_, _>>()
+            .map(Values::Points),
+        FieldKind::Vector(field) => each
+            .map(|blob| blob_vector(field, blob))
+            .collect::<Result<_, _>>()
+            .map(Values::Vectors),
+    }
+}
+
+fn from_json(field: &Field, mut matches: Vec<View<'_>>) -> Result<Values, String> {
+    let is_vector = matches!(field.kind, FieldKind::Vector(_));
+    if let [only] = matches[..]
+        && only.kind() == Kind::Array
+        && !is_vector
+    {
+        matches = only.children().map(|it| it.value).collect();
+    }
+    matches.retain(|it| it.kind() != Kind::Null);
+    if matches.is_empty() {
+        return Ok(Values::Missing);
+    }
+    let each = matches.into_iter();
+    let mismatch = |view: View<'_>| {
+        let (found, wanted) = (view.kind(), field.kind.name());
+        format!("Invalid JSON type: {found:?} cannot be indexed as {wanted}")
+    };
+    match &field.kind {
+        FieldKind::Numeric => each
+            .map(|view| Ok(view.number().ok_or_else(|| mismatch(view))?.to_f64()))
+            .collect::<Result<_, _>>()
+            .map(Values::Numbers),
+        FieldKind::Vector(field) => each
+            .map(|view| match view.kind() {
+                Kind::Array => json_vector(field, view),
+                _ => Err(mismatch(view)),
+            })
+            .collect::<Result<_, _>>()
+            .map(Values::Vectors),
+        kind => {
+            let text = |view: View<'_>| match (kind, view.kind()) {
+                (FieldKind::Tag { .. }, Kind::Boolean) => Ok(view.to_text().as_bytes().to_vec()),
+                _ => Ok(view
+                    .string()
+                    .ok_or_else(|| mismatch(view))?
+                    .into_owned()
+                    .into()),
+            };
+            from_texts(field, each.map(text).collect::<Result<_, String>>()?)
+        }
+    }
+}
+
+fn blob_vector(field: &VectorField, blob: &[u8]) -> Result<Vec<f32>, String> {
+    let (found, expected) = (blob.len(), field.dimensions * field.element.size_bytes());
+    let vector = field.element.decode(blob, field.dimensions);
+    vector.ok_or_else(|| match found == expected {
+        true => "Invalid vector element: it is not finite".to_owned(),
+        false => format!("Could not add vector with blob size {found} (expected size {expected})"),
+    })
+}
+
+fn json_vector(field: &VectorField, array: View<'_>) -> Result<Vec<f32>, String> {
+    let (found, expected) = (array.len(), field.dimensions);
+    if found != expected {
+        return Err(format!(
+            "Invalid vector length. Expected {expected}, got {found}"
+        ));
+    }
+    // A query's blob has the field's type, so a vector must be rounded to that type to be at distance 0 from itself.
+    let round = |number: f64| match field.element {
+        Element::Float32 | Element::Float64 => Some(number),
+        Element::Float16 => json::Precision::F16.round(number),
+        Element::BFloat16 => json::Precision::BF16.round(number),
+        Element::Int8 => Some(number).filter(|it| *it == f64::from(*it as i8)),
+        Element::Uint8 => Some(number).filter(|it| *it == f64::from(*it as u8)),
+    };
+    let mut vector = Vec::with_capacity(expected);
+    for (at, child) in array.children().enumerate() {
+        let element = child.value.number().and_then(|it| round(it.to_f64()));
+        let element = element.map(|it| it as f32).filter(|it| it.is_finite());
+        vector.push(element.ok_or_else(|| format!("Invalid vector element at index {at}"))?);
+    }
+    Ok(vector)
 }
