@@ -121,6 +121,6 @@ mod tests {
                 digest = Rng::of(digest, bits.into()).draw();
             }
         }
-        assert_eq!(digest, 3139911409328205500);
+        assert_eq!(digest, 3_139_911_409_328_205_500);
     }
 }

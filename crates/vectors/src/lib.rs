@@ -1,6 +1,10 @@
 //! Distances between vectors, and the nearest neighbours of one. This crate knows neither keys nor commands.
+//!
+//! Changes take effect at once, and leave the graph's work to [`Vectors::link`]. Until then, queries
+//! scan new vectors and route through removed ones. The same calls give the same results everywhere.
 
 mod element;
+mod hnsw;
 mod kernel;
 mod metric;
 mod rows;
@@ -9,15 +13,21 @@ mod store;
 use std::collections::BTreeSet;
 
 pub use element::Element;
+use hnsw::Hnsw;
 pub use metric::Metric;
 use store::{Store, tree_bytes};
 
-/// The parameters of an HNSW graph.
+/// The most [`Graph::links`].
+pub const LINKS_MAX: usize = 512;
+/// The largest [`Graph::ef_construction`].
+pub const EF_CONSTRUCTION_MAX: usize = 4096;
+
+/// The parameters of an HNSW graph. They are clamped to their ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Graph {
-    /// The links of a node on each level above the lowest, which has twice as many.
+    /// The links of a node on each level above the lowest, which has twice as many. From 2 to [`LINKS_MAX`].
     pub links: usize,
-    /// The candidates that an insertion considers.
+    /// The candidates that an insertion considers. From `links` to [`EF_CONSTRUCTION_MAX`].
     pub ef_construction: usize,
 }
 
@@ -33,30 +43,41 @@ pub struct Vectors {
     store: Store,
     /// The live vectors that are not in the graph. Every query scans them.
     unlinked: BTreeSet<u32>,
+    graph: Option<Hnsw>,
+    /// The distances that a sweep may compute before the next insertion: as many as the last one did.
+    sweep_credit: usize,
 }
 
 impl Vectors {
     /// The seed decides the levels of the graph's nodes.
     pub fn new(dimensions: usize, metric: Metric, graph: Option<Graph>, seed: u64) -> Vectors {
-        let _ = (graph, seed);
         Vectors {
             store: Store::new(dimensions, metric),
             unlinked: BTreeSet::new(),
+            graph: graph.map(|parameters| Hnsw::new(parameters, seed)),
+            sweep_credit: 0,
         }
     }
 
-    /// Adds a vector in constant time. It is unlinked, but found at once. An owner may have several.
+    /// Adds a vector without computing a distance. It is unlinked, but found at once. An owner may have several.
+    ///
+    /// Here and in other methods, elements that are missing or not finite count as 0, and surplus ones are ignored.
     pub fn insert(&mut self, owner: u32, vector: &[f32]) -> VectorId {
         let id = self.store.insert(owner, vector);
         self.unlinked.insert(id);
         VectorId(id)
     }
 
-    /// Removes one in constant time. [`Vectors::link`] repairs the graph.
+    /// Removes one without computing a distance, unless it is removed already. [`Vectors::link`] repairs the graph.
     pub fn remove(&mut self, id: VectorId) {
-        if self.unlinked.remove(&id.0) {
-            self.store.set_owner(id.0, None);
-            self.store.release(id.0);
+        if self.store.owner(id.0).is_none() {
+            return;
+        }
+        self.store.set_owner(id.0, None);
+        let is_linked = !self.unlinked.remove(&id.0);
+        match &mut self.graph {
+            Some(graph) if is_linked => graph.remove(&mut self.store, id.0),
+            _ => self.store.release(id.0),
         }
     }
 
@@ -73,14 +94,38 @@ impl Vectors {
     }
 
     /// Links and repairs until it has computed about that many distances. Returns how many it has.
+    ///
+    /// It finishes the node that it has begun, and counts a step without distances as one.
     pub fn link(&mut self, distances: usize) -> usize {
-        let _ = distances;
-        0
+        let Some(graph) = &mut self.graph else {
+            return 0;
+        };
+        let mut spent = 0;
+        while spent < distances {
+            let may_sweep = graph.backlog() > 0;
+            // Insertions and a sweep take turns, so that neither starves.
+            let must_sweep = may_sweep && (self.sweep_credit > 0 || graph.is_mostly_removed());
+            if !must_sweep && let Some(id) = self.unlinked.pop_first() {
+                let cost = graph.insert(&self.store, id);
+                self.sweep_credit = cost;
+                spent += cost;
+            } else if may_sweep {
+                let cost = graph.sweep(&mut self.store);
+                self.sweep_credit = self.sweep_credit.saturating_sub(cost);
+                spent += cost;
+            } else {
+                break;
+            }
+        }
+        spent
     }
 
-    /// The vectors that [`Vectors::link`] has yet to link or to remove.
+    /// The vectors that [`Vectors::link`] has yet to link or to remove; 0 exactly if it has nothing to do.
+    /// Removed vectors wait uncounted until they are a tenth of the graph.
     pub fn backlog(&self) -> usize {
-        0
+        self.graph
+            .as_ref()
+            .map_or(0, |graph| self.unlinked.len() + graph.backlog())
     }
 
     /// Prepares a query.
@@ -88,7 +133,7 @@ impl Vectors {
         Probe(self.store.prepare(vector))
     }
 
-    /// It is never NaN, and has the same bits on every processor.
+    /// It is never NaN, and has the same bits on every processor. For a removed vector it is infinite.
     pub fn distance(&self, probe: &Probe, id: VectorId) -> f32 {
         match self.store.owner(id.0) {
             Some(_) => self.store.distance(&probe.0, id.0),
@@ -98,6 +143,7 @@ impl Vectors {
 
     /// Visits the owner and distance of candidates for the nearest vectors of `accepted` owners: the `ef` best that a walk of the graph
     /// finds, and all unlinked ones. Without a graph, those are all. Returns the distances computed, or `None` beyond `limit` of them.
+    /// In that case it has visited nothing.
     pub fn candidates(
         &self,
         probe: &Probe,
@@ -106,13 +152,18 @@ impl Vectors {
         accepted: &dyn Fn(u32) -> bool,
         visit: &mut dyn FnMut(u32, f32),
     ) -> Option<usize> {
-        let _ = (ef, kernel::prefetch);
-        let mut spent = 0;
+        let (linked, mut spent) = match &self.graph {
+            Some(graph) => graph.nearest(&self.store, &probe.0, ef, limit, accepted),
+            None => (Vec::new(), 0),
+        };
         let owned = |&id: &u32| Some((id, self.store.owner(id).filter(|&owner| accepted(owner))?));
         let unlinked = self.unlinked.iter().filter_map(owned);
         let left = limit.checked_sub(spent)?;
         if self.unlinked.len() > left && unlinked.clone().nth(left).is_some() {
             return None;
+        }
+        for (owner, distance) in linked {
+            visit(owner, distance);
         }
         for (id, owner) in unlinked {
             visit(owner, self.store.distance(&probe.0, id));
@@ -123,6 +174,8 @@ impl Vectors {
 
     /// The memory that it takes, in constant time.
     pub fn memory_bytes(&self) -> usize {
-        self.store.memory_bytes() + tree_bytes::<u32>(self.unlinked.len())
+        self.store.memory_bytes()
+            + tree_bytes::<u32>(self.unlinked.len())
+            + self.graph.as_ref().map_or(0, Hnsw::memory_bytes)
     }
 }

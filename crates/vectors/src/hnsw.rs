@@ -1,0 +1,159 @@
+//! The graph (Malkov, Yashunin: Efficient and Robust Approximate Nearest Neighbor Search Using
+//! Hierarchical Navigable Small World Graphs, 2016), with three additions.
+//!
+//! - The *ring* is a cycle through all nodes, which walks of the lowest level follow like a link. Pruning
+//!   can take the last link to a node, but every node stays reachable from every other.
+//! - A vector that equals a node becomes its *twin*, and has no links. Equal nodes would link only to
+//!   each other, and trap walks.
+//! - A node with neither an owner nor twins is *vacant*. It is a node like any other until a
+//!   [sweep] *condemns* it. From then on it only routes: it gains no links, and is neither in the ring
+//!   nor the entry.
+
+mod linking;
+mod links;
+mod sweep;
+#[cfg(test)]
+mod tests;
+mod walk;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::Rng;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::rows::Rows;
+use crate::store::{Store, tree_bytes};
+use crate::{EF_CONSTRUCTION_MAX, Graph, LINKS_MAX};
+use links::Links;
+use sweep::Sweep;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Role {
+    #[default]
+    Outside,
+    Node,
+    Condemned,
+    TwinOf(u32),
+}
+
+/// What the graph knows of an id. Only nodes use more than the role.
+#[derive(Clone, Copy, Default)]
+struct Slot {
+    role: Role,
+    /// The highest on which it has links.
+    level: u8,
+    twins: u32,
+    /// Its neighbours in the ring.
+    next: u32,
+    previous: u32,
+}
+
+pub(crate) struct Hnsw {
+    parameters: Graph,
+    seed: u64,
+    rng: Rng,
+    slots: Rows<Slot>,
+    links: Links,
+    /// Where walks begin: a node of the highest level.
+    entry: Option<u32>,
+    /// The size of the ring.
+    nodes: usize,
+    /// The nodes by the hash of their vectors. One that collides is missing, and gets no twins.
+    by_content: BTreeMap<u64, u32>,
+    /// Pairs of a node and its twin.
+    twins: BTreeSet<(u32, u32)>,
+    vacant: BTreeSet<u32>,
+    condemned: BTreeSet<u32>,
+    sweep: Option<Sweep>,
+}
+
+impl Hnsw {
+    pub(crate) fn new(parameters: Graph, seed: u64) -> Hnsw {
+        let links = parameters.links.clamp(2, LINKS_MAX);
+        let ef_construction = parameters.ef_construction.clamp(links, EF_CONSTRUCTION_MAX);
+        Hnsw {
+            parameters: Graph {
+                links,
+                ef_construction,
+            },
+            seed,
+            rng: Rng::new(seed),
+            slots: Rows::new(1),
+            links: Links::new(links),
+            entry: None,
+            nodes: 0,
+            by_content: BTreeMap::new(),
+            twins: BTreeSet::new(),
+            vacant: BTreeSet::new(),
+            condemned: BTreeSet::new(),
+            sweep: None,
+        }
+    }
+
+    /// Adds a live vector as a node or a twin. Returns the distances computed, and at least 1.
+    pub(crate) fn insert(&mut self, store: &Store, id: u32) -> usize {
+        self.slots.extend_to(id);
+        let node = *self.by_content.entry(self.hash(store, id)).or_insert(id);
+        if node == id || store.vector(node) != store.vector(id) {
+            return 1 + self.insert_node(store, id);
+        }
+        self.slot_mut(id).role = Role::TwinOf(node);
+        self.slot_mut(node).twins += 1;
+        self.twins.insert((node, id));
+        self.vacant.remove(&node);
+        1
+    }
+
+    /// Removes an inserted vector that has lost its owner. A twin is released at once, a node by a sweep.
+    pub(crate) fn remove(&mut self, store: &mut Store, id: u32) {
+        let mut node = id;
+        if let Role::TwinOf(original) = self.slot(id).role {
+            node = original;
+            self.twins.remove(&(node, id));
+            self.slot_mut(node).twins -= 1;
+            *self.slot_mut(id) = Slot::default();
+            store.release(id);
+        }
+        if self.slot(node).twins == 0 && store.owner(node).is_none() {
+            self.vacant.insert(node);
+        }
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.slots.memory_bytes()
+            + self.links.memory_bytes()
+            + tree_bytes::<[u32; 3]>(self.by_content.len())
+            + tree_bytes::<(u32, u32)>(self.twins.len())
+            + tree_bytes::<u32>(self.vacant.len() + self.condemned.len())
+    }
+
+    /// The owners of a node and of its twins. The first is `None` if the node itself was removed.
+    fn owners(&self, store: &Store, node: u32) -> impl Iterator<Item = Option<u32>> {
+        let has_twins = self.slot(node).twins > 0;
+        let twins = has_twins.then(|| self.twins.range((node, 0)..=(node, u32::MAX)));
+        let twins = twins.into_iter().flatten().map(|&(_, twin)| twin);
+        std::iter::once(node).chain(twins).map(|id| store.owner(id))
+    }
+
+    fn hash(&self, store: &Store, id: u32) -> u64 {
+        let bytes: Vec<_> = store.vector(id).iter().map(|x| x.to_le_bytes()).collect();
+        xxh3_64_with_seed(bytes.as_flattened(), self.seed)
+    }
+
+    fn is_node(&self, id: u32) -> bool {
+        self.slot(id).role == Role::Node
+    }
+
+    fn slot(&self, id: u32) -> &Slot {
+        &self.slots.get(id)[0]
+    }
+
+    fn slot_mut(&mut self, id: u32) -> &mut Slot {
+        &mut self.slots.get_mut(id)[0]
+    }
+
+    fn join_ring(&mut self, previous: u32, next: u32) {
+        self.slot_mut(previous).next = next;
+        self.slot_mut(next).previous = previous;
+    }
+}

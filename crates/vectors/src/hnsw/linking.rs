@@ -1,0 +1,157 @@
+//! The choice of links, for a new node and for one whose neighbours are condemned.
+
+use super::walk::{Neighbour, Walk};
+use super::{Hnsw, Role, Slot};
+use crate::store::Store;
+
+/// The highest level. With the fewest links, one node in 2^24 reaches it.
+const LEVEL_MAX: u8 = 24;
+
+impl Hnsw {
+    /// Algorithm 1 of the paper. Returns the distances computed.
+    pub(super) fn insert_node(&mut self, store: &Store, node: u32) -> usize {
+        let Some(entry) = self.entry else {
+            self.entry = Some(node);
+            self.add_node(node);
+            return 0;
+        };
+        let top = self.add_node(node);
+        let shared_top = top.min(self.slot(entry).level);
+        let mut walk = Walk::new(self, store, store.vector(node), self.walk_limit());
+        let mut nearest = walk.descend(entry, shared_top);
+        let mut levels = Vec::new();
+        for level in (0..=shared_top).rev() {
+            let candidates = walk.nearest_nodes(nearest, level, self.parameters.ef_construction);
+            nearest = candidates[0];
+            levels.push((level, candidates));
+        }
+        let mut spent = walk.spent;
+        for (level, candidates) in levels {
+            let targets = select(store, &candidates, &[], self.parameters.links, &mut spent);
+            self.links.set(node, level, &targets);
+            for target in targets {
+                spent += self.add_link(store, target, node, level);
+            }
+        }
+        self.join_ring(node, self.slot(nearest.node).next);
+        self.join_ring(nearest.node, node);
+        if top > shared_top {
+            self.entry = Some(node);
+        }
+        spent
+    }
+
+    /// Adds a node without links, in a ring of its own. Returns its level.
+    fn add_node(&mut self, node: u32) -> u8 {
+        let mut level = 0;
+        while level < LEVEL_MAX && self.rng.index(self.parameters.links) == 0 {
+            level += 1;
+        }
+        *self.slot_mut(node) = Slot {
+            role: Role::Node,
+            level,
+            twins: 0,
+            next: node,
+            previous: node,
+        };
+        self.links.add_node(node, level);
+        self.nodes += 1;
+        level
+    }
+
+    /// Replaces the links to condemned nodes on one level. Returns the distances computed.
+    pub(super) fn repair(&mut self, store: &Store, node: u32, level: u8) -> usize {
+        let targets = self.links.get(node, level);
+        if targets.iter().all(|&target| self.is_node(target)) {
+            return 0;
+        }
+        let (kept, lost): (Vec<u32>, Vec<u32>) =
+            targets.iter().partition(|&&target| self.is_node(target));
+        let mut candidates = kept.clone();
+        let mut spent = 0;
+        if lost.len() <= kept.len() {
+            let beyond = lost.iter().flat_map(|&lost| self.links.get(lost, level));
+            candidates.extend(beyond.filter(|&&target| self.is_node(target)));
+        } else {
+            // The neighbours' neighbours are likely to be condemned too.
+            let mut walk = Walk::new(self, store, store.vector(node), self.walk_limit());
+            let start = Neighbour::of(store, store.vector(node), node);
+            let found = walk.nearest_nodes(start, level, self.links.capacity(0));
+            candidates.extend(found.iter().map(|neighbour| neighbour.node));
+            spent += walk.spent;
+        }
+        candidates.retain(|&candidate| candidate != node);
+        candidates.sort_unstable();
+        candidates.dedup();
+        let candidates = rank(store, node, &candidates, &mut spent);
+        let targets = select(
+            store,
+            &candidates,
+            &kept,
+            self.links.capacity(level),
+            &mut spent,
+        );
+        self.links.set(node, level, &targets);
+        for target in targets.into_iter().filter(|target| !kept.contains(target)) {
+            spent += self.add_link(store, target, node, level);
+        }
+        spent
+    }
+
+    /// Adds a link, and prunes if there are too many. Returns the distances computed.
+    fn add_link(&mut self, store: &Store, from: u32, to: u32, level: u8) -> usize {
+        let targets = self.links.get(from, level);
+        if targets.contains(&to) {
+            return 0;
+        }
+        let mut targets = [targets, &[to]].concat();
+        let mut spent = 0;
+        let capacity = self.links.capacity(level);
+        if targets.len() > capacity {
+            let candidates = rank(store, from, &targets, &mut spent);
+            targets = select(store, &candidates, &[], capacity, &mut spent);
+        }
+        self.links.set(from, level, &targets);
+        spent
+    }
+
+    /// Bounds a walk among mostly condemned nodes, which could cover the graph. Others stay well below.
+    fn walk_limit(&self) -> usize {
+        4 * self.parameters.ef_construction.max(64) * self.links.capacity(0)
+    }
+}
+
+/// The candidates in ascending order of their distance from the node.
+fn rank(store: &Store, node: u32, candidates: &[u32], spent: &mut usize) -> Vec<Neighbour> {
+    *spent += candidates.len();
+    let neighbour = |&candidate: &u32| Neighbour::of(store, store.vector(node), candidate);
+    let mut ranked: Vec<_> = candidates.iter().map(neighbour).collect();
+    ranked.sort_unstable();
+    ranked
+}
+
+/// Selects up to `count` of the ranked candidates: those in `kept`, and those that are not closer to an
+/// earlier selected one than to the node (algorithm 4 of the paper).
+fn select(
+    store: &Store,
+    candidates: &[Neighbour],
+    kept: &[u32],
+    count: usize,
+    spent: &mut usize,
+) -> Vec<u32> {
+    let mut selected = Vec::with_capacity(count);
+    let mut free = count - kept.len();
+    for &Neighbour { node, distance } in candidates {
+        let is_closer = |&other: &u32| {
+            *spent += 1;
+            store.distance(store.vector(node), other) < distance
+        };
+        if kept.contains(&node) {
+            selected.push(node);
+        } else if free > 0 && !selected.iter().any(is_closer) {
+            selected.push(node);
+            free -= 1;
+        }
+    }
+    selected
+}

@@ -1,0 +1,321 @@
+//! Tests of [`Vectors`] against a scan, and of the graph's invariants.
+
+use super::*;
+use crate::{Metric, VectorId, Vectors};
+
+const DIMENSIONS: usize = 16;
+const DEFAULT: Option<Graph> = Some(Graph {
+    links: 16,
+    ef_construction: 200,
+});
+const SPARSE: Option<Graph> = Some(Graph {
+    links: 2,
+    ef_construction: 4,
+});
+
+/// Vectors with distinct owners, and a source of points in 20 clusters.
+struct Fixture {
+    vectors: Vectors,
+    live: Vec<(VectorId, u32)>,
+    inserted: u32,
+    rng: Rng,
+}
+
+impl Fixture {
+    fn new(metric: Metric, graph: Option<Graph>, seed: u64) -> Fixture {
+        let vectors = Vectors::new(DIMENSIONS, metric, graph, seed);
+        Fixture {
+            vectors,
+            live: Vec::new(),
+            inserted: 0,
+            rng: Rng::new(!seed),
+        }
+    }
+
+    fn point(&mut self) -> [f32; DIMENSIONS] {
+        let unit = |rng: &mut Rng| rng.below(2001) as f32 / 1000.0 - 1.0;
+        let mut centre = Rng::new(self.rng.below(20));
+        [(); DIMENSIONS].map(|()| unit(&mut centre) + 0.4 * unit(&mut self.rng))
+    }
+
+    fn insert(&mut self, vector: &[f32]) -> VectorId {
+        let id = self.vectors.insert(self.inserted, vector);
+        self.live.push((id, self.inserted));
+        self.inserted += 1;
+        id
+    }
+
+    fn add(&mut self, count: usize) {
+        for _ in 0..count {
+            let point = self.point();
+            self.insert(&point);
+        }
+    }
+
+    fn remove(&mut self, count: usize) {
+        for _ in 0..count.min(self.live.len()) {
+            let (id, _) = self.live.swap_remove(self.rng.index(self.live.len()));
+            self.vectors.remove(id);
+        }
+    }
+
+    fn settle(&mut self) {
+        while self.vectors.backlog() > 0 {
+            assert!((1..20_000).contains(&self.vectors.link(1000)));
+        }
+        assert_eq!(self.vectors.link(1000), 0);
+        self.check();
+    }
+
+    /// The candidates in ascending order, and the distances computed.
+    fn query(
+        &self,
+        vector: &[f32],
+        ef: usize,
+        accepted: fn(u32) -> bool,
+    ) -> (Vec<(f32, u32)>, usize) {
+        let (probe, mut found) = (self.vectors.probe(vector), Vec::new());
+        let mut visit = |owner, distance| found.push((distance, owner));
+        let spent = self
+            .vectors
+            .candidates(&probe, ef, usize::MAX, &accepted, &mut visit);
+        found.sort_by(|a, b| a.partial_cmp(b).unwrap());
+        (found, spent.unwrap())
+    }
+
+    fn scan(&self, vector: &[f32], accepted: fn(u32) -> bool) -> Vec<(f32, u32)> {
+        let probe = self.vectors.probe(vector);
+        let live = self.live.iter().filter(|&&(_, owner)| accepted(owner));
+        let mut all: Vec<_> = live
+            .map(|&(id, owner)| (self.vectors.distance(&probe, id), owner))
+            .collect();
+        all.sort_unstable_by(|a, b| a.partial_cmp(b).unwrap());
+        all
+    }
+
+    /// Demands a recall@10 of 0.95 at an ef of 20, with a fraction of the distances of a scan.
+    #[track_caller]
+    fn assert_recall(&mut self, accepted: fn(u32) -> bool, most_distances: usize) {
+        let (mut hits, mut distances) = (0, 0);
+        for _ in 0..50 {
+            let point = self.point();
+            let tenth = self.scan(&point, accepted)[9].0;
+            let (found, spent) = self.query(&point, 20, accepted);
+            assert_eq!(found.len(), 20);
+            hits += found[..10].iter().filter(|hit| hit.0 <= tenth).count();
+            distances += spent;
+        }
+        assert!(hits >= 475, "{hits} of 500 found");
+        assert!(distances / 50 <= most_distances, "{distances} distances");
+    }
+
+    fn check(&self) {
+        let Vectors {
+            store,
+            unlinked,
+            graph: Some(graph),
+            ..
+        } = &self.vectors
+        else {
+            return;
+        };
+        let mut ring = BTreeSet::new();
+        let mut cursor = graph.entry;
+        while let Some(node) = cursor.filter(|&node| ring.insert(node)) {
+            assert_eq!(graph.slot(graph.slot(node).next).previous, node);
+            assert!(graph.slot(node).level <= graph.slot(graph.entry.unwrap()).level);
+            cursor = Some(graph.slot(node).next);
+        }
+        assert_eq!(
+            (ring.len(), graph.by_content.len()),
+            (graph.nodes, graph.nodes)
+        );
+        let may_route = matches!(graph.sweep, Some(Sweep::Condemn | Sweep::Repair { .. }));
+        let mut owned = unlinked.len();
+        for id in 0..graph.slots.len() as u32 {
+            let slot = graph.slot(id);
+            assert_eq!(ring.contains(&id), slot.role == Role::Node);
+            assert_eq!(graph.condemned.contains(&id), slot.role == Role::Condemned);
+            if slot.role != Role::Node {
+                continue;
+            }
+            let owners = graph.owners(store, id).flatten().count();
+            assert_eq!(graph.vacant.contains(&id), owners == 0);
+            owned += owners;
+            for level in 0..=slot.level {
+                let targets = graph.links.get(id, level);
+                for (index, &target) in targets.iter().enumerate() {
+                    assert!(target != id && !targets[..index].contains(&target));
+                    assert!(graph.slot(target).level >= level);
+                    assert!(
+                        graph.is_node(target) || may_route && graph.condemned.contains(&target)
+                    );
+                }
+            }
+        }
+        assert_eq!(owned, self.live.len());
+    }
+}
+
+#[test]
+fn recall_holds_for_each_metric_and_with_a_filter() {
+    for metric in [Metric::L2, Metric::InnerProduct, Metric::Cosine] {
+        let mut fixture = Fixture::new(metric, DEFAULT, 1);
+        fixture.add(1500);
+        fixture.settle();
+        fixture.assert_recall(|_| true, 250);
+        fixture.assert_recall(|owner| owner % 10 == 0, 900);
+    }
+}
+
+#[test]
+fn recall_holds_through_churn() {
+    let mut fixture = Fixture::new(Metric::L2, DEFAULT, 2);
+    fixture.add(2000);
+    fixture.settle();
+    for _ in 0..20 {
+        fixture.remove(70);
+        fixture.add(70);
+        fixture.settle();
+    }
+    fixture.assert_recall(|_| true, 250);
+    assert!(
+        fixture.live.iter().all(|(id, _)| id.0 < 2400),
+        "ids are reused"
+    );
+    for (removed, added) in [(1000, 1000), (2000, 2000), (1800, 0)] {
+        fixture.remove(removed);
+        fixture.add(added);
+        fixture.settle();
+        fixture.assert_recall(|_| true, 250);
+    }
+    fixture.remove(200);
+    fixture.settle();
+    assert_eq!(fixture.vectors.memory_bytes(), 0);
+}
+
+#[test]
+fn duplicates_neither_trap_a_walk_nor_get_lost() {
+    let mut fixture = Fixture::new(Metric::Cosine, DEFAULT, 3);
+    let mut repeated = [(); 10].map(|()| fixture.point());
+    repeated[0] = [0.0; DIMENSIONS];
+    for round in 0..200 {
+        for vector in &repeated {
+            fixture.insert(vector);
+        }
+        fixture.add(if round < 100 { 0 } else { 10 });
+    }
+    for removed in [0, 1500] {
+        fixture.remove(removed);
+        fixture.settle();
+        fixture.assert_recall(|_| true, 250);
+        let mut equal = fixture.scan(&repeated[1], |_| true);
+        equal.retain(|hit| hit.0 == 0.0);
+        assert_eq!(fixture.query(&repeated[1], equal.len(), |_| true).0, equal);
+    }
+}
+
+#[test]
+fn a_vector_that_returns_takes_its_vacant_node() {
+    let mut fixture = Fixture::new(Metric::L2, DEFAULT, 4);
+    fixture.add(100);
+    let point = fixture.point();
+    fixture.insert(&point);
+    fixture.settle();
+    for _ in 0..20 {
+        fixture.vectors.remove(fixture.live.pop().unwrap().0);
+        assert_eq!(fixture.insert(&point), VectorId(101));
+        assert_eq!(fixture.vectors.link(usize::MAX), 1);
+    }
+    assert_eq!(fixture.query(&point, 1, |_| true).0, [(0.0, 120)]);
+}
+
+#[test]
+fn every_live_vector_is_reachable_after_every_step() {
+    for seed in 0..24 {
+        let metric = [Metric::L2, Metric::InnerProduct, Metric::Cosine][seed as usize % 3];
+        let mut fixture = Fixture::new(metric, SPARSE.filter(|_| seed > 0), seed);
+        for step in 0..600 {
+            let count = fixture.rng.index(6);
+            match fixture.rng.below(8) {
+                0 | 1 => fixture.add(count),
+                2 => _ = fixture.insert(&[count as f32; DIMENSIONS]),
+                3 => fixture.remove(if step % 200 > 170 { 10 * count } else { count }),
+                _ => {
+                    let is_idle = fixture.vectors.backlog() == 0;
+                    assert_eq!(
+                        fixture.vectors.link(1 + count * count * count) == 0,
+                        is_idle
+                    );
+                }
+            }
+            fixture.check();
+            let point = fixture.point();
+            let found = fixture.query(&point, usize::MAX, |owner| owner % 7 > 0).0;
+            assert_eq!(
+                found,
+                fixture.scan(&point, |owner| owner % 7 > 0),
+                "seed {seed}"
+            );
+        }
+        fixture.settle();
+    }
+}
+
+#[test]
+fn a_query_beyond_its_limit_visits_nothing() {
+    for (graph, unlinked) in [(None, 0), (DEFAULT, 0), (DEFAULT, 30)] {
+        let mut fixture = Fixture::new(Metric::L2, graph, 5);
+        fixture.add(200);
+        fixture.settle();
+        fixture.add(unlinked);
+        let point = fixture.point();
+        let (found, spent) = fixture.query(&point, 10, |owner| owner % 2 == 0);
+        assert_eq!(found.len(), graph.map_or(100, |_| 10 + unlinked / 2));
+        let (vectors, even) = (&fixture.vectors, |owner| owner % 2 == 0);
+        let probe = vectors.probe(&point);
+        assert_eq!(
+            vectors.candidates(&probe, 10, spent, &even, &mut |_, _| ()),
+            Some(spent)
+        );
+        for limit in [0, spent - 1] {
+            assert_eq!(
+                vectors.candidates(&probe, 10, limit, &even, &mut |_, _| panic!()),
+                None
+            );
+        }
+    }
+}
+
+#[test]
+fn only_a_live_vector_is_compared_or_changes_its_owner() {
+    let mut fixture = Fixture::new(Metric::Cosine, DEFAULT, 6);
+    let [id, removed] = [[2.0, 0.0], [0.0, 2.0]].map(|vector| fixture.insert(&vector));
+    fixture.settle();
+    let vectors = &mut fixture.vectors;
+    assert!(vectors.equals(id, &[5.0, 0.0]) && !vectors.equals(id, &[5.0, 1.0]));
+    vectors.set_owner(id, 7);
+    assert_eq!(vectors.backlog(), 0);
+    for gone in [removed, removed, VectorId(u32::MAX)] {
+        vectors.remove(gone);
+        vectors.set_owner(gone, 8);
+        assert!(!vectors.equals(gone, &[0.0, 2.0]));
+    }
+    assert_eq!(fixture.query(&[0.0, 1.0], 10, |_| true).0, [(1.0, 7)]);
+}
+
+#[test]
+fn memory_is_close_to_the_raw_size() {
+    const RAW_BYTES: usize = 384 * 4;
+    let graph = Graph {
+        links: 16,
+        ef_construction: 16,
+    };
+    let mut vectors = Vectors::new(384, Metric::L2, Some(graph), 7);
+    for count in 1..=1100 {
+        vectors.insert(count, &[count as f32; 384]);
+        vectors.link(usize::MAX);
+        let tenths = if count < 200 { 23 } else { 14 };
+        assert!(vectors.memory_bytes() <= 500 + count as usize * RAW_BYTES * tenths / 10);
+    }
+}

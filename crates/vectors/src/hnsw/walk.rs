@@ -1,0 +1,217 @@
+//! The search for the nodes nearest to a vector. Its memory is proportional to the nodes that it reaches.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::BinaryHeap;
+
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
+
+use super::Hnsw;
+use crate::kernel;
+use crate::store::Store;
+
+/// A node and its distance from some vector. They are ordered by distance, then by node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Neighbour {
+    pub(super) distance: f32,
+    pub(super) node: u32,
+}
+
+impl Neighbour {
+    pub(super) fn of(store: &Store, vector: &[f32], node: u32) -> Neighbour {
+        Neighbour {
+            distance: store.distance(vector, node),
+            node,
+        }
+    }
+}
+
+impl Ord for Neighbour {
+    fn cmp(&self, other: &Neighbour) -> Ordering {
+        self.distance
+            .total_cmp(&other.distance)
+            .then(self.node.cmp(&other.node))
+    }
+}
+
+impl PartialOrd for Neighbour {
+    fn partial_cmp(&self, other: &Neighbour) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Neighbour {
+    fn eq(&self, other: &Neighbour) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Neighbour {}
+
+pub(super) struct Walk<'a> {
+    graph: &'a Hnsw,
+    store: &'a Store,
+    vector: &'a [f32],
+    /// The distances computed and the twins examined. Beyond the limit, searches end early.
+    pub(super) spent: usize,
+    limit: usize,
+    seen: HashTable<u32>,
+    frontier: BinaryHeap<Reverse<Neighbour>>,
+    batch: Vec<u32>,
+}
+
+impl<'a> Walk<'a> {
+    pub(super) fn new(graph: &'a Hnsw, store: &'a Store, vector: &'a [f32], limit: usize) -> Self {
+        Walk {
+            graph,
+            store,
+            vector,
+            spent: 0,
+            limit,
+            seen: HashTable::with_capacity(graph.nodes.min(1024)),
+            frontier: BinaryHeap::with_capacity(128),
+            batch: Vec::with_capacity(graph.links.capacity(0) + 1),
+        }
+    }
+
+    /// Descends greedily from a node, and returns the one at which a search of that level begins.
+    pub(super) fn descend(&mut self, from: u32, level: u8) -> Neighbour {
+        let mut nearest = Neighbour::of(self.store, self.vector, from);
+        self.spent += 1;
+        for above in (level + 1..=self.graph.slot(from).level).rev() {
+            nearest = self.nearest_nodes(nearest, above, 1)[0];
+        }
+        nearest
+    }
+
+    /// Searches for nodes that are not condemned. It finds some unless the start is condemned.
+    pub(super) fn nearest_nodes(
+        &mut self,
+        start: Neighbour,
+        level: u8,
+        ef: usize,
+    ) -> Vec<Neighbour> {
+        let graph = self.graph;
+        self.search(start, level, ef, |node, _| graph.is_node(node))
+    }
+
+    /// The `ef` nearest nodes that count, in ascending order (algorithm 2 of the paper). The others only route.
+    fn search(
+        &mut self,
+        start: Neighbour,
+        level: u8,
+        ef: usize,
+        counts: impl Fn(u32, &mut usize) -> bool,
+    ) -> Vec<Neighbour> {
+        let mut best = BinaryHeap::with_capacity(ef.min(1024) + 1);
+        let is_beyond = |best: &BinaryHeap<Neighbour>, neighbour: Neighbour| {
+            best.len() >= ef && best.peek().is_none_or(|&worst| neighbour > worst)
+        };
+        self.seen.clear();
+        self.frontier.clear();
+        self.see(start.node);
+        self.frontier.push(Reverse(start));
+        if counts(start.node, &mut self.spent) {
+            best.push(start);
+        }
+        while let Some(Reverse(nearest)) = self.frontier.pop() {
+            if self.spent > self.limit || is_beyond(&best, nearest) {
+                break;
+            }
+            self.batch_unseen(nearest.node, level);
+            self.spent += self.batch.len();
+            for &node in &self.batch {
+                let neighbour = Neighbour::of(self.store, self.vector, node);
+                if is_beyond(&best, neighbour) {
+                    continue;
+                }
+                self.frontier.push(Reverse(neighbour));
+                if counts(node, &mut self.spent) {
+                    best.push(neighbour);
+                    if best.len() > ef {
+                        best.pop();
+                    }
+                }
+            }
+        }
+        best.into_sorted_vec()
+    }
+
+    /// Collects the next nodes before any is compared, so that their cache misses overlap.
+    fn batch_unseen(&mut self, node: u32, level: u8) {
+        let graph = self.graph;
+        let ring = (level == 0).then(|| graph.slot(node).next);
+        self.batch.clear();
+        for target in graph.links.get(node, level).iter().copied().chain(ring) {
+            if self.see(target) {
+                kernel::prefetch(self.store.vector(target));
+                self.batch.push(target);
+            }
+        }
+    }
+
+    /// Returns whether the node is new to this search.
+    fn see(&mut self, node: u32) -> bool {
+        let hash = |&node: &u32| u64::from(node).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        match self.seen.entry(hash(&node), |&other| other == node, hash) {
+            Entry::Occupied(_) => false,
+            Entry::Vacant(entry) => {
+                entry.insert(node);
+                true
+            }
+        }
+    }
+}
+
+impl Hnsw {
+    /// The owners and distances of the `ef` best accepted vectors that a walk finds, and the distances
+    /// computed. The result is incomplete if those exceed the limit.
+    pub(crate) fn nearest(
+        &self,
+        store: &Store,
+        vector: &[f32],
+        ef: usize,
+        limit: usize,
+        accepted: &dyn Fn(u32) -> bool,
+    ) -> (Vec<(u32, f32)>, usize) {
+        let Some(entry) = self
+            .entry
+            .filter(|_| ef > 0 && self.vacant.len() < self.nodes)
+        else {
+            return (Vec::new(), 0);
+        };
+        let mut walk = Walk::new(self, store, vector, limit);
+        let start = walk.descend(entry, 0);
+        // A node counts once, however many twins it has, so that they do not narrow the search.
+        let nodes = walk.search(start, 0, ef, |node, spent| {
+            self.accepted_owners(store, node, limit, accepted, spent)
+                .next()
+                .is_some()
+        });
+        let mut found = Vec::with_capacity(nodes.len());
+        for Neighbour { node, distance } in nodes {
+            let owners = self.accepted_owners(store, node, limit, accepted, &mut walk.spent);
+            found.extend(owners.take(ef - found.len()).map(|owner| (owner, distance)));
+        }
+        (found, walk.spent)
+    }
+
+    /// Each twin is charged as a distance, because a node may have any number of rejected ones.
+    fn accepted_owners(
+        &self,
+        store: &Store,
+        node: u32,
+        limit: usize,
+        accepted: &dyn Fn(u32) -> bool,
+        spent: &mut usize,
+    ) -> impl Iterator<Item = u32> {
+        let charged = self
+            .owners(store, node)
+            .enumerate()
+            .map_while(move |(index, owner)| {
+                *spent += usize::from(index > 0);
+                (*spent <= limit).then_some(owner)
+            });
+        charged.flatten().filter(move |&owner| accepted(owner))
+    }
+}
