@@ -1,9 +1,26 @@
 //! The fields of a document that a reply or an aggregation gets.
 
+mod highlight;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use json::{Kind, View};
+
+use self::highlight::Marker;
 use crate::query::Query;
-use crate::schema::Schema;
-use crate::source::Source;
+use crate::schema::{FieldKind, Identifier, KeyType, Schema};
+use crate::source::{self, Source};
 use crate::{Error, Value, Work};
+
+/// The most names in `RETURN` or `LOAD`.
+pub const NAMED_MAX: usize = 4096;
+/// The most bytes that are loaded from one document, with all repetitions and highlighting.
+pub const LOADED_BYTES_MAX: usize = 512 << 20;
+
+/// The steps of [`json::Work`] in one of [`Work`].
+const JSON_STEPS: usize = 4;
 
 /// Names with their values.
 pub type Fields = Vec<(Vec<u8>, Value)>;
@@ -13,7 +30,7 @@ pub type Fields = Vec<(Vec<u8>, Value)>;
 pub struct Projection {
     /// All fields of a hash, or a JSON document as `$`. They follow the named ones, and do not repeat them.
     pub has_all: bool,
-    /// An attribute's name, a hash's field or a JSON path, each with its name in the result.
+    /// An attribute's name, a hash's field or a JSON path, each with its name in the result. Of those with one name, the first counts.
     pub named: Vec<(Vec<u8>, Vec<u8>)>,
     /// From dialect 3 on, a JSON value is an array of all matches.
     pub has_all_matches: bool,
@@ -48,7 +65,80 @@ pub struct Summary {
 }
 
 /// A projection that is prepared for many documents.
-pub struct Loader<'l>(&'l Projection);
+pub struct Loader<'l> {
+    projection: &'l Projection,
+    schema: &'l Schema,
+    columns: Vec<Column<'l>>,
+    /// The names in the result that [`Projection::has_all`] leaves out.
+    taken: BTreeSet<&'l [u8]>,
+    marker: Option<Marker<'l>>,
+}
+
+/// One of [`Projection::named`].
+struct Column<'l> {
+    name: &'l [u8],
+    identifier: Identifier,
+    is_numeric: bool,
+}
+
+/// What the loading of one document may still take.
+struct Budget<'w> {
+    work: &'w mut Work,
+    bytes: usize,
+}
+
+impl Budget<'_> {
+    /// Counts bytes before they are copied.
+    fn copy(&mut self, bytes: usize) -> Result<(), Error> {
+        self.work.spend(4 + bytes as u64 / 16)?;
+        self.bytes = self.bytes.checked_sub(bytes).ok_or_else(|| {
+            let limit = LOADED_BYTES_MAX >> 20;
+            Error::Invalid(format!(
+                "The returned fields of a document exceed {limit} MiB"
+            ))
+        })?;
+        Ok(())
+    }
+
+    fn select<'v>(&mut self, path: &json::Path, root: View<'v>) -> Result<Vec<View<'v>>, Error> {
+        let left = usize::try_from(self.work.left()).unwrap_or(usize::MAX);
+        let mut work = json::Work::within(left.saturating_mul(JSON_STEPS));
+        let found = path.select(root, &mut work);
+        self.work.spend(1 + (work.steps() / JSON_STEPS) as u64)?;
+        found.map_err(|error| Error::Invalid(error.to_string()))
+    }
+
+    /// The value of a hash's field, or the first match of a path.
+    fn first(
+        &mut self,
+        identifier: &Identifier,
+        source: Source<'_>,
+    ) -> Result<Option<Value>, Error> {
+        match (source, &identifier.path) {
+            (Source::Hash(hash), None) => (hash.get(&identifier.text))
+                .map(|text| self.copy(text.len()).map(|()| Value::Text(text.into())))
+                .transpose(),
+            (Source::Json(root), Some(path)) => (self.select(path, root)?.first())
+                .map(|&view| {
+                    self.copy(view.size().text_bytes)
+                        .map(|()| source::value(view))
+                })
+                .transpose(),
+            _ => Ok(None),
+        }
+    }
+
+    fn array(&mut self, elements: &[View<'_>]) -> Result<Value, Error> {
+        self.copy(elements.iter().map(|it| it.size().text_bytes + 1).sum())?;
+        let mut text = vec![b'['];
+        for (at, element) in elements.iter().enumerate() {
+            text.extend((at > 0).then_some(b','));
+            text.extend_from_slice(element.to_text().as_bytes());
+        }
+        text.push(b']');
+        Ok(Value::Text(text))
+    }
+}
 
 impl<'l> Loader<'l> {
     /// The query has the words to highlight.
@@ -60,14 +150,152 @@ impl<'l> Loader<'l> {
         schema: &'l Schema,
         query: &'l Query,
     ) -> Result<Loader<'l>, Error> {
-        todo!()
+        if projection.named.len() > NAMED_MAX {
+            return Err(Error::Invalid(format!(
+                "RETURN and LOAD are limited to {NAMED_MAX} fields"
+            )));
+        }
+        let (mut columns, mut taken) = (Vec::new(), BTreeSet::new());
+        for (wanted, name) in &projection.named {
+            let attribute = schema.field(wanted).map(|it| it.1);
+            let identifier = match attribute {
+                Some(field) => field.identifier.clone(),
+                None if schema.key_type == KeyType::Json && !wanted.starts_with(b"$") => continue,
+                None => Identifier::parse(wanted, schema.key_type)?,
+            };
+            if taken.insert(name.as_slice()) {
+                let is_numeric = attribute.is_some_and(|it| it.kind == FieldKind::Numeric);
+                columns.push(Column {
+                    name,
+                    identifier,
+                    is_numeric,
+                });
+            }
+        }
+        if schema.key_type == KeyType::Hash {
+            // As in Redis, these are not part of the content.
+            let hidden = schema.language_field.iter().chain(&schema.score_field);
+            taken.extend(hidden.map(|it| it.text.as_slice()));
+        }
+        Ok(Loader {
+            projection,
+            schema,
+            columns,
+            taken,
+            marker: Marker::new(projection, schema, query)?,
+        })
     }
 
-    /// The fields that the document has.
+    /// The fields that the document has. A JSON null is [`Value::Null`]; without [`Projection::has_numbers`], all others are texts.
     ///
     /// # Errors
-    /// [`Error::OutOfWork`].
+    /// [`Error::OutOfWork`], or they exceed [`LOADED_BYTES_MAX`] or a limit of paths.
     pub fn load(&self, source: Source<'_>, work: &mut Work) -> Result<Fields, Error> {
-        todo!()
+        let bytes = LOADED_BYTES_MAX;
+        let budget = &mut Budget { work, bytes };
+        let mut language = Value::Null;
+        if let (Some(_), Some(identifier)) = (&self.marker, &self.schema.language_field) {
+            language = budget.first(identifier, source)?.unwrap_or_default();
+        }
+        let language = source::language(self.schema, &language);
+        let mark = |identifier: &[u8], value, budget: &mut Budget<'_>| match (&self.marker, value) {
+            (Some(marker), Value::Text(text)) => marker
+                .apply(identifier, text, language, budget)
+                .map(Value::Text),
+            (_, value) => Ok(value),
+        };
+
+        let mut fields = Vec::with_capacity(self.columns.len());
+        for column in &self.columns {
+            budget.copy(column.name.len())?;
+            let Some(mut value) = self.value(column, source, budget)? else {
+                continue;
+            };
+            if source.key_type() == KeyType::Hash || !self.projection.has_all_matches {
+                value = mark(&column.identifier.text, value, budget)?;
+            }
+            fields.push((column.name.to_vec(), value));
+        }
+        match source {
+            _ if !self.projection.has_all => {}
+            Source::Hash(hash) => {
+                let mut add = |name: &[u8], text: &[u8]| {
+                    budget.copy(name.len() + text.len())?;
+                    if !self.taken.contains(name) {
+                        fields.push((
+                            name.to_vec(),
+                            mark(name, Value::Text(text.to_vec()), budget)?,
+                        ));
+                    }
+                    Ok(())
+                };
+                let mut outcome = Ok(());
+                hash.for_each(&mut |name, text| {
+                    if outcome.is_ok() {
+                        outcome = add(name, text);
+                    }
+                });
+                outcome?;
+            }
+            Source::Json(_) if self.taken.contains(&b"$"[..]) => {}
+            Source::Json(root) if self.projection.has_all_matches => {
+                fields.push((b"$".to_vec(), budget.array(&[root])?));
+            }
+            Source::Json(root) => {
+                budget.copy(root.size().text_bytes)?;
+                fields.push((
+                    b"$".to_vec(),
+                    Value::Text(root.to_text().into_owned().into()),
+                ));
+            }
+        }
+        Ok(fields)
     }
+
+    fn value(
+        &self,
+        column: &Column<'_>,
+        source: Source<'_>,
+        budget: &mut Budget<'_>,
+    ) -> Result<Option<Value>, Error> {
+        let has_numbers = self.projection.has_numbers;
+        let is_numeric = column.is_numeric;
+        let (Source::Json(root), Some(path)) = (source, &column.identifier.path) else {
+            return Ok(budget
+                .first(&column.identifier, source)?
+                .map(|it| match it {
+                    value if is_numeric && has_numbers => source::numeric(value),
+                    Value::Text(text) if is_numeric => Value::Text(shortened(text)),
+                    value => value,
+                }));
+        };
+        let matches = budget.select(path, root)?;
+        let Some(&first) = matches.first() else {
+            return Ok(None);
+        };
+        let is_one_number = is_numeric && matches.len() == 1 && first.kind() == Kind::Number;
+        if self.projection.has_all_matches && !(has_numbers && is_one_number) {
+            return budget.array(&matches).map(Some);
+        }
+        budget.copy(first.size().text_bytes)?;
+        Ok(Some(match first.kind() {
+            Kind::Number if !has_numbers => {
+                Value::Text(shortened(first.to_text().into_owned().into()))
+            }
+            Kind::Boolean if !has_numbers => {
+                Value::Text(vec![b'0' + u8::from(first.boolean() == Some(true))])
+            }
+            _ => source::value(first),
+        }))
+    }
+}
+
+/// The text of a number as Redis returns it, such as `1` for `1.0`, unless that would lose digits.
+fn shortened(text: Vec<u8>) -> Vec<u8> {
+    // From 2^53 on, different integers are the same float.
+    let number = source::number(&text).filter(|it| it.abs() < (1u64 << 53) as f64);
+    let short = number.and_then(|it| Some(Value::Number(it).to_text()?.into_owned()));
+    short
+        .filter(|it| source::number(it) == number)
+        .unwrap_or(text)
 }

@@ -91,23 +91,21 @@ pub fn extract(
         let failure = |reason| format!("Field `{}`: {reason}", shown(&field.name));
         fields.push(reader.values(field).map_err(failure)?);
     }
-    let mut read = |identifier: &Option<Identifier>| match identifier {
-        Some(identifier) => reader.first(identifier),
-        None => Ok(Value::Null),
-    };
-    let language = match read(&schema.language_field)? {
-        Value::Text(name) => Language::by_name(&name),
-        _ => None,
-    };
-    let score = match numeric(read(&schema.score_field)?) {
+    let score = match numeric(reader.optional(schema.score_field.as_ref())?) {
         Value::Number(score) => score.clamp(0.0, 1.0),
         _ => schema.default_score,
     };
     Ok(Some(Extracted {
         fields,
-        language: language.unwrap_or(schema.language),
+        language: language(schema, &reader.optional(schema.language_field.as_ref())?),
         score,
     }))
+}
+
+/// The language of a document, given the value of its language field.
+pub(crate) fn language(schema: &Schema, value: &Value) -> Language {
+    let named = value.to_text().and_then(|name| Language::by_name(&name));
+    named.unwrap_or(schema.language)
 }
 
 /// The text by which a `TEXT` field sorts: the first of its [`Values::Texts`].
@@ -167,6 +165,10 @@ impl<'s> Reader<'s> {
         Ok(value.unwrap_or_default())
     }
 
+    fn optional(&mut self, identifier: Option<&Identifier>) -> Result<Value, String> {
+        identifier.map_or(Ok(Value::Null), |it| self.first(it))
+    }
+
     /// A filter that fails, as for a missing operand, does not hold.
     fn passes(&mut self, filter: &Expression, schema: &Schema, key: &[u8]) -> Result<bool, String> {
         let mut values = Vec::new();
@@ -222,7 +224,7 @@ pub(crate) fn numeric(value: Value) -> Value {
     }
 }
 
-fn number(text: &[u8]) -> Option<f64> {
+pub(crate) fn number(text: &[u8]) -> Option<f64> {
     let number: f64 = str::from_utf8(text).ok()?.parse().ok()?;
     let overflows = number.is_infinite() && text.iter().any(u8::is_ascii_digit);
     (!number.is_nan() && !overflows).then_some(number)
