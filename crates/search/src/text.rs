@@ -7,8 +7,8 @@ use rust_stemmers::{Algorithm, Stemmer};
 /// The longest term that is stemmed. A longer one is its own stem.
 pub const STEMMED_BYTES_MAX: usize = 128;
 
-/// The default comes first.
-const LANGUAGES: [(&str, Algorithm); 18] = [
+/// The default comes first. Greek is left out: in rust-stemmers 1.2 its stemmer panics on some words, such as `ισαισα`.
+const LANGUAGES: [(&str, Algorithm); 17] = [
     ("english", Algorithm::English),
     ("arabic", Algorithm::Arabic),
     ("danish", Algorithm::Danish),
@@ -16,7 +16,6 @@ const LANGUAGES: [(&str, Algorithm); 18] = [
     ("finnish", Algorithm::Finnish),
     ("french", Algorithm::French),
     ("german", Algorithm::German),
-    ("greek", Algorithm::Greek),
     ("hungarian", Algorithm::Hungarian),
     ("italian", Algorithm::Italian),
     ("norwegian", Algorithm::Norwegian),
@@ -175,6 +174,7 @@ mod tests {
         let long = "running".repeat(20).into_bytes();
         assert_eq!(stem("english", &long), long);
         assert_eq!(Language::by_name(b"chinese"), None);
+        assert_eq!(Language::by_name(b"greek"), None);
     }
 
     #[test]
