@@ -1,15 +1,52 @@
 //! The documents of one shard that a schema covers.
+//!
+//! A search over several shards takes no locks:
+//!
+//! 1. If it [needs statistics](Selection::needs_statistics), those of all shards are added.
+//! 2. Each shard [searches](Index::search) and returns its [sequence](Index::sequence). The parts are [merged](Selection::merge).
+//! 3. If no shard's part [may differ](Index::may_differ) since then, the result was true at one moment.
+//!
+//! For the last step, documents are immutable, and the latest changes are remembered with the documents that they replaced.
+//! A query is checked against both documents of each change. Postings and statistics have only the live documents.
 
+mod document;
+mod geo;
 mod layouts;
+mod lexicon;
+mod nearest;
+mod plan;
+mod proximity;
+mod rank;
+mod run;
+mod scoring;
+mod selecting;
+mod slab;
+mod store;
+mod terms;
+#[cfg(test)]
+mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use self::lexicon::Dictionary;
+use self::plan::Plan;
+use self::rank::Rank;
+use self::run::Run;
+use self::store::{Change, Store};
 use crate::content::Fields;
-use crate::query::Query;
-use crate::schema::{FieldId, Schema};
+use crate::query::{Query, Scorer};
+use crate::schema::{FieldId, FieldKind, Schema};
 use crate::source::Extracted;
 use crate::{Error, Value, Work};
+
+/// The most changes that an index remembers for [`Index::may_differ`].
+pub const CHANGES_MAX: usize = 4096;
+/// About the most memory of the documents that those changes have replaced.
+pub const RETIRED_BYTES_MAX: usize = 8 << 20;
+
+/// The number of a document in one index. It is reused after the document is purged.
+type DocumentId = u32;
 
 /// The order of results. Keys break ties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,13 +77,35 @@ pub struct Selection<'q> {
 impl Selection<'_> {
     /// Whether its results depend on the [`Statistics`].
     pub fn needs_statistics(&self) -> bool {
-        todo!()
+        self.needs_scores()
+            && self.count > 0
+            && !matches!(self.query.scorer, Scorer::DisMax | Scorer::DocScore)
+            && scoring::has_words(&self.query.root)
     }
 
     /// The result over all shards, and what [`Index::may_differ`] needs of it.
     pub fn merge(&self, parts: Vec<Found>) -> (Found, Cutoff) {
-        todo!()
+        let mut total = parts
+            .iter()
+            .map(|part| part.total)
+            .fold(0, u64::saturating_add);
+        let mut hits: Vec<Hit> = parts.into_iter().flat_map(|part| part.hits).collect();
+        let mut farthest = None;
+        if let (Some(knn), Some(order)) = (&self.query.knn, self.nearest_order()) {
+            farthest = keep_first(&mut hits, order, knn.count);
+            total = hits.len() as u64;
+        }
+        let last = keep_first(&mut hits, self.resolved_order(), self.count);
+        (Found { total, hits }, Cutoff { last, farthest })
     }
+}
+
+/// Sorts and truncates. Returns the last hit if there are that many.
+fn keep_first(hits: &mut Vec<Hit>, order: Order, count: usize) -> Option<Hit> {
+    // The stable sort merges the parts that are sorted already.
+    hits.sort_by(|one, other| Rank::of(one, order).cmp(&Rank::of(other, order)));
+    hits.truncate(count);
+    hits.last().filter(|_| hits.len() == count).cloned()
 }
 
 /// A document that matches.
@@ -99,7 +158,21 @@ type Frequencies = BTreeMap<Vec<u8>, u64>;
 impl Statistics {
     /// Adds those of another shard.
     pub fn add(&mut self, other: Statistics) {
-        todo!()
+        let add = |sum: &mut u64, part| *sum = sum.saturating_add(part);
+        add(&mut self.documents, other.documents);
+        for (sums, parts) in [
+            (&mut self.frequencies, other.frequencies),
+            (&mut self.stem_frequencies, other.stem_frequencies),
+        ] {
+            for (term, part) in parts {
+                add(sums.entry(term).or_default(), part);
+            }
+        }
+        self.tokens
+            .resize(self.tokens.len().max(other.tokens.len()), 0);
+        for (sum, part) in self.tokens.iter_mut().zip(other.tokens) {
+            add(sum, part);
+        }
     }
 }
 
@@ -123,28 +196,88 @@ pub struct Counts {
 /// Reads the text by which a `TEXT` field that is not `SORTABLE` sorts, given the key.
 pub type ReadText<'r> = dyn FnMut(&[u8], FieldId) -> Option<Vec<u8>> + 'r;
 
-/// See the module.
-pub struct Index;
+/// The documents of one shard, and their latest changes.
+pub struct Index {
+    store: Store,
+    /// The oldest first, each with the memory that it keeps.
+    changes: VecDeque<(Change, usize)>,
+    retired_bytes: usize,
+    sequence: u64,
+}
 
 impl Index {
-    /// An empty one. The seed is for its hash tables and graphs.
+    /// An empty one. The seed is for its graphs.
     pub fn new(schema: Arc<Schema>, seed: u64) -> Index {
-        todo!()
+        Index {
+            store: Store::new(schema, seed),
+            changes: VecDeque::new(),
+            retired_bytes: 0,
+            sequence: 0,
+        }
     }
 
-    /// Replaces or removes the document of a key. That is a change even if its indexed fields stay the same. Returns the steps taken.
+    /// Replaces or removes the document of a key. That is a change even if its indexed fields stay the same,
+    /// but not if the key has no document before or after. Returns the steps taken.
     pub fn put(&mut self, key: &[u8], document: Option<Extracted>) -> u64 {
-        todo!()
+        let mut steps = 0;
+        let change = self.store.put(key, document, &mut steps);
+        if change.old.or(change.new).is_none() {
+            return steps;
+        }
+        if self.changes.len() == CHANGES_MAX {
+            steps += self.forget_oldest();
+        }
+        self.sequence += 1;
+        let retired_bytes = self.store.retired_bytes(change);
+        self.changes.push_back((change, retired_bytes));
+        self.retired_bytes += retired_bytes;
+        while self.retired_bytes > RETIRED_BYTES_MAX {
+            steps += self.forget_oldest();
+        }
+        steps
+    }
+
+    fn forget_oldest(&mut self) -> u64 {
+        self.changes
+            .pop_front()
+            .map_or(0, |(change, retired_bytes)| {
+                self.retired_bytes -= retired_bytes;
+                self.store.purge(change)
+            })
+    }
+
+    /// The earliest sequence since which all changes are remembered.
+    pub fn remembered_since(&self) -> u64 {
+        self.sequence - self.changes.len() as u64
+    }
+
+    /// Frees the documents that were replaced until that sequence. Searches that began earlier [may differ](Index::may_differ) then.
+    /// Returns the steps taken, which are fewer than those of the puts.
+    pub fn forget_before(&mut self, sequence: u64) -> u64 {
+        (self.remembered_since()..sequence.min(self.sequence))
+            .map(|_| self.forget_oldest())
+            .sum()
     }
 
     /// The number of changes so far.
     pub fn sequence(&self) -> u64 {
-        todo!()
+        self.sequence
     }
 
     /// Links vectors for about that many steps. Returns whether some still wait.
     pub fn link(&mut self, steps: u64) -> bool {
-        todo!()
+        let (mut left, mut is_waiting) = (steps, false);
+        for (field, column) in self.store.schema.fields.iter().zip(&mut self.store.columns) {
+            if let (FieldKind::Vector(field), Some(vectors)) = (&field.kind, &mut column.vectors) {
+                let each = plan::distance_steps(field.dimensions) + nearest::WALK_STEPS;
+                if left > 0 {
+                    let distances = vectors.link(left.div_ceil(each) as usize) as u64;
+                    left = left.saturating_sub(distances.saturating_mul(each));
+                }
+                is_waiting |= vectors.backlog() > 0;
+            }
+        }
+        is_waiting
     }
 
     /// This shard's part of the statistics for a query.
@@ -152,7 +285,8 @@ impl Index {
     /// # Errors
     /// [`Error::OutOfWork`].
     pub fn statistics(&self, query: &Query, work: &mut Work) -> Result<Statistics, Error> {
-        todo!()
+        let plan = Plan::new(&self.store, &query.root, work)?;
+        scoring::statistics(&self.store, &plan, work)
     }
 
     /// This shard's part of a result.
@@ -166,7 +300,7 @@ impl Index {
         read_text: &mut ReadText<'_>,
         work: &mut Work,
     ) -> Result<Found, Error> {
-        todo!()
+        Run::new(&self.store, selection, statistics, work)?.search(read_text, work)
     }
 
     /// False only if, with these statistics, no change since that [sequence](Index::sequence) has affected the merged result at any time:
@@ -182,7 +316,20 @@ impl Index {
         cutoff: &Cutoff,
         work: &mut Work,
     ) -> Result<bool, Error> {
-        todo!()
+        if since == self.sequence {
+            return Ok(false);
+        }
+        if !(self.remembered_since()..self.sequence).contains(&since) {
+            return Ok(true);
+        }
+        let changes = self
+            .changes
+            .range((since - self.remembered_since()) as usize..);
+        Run::new(&self.store, selection, statistics, work)?.is_affected(
+            changes.map(|(change, _)| *change),
+            cutoff,
+            work,
+        )
     }
 
     /// The distinct tags of a field, in ascending order.
@@ -190,11 +337,48 @@ impl Index {
     /// # Errors
     /// [`Error::OutOfWork`].
     pub fn tags(&self, field: FieldId, work: &mut Work) -> Result<Vec<Vec<u8>>, Error> {
-        todo!()
+        let mut tags = Vec::new();
+        for (text, id) in self.store.lexicon.scan(Dictionary::Tags(field), &[]) {
+            work.spend(10 + text.len() as u64 / 16)?;
+            if self.store.lexicon.term(id).documents > 0 {
+                tags.push(text.to_vec());
+            }
+        }
+        Ok(tags)
     }
 
-    /// In constant time.
+    /// In a time that does not depend on the documents.
     pub fn counts(&self) -> Counts {
-        todo!()
+        let mut counts = self.store.counts();
+        counts.memory_bytes += (self.changes.capacity() * size_of::<(Change, usize)>()) as u64;
+        counts
     }
+}
+
+/// Bits that sort like the number. Both zeros have the same.
+fn ordered(number: f64) -> u64 {
+    let bits = (number + 0.0).to_bits();
+    if bits >> 63 == 0 {
+        bits | 1 << 63
+    } else {
+        !bits
+    }
+}
+
+fn unordered(bits: u64) -> f64 {
+    f64::from_bits(if bits >> 63 == 1 {
+        bits ^ 1 << 63
+    } else {
+        !bits
+    })
+}
+
+/// About the memory of an allocation.
+fn allocation_bytes(size_bytes: usize) -> usize {
+    size_bytes.next_multiple_of(16)
+}
+
+/// About the memory of entries in a B-tree, whose nodes are a little more than half full.
+fn tree_bytes<T>(entries: usize) -> usize {
+    entries * size_of::<T>() * 7 / 4
 }

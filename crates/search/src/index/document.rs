@@ -1,0 +1,362 @@
+//! The forward index: everything that decides whether one document matches, and how it ranks.
+
+use std::sync::Arc;
+
+use vectors::VectorId;
+
+use super::lexicon::{Dictionary, Lexicon, TermId, entry_bytes};
+use super::{allocation_bytes, ordered};
+use crate::schema::{Field, FieldId, FieldKind, Schema};
+use crate::source::Values;
+use crate::text::{self, Language};
+
+/// In the end of a field's cells: the document lacks the field.
+const MISSING: u32 = 1 << 31;
+const NONE: u32 = u32::MAX;
+/// The cells before the terms of a field.
+const HEADER: usize = 3;
+
+/// An immutable document. Its cells begin with the start of the first field's cells and the end of each field's. Those are:
+///
+/// - `TAG`: two for the sort key, the number of tags, and their terms in ascending order. The sort key is a range of `sort_texts`,
+///   or a term and [`NONE`], or [`NONE`] twice.
+/// - `TEXT`: the same, with a term for each token and each stem; then the position of each; then the position after each value.
+/// - `NUMERIC`: two for each number, which is [`ordered`].
+/// - `GEO`: two for the bits of each longitude and latitude.
+/// - `VECTOR`: the id of each vector.
+#[derive(Default)]
+pub(super) struct Document {
+    pub(super) key: Arc<[u8]>,
+    pub(super) score: f64,
+    /// Its tokens, each with the weight of its field.
+    pub(super) length: f64,
+    language: Language,
+    cells: Box<[u32]>,
+    sort_texts: Box<[u8]>,
+}
+
+impl Document {
+    fn cells(&self, field: FieldId) -> &[u32] {
+        let at = |at: usize| (self.cells[usize::from(field) + at] & !MISSING) as usize;
+        &self.cells[at(0)..at(1)]
+    }
+
+    pub(super) fn lacks(&self, field: FieldId) -> bool {
+        self.cells[usize::from(field) + 1] & MISSING != 0
+    }
+
+    /// Of a `TEXT` or `TAG` field.
+    pub(super) fn terms(&self, field: FieldId) -> Occurrences<'_> {
+        let Some(([.., count], rest)) = self.cells(field).split_first_chunk::<HEADER>() else {
+            return Occurrences::default();
+        };
+        let (terms, rest) = rest.split_at(*count as usize);
+        let (positions, ends) = rest.split_at(terms.len().min(rest.len()));
+        Occurrences {
+            terms,
+            positions,
+            ends,
+        }
+    }
+
+    /// Of a `TEXT` or `TAG` field.
+    pub(super) fn sort_text<'d>(
+        &'d self,
+        field: FieldId,
+        lexicon: &'d Lexicon,
+    ) -> Option<&'d [u8]> {
+        match *self.cells(field).first_chunk()? {
+            [NONE, _] => None,
+            [term, NONE] => Some(&lexicon.term(term).text),
+            [start, end] => Some(&self.sort_texts[start as usize..end as usize]),
+        }
+    }
+
+    /// Of a `NUMERIC` field, [`ordered`].
+    pub(super) fn numbers(&self, field: FieldId) -> impl ExactSizeIterator<Item = u64> {
+        let pairs = self.cells(field).as_chunks().0;
+        pairs.iter().map(|&[high, low]| join(high, low))
+    }
+
+    /// Of a `GEO` field.
+    pub(super) fn points(&self, field: FieldId) -> impl ExactSizeIterator<Item = (f64, f64)> {
+        let float = |high, low| f64::from_bits(join(high, low));
+        let points = self.cells(field).as_chunks().0;
+        (points.iter()).map(move |&[a, b, c, d]| (float(a, b), float(c, d)))
+    }
+
+    /// Of a `VECTOR` field.
+    pub(super) fn vectors(&self, field: FieldId) -> &[u32] {
+        self.cells(field)
+    }
+
+    /// Its allocations, and its entry among the keys.
+    pub(super) fn memory_bytes(&self) -> usize {
+        entry_bytes(&self.key)
+            + allocation_bytes(size_of_val(&*self.cells))
+            + allocation_bytes(self.sort_texts.len())
+    }
+}
+
+fn join(high: u32, low: u32) -> u64 {
+    u64::from(high) << 32 | u64::from(low)
+}
+
+fn split(bits: u64) -> [u32; 2] {
+    [(bits >> 32) as u32, bits as u32]
+}
+
+/// The terms of one field of a document.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Occurrences<'d> {
+    /// In ascending order, with repetitions.
+    pub(super) terms: &'d [TermId],
+    /// For each of them; none for tags.
+    positions: &'d [u32],
+    /// The position after each value.
+    pub(super) ends: &'d [u32],
+}
+
+impl<'d> Occurrences<'d> {
+    /// The number of tokens.
+    pub(super) fn tokens(self) -> u32 {
+        self.ends.last().copied().unwrap_or(0)
+    }
+
+    /// The ascending positions of a term, if it occurs.
+    pub(super) fn find(self, term: TermId) -> Option<&'d [u32]> {
+        let start = self.terms.partition_point(|other| *other < term);
+        (self.terms.get(start) == Some(&term)).then(|| {
+            let count = self.terms[start..].partition_point(|other| *other == term);
+            self.positions.get(start..start + count).unwrap_or_default()
+        })
+    }
+
+    /// Each distinct term with its ascending positions.
+    pub(super) fn distinct(self) -> impl Iterator<Item = (TermId, &'d [u32])> {
+        let mut end = 0;
+        self.terms.chunk_by(|a, b| a == b).map(move |run| {
+            end += run.len();
+            let positions = self.positions.get(end - run.len()..end);
+            (run[0], positions.unwrap_or_default())
+        })
+    }
+}
+
+/// The tokens of a field's values, without stop words. An indexed empty value is one empty token.
+#[derive(Default)]
+pub(super) struct Tokens {
+    bytes: Vec<u8>,
+    token_ends: Vec<usize>,
+    value_ends: Vec<u32>,
+}
+
+impl Tokens {
+    fn get(&self, position: u32) -> &[u8] {
+        let position = position as usize;
+        let start = position.checked_sub(1).map_or(0, |it| self.token_ends[it]);
+        &self.bytes[start..self.token_ends[position]]
+    }
+
+    /// Each token and stem with its position, in ascending order.
+    fn intern(&self, language: Option<Language>, lexicon: &mut Lexicon) -> Vec<(TermId, u32)> {
+        let mut positions: Vec<u32> = (0..self.token_ends.len() as u32).collect();
+        positions.sort_unstable_by_key(|position| self.get(*position));
+        let mut all = Vec::with_capacity(positions.len());
+        for run in positions.chunk_by(|a, b| self.get(*a) == self.get(*b)) {
+            let token = self.get(run[0]);
+            let stem = language.map(|language| language.stem(token));
+            let stem = stem.filter(|stem| stem != token);
+            let stem = stem.map(|stem| lexicon.intern(Dictionary::Stems, &stem));
+            for term in stem
+                .into_iter()
+                .chain([lexicon.intern(Dictionary::Words, token)])
+            {
+                all.extend(run.iter().map(|position| (term, *position)));
+            }
+        }
+        all.sort_unstable();
+        all
+    }
+}
+
+/// A field of a document that is not in the index yet.
+pub(super) enum Draft {
+    Missing,
+    /// With the sort key.
+    Text(Tokens, Option<Vec<u8>>),
+    /// Distinct and ascending, with the sort key.
+    Tags(Vec<Vec<u8>>, Vec<u8>),
+    Cells(Vec<u32>),
+    Vectors(Vec<Vec<f32>>),
+}
+
+/// The text by which a value sorts.
+pub(super) fn sort_text(field: &Field, value: &[u8]) -> Vec<u8> {
+    match field.is_unnormalized {
+        true => value.to_vec(),
+        false => text::lower_case(value),
+    }
+}
+
+impl Draft {
+    /// Values of another type than the field's count as missing.
+    pub(super) fn new(schema: &Schema, field: &Field, values: Values) -> Draft {
+        match (&field.kind, values) {
+            (FieldKind::Text { .. }, Values::Texts(texts)) => {
+                let mut tokens = Tokens::default();
+                for value in texts.iter().filter(|_| field.is_indexed) {
+                    if value.is_empty() && field.indexes_empty {
+                        tokens.token_ends.push(tokens.bytes.len());
+                    }
+                    text::tokenize(value, &mut |token, _| {
+                        if !schema.stop_words.contains(token) {
+                            tokens.bytes.extend_from_slice(token);
+                            tokens.token_ends.push(tokens.bytes.len());
+                        }
+                    });
+                    tokens.value_ends.push(tokens.token_ends.len() as u32);
+                }
+                let first = texts.first().filter(|_| field.is_sortable);
+                Draft::Text(tokens, first.map(|first| sort_text(field, first)))
+            }
+            (FieldKind::Tag { .. }, Values::Tags(mut tags, first)) => {
+                tags.retain(|tag| field.is_indexed && (field.indexes_empty || !tag.is_empty()));
+                tags.sort_unstable();
+                tags.dedup();
+                Draft::Tags(tags, sort_text(field, &first))
+            }
+            (FieldKind::Numeric, Values::Numbers(numbers)) => {
+                Draft::Cells(numbers.into_iter().map(ordered).flat_map(split).collect())
+            }
+            (FieldKind::Geo, Values::Points(points)) => {
+                let floats = points.into_iter().flat_map(<[f64; 2]>::from);
+                Draft::Cells(floats.map(f64::to_bits).flat_map(split).collect())
+            }
+            (FieldKind::Vector(_), Values::Vectors(vectors)) => Draft::Vectors(vectors),
+            _ => Draft::Missing,
+        }
+    }
+
+    /// About the steps that it takes to make and to compare it.
+    pub(super) fn steps(&self) -> u64 {
+        let steps = match self {
+            Draft::Missing => 0,
+            Draft::Text(tokens, key) => {
+                5 * tokens.token_ends.len()
+                    + (tokens.bytes.len() + key.as_ref().map_or(0, Vec::len)) / 4
+            }
+            Draft::Tags(tags, key) => {
+                tags.iter().map(|tag| 5 + tag.len() / 16).sum::<usize>() + key.len() / 4
+            }
+            Draft::Cells(cells) => cells.len(),
+            Draft::Vectors(vectors) => vectors.iter().map(|vector| 1 + vector.len() / 4).sum(),
+        };
+        2 + steps as u64
+    }
+}
+
+/// A document that is not in the index yet.
+pub(super) struct Drafts {
+    pub(super) fields: Vec<Draft>,
+    pub(super) language: Language,
+    pub(super) score: f64,
+}
+
+impl Drafts {
+    /// Whether it would become that document. It needs neither a dictionary nor a stemmer.
+    pub(super) fn equals(
+        &self,
+        document: &Document,
+        lexicon: &Lexicon,
+        is_same_vector: impl Fn(FieldId, VectorId, &[f32]) -> bool,
+    ) -> bool {
+        let is_same = |(draft, field): (&Draft, FieldId)| match draft {
+            Draft::Missing => document.lacks(field),
+            _ if document.lacks(field) => false,
+            Draft::Text(tokens, key) => {
+                let old = document.terms(field);
+                old.ends == tokens.value_ends
+                    && document.sort_text(field, lexicon) == key.as_deref()
+                    && old.distinct().all(|(term, positions)| {
+                        let term = lexicon.term(term);
+                        term.dictionary == Dictionary::Stems
+                            || positions.iter().all(|at| *tokens.get(*at) == *term.text)
+                    })
+            }
+            Draft::Tags(tags, key) => {
+                let old = document.terms(field).terms;
+                old.len() == tags.len()
+                    && document.sort_text(field, lexicon) == Some(key)
+                    && old.iter().all(|term| {
+                        let text = &lexicon.term(*term).text;
+                        tags.binary_search_by(|tag| tag[..].cmp(text)).is_ok()
+                    })
+            }
+            Draft::Cells(cells) => document.cells(field) == cells,
+            Draft::Vectors(vectors) => {
+                let old = document.vectors(field);
+                old.len() == vectors.len()
+                    && (old.iter().zip(vectors))
+                        .all(|(id, vector)| is_same_vector(field, VectorId(*id), vector))
+            }
+        };
+        (self.language, self.score) == (document.language, document.score)
+            && self.fields.iter().zip(0..=FieldId::MAX).all(is_same)
+    }
+
+    /// Interns its terms. `store_vector` gets each vector with its position in the field.
+    pub(super) fn build(
+        &self,
+        key: Arc<[u8]>,
+        schema: &Schema,
+        lexicon: &mut Lexicon,
+        mut store_vector: impl FnMut(FieldId, usize, &[f32]) -> u32,
+    ) -> Document {
+        let mut cells = vec![self.fields.len() as u32 + 1; self.fields.len() + 1];
+        let mut sort_texts = Vec::new();
+        let mut keep = |text: &Vec<u8>| {
+            sort_texts.extend_from_slice(text);
+            [sort_texts.len() - text.len(), sort_texts.len()].map(|at| at as u32)
+        };
+        let mut length = 0.0;
+        for ((draft, field), id) in (self.fields.iter().zip(&schema.fields)).zip(0..=FieldId::MAX) {
+            let mut flag = 0;
+            match (draft, &field.kind) {
+                (Draft::Text(tokens, key), FieldKind::Text { weight, stems }) => {
+                    let all = tokens.intern(stems.then_some(self.language), lexicon);
+                    cells.extend(key.as_ref().map_or([NONE; 2], &mut keep));
+                    cells.push(all.len() as u32);
+                    cells.extend(all.iter().map(|(term, _)| term));
+                    cells.extend(all.iter().map(|(_, position)| position));
+                    cells.extend(&tokens.value_ends);
+                    length += weight * tokens.token_ends.len() as f64;
+                }
+                (Draft::Tags(tags, key), _) => {
+                    let intern = |tag: &Vec<u8>| lexicon.intern(Dictionary::Tags(id), tag);
+                    let mut terms: Vec<TermId> = tags.iter().map(intern).collect();
+                    let same = tags.binary_search(key);
+                    cells.extend(same.map_or_else(|_| keep(key), |at| [terms[at], NONE]));
+                    cells.push(terms.len() as u32);
+                    terms.sort_unstable();
+                    cells.extend(terms);
+                }
+                (Draft::Cells(own), _) => cells.extend(own),
+                (Draft::Vectors(vectors), _) => {
+                    let vectors = vectors.iter().enumerate();
+                    cells.extend(vectors.map(|(at, vector)| store_vector(id, at, vector)));
+                }
+                (Draft::Missing | Draft::Text(..), _) => flag = MISSING,
+            }
+            cells[usize::from(id) + 1] = cells.len() as u32 | flag;
+        }
+        Document {
+            key,
+            score: self.score,
+            length,
+            language: self.language,
+            cells: cells.into(),
+            sort_texts: sort_texts.into(),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Phrases and slop: where the words of clauses stand in one document.
+
+use super::document::Document;
+use super::plan::Plan;
+use crate::query::Proximity;
+use crate::schema::FieldId;
+use crate::{Error, Work};
+
+/// A field in the upper half, and a position in it in the lower half.
+type Place = u64;
+
+/// Where the words of a clause that matches stand, in ascending order. Optional and negated words have no place.
+fn places(plan: &Plan<'_>, document: &Document, work: &mut Work) -> Result<Vec<Place>, Error> {
+    let mut found = Vec::new();
+    collect(plan, document, &mut found, work)?;
+    found.sort_unstable();
+    found.dedup();
+    Ok(found)
+}
+
+fn collect(
+    plan: &Plan<'_>,
+    document: &Document,
+    found: &mut Vec<Place>,
+    work: &mut Work,
+) -> Result<(), Error> {
+    work.spend(2)?;
+    match plan {
+        Plan::Words(terms) => {
+            for field in &terms.fields {
+                let mut runs = Vec::new();
+                terms.visit(document.terms(*field), work, |_, run| runs.push(run))?;
+                for run in runs {
+                    work.spend(4 + 2 * run.len() as u64)?;
+                    found.extend(
+                        run.iter()
+                            .map(|at| u64::from(*field) << 32 | u64::from(*at)),
+                    );
+                }
+            }
+        }
+        Plan::Optional(_) => {}
+        _ => {
+            for child in plan.children() {
+                let needs_check = matches!(plan, Plan::Or(_)) && !matches!(child, Plan::Words(_));
+                if !needs_check || child.matches(document, work)? {
+                    collect(child, document, found, work)?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The places of each of these matching clauses that has any.
+fn lists(
+    plans: &[Plan<'_>],
+    document: &Document,
+    work: &mut Work,
+) -> Result<Vec<Vec<Place>>, Error> {
+    (plans.iter().map(|plan| places(plan, document, work)))
+        .filter(|list| !list.as_ref().is_ok_and(Vec::is_empty))
+        .collect()
+}
+
+/// Whether clauses that all match have their words close enough in one value.
+pub(super) fn holds(
+    proximity: Proximity,
+    plans: &[Plan<'_>],
+    document: &Document,
+    work: &mut Work,
+) -> Result<bool, Error> {
+    let mut lists = lists(plans, document, work)?;
+    let count = lists.len();
+    if count < 2 {
+        return Ok(true);
+    }
+    let width = count as u64 + u64::from(proximity.slop.unwrap_or(u32::MAX));
+    let window_end = |start: Place| {
+        let ends = document.terms((start >> 32) as FieldId).ends;
+        let end = ends[ends.partition_point(|end| *end <= start as u32)];
+        start + width.min(u64::from(end - start as u32))
+    };
+    if proximity.is_in_order {
+        for start in &lists[0] {
+            work.spend(2 * count as u64)?;
+            let last = lists[1..].iter().try_fold(start, |before, list| {
+                list.get(list.partition_point(|place| place <= before))
+            });
+            if last.is_some_and(|last| *last < window_end(*start)) {
+                return Ok(true);
+            }
+        }
+        return Ok(false);
+    }
+    // Each clause needs a token of its own. Counting decides that exactly unless the clauses overlap in part, as `a` and `a|b` do.
+    work.spend(4 * lists.iter().map(Vec::len).sum::<usize>() as u64)?;
+    let mut all = lists.concat();
+    all.sort_unstable();
+    all.dedup();
+    lists.sort_unstable();
+    let repeated = lists
+        .chunk_by(|a, b| a == b)
+        .map(|run| (&run[0], run.len()));
+    let needs: Vec<_> = repeated.chain([(&all, count)]).collect();
+    for start in &all {
+        work.spend(2 * needs.len() as u64)?;
+        let end = window_end(*start);
+        if needs.iter().all(|(list, needed)| {
+            let last = list.get(list.partition_point(|place| place < start) + needed - 1);
+            last.is_some_and(|last| *last < end)
+        }) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// For a plan that matches: the sum of the squared least distances between consecutive words of its intersections.
+/// Words that share no field add nothing.
+pub(super) fn squared_gaps(
+    plan: &Plan<'_>,
+    document: &Document,
+    work: &mut Work,
+) -> Result<f64, Error> {
+    let (Plan::And(..) | Plan::Weighted(..)) = plan else {
+        return Ok(0.0);
+    };
+    let mut sum = 0.0;
+    for child in plan.children() {
+        sum += squared_gaps(child, document, work)?;
+    }
+    for pair in lists(plan.children(), document, work)?.windows(2) {
+        work.spend(2 * pair[0].len() as u64)?;
+        let gaps = pair[0].iter().flat_map(|one| {
+            let at = pair[1].partition_point(|other| other < one);
+            (pair[1][at.saturating_sub(1)..].iter().take(2))
+                .filter(move |other| *other >> 32 == one >> 32)
+                .map(move |other| other.abs_diff(*one))
+        });
+        sum += gaps.min().map_or(0.0, |gap| (gap * gap) as f64);
+    }
+    Ok(sum)
+}

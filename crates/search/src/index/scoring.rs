@@ -1,0 +1,254 @@
+//! The score of a document, and the statistics that it needs.
+//!
+//! Only words that are not negated add to a score. Floats are summed in the order of the query, of sorted terms and of fields,
+//! which is the same in every index.
+
+use roaring::RoaringBitmap;
+
+use super::document::Document;
+use super::lexicon::{Dictionary, TermId};
+use super::plan::Plan;
+use super::store::{SEEK_STEPS, Store};
+use super::terms::Terms;
+use super::{Statistics, proximity};
+use crate::query::{Node, Query, Scorer};
+use crate::schema::{Field, FieldId, FieldKind};
+use crate::{Error, Work};
+
+/// BM25's saturation of a term's frequency.
+const K1: f64 = 1.2;
+/// BM25's influence of a document's length.
+const B: f64 = 0.75;
+
+/// Whether a query has a word that adds to scores.
+pub(super) fn has_words(node: &Node) -> bool {
+    match node {
+        Node::Word(..) => true,
+        Node::And(nodes, _) | Node::Or(nodes) => nodes.iter().any(has_words),
+        Node::Optional(node) | Node::Weighted(_, node) => has_words(node),
+        _ => false,
+    }
+}
+
+pub(super) fn statistics(
+    store: &Store,
+    plan: &Plan<'_>,
+    work: &mut Work,
+) -> Result<Statistics, Error> {
+    let mut statistics = Statistics {
+        documents: store.keys.len() as u64,
+        tokens: store.columns.iter().map(|column| column.tokens).collect(),
+        ..Statistics::default()
+    };
+    for terms in plan.words() {
+        let frequencies = match terms.dictionary {
+            Dictionary::Stems => &mut statistics.stem_frequencies,
+            _ => &mut statistics.frequencies,
+        };
+        for id in terms.expand(u64::MAX, work)?.unwrap_or_default() {
+            let term = store.lexicon.term(*id);
+            work.spend(SEEK_STEPS + term.text.len() as u64 / 16)?;
+            if term.documents > 0 {
+                frequencies.insert(term.text.to_vec(), term.documents.into());
+            }
+        }
+    }
+    Ok(statistics)
+}
+
+fn weight(field: &Field) -> f64 {
+    match field.kind {
+        FieldKind::Text { weight, .. } => weight,
+        _ => 0.0,
+    }
+}
+
+/// What scores depend on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Basis {
+    Nothing,
+    DocumentScore,
+    Words,
+}
+
+/// Scores the matches of one query.
+pub(super) struct Scoring<'a> {
+    store: &'a Store,
+    statistics: &'a Statistics,
+    scorer: Scorer,
+    basis: Basis,
+    average_length: f64,
+}
+
+impl<'a> Scoring<'a> {
+    pub(super) fn new(store: &'a Store, query: &Query, statistics: &'a Statistics) -> Scoring<'a> {
+        let fields = store.schema.fields.iter().zip(&statistics.tokens);
+        let length: f64 = (fields.map(|(field, tokens)| weight(field) * *tokens as f64)).sum();
+        Scoring {
+            store,
+            statistics,
+            scorer: query.scorer,
+            basis: match (query.scorer, &query.root) {
+                (Scorer::DocScore, _) | (_, Node::All) => Basis::DocumentScore,
+                (_, root) if has_words(root) => Basis::Words,
+                _ => Basis::Nothing,
+            },
+            average_length: length / statistics.documents as f64,
+        }
+    }
+
+    /// Whether all live matches are known to have the same score.
+    pub(super) fn is_constant(&self) -> bool {
+        self.basis == Basis::Nothing
+            || self.basis == Basis::DocumentScore && self.store.own_scores == 0
+    }
+
+    /// Expands the patterns for which that makes the scores of these documents cheaper.
+    pub(super) fn prepare(
+        &self,
+        plan: &Plan<'_>,
+        ids: &RoaringBitmap,
+        work: &mut Work,
+    ) -> Result<(), Error> {
+        for terms in plan.words().filter(|_| self.basis == Basis::Words) {
+            let budget = self.store.check_steps(terms).saturating_mul(ids.len());
+            terms.expand(budget, work)?;
+        }
+        Ok(())
+    }
+
+    /// Of a document that matches. It is never NaN.
+    pub(super) fn score(
+        &self,
+        plan: &Plan<'_>,
+        document: &Document,
+        work: &mut Work,
+    ) -> Result<f64, Error> {
+        let sum = match self.basis {
+            Basis::Nothing => return Ok(0.0),
+            Basis::DocumentScore => return Ok(document.score),
+            Basis::Words => self.sum(plan, document, work)?,
+        };
+        let score = match self.scorer {
+            Scorer::DisMax => sum,
+            Scorer::Bm25 | Scorer::DocScore => sum * document.score,
+            Scorer::TfIdf | Scorer::TfIdfByLength => {
+                let norm = match self.scorer {
+                    Scorer::TfIdf => self.highest_frequency(document, work)?,
+                    _ => document.length,
+                };
+                let gaps = proximity::squared_gaps(plan, document, work)?;
+                sum * document.score / norm / libm::sqrt(gaps.max(1.0))
+            }
+        };
+        Ok(if score.is_nan() { 0.0 } else { score })
+    }
+
+    /// Adds an alternative to those before it.
+    fn unite(&self, before: f64, next: f64) -> f64 {
+        match self.scorer {
+            Scorer::DisMax => before.max(next),
+            _ => before + next,
+        }
+    }
+
+    /// The plan must match, unless it is a word.
+    fn sum(&self, plan: &Plan<'_>, document: &Document, work: &mut Work) -> Result<f64, Error> {
+        work.spend(1)?;
+        let mut sum = 0.0;
+        match plan {
+            Plan::Words(terms) => return self.words(terms, document, work),
+            Plan::Weighted(weight, plan) => return Ok(weight * self.sum(plan, document, work)?),
+            Plan::And(plans, _) => {
+                for plan in plans {
+                    sum += self.sum(plan, document, work)?;
+                }
+            }
+            _ => {
+                for plan in plan.children() {
+                    work.spend(1)?;
+                    if matches!(plan, Plan::Words(_))
+                        || !plan.children().is_empty() && plan.matches(document, work)?
+                    {
+                        sum = self.unite(sum, self.sum(plan, document, work)?);
+                    }
+                }
+            }
+        }
+        Ok(sum)
+    }
+
+    fn words(&self, terms: &Terms<'_>, document: &Document, work: &mut Work) -> Result<f64, Error> {
+        let weight = |field: &FieldId| self.store.field(*field).map_or(0.0, weight);
+        if terms.patterns() == 0 {
+            let Some(&[id]) = terms.known() else {
+                return Ok(0.0);
+            };
+            let mut frequency = 0.0;
+            for field in &terms.fields {
+                terms.visit(document.terms(*field), work, |_, positions| {
+                    frequency += weight(field) * positions.len() as f64;
+                })?;
+            }
+            let rarity = *terms.rarity.get_or_init(|| self.rarity(id));
+            return Ok(self.term(frequency, rarity, document));
+        }
+        let mut found = Vec::new();
+        for field in &terms.fields {
+            terms.visit(document.terms(*field), work, |id, positions| {
+                found.push((id, weight(field) * positions.len() as f64));
+            })?;
+        }
+        work.spend(found.len() as u64 * SEEK_STEPS)?;
+        found.sort_by_key(|(id, _)| &self.store.lexicon.term(*id).text);
+        Ok(found.chunk_by(|a, b| a.0 == b.0).fold(0.0, |sum, run| {
+            let frequency = run.iter().map(|(_, part)| part).sum();
+            self.unite(sum, self.term(frequency, self.rarity(run[0].0), document))
+        }))
+    }
+
+    /// The inverse document frequency. A term can be newer than the statistics.
+    fn rarity(&self, id: TermId) -> f64 {
+        let term = self.store.lexicon.term(id);
+        let frequencies = match term.dictionary {
+            Dictionary::Stems => &self.statistics.stem_frequencies,
+            _ => &self.statistics.frequencies,
+        };
+        let having = frequencies.get(&term.text[..]).map_or(0.0, |it| *it as f64);
+        let all = self.statistics.documents as f64;
+        match self.scorer {
+            Scorer::Bm25 => libm::log(1.0 + (all - having + 0.5) / (having + 0.5)),
+            _ => libm::log2(1.0 + all / having.max(1.0)),
+        }
+    }
+
+    fn term(&self, frequency: f64, rarity: f64, document: &Document) -> f64 {
+        match self.scorer {
+            _ if frequency == 0.0 => 0.0,
+            Scorer::Bm25 => {
+                let norm = 1.0 - B + B * document.length / self.average_length;
+                rarity * frequency * (K1 + 1.0) / (frequency + K1 * norm)
+            }
+            Scorer::DisMax => frequency,
+            _ => frequency * rarity,
+        }
+    }
+
+    /// The weighted frequency of the most frequent word.
+    fn highest_frequency(&self, document: &Document, work: &mut Work) -> Result<f64, Error> {
+        let mut found = Vec::new();
+        for (field, id) in self.store.schema.fields.iter().zip(0..=FieldId::MAX) {
+            work.spend(1)?;
+            if let FieldKind::Text { weight, .. } = field.kind {
+                let terms = document.terms(id);
+                work.spend(4 * terms.terms.len() as u64)?;
+                let words = (terms.distinct())
+                    .filter(|(id, _)| self.store.lexicon.term(*id).dictionary == Dictionary::Words);
+                found.extend(words.map(|(id, positions)| (id, weight * positions.len() as f64)));
+            }
+        }
+        found.sort_by_key(|(id, _)| *id);
+        let runs = found.chunk_by(|a, b| a.0 == b.0);
+        Ok((runs.map(|run| run.iter().map(|(_, part)| part).sum())).fold(0.0, f64::max))
+    }
+}

@@ -1,0 +1,528 @@
+//! Indexes against a brute-force scan, the validation of results, and the cost of queries.
+
+mod model;
+mod random;
+
+use std::ops::Bound;
+
+use base::Rng;
+use base::layout::{Layout, Plain};
+
+use self::model::Model;
+use super::*;
+use crate::query::{Knn, Node, Proximity, VectorProbe, Word};
+use crate::source::Values;
+use crate::text::Language;
+
+const TITLE: FieldId = 0;
+const BODY: FieldId = 1;
+const TAG: FieldId = 2;
+const NUMBER: FieldId = 3;
+const POINT: FieldId = 4;
+const VECTOR: FieldId = 5;
+
+const FLAT: &str = "FLAT 6";
+const HNSW: &str = "HNSW 10 M 4 EF_CONSTRUCTION 12";
+
+fn index(algorithm: &str) -> Index {
+    let text = format!(
+        "SCHEMA title TEXT WEIGHT 2.5 INDEXEMPTY INDEXMISSING SORTABLE body TEXT NOSTEM INDEXEMPTY \
+         tag TAG INDEXEMPTY INDEXMISSING number NUMERIC INDEXMISSING point GEO \
+         vector VECTOR {algorithm} TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
+    );
+    let args: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
+    Index::new(Arc::new(Schema::parse(&args).unwrap()), 1)
+}
+
+fn key(number: usize) -> Vec<u8> {
+    format!("k{number}").into_bytes()
+}
+
+fn document_of(values: impl IntoIterator<Item = (FieldId, Values)>) -> Extracted {
+    let mut fields = vec![Values::Missing; 6];
+    for (field, values) in values {
+        fields[usize::from(field)] = values;
+    }
+    Extracted {
+        fields,
+        language: Language::default(),
+        score: 1.0,
+    }
+}
+
+/// A document with a tag, and a number that is its vector too.
+fn record(tag: &str, number: usize) -> Option<Extracted> {
+    Some(document_of([
+        (TAG, Values::Tags(vec![tag.into()], tag.into())),
+        (NUMBER, Values::Numbers(vec![number as f64])),
+        (VECTOR, Values::Vectors(vec![vec![number as f32, 0.0]])),
+    ]))
+}
+
+fn tag(text: &str) -> Node {
+    Node::Tags(TAG, vec![Word::Exact(text.into())])
+}
+
+fn probe(vector: Vec<f32>, yields: usize) -> VectorProbe {
+    VectorProbe {
+        field: VECTOR,
+        vector,
+        yields: Some(yields),
+    }
+}
+
+fn knn(vector: Vec<f32>, count: usize) -> Knn {
+    Knn {
+        probe: probe(vector, 0),
+        count,
+        ef: 10,
+        is_exact: false,
+    }
+}
+
+fn query_of(root: Node) -> Query {
+    Query {
+        root,
+        knn: None,
+        distance_names: vec![b"knn".to_vec(), b"range".to_vec()],
+        keys: None,
+        scorer: Scorer::Bm25,
+    }
+}
+
+fn first(count: usize, order: Order, query: &Query) -> Selection<'_> {
+    Selection {
+        query,
+        order,
+        count,
+        with_scores: false,
+    }
+}
+
+fn unlimited() -> Work {
+    Work::within(u64::MAX)
+}
+
+/// Sends a value to another node.
+fn sent<T>(value: &T) -> T
+where
+    Plain: for<'a> Layout<'a, T>,
+{
+    Plain::decode(&Plain::encode(value), "value").unwrap()
+}
+
+/// The result of the first two rounds.
+struct Outcome {
+    statistics: Statistics,
+    found: Found,
+    cutoff: Cutoff,
+    steps: u64,
+}
+
+fn search_with(
+    statistics: Statistics,
+    shards: &[Index],
+    selection: Selection<'_>,
+    model: &Model,
+) -> Outcome {
+    let mut work = unlimited();
+    let mut read_text = |key: &[u8], field| match &model.0[key].source.fields[usize::from(field)] {
+        Values::Texts(texts) => Some(texts[0].clone()),
+        _ => None,
+    };
+    let part = |shard: &Index| shard.search(selection, &statistics, &mut read_text, &mut work);
+    let parts = shards.iter().map(part).map(|part| sent(&part.unwrap()));
+    let (found, cutoff) = selection.merge(parts.collect());
+    Outcome {
+        statistics,
+        found,
+        cutoff: sent(&cutoff),
+        steps: u64::MAX - work.left(),
+    }
+}
+
+fn search(shards: &[Index], selection: Selection<'_>, model: &Model) -> Outcome {
+    let mut statistics = Statistics::default();
+    for shard in shards.iter().filter(|_| selection.needs_statistics()) {
+        statistics.add(sent(
+            &shard.statistics(selection.query, &mut unlimited()).unwrap(),
+        ));
+    }
+    search_with(statistics, shards, selection, model)
+}
+
+impl Outcome {
+    fn of(index: &Index, selection: Selection<'_>) -> Outcome {
+        search(std::slice::from_ref(index), selection, &Model::default())
+    }
+
+    fn keys(&self) -> String {
+        let keys = self
+            .found
+            .hits
+            .iter()
+            .map(|hit| hit.key.escape_ascii().to_string());
+        keys.collect::<Vec<_>>().join(" ")
+    }
+
+    fn may_differ(&self, index: &Index, since: u64, selection: Selection<'_>) -> bool {
+        (index.may_differ(
+            since,
+            selection,
+            &self.statistics,
+            &self.cutoff,
+            &mut unlimited(),
+        ))
+        .unwrap()
+    }
+}
+
+/// The same documents in one index, in three, and in the model.
+struct World {
+    rng: Rng,
+    keys: usize,
+    has_scores: bool,
+    single: [Index; 1],
+    shards: [Index; 3],
+    model: Model,
+}
+
+impl World {
+    fn new(seed: u64, keys: usize) -> World {
+        let mut world = World {
+            rng: Rng::new(seed),
+            keys,
+            has_scores: seed.is_multiple_of(2),
+            single: [index(FLAT)],
+            shards: [FLAT; 3].map(index),
+            model: Model::default(),
+        };
+        (0..2 * keys).for_each(|_| drop(world.change()));
+        world
+    }
+
+    fn change(&mut self) -> Vec<u8> {
+        let number = self.rng.index(self.keys);
+        let key = key(number);
+        let old = self.model.0.get(&key).map(|entry| &entry.source);
+        let new = random::document(&mut self.rng, old, self.has_scores);
+        self.single[0].put(&key, new.clone());
+        self.shards[number % 3].put(&key, new.clone());
+        self.model.put(&key, new);
+        key
+    }
+}
+
+#[test]
+fn random_queries_equal_a_scan_on_one_index_and_on_three() {
+    for (seed, keys, rounds) in [(1, 8, 150), (2, 30, 200), (3, 30, 200), (4, 260, 30)] {
+        let mut world = World::new(seed, keys);
+        for round in 0..rounds {
+            world.change();
+            let sequence = world.single[0].sequence();
+            world.single[0].forget_before(sequence - world.rng.below(9));
+            let query = random::query(&mut world.rng, keys);
+            let selection = random::selection(&mut world.rng, &query);
+            let context = format!("seed {seed}, round {round}: {selection:?}");
+            let found = search(&world.single, selection, &world.model).found;
+            let merged = search(&world.shards, selection, &world.model).found;
+            assert_eq!(found, merged, "{context}");
+
+            // The model rounds in other places. Its scores are compared within that error, and then replaced.
+            let all = Selection {
+                count: usize::MAX,
+                ..selection
+            };
+            let all = search(&world.single, all, &world.model).found.hits;
+            let mut expected = world.model.results(selection);
+            for hit in &mut expected {
+                let score =
+                    (all.iter().find(|it| it.key == hit.key)).map_or(f64::NAN, |it| it.score);
+                assert!(
+                    (score - hit.score).abs() < 1e-12,
+                    "{score} {hit:?} {context}"
+                );
+                hit.score = score;
+            }
+            expected.sort_by(|one, other| model::compare(selection, one, other));
+            assert_eq!(found.total, expected.len() as u64, "{context}");
+            expected.truncate(selection.count);
+            assert_eq!(found.hits, expected, "{context}");
+        }
+    }
+}
+
+#[test]
+fn may_differ_is_true_once_the_result_has_differed() {
+    let mut world = World::new(6, 20);
+    let (mut differed, mut same, mut validated) = (0, 0, 0);
+    for round in 0..300 {
+        let query = random::query(&mut world.rng, world.keys);
+        let selection = random::selection(&mut world.rng, &query);
+        let since = world.shards.each_ref().map(Index::sequence);
+        let before = search(&world.shards, selection, &world.model);
+        let mut has_differed = false;
+        for _ in 0..3 {
+            let key = world.change();
+            let now = search_with(
+                before.statistics.clone(),
+                &world.single,
+                selection,
+                &world.model,
+            );
+            has_differed |=
+                now.found != before.found || now.found.hits.iter().any(|hit| hit.key == key);
+            let may_differ = (world.shards.iter().zip(since))
+                .any(|(shard, since)| before.may_differ(shard, since, selection));
+            assert!(may_differ || !has_differed, "round {round}: {selection:?}");
+            differed += usize::from(has_differed);
+            same += usize::from(!has_differed);
+            validated += usize::from(!may_differ);
+        }
+    }
+    assert!(
+        differed > 200 && validated * 10 > same * 9,
+        "{differed} {same} {validated}"
+    );
+}
+
+#[test]
+fn may_differ_ignores_exactly_the_changes_that_do_not_matter() {
+    let tagged = query_of(tag("a"));
+    let nearest = Query {
+        knn: Some(knn(vec![0.0, 0.0], 2)),
+        ..query_of(tag("a"))
+    };
+    let sorted = first(2, Order::Field(NUMBER, false), &tagged);
+    let nearest = first(2, Order::Any, &nearest);
+    for (puts, expected) in [
+        (vec![], [false, false]),
+        (
+            vec![(9, record("b", 0)), (9, record("c", 1)), (9, None)],
+            [false, false],
+        ),
+        (
+            vec![(3, record("a", 50)), (3, record("a", 50))],
+            [false, false],
+        ),
+        (vec![(9, record("a", 50)), (9, None)], [true, false]),
+        (
+            vec![(3, record("b", 30)), (3, record("a", 30))],
+            [true, false],
+        ),
+        (
+            vec![(3, record("a", 5)), (3, record("a", 30))],
+            [true, true],
+        ),
+        (vec![(9, record("a", 5)), (9, None)], [true, true]),
+        (vec![(2, record("a", 20))], [true, true]),
+        // Keys break a tie with the cutoff.
+        (vec![(3, record("a", 20))], [false, false]),
+        (vec![(0, record("a", 20))], [true, true]),
+    ] {
+        let mut index = index(FLAT);
+        for (number, value) in [40, 10, 20, 30].into_iter().enumerate() {
+            index.put(&key(number), record("a", value));
+        }
+        let before = [sorted, nearest].map(|it| (Outcome::of(&index, it), it));
+        for (number, document) in &puts {
+            index.put(&key(*number), document.clone());
+        }
+        let found = before.map(|(outcome, it)| outcome.may_differ(&index, 4, it));
+        assert_eq!(found, expected, "{puts:?}");
+    }
+}
+
+#[test]
+fn forgotten_changes_may_differ() {
+    let query = query_of(tag("a"));
+    let selection = first(1, Order::Any, &query);
+    let mut index = index(FLAT);
+    let before = Outcome::of(&index, selection);
+    for _ in 0..=CHANGES_MAX {
+        index.put(b"k", Some(document_of([])));
+    }
+    let differ =
+        |index: &Index, all: [u64; 2]| all.map(|it| before.may_differ(index, it, selection));
+    assert_eq!(differ(&index, [0, 1]), [true, false]);
+    index.forget_before(100);
+    assert_eq!(differ(&index, [99, 100]), [true, false]);
+    let now = index.sequence();
+    assert_eq!(differ(&index, [now, now + 1]), [false, true]);
+
+    index.put(
+        b"k",
+        Some(document_of([(
+            TAG,
+            Values::Tags(vec![vec![b'x'; RETIRED_BYTES_MAX]], vec![]),
+        )])),
+    );
+    index.put(b"k", None);
+    assert_eq!(index.remembered_since(), index.sequence());
+    assert!(index.counts().memory_bytes < 200_000);
+}
+
+#[test]
+fn counts_and_tags_follow_the_live_documents_and_memory_is_returned() {
+    let mut world = World::new(7, 40);
+    let mut rebuilt = index(FLAT);
+    for (key, entry) in &world.model.0 {
+        rebuilt.put(key, Some(entry.source.clone()));
+    }
+    let summary = |index: &Index| {
+        let Counts {
+            documents,
+            terms,
+            records,
+            ..
+        } = sent(&index.counts());
+        (
+            documents,
+            terms,
+            records,
+            index.tags(TAG, &mut unlimited()).unwrap().join(&b' '),
+        )
+    };
+    let [index] = &mut world.single;
+    assert_eq!(summary(index), summary(&rebuilt));
+    assert_eq!(
+        (summary(index).1, summary(index).3),
+        (10, b" a ab abc b cb".to_vec())
+    );
+
+    let mut emptied = Vec::new();
+    for _ in 0..3 {
+        for (key, entry) in &world.model.0 {
+            index.put(key, Some(entry.source.clone()));
+            index.put(key, None);
+        }
+        assert_eq!(summary(index), (0, 0, 0, Vec::new()));
+        index.forget_before(u64::MAX);
+        assert_eq!(index.store.lexicon.scan(Dictionary::Words, &[]).count(), 0);
+        emptied.push(index.counts().memory_bytes);
+    }
+    assert_eq!(emptied[1], emptied[2]);
+}
+
+#[test]
+fn bm25_has_the_documented_value() {
+    let mut index = index(FLAT);
+    for (number, text) in ["fox red fox", "red"].into_iter().enumerate() {
+        index.put(
+            &key(number),
+            Some(document_of([(BODY, Values::Texts(vec![text.into()]))])),
+        );
+    }
+    let query = query_of(Node::Word(vec![BODY], Word::Exact(b"fox".to_vec())));
+    let found = Outcome::of(&index, first(9, Order::Relevance, &query)).found;
+    // ln(2) * 2 * 2.2 / (2 + 1.2 * (0.25 + 0.75 * 3 / 2))
+    assert_eq!(format!("{:.12}", found.hits[0].score), "0.835574683415");
+}
+
+#[test]
+fn selective_queries_cost_the_same_on_ten_times_the_documents() {
+    let range =
+        |low: f64, high: f64| Node::Range(NUMBER, Bound::Included(low), Bound::Excluded(high));
+    let and = |broad| Node::And(vec![broad, tag("rare")], None);
+    let queries = [
+        (
+            and(Node::Tags(TAG, vec![Word::Suffix(b"e".to_vec())])),
+            Order::Any,
+            "k0 k1 k2",
+        ),
+        (and(range(1.0, 1e9)), Order::Field(NUMBER, true), "k4 k3 k2"),
+        (
+            and(Node::Not(Box::new(range(2.0, 1e9)))),
+            Order::Relevance,
+            "k0 k1",
+        ),
+        (
+            and(Node::VectorRange(probe(vec![0.0, 0.0], 1), 1.0)),
+            Order::Any,
+            "k0 k1",
+        ),
+        (
+            Node::And(vec![range(0.0, 1e9), tag("common"), range(7.0, 9.0)], None),
+            Order::Any,
+            "k7 k8",
+        ),
+        (Node::All, Order::Relevance, "k0 k1 k10"),
+        (tag("common"), Order::Field(NUMBER, false), "k5 k6 k7"),
+    ];
+    let mut index = index(FLAT);
+    let costs = [0..300, 300..3000].map(|numbers| {
+        for number in numbers {
+            let mut document = record(if number < 5 { "rare" } else { "common" }, number);
+            if let Some(Values::Tags(tags, _)) = document.as_mut().map(|it| &mut it.fields[2]) {
+                tags.push(key(number));
+            }
+            index.put(&key(number), document);
+        }
+        queries.each_ref().map(|(root, order, keys)| {
+            let outcome = Outcome::of(&index, first(3, *order, &query_of(root.clone())));
+            assert_eq!(outcome.keys(), *keys);
+            outcome.steps
+        })
+    });
+    let is_flat = |(small, large): (&u64, &u64)| *large <= small + small / 4 && *large < 1500;
+    assert!(costs[0].iter().zip(&costs[1]).all(is_flat), "{costs:?}");
+
+    let broad = query_of(range(0.0, 1e9));
+    let (selection, mut work) = (first(3, Order::Any, &broad), Work::within(1500));
+    let result = index.search(
+        selection,
+        &Statistics::default(),
+        &mut |_, _| None,
+        &mut work,
+    );
+    assert_eq!(result, Err(Error::OutOfWork));
+}
+
+#[test]
+fn knn_walks_the_graph_unless_a_scan_is_cheaper_and_keeps_unchanged_vectors() {
+    let mut index = index(HNSW);
+    for number in 0..600 {
+        index.put(
+            &key(number),
+            record(if number % 100 == 0 { "rare" } else { "common" }, number),
+        );
+    }
+    assert_eq!(index.counts().unlinked, 600);
+    while index.link(10_000) {}
+    index.put(&key(251), record("other", 251));
+    index.put(&key(250), None);
+    let nearest = |index: &Index, root, is_exact| {
+        let knn = Some(Knn {
+            is_exact,
+            ..knn(vec![250.25, 0.0], 3)
+        });
+        Outcome::of(
+            index,
+            first(
+                9,
+                Order::Any,
+                &Query {
+                    knn,
+                    ..query_of(root)
+                },
+            ),
+        )
+    };
+    assert_eq!(index.counts().unlinked, 0);
+    let [walked, scanned] = [false, true].map(|is_exact| nearest(&index, Node::All, is_exact));
+    assert_eq!([walked.keys(), scanned.keys()], ["k251 k249 k252"; 2]);
+    assert!(
+        walked.steps * 2 < scanned.steps,
+        "{} {}",
+        walked.steps,
+        scanned.steps
+    );
+    assert_eq!(nearest(&index, tag("rare"), false).keys(), "k300 k200 k400");
+
+    index.forget_before(u64::MAX);
+    assert_eq!(
+        nearest(&index, tag("common"), false).keys(),
+        "k249 k252 k248"
+    );
+    assert_eq!(nearest(&index, Node::All, false).keys(), "k251 k249 k252");
+}
