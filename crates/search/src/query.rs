@@ -1,13 +1,27 @@
 //! Queries, with their fields and parameters resolved.
+//!
+//! [`QueryOptions::parse`] reads Redis's query language in dialects 1 to 3; dialect 4 is read as 3. The value of a parameter is always one
+//! term, tag, number or vector, and never syntax. Prefixes, patterns and fuzzy terms stay as they are, so no expansion is truncated.
 
+mod attributes;
+mod explain;
+mod fields;
+mod lexer;
+mod options;
+mod parser;
+#[cfg(test)]
+pub(crate) mod tests;
 mod word;
 
 use std::ops::Bound;
 
-use crate::Error;
-use crate::schema::{FieldId, Schema};
-use crate::text::Language;
+use crate::schema::FieldId;
 
+pub use attributes::DISTANCES_MAX;
+pub(crate) use lexer::shown;
+pub use options::{LIST_ARGUMENTS_MAX, QueryOptions};
+pub(crate) use options::{invalid, keyword, take_list, take_number, take_values};
+pub use parser::{CLAUSES_MAX, DEPTH_MAX, PATTERN_BYTES_MAX, QUERY_BYTES_MAX};
 pub use word::FUZZY_DISTANCE_MAX;
 
 /// Which documents a search or aggregation finds, and how they are scored.
@@ -52,7 +66,7 @@ pub enum Node {
     Word(Vec<FieldId>, Word),
     /// One of these tags, in lower case unless the field is case-sensitive. None is [`Word::Stemmed`] or [`Word::Fuzzy`].
     Tags(FieldId, Vec<Word>),
-    /// A number in that range.
+    /// A number in that range. Its lower bound may be above its upper bound; neither is NaN.
     Range(FieldId, Bound<f64>, Bound<f64>),
     /// A point within that many meters of a longitude and latitude.
     Near(FieldId, (f64, f64), f64),
@@ -122,46 +136,4 @@ pub struct Knn {
     pub ef: usize,
     /// `HYBRID_POLICY ADHOC_BF`: it must not use the graph.
     pub is_exact: bool,
-}
-
-/// The arguments that `FT.SEARCH`, `FT.AGGREGATE` and `FT.EXPLAIN` share: `PARAMS`, `DIALECT`, `VERBATIM`, `NOSTOPWORDS`, `INFIELDS`,
-/// `INKEYS`, `SLOP`, `INORDER`, `LANGUAGE`, `SCORER` and `TIMEOUT`.
-#[derive(Clone, Debug, Default)]
-pub struct QueryOptions<'a> {
-    /// 1 to 4.
-    pub dialect: u8,
-    /// `TIMEOUT`; 0 for none.
-    pub timeout_ms: u64,
-    params: Vec<(&'a [u8], &'a [u8])>,
-    language: Option<Language>,
-}
-
-impl<'a> QueryOptions<'a> {
-    /// None yet, in the default dialect.
-    pub fn new(dialect: u8) -> QueryOptions<'a> {
-        todo!()
-    }
-
-    /// Takes one option with its values from the front. Returns false, and takes nothing, if it is not one of these.
-    ///
-    /// # Errors
-    /// Its values are invalid.
-    pub fn take(&mut self, args: &mut &[&'a [u8]]) -> Result<bool, Error> {
-        todo!()
-    }
-
-    /// Reads the text of a query.
-    ///
-    /// # Errors
-    /// It is invalid, or too large.
-    pub fn parse(&self, text: &[u8], schema: &Schema) -> Result<Query, Error> {
-        todo!()
-    }
-}
-
-impl Query {
-    /// The reply of `FT.EXPLAIN`.
-    pub fn explain(&self, schema: &Schema) -> String {
-        todo!()
-    }
 }
