@@ -1,5 +1,7 @@
 //! Phrases and slop: where the words of clauses stand in one document.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::document::Document;
 use super::plan::Plan;
 use crate::query::Proximity;
@@ -70,7 +72,7 @@ pub(super) fn holds(
     document: &Document,
     work: &mut Work,
 ) -> Result<bool, Error> {
-    let mut lists = lists(plans, document, work)?;
+    let lists = lists(plans, document, work)?;
     let count = lists.len();
     if count < 2 {
         return Ok(true);
@@ -93,27 +95,49 @@ pub(super) fn holds(
         }
         return Ok(false);
     }
-    // Each clause needs a token of its own. Counting decides that exactly unless the clauses overlap in part, as `a` and `a|b` do.
-    work.spend(4 * lists.iter().map(Vec::len).sum::<usize>() as u64)?;
-    let mut all = lists.concat();
-    all.sort_unstable();
-    all.dedup();
-    lists.sort_unstable();
-    let repeated = lists
-        .chunk_by(|a, b| a == b)
-        .map(|run| (&run[0], run.len()));
-    let needs: Vec<_> = repeated.chain([(&all, count)]).collect();
-    for start in &all {
-        work.spend(2 * needs.len() as u64)?;
+    for start in lists.iter().flatten() {
+        work.spend(2 * count as u64)?;
         let end = window_end(*start);
-        if needs.iter().all(|(list, needed)| {
-            let last = list.get(list.partition_point(|place| place < start) + needed - 1);
-            last.is_some_and(|last| *last < end)
-        }) {
+        let windows = lists.iter().map(|list| {
+            let rest = &list[list.partition_point(|place| place < start)..];
+            Some(&rest[..rest.partition_point(|place| *place < end)]).filter(|it| !it.is_empty())
+        });
+        if let Some(windows) = windows.collect::<Option<Vec<_>>>()
+            && have_own_places(&windows, work)?
+        {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// Whether each clause can have a place of its own. This is a bipartite matching, which grows along shortest augmenting paths.
+fn have_own_places(lists: &[&[Place]], work: &mut Work) -> Result<bool, Error> {
+    let mut owners: BTreeMap<Place, usize> = BTreeMap::new();
+    'clauses: for clause in 0..lists.len() {
+        // Each clause that could move, with the place that it would leave and the entry of the clause that would take it.
+        let mut movers = vec![(clause, None)];
+        let mut seen = BTreeSet::new();
+        let mut next = 0;
+        while let Some(&(mover, _)) = movers.get(next) {
+            for &place in lists[mover] {
+                work.spend(4)?;
+                if let Some(&owner) = owners.get(&place) {
+                    movers.extend(seen.insert(place).then_some((owner, Some((place, next)))));
+                    continue;
+                }
+                let mut step = Some((place, next));
+                while let Some((place, entry)) = step {
+                    owners.insert(place, movers[entry].0);
+                    step = movers[entry].1;
+                }
+                continue 'clauses;
+            }
+            next += 1;
+        }
+        return Ok(false);
+    }
+    Ok(true)
 }
 
 /// For a plan that matches: the sum of the squared least distances between consecutive words of its intersections.
@@ -141,4 +165,16 @@ pub(super) fn squared_gaps(
         sum += gaps.min().map_or(0.0, |gap| (gap * gap) as f64);
     }
     Ok(sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clauses_that_overlap_need_distinct_places() {
+        let have = |lists: &[&[Place]]| have_own_places(lists, &mut Work::within(999)).unwrap();
+        assert!(have(&[&[1, 2], &[2, 3], &[1]]));
+        assert!(!have(&[&[1, 2], &[1], &[2], &[3, 4]]));
+    }
 }

@@ -122,7 +122,7 @@ fn can_place(proximity: Proximity, lists: &[Vec<&Token>], chosen: &[&Token]) -> 
     let Some((list, rest)) = lists.split_first() else {
         let positions = || chosen.iter().map(|token| token.2);
         let span = positions().max().unwrap_or(0) - positions().min().unwrap_or(0);
-        return (proximity.slop).is_none_or(|slop| span + 1 <= slop + chosen.len().max(1) as u32);
+        return (proximity.slop).is_none_or(|slop| span < slop + chosen.len().max(1) as u32);
     };
     list.iter().any(|next| {
         let follows = |it: &&Token| it.2 < next.2 || it.2 > next.2 && !proximity.is_in_order;
