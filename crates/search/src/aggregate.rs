@@ -1,10 +1,41 @@
 //! `FT.AGGREGATE`: its arguments, and the pipeline that turns hits into rows.
+//!
+//! `arguments` reads the clauses, `plan` resolves their properties to the cells of a row, and `pipeline` runs the steps.
+//! The result depends only on the sequence of hits: groups and `TOLIST` are in the order of [`Value::compare`](crate::Value::compare),
+//! and sorts are stable.
 
+mod arguments;
+mod group;
+mod pipeline;
+mod plan;
+mod reducer;
+mod row;
+mod sort;
+#[cfg(test)]
+mod tests;
+
+use base::layout::List;
+
+use self::arguments::Arguments;
+pub use self::pipeline::Pipeline;
+use self::plan::Plan;
 use crate::content::{Fields, Projection};
-use crate::index::Hit;
 use crate::query::Query;
 use crate::schema::Schema;
-use crate::{Error, Work};
+use crate::{Error, NamedValues};
+
+/// The most clauses of an aggregation.
+pub const CLAUSES_MAX: usize = 256;
+/// The most `GROUPBY` among them. Each can nest lists one deeper.
+pub const GROUPINGS_MAX: usize = 32;
+/// The longest name of a property, which each row of the result repeats.
+pub const NAME_BYTES_MAX: usize = 4096;
+/// The largest size of a `RANDOM_SAMPLE`.
+pub const SAMPLE_MAX: usize = 1000;
+/// The default of `MAXIDLE`. As in Redis, a larger one is lowered to it.
+pub const CURSOR_IDLE_MS_MAX: u64 = 300_000;
+
+const _: () = assert!(GROUPINGS_MAX < crate::LIST_DEPTH_MAX);
 
 /// A call of `FT.AGGREGATE`.
 #[derive(Clone, Debug)]
@@ -19,6 +50,7 @@ pub struct Aggregation {
     pub cursor: Option<CursorOptions>,
     /// `TIMEOUT`; 0 for none.
     pub timeout_ms: u64,
+    plan: Plan,
 }
 
 /// `WITHCURSOR`.
@@ -31,7 +63,8 @@ pub struct CursorOptions {
 }
 
 impl Aggregation {
-    /// Reads the arguments after the name of the index.
+    /// Reads the arguments after the name of the index. `WITHCOUNT`, `WITHOUTCOUNT` and the resolution of `QUANTILE` are hints,
+    /// because totals and quantiles are always exact.
     ///
     /// # Errors
     /// They are invalid, or name an option that is not supported.
@@ -40,41 +73,41 @@ impl Aggregation {
         schema: &Schema,
         default_dialect: u8,
     ) -> Result<Aggregation, Error> {
-        todo!()
+        let arguments = Arguments::parse(args, default_dialect)?;
+        let query = arguments.options.parse(arguments.query, schema)?;
+        let (with_scores, cursor) = (arguments.with_scores, arguments.cursor);
+        let timeout_ms = arguments.options.timeout_ms;
+        let (plan, projection) = Plan::new(arguments, schema, &query)?;
+        Ok(Aggregation {
+            query,
+            projection,
+            with_scores,
+            cursor,
+            timeout_ms,
+            plan,
+        })
+    }
+
+    /// Only so many of the first hits can affect the rows; `usize::MAX` if all can. A caller that leaves the others out calls
+    /// [`Pipeline::set_matches`].
+    pub fn hits_wanted(&self) -> usize {
+        (self.plan.leading_limit()).map_or(usize::MAX, |(_, limit)| limit.end)
     }
 
     /// A run whose rows may take that much memory.
     pub fn start(&self, limit_bytes: usize) -> Pipeline<'_> {
-        todo!()
+        Pipeline::new(&self.plan, limit_bytes)
     }
 }
-
-/// A running aggregation. Its caller can pause between any two calls, and each takes little time.
-pub struct Pipeline<'a>(&'a Aggregation);
 
 /// The result of an aggregation.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rows {
-    /// The number that precedes the rows in the reply.
+    /// The number that precedes the rows in the reply: of those that reach the `SORTBY` or `LIMIT` after the last `GROUPBY`,
+    /// or without one of all rows.
     pub total: u64,
     /// In their order.
     pub rows: Vec<Fields>,
 }
 
-impl Pipeline<'_> {
-    /// Takes the next hit. They come in the order of their keys, or for KNN in that of their distances.
-    ///
-    /// # Errors
-    /// An expression has failed, or a limit is reached.
-    pub fn push(&mut self, hit: Hit, work: &mut Work) -> Result<(), Error> {
-        todo!()
-    }
-
-    /// After the last hit: does about a millisecond of the remaining work, and returns the result once there is none.
-    ///
-    /// # Errors
-    /// As [`Pipeline::push`].
-    pub fn finish(&mut self, work: &mut Work) -> Result<Option<Rows>, Error> {
-        todo!()
-    }
-}
+base::layout!(Rows { total, rows: List<NamedValues> });

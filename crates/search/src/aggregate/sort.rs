@@ -1,0 +1,99 @@
+//! `SORTBY`: a heapsort that keeps no more rows than its limit needs, and can pause after each.
+
+use std::cmp::Ordering;
+use std::collections::BinaryHeap;
+use std::ops::Range;
+
+use super::row::{Drained, Memory, Row, SortKey, ordered, search_steps};
+use crate::{Error, Work};
+
+#[allow(clippy::vec_box, reason = "a growing vector must have little to copy")]
+pub(super) struct Sorter<'p> {
+    keys: &'p [SortKey],
+    wanted: Range<usize>,
+    added: u64,
+    /// The first rows so far. The last of them is on top.
+    heap: BinaryHeap<Box<Entry<'p>>>,
+    /// The wanted rows that have left the heap, from last to first.
+    reversed: Vec<Box<Entry<'p>>>,
+}
+
+struct Entry<'p> {
+    keys: &'p [SortKey],
+    row: Row,
+    /// It breaks ties.
+    arrival: u64,
+    bytes: usize,
+}
+
+impl Ord for Entry<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (self.keys.iter())
+            .map(|key| key.compare(self.row.or_null(key.cell), other.row.or_null(key.cell)))
+            .find(|order| order.is_ne())
+            .unwrap_or(self.arrival.cmp(&other.arrival))
+    }
+}
+
+ordered!(Entry<'_>);
+
+impl Entry<'_> {
+    fn sift_steps(&self, count: usize) -> u64 {
+        let each = self.keys.iter().map(|key| self.row.or_null(key.cell));
+        each.map(|value| search_steps(count, value.memory_bytes()))
+            .sum()
+    }
+}
+
+impl<'p> Sorter<'p> {
+    pub(super) fn new(keys: &'p [SortKey], wanted: Range<usize>) -> Sorter<'p> {
+        Sorter {
+            keys,
+            wanted,
+            added: 0,
+            heap: BinaryHeap::new(),
+            reversed: Vec::new(),
+        }
+    }
+
+    pub(super) fn add(
+        &mut self,
+        row: Row,
+        memory: &mut Memory,
+        work: &mut Work,
+    ) -> Result<(), Error> {
+        self.added += 1;
+        let bytes = size_of::<Entry<'_>>() + row.memory_bytes();
+        let entry = Entry {
+            keys: self.keys,
+            row,
+            arrival: self.added,
+            bytes,
+        };
+        work.spend(entry.sift_steps(self.heap.len()))?;
+        if self.heap.len() < self.wanted.end {
+            self.heap.push(Box::new(entry));
+        } else if let Some(mut last) = self.heap.peek_mut().filter(|last| entry < ***last) {
+            memory.release(last.bytes);
+            **last = entry;
+        } else {
+            return Ok(());
+        }
+        memory.hold(bytes)
+    }
+
+    pub(super) fn drain(&mut self, memory: &mut Memory, work: &mut Work) -> Result<Drained, Error> {
+        if let Some(last) = self.heap.pop() {
+            work.spend(2 * last.sift_steps(self.heap.len()))?;
+            match self.wanted.contains(&self.heap.len()) {
+                true => self.reversed.push(last),
+                false => memory.release(last.bytes),
+            }
+            return Ok(Drained::Pending);
+        }
+        Ok(self.reversed.pop().map_or(Drained::Done, |first| {
+            memory.release(first.bytes);
+            Drained::Row(first.row)
+        }))
+    }
+}
