@@ -77,7 +77,7 @@ fn check_node(node: &Node, query: &Query, input: &[u8]) {
             nodes.iter().for_each(|node| check_node(node, query, input));
         }
         Node::Not(node) | Node::Optional(node) | Node::Weighted(_, node) => {
-            check_node(node, query, input)
+            check_node(node, query, input);
         }
     }
 }
