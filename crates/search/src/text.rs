@@ -93,9 +93,9 @@ pub fn lower_case(text: &[u8]) -> Vec<u8> {
     lower
 }
 
-/// Whether a byte that is not escaped ends a token. As in Redis, a line break does not.
+/// Whether a byte that is not escaped ends a token. Unlike in Redis, a line break does.
 pub fn is_separator(byte: u8) -> bool {
-    matches!(byte, b' ' | b'\t') || byte.is_ascii_punctuation() && !matches!(byte, b'_' | b'\\')
+    byte.is_ascii_whitespace() || byte.is_ascii_punctuation() && !matches!(byte, b'_' | b'\\')
 }
 
 /// Visits each token: its term, in lower case and without escapes, and where it stands. Stop words are among them.
@@ -154,8 +154,8 @@ mod tests {
     }
 
     #[test]
-    fn control_characters_are_dropped() {
-        assert_eq!(tokens("a\r\nb.\n \nc\n"), "ab@0..4|c@8..9");
+    fn line_breaks_separate_tokens_and_other_control_characters_are_dropped() {
+        assert_eq!(tokens("a\r\nb.\n c\0d\n"), "a@0..1|b@3..4|cd@7..10");
     }
 
     #[test]

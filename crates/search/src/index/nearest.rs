@@ -10,6 +10,9 @@ use crate::query::Knn;
 use crate::schema::FieldKind;
 use crate::{Error, Work};
 
+/// A walk keeps at least this many candidates. With Redis's default of 10, it misses a quarter of the ten nearest.
+const EF_MIN: usize = 64;
+
 /// The documents whose vector ids a scan reads at once, so that their cache misses overlap.
 const BATCH: usize = 256;
 /// The steps that a distance in a graph takes beyond one in a scan, for its cache misses and queues.
@@ -79,7 +82,7 @@ impl Store {
             return Ok(None);
         };
         // A walk computes about `links` distances for each candidate, and passes the documents that the filter refuses.
-        let ef = knn.ef.max(knn.count);
+        let ef = knn.ef.max(knn.count).max(EF_MIN);
         let distances =
             (ef.saturating_mul(graph.links) as u64).saturating_mul(self.keys.len() as u64) / count;
         if distances.saturating_mul(2) >= count {
