@@ -204,6 +204,8 @@ features! {
         ExtensionTypes,
         /// Values on disk: snapshots that name segments, digests of value hashes, and budgets for two tiers.
         Tiering,
+        /// The definitions of search indexes are settings of every shard, and leaders answer searches.
+        Search,
     }
 }
 

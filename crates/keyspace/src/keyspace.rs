@@ -75,6 +75,7 @@ pub struct Keyspace {
 pub struct Discarded {
     pub(crate) _databases: Vec<Database>,
     pub(crate) _values: Vec<Item>,
+    pub(crate) _indexes: Vec<Box<dyn Send + Sync>>,
 }
 
 impl Discarded {
@@ -95,7 +96,9 @@ impl Discarded {
         let Discarded {
             _databases,
             _values,
+            _indexes,
         } = other;
+        self._indexes.extend(_indexes);
         self._databases.extend(_databases);
         self._values.extend(_values);
     }
@@ -217,8 +220,8 @@ impl Keyspace {
     pub fn take_discarded(&mut self) -> Option<Discarded> {
         self.discarded_bytes = 0;
         (!self.discarded.is_empty()).then(|| Discarded {
-            _databases: Vec::new(),
             _values: std::mem::take(&mut self.discarded),
+            ..Discarded::default()
         })
     }
 

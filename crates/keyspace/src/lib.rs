@@ -23,6 +23,7 @@
 
 mod events;
 mod imports;
+pub mod indexes;
 mod keyspace;
 mod locks;
 mod memory;

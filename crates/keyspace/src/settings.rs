@@ -189,7 +189,9 @@ impl Settings {
 
     /// Whether shards go by the setting of that name.
     pub fn is_of_data(name: &str) -> bool {
-        Limits::default().set(name, 0) || Eviction::default().set(name, b"")
+        Limits::default().set(name, 0)
+            || Eviction::default().set(name, b"")
+            || crate::indexes::definitions::is_setting(name)
     }
 
     /// What the other shards are told: nothing but what matters to data.

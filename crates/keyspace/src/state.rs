@@ -9,6 +9,7 @@ use std::sync::Mutex;
 
 use base::{Db, Format, Timestamp};
 
+use crate::indexes::Indexes;
 use crate::keyspace::CURSOR_HASH_BITS;
 use crate::moves::Frozen;
 use crate::tables::database::Database;
@@ -53,6 +54,8 @@ pub struct ShardState {
     pub metrics: Metrics,
     /// Not replicated.
     pub speculations: Speculations,
+    /// Not replicated.
+    pub indexes: Indexes,
     /// The last applied entry; `None` unless the replica is a voter and has applied one since it started. It is not replicated,
     /// but kept here so that one lock covers it and the data.
     pub position: Option<LogPosition>,
@@ -104,6 +107,7 @@ impl ShardState {
             frozen: Mutex::default(),
             metrics: Metrics::default(),
             speculations: Speculations::default(),
+            indexes: Indexes::default(),
             position: None,
             is_absent: false,
         }
@@ -337,6 +341,7 @@ impl ShardState {
             + databases.map(Database::memory_used).sum::<usize>()
             + self.tier.loaded_bytes()
             + self.scripts.memory_used()
+            + self.indexes.memory_bytes()
             + self.reserved_bytes
             + self.staging.memory_bytes()
             + self.staging.decoded_bytes()

@@ -28,6 +28,7 @@ mod events;
 mod guests;
 mod hand_over;
 mod hot_keys;
+mod indexes;
 mod inputs;
 mod long_scripts;
 mod memory;
@@ -141,6 +142,7 @@ pub struct Turn {
     relay: Relay,
     hand_over: HandOver,
     warming: hot_keys::Warming,
+    indexing: indexes::Indexing,
     /// When requests were last proposed.
     proposed_at: Duration,
     /// While writes wait for a replica that is being filled: since when those at the front do, and how many.
@@ -235,6 +237,7 @@ impl Turn {
             relay: Relay::default(),
             hand_over: HandOver::default(),
             warming: hot_keys::Warming::default(),
+            indexing: indexes::Indexing::default(),
             proposed_at: Duration::ZERO,
             held: None,
             seen: None,
@@ -519,6 +522,9 @@ impl Turn {
         if self.shard.as_ref().is_some_and(awaits_memory) {
             let retry = clock.now(outside).monotonic + reads::MEMORY_RETRY;
             out.next_turn = out.next_turn.into_iter().chain([retry]).min();
+        }
+        if tick || self.effects.has_index_work || self.indexing.due_at.is_some() {
+            self.maintain_indexes(tick, &mut clock, outside, out);
         }
         if self.worker == Worker::Busy {
             self.await_threshold(clock.now(outside).monotonic, out);

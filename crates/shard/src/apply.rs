@@ -17,6 +17,7 @@ use commands::{
     Applied, Command, Flags, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, Traits,
     WriteContext, apply, attempt_script, cold, cost, eviction, transient, watch,
 };
+use keyspace::indexes;
 use keyspace::{
     ALL_CHANGED, Budget, Class, Classes, Keyspace, Located, Lookups, NoTouch, Notice, ShardState,
     Sought, tier,
@@ -244,6 +245,8 @@ impl Batch {
             .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
         header.begin(keyspace);
         keyspace.set_budget(header.budget);
+        // The stamp may have expired documents, and the entry may have a search.
+        follow_indexes(&mut { commands::SHORT_BYTES }, keyspace);
         keyspace.metrics.audited = requests.is_empty().then(Vec::new);
         Batch {
             header,
@@ -448,6 +451,7 @@ impl Batch {
         keyspace.enforce_budget(0, !self.header.seed);
         keyspace.set_budget(Budget::UNLIMITED);
         keyspace.reset_format();
+        follow_indexes(&mut { commands::SHORT_BYTES }, keyspace);
         effects.discarded.extend(keyspace.take_discarded());
         let mut notices = keyspace.events.take();
         if !notices.is_empty() {
@@ -533,6 +537,7 @@ impl Batch {
             self.written_reply_bytes += reply_bytes;
         }
         self.guard.note(command, args, &reply);
+        follow_indexes(allowance, keyspace);
         self.position += 1;
         self.left_bytes = left_bytes;
         if let Some(discarded) = discarded {
@@ -571,6 +576,19 @@ impl Batch {
 
     fn note_halt(&mut self, applied: &Applied) {
         self.is_halted |= Halt::of(&applied.reply) == Some(Halt::Slow);
+    }
+}
+
+/// Brings the search indexes up to date, and deducts that from `allowance`. What it does not cover is left for later.
+#[inline(always)]
+fn follow_indexes(allowance: &mut usize, keyspace: &mut ShardState) {
+    /// The cost of one step of the query engine.
+    const STEP: usize = 16;
+    if keyspace.indexes.is_on() {
+        let steps = indexes::follow(keyspace, (*allowance / STEP) as u64 + 1) as usize;
+        if *allowance != UNLIMITED {
+            *allowance = allowance.saturating_sub(steps.saturating_mul(STEP));
+        }
     }
 }
 

@@ -26,6 +26,8 @@ pub struct Effects {
     pub mark: Option<Mark>,
     /// The log need not keep the entries of this replica up to that index: they are durable, and in a snapshot that is.
     pub purged: Option<(ReplicaId, u64)>,
+    /// Entries have left work on the search indexes.
+    pub has_index_work: bool,
     /// Disk reads that the log needs, for other threads. A turn follows each.
     pub fetches: Vec<Fetch>,
     /// The same for reads outside the log.

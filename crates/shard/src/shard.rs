@@ -715,6 +715,7 @@ impl Shard {
             self.thrift.note_notices(self.now, &effects.notices);
         }
         effects.touched.append(&mut keyspace.events.take_touched());
+        effects.has_index_work |= keyspace::indexes::Indexes::is_due(keyspace);
         effects.swapped |= keyspace.events.take_swapped();
         self.time.follow(keyspace, self.now);
         keyspace.position = self.readable_position();

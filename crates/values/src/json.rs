@@ -18,7 +18,8 @@ use rdb::{Corrupt, Field, Reader, TypeTag, Writer};
 
 use crate::{Position, Value, ValueType};
 
-pub(crate) static TYPE: ValueType = ValueType {
+/// Its row in [`TYPES`](crate::TYPES).
+pub static TYPE: ValueType = ValueType {
     id: 1,
     name: "ReJSON-RL",
     encoding: "raw",

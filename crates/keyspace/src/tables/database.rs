@@ -8,6 +8,7 @@
 
 use base::{Slot, Timestamp};
 
+use crate::indexes::ChangedKeys;
 use crate::memory::size_class;
 use crate::memory::tiers::TierSizes;
 use crate::tables::deadlines::Deadlines;
@@ -32,6 +33,8 @@ pub(crate) struct Database {
     data_bytes: usize,
     /// Likewise.
     pub(crate) tiers: TierSizes,
+    /// Present in the database that has search indexes.
+    pub(crate) changed: Option<Box<ChangedKeys>>,
 }
 
 /// Aligned so that what a slot has lies in one cache line.
@@ -247,6 +250,7 @@ impl Database {
     /// Puts an absent key at the spot that [`Database::find`] gave for it; where it is now.
     pub(crate) fn insert(&mut self, hasher: Hasher, place: Place, spot: Spot, item: Item) -> Spot {
         let new = Footprint::of(item.occupied());
+        self.note_key(&item);
         let block = self.block_mut(place.slot);
         block.keys += 1;
         let slot = &mut block.slots[place.slot.index() % BLOCK_SLOTS];
@@ -269,11 +273,42 @@ impl Database {
         self.keys -= 1;
         let old = Footprint::of(item.occupied());
         self.record_change(hasher, place, old, Footprint::default());
+        self.note_key(&item);
         item
     }
 
     /// Changes an item and keeps sums and marks; the key stays.
+    #[inline(always)]
     pub(crate) fn update<R>(
+        &mut self,
+        hasher: Hasher,
+        place: Place,
+        spot: Spot,
+        change: impl FnOnce(&mut Item) -> R,
+    ) -> R {
+        if self.changed.is_some() {
+            self.note_spot(place, spot);
+        }
+        self.reshape(hasher, place, spot, change)
+    }
+
+    /// Has the indexes look at a key again. They hold no strings, so [`Database::overwrite`] needs no call.
+    #[inline(always)]
+    fn note_key(&mut self, item: &Item) {
+        if let Some(changed) = &mut self.changed {
+            changed.note(item.occupied().key());
+        }
+    }
+
+    #[cold]
+    fn note_spot(&mut self, place: Place, spot: Spot) {
+        let mut changed = self.changed.take();
+        (changed.iter_mut()).for_each(|it| it.note(self.item(place, spot).occupied().key()));
+        self.changed = changed;
+    }
+
+    /// As [`Database::update`], for a change that leaves the content and the expiry as they are.
+    pub(crate) fn reshape<R>(
         &mut self,
         hasher: Hasher,
         place: Place,
@@ -371,7 +406,9 @@ impl Database {
         slot: Slot,
     ) -> impl Iterator<Item = Item> + use<> {
         let table = self.take_slot(slot).table;
-        for entry in table.iter().map(Item::occupied) {
+        for item in table.iter() {
+            self.note_key(item);
+            let entry = item.occupied();
             let mut old = Footprint::of(entry);
             // These went with the slot.
             (old.memory_bytes, old.expires_at) = (0, None);

@@ -391,7 +391,7 @@ fn reshape<R>(
     let spot = keyspace.database(db).find(hasher, place, key).ok()?;
     keyspace
         .database_mut(db)
-        .update(hasher, place, spot, change)
+        .reshape(hasher, place, spot, change)
 }
 
 impl ShardState {

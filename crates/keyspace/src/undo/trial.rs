@@ -44,6 +44,7 @@ impl ShardState {
             kept_replies: _,
             metrics: _,
             speculations: _,
+            indexes: _,
             position: _,
             is_absent: _,
         } = self;

@@ -1,0 +1,214 @@
+//! The search indexes of a replica (ADR 57). They are derived from the keys of database 0, and are in no snapshot or digest.
+//!
+//! Database 0 notes the keys that change under a prefix of an index. [`follow`] indexes them after each command of an entry, so an
+//! index passes through the same states as the keyspace. [`upkeep`] does the rest between entries, in slices: it creates and fills
+//! indexes, takes the keys that `follow` had to leave, and links vectors.
+//!
+//! An index is [current](Indexes::is_current) while no key is left. Only then may it be searched.
+
+mod cursors;
+pub mod definitions;
+mod maintained;
+mod reading;
+mod upkeep;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use base::{Db, Timestamp};
+
+pub use cursors::{CursorPage, Cursors};
+pub use maintained::Maintained;
+pub use reading::with_source;
+pub use upkeep::{Upkeep, upkeep};
+
+use crate::tier::{Fetches, Miss};
+use crate::{Keyspace, ShardState};
+
+/// The database whose keys are indexed.
+const DB: Db = Db::new(0);
+/// The steps for looking a key up.
+const KEY_STEPS: u64 = 50;
+/// The memory of a key in the two maps of [`Expiries`], beside its name.
+const EXPIRY_BYTES: usize = 112;
+
+/// The keys of a database that have changed since they were last indexed.
+#[derive(Default)]
+pub(crate) struct ChangedKeys {
+    /// In ascending order, and none begins with another.
+    prefixes: Vec<Vec<u8>>,
+    keys: BTreeSet<Arc<[u8]>>,
+}
+
+impl ChangedKeys {
+    #[cold]
+    pub(crate) fn note(&mut self, key: &[u8]) {
+        let after = self.prefixes.partition_point(|prefix| **prefix <= *key);
+        if self.prefixes[..after]
+            .last()
+            .is_some_and(|it| key.starts_with(it))
+        {
+            self.keys.insert(key.into());
+        }
+    }
+}
+
+/// When indexed keys, or their first fields, expire. A sweep may come much later.
+#[derive(Default)]
+struct Expiries {
+    by_time: BTreeSet<(Timestamp, Arc<[u8]>)>,
+    by_key: BTreeMap<Arc<[u8]>, Timestamp>,
+    bytes: usize,
+}
+
+impl Expiries {
+    fn set(&mut self, key: &Arc<[u8]>, expires_at: Option<Timestamp>) {
+        if let Some((key, before)) = self.by_key.remove_entry(key) {
+            self.bytes -= key.len() + EXPIRY_BYTES;
+            self.by_time.remove(&(before, key));
+        }
+        if let Some(at) = expires_at {
+            self.bytes += key.len() + EXPIRY_BYTES;
+            self.by_time.insert((at, Arc::clone(key)));
+            self.by_key.insert(Arc::clone(key), at);
+        }
+    }
+
+    fn first_due(&self, stamp: Timestamp) -> Option<&Arc<[u8]>> {
+        let (at, key) = self.by_time.first()?;
+        (*at <= stamp).then_some(key)
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct Indexes {
+    all: BTreeMap<String, Maintained>,
+    /// The [version](crate::Settings::data_version) of the definitions that `all` follows.
+    version: u64,
+    /// Database 0 was flushed or swapped, so they must be built again.
+    is_lost: bool,
+    expiries: Expiries,
+    /// How often a changed key was left for later. The indexes may have skipped a state of it.
+    gaps: u64,
+    /// The cold values that keys wait for.
+    fetches: Fetches,
+    bytes: usize,
+    /// The rows of aggregations that clients read page by page.
+    pub cursors: Cursors,
+}
+
+impl Indexes {
+    /// Whether there is any.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        !self.all.is_empty()
+    }
+
+    /// The index of that name.
+    pub fn get(&self, name: &str) -> Option<&Maintained> {
+        self.all.get(name).filter(|_| !self.is_lost)
+    }
+
+    /// Whether every filled index shows the keyspace as it is at its stamp.
+    pub fn is_current(&self, keyspace: &Keyspace) -> bool {
+        let changed = keyspace.database(DB).changed.as_ref();
+        !self.is_lost
+            && changed.is_some_and(|it| it.keys.is_empty())
+            && self.expiries.first_due(keyspace.stamp).is_none()
+    }
+
+    /// While this number stays the same, the indexes see every state of every key.
+    pub fn gaps(&self) -> u64 {
+        self.gaps
+    }
+
+    /// Their memory.
+    #[inline]
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Indexes changed and expired keys for about that many steps. Those with cold values are left, and `fetches` gets these.
+    fn index_changed(&mut self, keyspace: &mut Keyspace, steps: u64, fetches: &mut Fetches) -> u64 {
+        let Some(changed) = &mut keyspace.database_mut(DB).changed else {
+            self.is_lost = true;
+            return 0;
+        };
+        let (mut keys, mut left, mut spent) = (std::mem::take(&mut changed.keys), Vec::new(), 0);
+        while spent < steps
+            && let Some(key) =
+                (keys.pop_first()).or_else(|| self.expiries.first_due(keyspace.stamp).cloned())
+        {
+            self.expiries.set(&key, None);
+            match self.index(keyspace, &key, None) {
+                Ok(steps) => spent += steps,
+                Err(missed) => {
+                    fetches.extend_within(&missed, upkeep::FETCH_BYTES);
+                    left.push(key);
+                    spent += KEY_STEPS;
+                }
+            }
+        }
+        keys.extend(left);
+        if let Some(changed) = &mut keyspace.database_mut(DB).changed {
+            changed.keys = keys;
+        }
+        self.gaps += u64::from(!self.is_current(keyspace));
+        self.measure();
+        spent
+    }
+
+    /// Brings a key up to date in the indexes that cover it, or `only` in one. Returns the steps, or the values that are missing.
+    fn index(
+        &mut self,
+        keyspace: &Keyspace,
+        key: &Arc<[u8]>,
+        only: Option<&str>,
+    ) -> Result<u64, Vec<crate::tier::Fetch>> {
+        let (mut steps, mut is_indexed) = (KEY_STEPS, false);
+        for (name, index) in &mut self.all {
+            if only.is_some_and(|only| only != name) || !index.schema.covers(key) {
+                continue;
+            }
+            match reading::extract(keyspace, &index.schema, key) {
+                Err(Miss::Cold(fetches)) => return Err(fetches),
+                Err(Miss::Damaged(_)) => index.put_unreadable(key),
+                Ok(None) => steps += index.put(key, Ok(None)),
+                Ok(Some((extracted, bytes))) => {
+                    is_indexed = true;
+                    steps += bytes as u64 / 16 + index.put(key, extracted);
+                }
+            }
+        }
+        if is_indexed {
+            let entry = keyspace.entry(DB, key);
+            let expiries =
+                entry.map(|it| [it.expires_at(), reading::next_field_expiry(keyspace, it)]);
+            (self.expiries).set(key, expiries.into_iter().flatten().flatten().min());
+        }
+        Ok(steps)
+    }
+
+    fn measure(&mut self) {
+        let indexes = self.all.values().map(Maintained::memory_bytes);
+        self.bytes = indexes.sum::<usize>() + self.expiries.bytes;
+    }
+}
+
+/// Indexes what has changed or expired since the last call, for about that many [steps](search::Work). Returns the steps taken.
+///
+/// Call it between the commands of an entry, and never within a transaction or script. It reads the disk only if the state
+/// [may block](crate::tier::Tier::may_block).
+pub fn follow(state: &mut ShardState, steps: u64) -> u64 {
+    let (keyspace, indexes) = (&mut state.keyspace, &mut state.indexes);
+    // A trial may be taken back, and its time too.
+    if keyspace.undo.is_open() {
+        indexes.gaps += 1;
+        return 0;
+    }
+    indexes.index_changed(keyspace, steps, &mut Fetches::default())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,208 @@
+use search::Work;
+use search::index::{Order, Selection, Statistics};
+use search::query::QueryOptions;
+
+use super::*;
+use crate::tier::testing::MemoryStore;
+use crate::{Absent, Expiry};
+
+fn define(state: &mut ShardState, name: &str, arguments: &str) {
+    let args = Vec::from_iter(arguments.split(' ').map(str::as_bytes));
+    let (name, definition) = (
+        definitions::setting_of_index(name),
+        definitions::encode(&args),
+    );
+    state
+        .change_settings(&[(&name, Some(&definition))])
+        .unwrap();
+}
+
+/// Runs the upkeep until it is done, with its fetches.
+fn settle(state: &mut ShardState) {
+    for _ in 0..1000 {
+        let upkeep = upkeep(state, || 7);
+        upkeep.fetches.iter().for_each(crate::tier::Fetch::run);
+        if !upkeep.has_more {
+            return;
+        }
+    }
+    panic!("the upkeep does not end");
+}
+
+fn indexed() -> ShardState {
+    let mut state = ShardState::new(1);
+    define(&mut state, "i", "PREFIX 2 d: d:sub: SCHEMA t TAG");
+    settle(&mut state);
+    state
+}
+
+fn tag(state: &mut ShardState, key: &str, tag: &str) {
+    let set = |hash: &mut crate::HashMut<'_>| hash.set(b"t", tag.as_bytes());
+    state
+        .change_hash(DB, key.as_bytes(), Absent::Make, set)
+        .unwrap();
+}
+
+/// The keys with that tag.
+#[track_caller]
+fn found(state: &ShardState, tag: &str) -> String {
+    let it = state.indexes.get("i").unwrap();
+    assert!(it.is_filled() && state.indexes.is_current(state));
+    let query = QueryOptions::new(2).parse(format!("@t:{{{tag}}}").as_bytes(), &it.schema);
+    let selection = Selection {
+        query: &query.unwrap(),
+        order: Order::Any,
+        count: usize::MAX,
+        with_scores: false,
+    };
+    let work = &mut Work::within(u64::MAX);
+    let found = (it.index).search(selection, &Statistics::default(), &mut |_, _| None, work);
+    let keys = found
+        .unwrap()
+        .hits
+        .into_iter()
+        .map(|it| String::from_utf8(it.key).unwrap());
+    Vec::from_iter(keys).join(" ")
+}
+
+#[test]
+fn an_index_follows_whatever_changes_a_key() {
+    let mut state = indexed();
+    let steps: [(fn(&mut ShardState), &str); 8] = [
+        (|it| tag(it, "d:1", "a"), "d:1"),
+        (|it| tag(it, "other", "a"), "d:1"),
+        (
+            |it| assert!(it.copy(DB, b"other", DB, b"d:sub:2")),
+            "d:1 d:sub:2",
+        ),
+        (|it| assert!(it.rename(DB, b"d:1", b"d:z")), "d:sub:2 d:z"),
+        (|it| assert!(it.rename(DB, b"d:z", b"outside")), "d:sub:2"),
+        (|it| tag(it, "d:sub:2", "b"), ""),
+        (|it| tag(it, "d:sub:2", "a"), "d:sub:2"),
+        (|it| it.set(DB, b"d:sub:2", b"a", Expiry::Clear), ""),
+    ];
+    for (step, keys) in steps {
+        step(&mut state);
+        follow(&mut state, u64::MAX);
+        assert_eq!(found(&state, "a"), keys);
+    }
+    assert_eq!(state.indexes.gaps(), 0);
+}
+
+#[test]
+fn an_expired_key_is_hidden_before_it_is_swept() {
+    let mut state = indexed();
+    tag(&mut state, "d:1", "a");
+    state.set_expiry(DB, b"d:1", Some(Timestamp::from_millis(5)));
+    follow(&mut state, u64::MAX);
+    assert_eq!(found(&state, "a"), "d:1");
+    state.set_stamp(Timestamp::from_millis(5));
+    assert!(!state.indexes.is_current(&state));
+    follow(&mut state, u64::MAX);
+    assert_eq!((found(&state, "a"), state.len(DB)), (String::new(), 1));
+}
+
+#[test]
+fn a_flush_or_a_swap_has_it_built_again() {
+    let (mut state, other) = (indexed(), Db::new(1));
+    tag(&mut state, "d:1", "a");
+    for keys in ["", "d:1"] {
+        state.swap_dbs(DB, other);
+        follow(&mut state, u64::MAX);
+        assert!(Indexes::is_due(&state) && state.indexes.get("i").is_none());
+        settle(&mut state);
+        assert_eq!(found(&state, "a"), keys);
+        assert!(state.database(other).changed.is_none());
+    }
+    drop(state.flush_db(DB));
+    settle(&mut state);
+    assert_eq!(found(&state, "a"), "");
+}
+
+#[test]
+fn keys_that_are_left_for_later_are_a_gap() {
+    let mut state = indexed();
+    (0..3).for_each(|it| tag(&mut state, &format!("d:{it}"), "a"));
+    follow(&mut state, 1);
+    assert!(Indexes::is_due(&state) && state.indexes.gaps() == 1);
+    settle(&mut state);
+    assert_eq!(found(&state, "a"), "d:0 d:1 d:2");
+}
+
+#[test]
+fn cold_values_are_fetched_and_spilling_changes_nothing() {
+    let mut state = ShardState::new(1);
+    let store = MemoryStore::attach(&mut state);
+    (0..600).for_each(|it| {
+        tag(
+            &mut state,
+            &format!("d:{it}"),
+            ["a", "b"][usize::from(it > 1)],
+        )
+    });
+    state.relieve().unwrap();
+    define(&mut state, "i", "SCHEMA t TAG");
+    let before = state.memory_used();
+    assert!(!upkeep(&mut state, || 7).fetches.is_empty());
+    assert_eq!(store.reads(), 0, "a slice reads nothing itself");
+    state
+        .indexes
+        .fetches
+        .iter()
+        .for_each(crate::tier::Fetch::run);
+    settle(&mut state);
+    state.relieve().unwrap();
+    assert_eq!(found(&state, "a"), "d:0 d:1");
+    assert!(state.memory_used() > before + 600 * 16);
+
+    store.set_damaged(true);
+    state.rename(DB, b"d:1", b"d:x");
+    settle(&mut state);
+    assert_eq!(
+        state.indexes.get("i").unwrap().unreadable,
+        [b"d:x".to_vec()].into()
+    );
+    state.remove(DB, b"d:x");
+    follow(&mut state, u64::MAX);
+    assert!(state.indexes.get("i").unwrap().unreadable.is_empty());
+}
+
+#[test]
+fn no_index_is_filled_without_memory() {
+    let mut state = ShardState::new(1);
+    tag(&mut state, "d:1", "a");
+    define(&mut state, "i", "SCHEMA t TAG");
+    state.set_free_memory(1 << 20);
+    settle(&mut state);
+    assert_eq!(state.indexes.get("i").unwrap().progress_permille(), 0);
+    state.set_free_memory(1 << 30);
+    settle(&mut state);
+    assert_eq!(found(&state, "a"), "d:1");
+}
+
+#[test]
+fn a_cursor_repeats_a_page_only_for_the_same_request() {
+    let (cursors, id, now) = (Cursors::default(), (9, "i"), Timestamp::from_millis(1000));
+    let row = |it: u8| vec![(vec![it], search::Value::Null)];
+    let idle = std::time::Duration::from_secs(1);
+    let open = |free| cursors.open(id, (0..3).map(row).collect(), (2, idle), (now, free));
+    assert!(!open(10) && open(1 << 20));
+    let read = |nonce| {
+        cursors
+            .read(id, None, nonce, now)
+            .map(|it| (it.rows, it.is_last))
+    };
+    assert_eq!(cursors.read((9, "other"), None, 1, now), None);
+    let (first, last) = (
+        Some((vec![row(0), row(1)], false)),
+        Some((vec![row(2)], true)),
+    );
+    assert_eq!(
+        [1, 1, 2, 2, 3].map(read),
+        [first.clone(), first, last.clone(), last, None]
+    );
+    assert!(open(1 << 20) && cursors.close(id, 4, now) && !cursors.close(id, 5, now));
+    assert!(open(1 << 20));
+    cursors.expire(Timestamp::from_millis(2001));
+    assert_eq!(read(6), None);
+}

@@ -1,0 +1,167 @@
+//! The work on indexes between entries.
+
+use std::collections::BTreeMap;
+
+use super::{ChangedKeys, DB, Expiries, Indexes, Maintained, definitions};
+use crate::tier::{self, Fetch, Fetches};
+use crate::{Discarded, ShardState};
+
+/// One slice takes about that many [steps](search::Work).
+const SLICE_STEPS: u64 = 200_000;
+/// The scan visits this many keys at a time.
+const SCANNED_KEYS: usize = 256;
+/// The steps for each of them.
+const SCAN_STEPS: u64 = 5;
+/// The cold values that are fetched at a time.
+pub(super) const FETCH_BYTES: usize = 4 << 20;
+/// No index is filled while the node has less memory left than this.
+const FREE_BYTES_MIN: usize = 16 << 20;
+
+/// What a slice has left to its caller.
+#[derive(Default)]
+pub struct Upkeep {
+    /// Another slice is due soon.
+    pub has_more: bool,
+    /// These are to be run.
+    pub fetches: Vec<Fetch>,
+    /// Indexes that were dropped.
+    pub discarded: Option<Discarded>,
+}
+
+impl Indexes {
+    /// Whether entries have left work for [`upkeep`].
+    #[inline]
+    pub fn is_due(state: &ShardState) -> bool {
+        let indexes = &state.indexes;
+        indexes.version != state.settings.data_version()
+            || indexes.is_on() && !indexes.is_current(state)
+    }
+
+    /// Whether the node has too little memory to fill an index.
+    pub fn lacks_memory(state: &ShardState) -> bool {
+        state.free_memory() < FREE_BYTES_MIN
+    }
+
+    /// Forgets the changes from before the last call, which no search is still validating.
+    pub fn forget_changes(&mut self) {
+        for it in self.all.values_mut() {
+            it.index.forget_before(it.remembered);
+            it.remembered = it.index.sequence();
+        }
+        self.measure();
+    }
+
+    /// Creates and drops indexes as the settings say. Returns the dropped ones.
+    fn define(
+        &mut self,
+        state: &mut ShardState,
+        mut draw: impl FnMut() -> u64,
+    ) -> Option<Discarded> {
+        let mut old = std::mem::take(&mut self.all);
+        for (name, definition) in definitions::indexes(&state.settings) {
+            let is_same = old.get(name).is_some_and(|it| it.definition == definition);
+            let kept = (is_same && !self.is_lost).then(|| old.remove(name));
+            let index = kept.flatten().or_else(|| {
+                let schema = definitions::schema(definition).ok()?;
+                Some(Maintained::new(definition, schema, draw()))
+            });
+            self.all.extend(index.map(|it| (name.to_owned(), it)));
+        }
+        let schemas = self.all.values().map(|it| &it.schema);
+        let mut prefixes = Vec::from_iter(schemas.flat_map(|it| it.prefixes.iter().cloned()));
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        let (mut expiries, is_reset) = (Expiries::default(), self.is_lost || !self.is_on());
+        if is_reset {
+            std::mem::swap(&mut self.expiries, &mut expiries);
+            // A swap has taken the old notes to another database.
+            for db in Vec::from_iter(state.dbs()) {
+                state.database_mut(db).changed = None;
+            }
+        }
+        if self.is_on() {
+            let changed = &mut state.database_mut(DB).changed;
+            changed
+                .get_or_insert_with(Box::<ChangedKeys>::default)
+                .prefixes = prefixes;
+        }
+        (self.version, self.is_lost) = (state.settings.data_version(), false);
+        (!old.is_empty()).then(|| Discarded {
+            _indexes: vec![Box::new((old, expiries))],
+            ..Discarded::default()
+        })
+    }
+
+    /// Goes on with the scan of one index. Returns the steps taken.
+    fn fill(&mut self, state: &ShardState, name: &str, steps: u64, fetches: &mut Fetches) -> u64 {
+        let mut spent = 0;
+        while spent < steps
+            && fetches.size_bytes() == 0
+            && let Some(it) = self.all.get_mut(name).filter(|it| !it.is_filled())
+        {
+            if let (Some(cursor), true) = (it.cursor, it.scanned.is_empty()) {
+                let next = state.scan(DB, cursor, SCANNED_KEYS, state.stamp(), &mut |entry| {
+                    if it.schema.covers(entry.key()) {
+                        it.scanned.push_back(entry.key().into());
+                    }
+                });
+                it.cursor = Some(next).filter(|next| *next != 0);
+                spent += SCANNED_KEYS as u64 * SCAN_STEPS;
+            }
+            let mut keys = std::mem::take(&mut it.scanned);
+            keys.retain(|key| {
+                if spent >= steps {
+                    return true;
+                }
+                let indexed = self.index(state, key, Some(name));
+                let missed = indexed.map(|steps| spent += steps).err();
+                missed
+                    .inspect(|it| fetches.extend_within(it, FETCH_BYTES))
+                    .is_some()
+            });
+            self.all.get_mut(name).expect("it was just found").scanned = keys;
+        }
+        spent
+    }
+}
+
+/// Does a slice of the work that entries leave. It never reads the disk. `draw` returns random numbers.
+pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
+    let mut result = Upkeep::default();
+    if state.undo.is_open() {
+        return result;
+    }
+    let mut indexes = std::mem::take(&mut state.indexes);
+    indexes.is_lost |= indexes.is_on() && state.database(DB).changed.is_none();
+    if indexes.is_lost || indexes.version != state.settings.data_version() {
+        result.discarded = indexes.define(state, draw);
+    }
+    let (mut steps, mut fetches) = (SLICE_STEPS, Fetches::default());
+    if indexes.is_on() {
+        steps = steps.saturating_sub(indexes.index_changed(state, steps, &mut fetches));
+        result.has_more = !indexes.is_current(state);
+    }
+    let unfilled = |all: &BTreeMap<String, Maintained>| {
+        let (name, _) = all.iter().find(|it| !it.1.is_filled())?;
+        Some(name.clone())
+    };
+    // The ticks try again.
+    if !Indexes::lacks_memory(state) && !tier::is_overloaded(state) {
+        while steps > 0
+            && fetches.size_bytes() == 0
+            && let Some(name) = unfilled(&indexes.all)
+        {
+            steps = steps.saturating_sub(indexes.fill(state, &name, steps, &mut fetches));
+        }
+        result.has_more |= unfilled(&indexes.all).is_some();
+    }
+    if !result.has_more && !Indexes::lacks_memory(state) {
+        result.has_more = (indexes.all.values_mut()).any(|it| it.index.link(steps));
+    }
+    let new = fetches.iter().filter(|it| indexes.fetches.insert(it));
+    result.fetches = new.cloned().collect();
+    indexes.fetches = fetches;
+    indexes.measure();
+    state.indexes = indexes;
+    result
+}
