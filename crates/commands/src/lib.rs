@@ -64,6 +64,7 @@ pub mod transient {
 }
 
 pub use command::apply::apply;
+pub use command::argument;
 pub use command::estimate::reach::{SHORT_BYTES, effort};
 pub use command::estimate::{cost, growth, returned};
 pub use command::reply::damaged;
@@ -77,7 +78,7 @@ pub use cross::reconcile;
 pub use datatypes::dump::file::{ExportedConfig, RdbFile};
 pub use datatypes::geo::with_one_destination;
 pub use datatypes::keys::{DB_OUT_OF_RANGE, keysizes, memory};
-pub use internal::{eviction, libraries, resize, settings};
+pub use internal::{eviction, libraries, resize, searching, settings};
 pub use local_reads::hangs_on_clock;
 pub use script::redis_version;
 pub use scripts::attempt::{SuspendedScript, attempt_script};

@@ -37,7 +37,7 @@ use shard::{Caller, Commands, HangUp, Refusal};
 pub use batcher::Batcher;
 pub use contenders::Contenders;
 pub use cut::Cut;
-pub(crate) use cut::CutSeries;
+pub(crate) use cut::{CutSeries, owns_all_slots, shards_of_store};
 pub(crate) use pipeline::Pipeline;
 pub use recovery::{Recovery, settle_stopped};
 
@@ -324,6 +324,24 @@ async fn send(
         .outcome?
         .pop()
         .unwrap_or(Reply::Null))
+}
+
+/// Deletes keys of database 0, on each shard by itself.
+pub(crate) async fn unlink(host: &impl Host, seed: u64, keys: &[&[u8]]) -> Reply<'static> {
+    if keys.is_empty() {
+        return Reply::ZERO;
+    }
+    let (mut bytes, command) = (Vec::new(), commands::by_name(b"unlink"));
+    let command = command.expect("UNLINK is a command");
+    commands::log::encode(&mut bytes, command.id, Db::default(), keys);
+    let call = Call::all(&bytes).next().expect("it was encoded here");
+    let mut shared = Shared {
+        client: Some(Client::default()),
+        seed,
+        written: Vec::new(),
+    };
+    let outcome = each::run(&mut shared.context(host, &host.routing()), &call).await;
+    outcome.unwrap_or_else(refusals::reply)
 }
 
 /// Runs a step of two-phase commit.

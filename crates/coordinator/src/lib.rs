@@ -31,6 +31,7 @@ mod reads;
 pub mod refusals;
 pub mod resize;
 mod round;
+pub mod searching;
 pub mod sentinel;
 mod session;
 

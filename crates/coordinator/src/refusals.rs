@@ -37,7 +37,7 @@ pub(crate) const LIBRARIES_PENDING: Reply<'static> = text(
 
 /// The reply to a command that the cluster's format does not have yet.
 #[cold]
-pub(crate) fn needs_upgrade(spec: &Spec, format: base::Format) -> Reply<'static> {
+pub fn needs_upgrade(spec: &Spec, format: base::Format) -> Reply<'static> {
     Reply::error(format_args!(
         "ERR '{}' is not available while the cluster uses format {format}; upgrade all nodes first",
         spec.name

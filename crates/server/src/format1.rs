@@ -155,6 +155,9 @@ fn is_new(spec: &Spec, format: Format) -> bool {
         return command.in_format(format).is_none()
             || is_first && commands::format1::lacks_subcommand(spec);
     }
+    if spec.group == "search" {
+        return format.lacks(Feature::Search);
+    }
     if format.has(Feature::SubcommandRules) {
         return false;
     }

@@ -428,6 +428,10 @@ impl Session {
         if std::mem::take(&mut self.pending.awaits_freeing) {
             Box::pin(server.core.store().lazy_frees_done()).await;
         }
+        // A flush that was refused has raised the fence.
+        if std::mem::take(&mut self.pending.drops_indexes) && !self.state.fence.is_raised() {
+            Box::pin(handlers::drop_indexes(server)).await;
+        }
         if let Some(exec) = self.pending.exec.take() {
             let is_silent = exec.is_silent;
             let reply = Box::pin(exec.carry_out(server)).await;

@@ -140,6 +140,8 @@ bits! {
         JSON = 22 "json",
         /// Bloom filters.
         BLOOM = 23 "bloom",
+        /// Search indexes.
+        SEARCH = 24 "search",
     }
 }
 

@@ -5,7 +5,7 @@ use command::codec::{LogError, decode_with};
 use command::{Command, CommandId};
 
 use crate::blocking;
-use crate::internal::{eviction, import, libraries, resize, settings};
+use crate::internal::{eviction, import, libraries, resize, searching, settings};
 use crate::scripts::watch;
 use crate::table::{by_id, called_by_id};
 use crate::transaction;
@@ -71,6 +71,9 @@ pub(crate) static INTERNAL: &[&Command] = &[
     &crate::messages::PUBLISH,
     &crate::messages::RELAY,
     &crate::messages::BARRIER,
+    &searching::SEARCH,
+    &searching::DEFINITIONS,
+    &searching::CURSOR,
 ];
 
 /// The command of that id that no table has.

@@ -98,6 +98,11 @@ impl Access {
         &self.user
     }
 
+    /// The same, for a call that outlasts the round.
+    pub fn shared_user(&self) -> Arc<User> {
+        Arc::clone(&self.user)
+    }
+
     /// Whether the client has authenticated, or need not.
     #[inline]
     pub fn is_authenticated(&self) -> bool {

@@ -200,13 +200,25 @@ impl User {
 
     /// Whether it may read all keys that begin like this. The answer errs towards no.
     pub fn reads_prefix(&self, prefix: &[u8]) -> bool {
-        let is_literal = |start: &&[u8]| !start.iter().any(|it| b"?[\\".contains(it));
-        let mut starts = self
-            .read_patterns()
-            .into_iter()
-            .filter_map(|it| it.strip_suffix(b"*"))
-            .filter(is_literal);
-        starts.any(|start| prefix.starts_with(start))
+        (self.read_patterns().into_iter()).any(|pattern| covers(pattern, prefix))
+    }
+
+    /// Whether one selector allows the call, and reading all keys with these prefixes; with `writes`, also changing them.
+    pub fn may_use_prefixes(
+        &self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        prefixes: &[Vec<u8>],
+        writes: bool,
+    ) -> bool {
+        self.permissions().any(|permission| {
+            let is_allowed = |prefix: &Vec<u8>| {
+                let mut keys = permission.keys.iter().flatten();
+                keys.any(|it| it.read && (it.write || !writes) && covers(&it.pattern, prefix))
+            };
+            (permission.keys.is_none() || prefixes.iter().all(is_allowed))
+                && permission::check(std::iter::once(permission), spec, args).is_ok()
+        })
     }
 
     fn read_patterns(&self) -> Vec<&[u8]> {
@@ -307,4 +319,10 @@ fn joined(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, String> {
             String::from_utf8_lossy(start)
         )),
     }
+}
+
+/// Whether a pattern matches all keys with that prefix. The answer errs towards no.
+fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
+    let is_literal = |start: &[u8]| !start.iter().any(|it| b"?[\\".contains(it));
+    (pattern.strip_suffix(b"*")).is_some_and(|it| is_literal(it) && prefix.starts_with(it))
 }

@@ -100,6 +100,14 @@ impl Cut {
         }
     }
 
+    /// The same for a reader that has tried without locks already.
+    pub(crate) fn locking(host: &impl Host, seed: u64, timeout_max: Duration) -> Cut {
+        Cut {
+            attempts: 1,
+            ..Cut::new(host, seed, timeout_max)
+        }
+    }
+
     /// The shards to read, in ascending order from shard 0. [`Cut::begin`] updates them, because slots move.
     pub fn shards(&self) -> &[ShardId] {
         &self.shards
@@ -158,7 +166,7 @@ impl Cut {
             marks => marks?,
         };
         self.id.epoch = marks[0].epoch;
-        if !self.is_whole(&marks) {
+        if !owns_all_slots(&self.shards, marks.iter()) {
             marks.iter().for_each(|mark| host.adopt_slots(&mark.slots));
         }
         Ok(marks)
@@ -173,19 +181,7 @@ impl Cut {
                 || before.version == after.version && !after.has_prepared;
             kept_keys && before.slots == after.slots
         };
-        self.is_whole(after) && before.iter().zip(after).all(stood_still)
-    }
-
-    /// Whether the shards own all slots, in every family.
-    fn is_whole(&self, marks: &[Mark]) -> bool {
-        let families = marks.iter().flat_map(|mark| mark.slots.families());
-        let families: BTreeSet<Prefix> = families.chain([Prefix::EMPTY]).collect();
-        families.iter().all(|family| {
-            let owned = self.shards.iter().zip(marks).flat_map(|(shard, mark)| {
-                (mark.slots.ranges_in(family)).filter(move |(_, owner)| owner == shard)
-            });
-            owned.map(|(range, _)| range.count()).sum::<usize>() == Slot::COUNT
-        })
+        owns_all_slots(&self.shards, after.iter()) && before.iter().zip(after).all(stood_still)
     }
 
     async fn marks(&self, host: &impl Host) -> Result<Vec<Mark>, Refusal> {
@@ -318,8 +314,23 @@ impl<H: Host> Drop for RequestTimer<'_, H> {
     }
 }
 
+/// Whether the shards, which have these marks, own all slots in every family.
+pub(crate) fn owns_all_slots<'m>(
+    shards: &[ShardId],
+    marks: impl Iterator<Item = &'m Mark> + Clone,
+) -> bool {
+    let families = marks.clone().flat_map(|mark| mark.slots.families());
+    let families: BTreeSet<Prefix> = families.chain([Prefix::EMPTY]).collect();
+    families.iter().all(|family| {
+        let owned = shards.iter().zip(marks.clone()).flat_map(|(shard, mark)| {
+            (mark.slots.ranges_in(family)).filter(move |(_, owner)| owner == shard)
+        });
+        owned.map(|(range, _)| range.count()).sum::<usize>() == Slot::COUNT
+    })
+}
+
 /// The owners of slots as far as this node knows them, and shard 0, which has the settings and libraries.
-fn shards_of_store(host: &impl Host) -> Vec<ShardId> {
+pub(crate) fn shards_of_store(host: &impl Host) -> Vec<ShardId> {
     let mut shards = host.routing().owners();
     shards.insert(META);
     shards.into_iter().collect()

@@ -45,7 +45,9 @@ impl Session {
                 Step::Ask(Asked::FanOut(_)) => !self.state.stale,
                 Step::Wait { .. }
                 | Step::Publish(_)
-                | Step::Ask(Asked::Configure(_) | Asked::Exec(_) | Asked::Export(_)) => true,
+                | Step::Ask(
+                    Asked::Configure(_) | Asked::Exec(_) | Asked::Export(_) | Asked::Search(_),
+                ) => true,
                 _ => false,
             }
     }

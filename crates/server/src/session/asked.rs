@@ -39,6 +39,8 @@ pub(crate) enum Asked {
     Exec(Box<PendingExec>),
     /// All nodes.
     Configure(Configure),
+    /// The indexes of all shards.
+    Search(Box<handlers::Searching>),
     /// A replica of each shard. The connection streams the reply itself.
     Export(Export),
     /// This node's disk, for the list of its files, or for the name, offset and length of a part of one.
@@ -101,6 +103,7 @@ impl Asked {
                 shared.departures.wait().await;
                 reply
             }
+            Asked::Search(call) => Box::pin(call.carry_out(server)).await,
             Asked::Sentinel(lookup) => lookup.carry_out(server).await,
             Asked::Info(info) => info.carry_out(server).await,
             Asked::Save => handlers::save(core).await,
@@ -229,6 +232,8 @@ pub(crate) struct Pending {
     /// What [`Session::finish`](super::Session::finish) has to wait for: replies of other nodes within an EXEC, and the memory of a flush.
     pub(super) exec: Option<Box<PendingExec>>,
     pub(super) awaits_freeing: bool,
+    /// Set if the batch in flight flushes database 0, whose indexes are then dropped.
+    pub(super) drops_indexes: bool,
     /// Present while the batch in flight has a blocking command among others.
     pub(super) returnable: Option<Box<Returnable>>,
 }

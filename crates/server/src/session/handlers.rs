@@ -22,6 +22,7 @@ mod persistence;
 mod piccolo;
 mod pubsub;
 mod replicas;
+mod searching;
 mod sentinel;
 mod slowlog;
 mod sync;
@@ -45,6 +46,7 @@ pub(crate) use connection::selected;
 pub(crate) use info::{Info, full_info};
 pub(crate) use persistence::{Shutdown, save};
 pub(crate) use replicas::ReplicaWait;
+pub(crate) use searching::{Searching, drop_indexes};
 pub(crate) use sentinel::SentinelLookup;
 pub(crate) use sync::SyncOptions;
 
@@ -93,6 +95,7 @@ const SUBJECTS: &[&[SessionCommand]] = &[
     transactions::COMMANDS,
     piccolo::COMMANDS,
     pubsub::COMMANDS,
+    searching::COMMANDS,
 ];
 
 /// The data commands and these, with their subcommands.

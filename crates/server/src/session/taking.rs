@@ -237,7 +237,7 @@ impl Taking<'_> {
         let slots = || self.server.core.store().slot_map();
         (session.calls.stats.samplers).note_call(&command.spec, args, slots);
         let queued = session.state.queued();
-        let mut _observing = None;
+        let (mut _observing, mut drops_indexes) = (None, false);
         if command.spec.categories.contains(Categories::SCRIPTING) {
             session.observe_scripts();
             session.state.caller.shows_calls = self.monitored;
@@ -253,6 +253,7 @@ impl Taking<'_> {
                     && args
                         .get(1)
                         .is_none_or(|mode| mode.eq_ignore_ascii_case(b"sync"));
+            drops_indexes = flushes_indexed_keys(command, session.state.db, args);
         }
         let taken = self.round.execute(&mut session.state, command, args, mark);
         if queued.is_none() {
@@ -277,7 +278,10 @@ impl Taking<'_> {
                 }
                 Outcome::Later
             }
-            taken => session.taken(taken, self.output),
+            taken => {
+                session.pending.drops_indexes |= drops_indexes;
+                session.taken(taken, self.output)
+            }
         }
     }
 
@@ -424,4 +428,14 @@ impl Taking<'_> {
         resp::encode::error(self.output, &text);
         Step::Close("client protocol error")
     }
+}
+
+/// Whether it is a valid flush of database 0.
+fn flushes_indexed_keys(command: &Command, db: base::Db, args: &[&[u8]]) -> bool {
+    let is_mode =
+        |arg: &[u8]| arg.eq_ignore_ascii_case(b"sync") || arg.eq_ignore_ascii_case(b"async");
+    let role = command.spec.role;
+    (role == Role::FlushAll || role == Role::FlushDb && db.number() == 0)
+        && args.len() <= 2
+        && args[1..].iter().all(|it| is_mode(it))
 }

@@ -1,22 +1,29 @@
-//! The built-in value types that are modules in Redis. Clients look for them by the modules' names.
+//! The built-in value types and the query engine, which are modules in Redis. Clients look for them by the modules' names.
 
-use base::Format;
+use base::{Feature, Format};
 use commands::{Reply, Spec};
 use values::ValueType;
 
 use super::argument::{map, word};
 
+/// The name and version of Redis's query engine.
+const SEARCH: (&str, u32) = ("search", 80800);
+
 fn types(format: Format) -> impl Iterator<Item = &'static ValueType> {
     (values::TYPES.iter().copied()).filter(move |it| format.has(it.feature))
 }
 
-/// The name and version of each module whose type the format can store.
+/// The name and version of each module that the format has.
 pub(super) fn all(format: Format) -> impl Iterator<Item = (&'static str, u32)> {
-    types(format).filter_map(|it| it.module)
+    let search = format.has(Feature::Search).then_some(SEARCH);
+    types(format).filter_map(|it| it.module).chain(search)
 }
 
 /// The name of a command's module.
 pub(super) fn of_command(spec: &Spec, format: Format) -> Option<&'static str> {
+    if spec.group == SEARCH.0 {
+        return format.has(Feature::Search).then_some(SEARCH.0);
+    }
     let is_own = |it: &&ValueType| spec.categories.names().any(|name| name == it.category);
     Some(types(format).find(is_own)?.module?.0)
 }

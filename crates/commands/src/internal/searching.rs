@@ -1,0 +1,374 @@
+//! A shard's part of a search (ADR 57). These commands only read, and no result of theirs is logged.
+
+mod cursor;
+mod messages;
+
+use base::layout::{Layout, Plain};
+use base::{Db, Timestamp};
+use command::argument::{SYNTAX, is, owned};
+use command::estimate::transient;
+use command::reply::NO_MEMORY;
+use command::{Command, Flags, Handler, Loads, Reach, Reply, Spec, internal};
+use keyspace::ShardState;
+use keyspace::indexes::{Indexes, Maintained, definitions, with_source};
+use search::aggregate::Aggregation;
+use search::content::{Fields, Loader, Projection};
+use search::index::{Found, Hit, Order, Selection, Statistics};
+use search::request::Search;
+use search::schema::{FieldId, FieldKind, Schema};
+use search::{Error, Work, source};
+
+pub use cursor::{CURSOR, CursorCall, Page};
+pub use messages::{Answer, Description, Question, Request, Token};
+pub use search::request::RESULTS_MAX;
+
+/// A short request may take this many [steps](Work). It runs in the shard's turn.
+const SHORT_STEPS: u64 = 200_000;
+/// No request takes more steps, which is about five seconds.
+pub const STEPS_MAX: u64 = 500_000_000;
+/// The steps in a millisecond of a call's `TIMEOUT`.
+const MILLISECOND_STEPS: u64 = 100_000;
+/// The most that the documents in one shard's answer take.
+pub const ANSWER_BYTES: usize = 256 << 20;
+/// The dialect of a query that names none.
+pub const DEFAULT_DIALECT: u8 = 1;
+
+/// Takes a [`Request`] and then the client's call, and returns an [`Answer`] or the call's error.
+pub static SEARCH: Command = Spec {
+    name: "search",
+    arity: -4,
+    flags: Flags::READONLY,
+    // The first byte of a request says whether it is long.
+    reach: Reach::Of(|args, _, _| match args[1].first() {
+        Some(0) => SHORT_STEPS as usize,
+        _ => usize::MAX,
+    }),
+    loads: Loads::Unknown,
+    ..Spec::EMPTY
+}
+.command(
+    886,
+    Handler::Read(|state, args, _| match Plain::decode(args[1], "request") {
+        Ok(request) => answer(state, &request, &args[2..]),
+        Err(_) => SYNTAX,
+    }),
+);
+
+/// Returns the encoded settings. Those of shard 0 are the current definitions.
+pub static DEFINITIONS: Command = internal(
+    887,
+    "definitions",
+    1,
+    Handler::Read(|state, _, _| Reply::bulk(state.settings().encoded())),
+)
+.loading(Loads::Nothing);
+
+/// A client's call that reads an index.
+pub enum Call {
+    /// `FT.SEARCH`.
+    Search(Box<Search>),
+    /// `FT.AGGREGATE`.
+    Aggregate(Box<Aggregation>),
+    /// `FT.TAGVALS`. Its hits are tags.
+    Tags(FieldId),
+}
+
+impl Call {
+    /// Reads one of at least three arguments. `args[0]` is the command's name, and `args[1]` that of the index.
+    ///
+    /// # Errors
+    /// It is invalid.
+    pub fn parse(args: &[&[u8]], schema: &Schema) -> Result<Call, Error> {
+        let rest = args.get(2..).unwrap_or_default();
+        if is(args[0], "ft.aggregate") {
+            let aggregation = Aggregation::parse(rest, schema, DEFAULT_DIALECT)?;
+            return Ok(Call::Aggregate(Box::new(aggregation)));
+        }
+        if !is(args[0], "ft.tagvals") {
+            let search = Search::parse(rest, schema, DEFAULT_DIALECT)?;
+            return Ok(Call::Search(Box::new(search)));
+        }
+        match rest.first().and_then(|name| schema.field(name)) {
+            Some((id, field)) if matches!(field.kind, FieldKind::Tag { .. }) => Ok(Call::Tags(id)),
+            Some(_) => Err(Error::Invalid("Not a tag field".into())),
+            None => Err(Error::Invalid("No such field".into())),
+        }
+    }
+
+    /// The documents that it wants.
+    pub fn selection(&self) -> Option<Selection<'_>> {
+        match self {
+            Call::Search(it) => Some(Selection {
+                query: &it.query,
+                order: it.order,
+                count: if it.count == 0 {
+                    0
+                } else {
+                    it.offset + it.count
+                },
+                with_scores: it.with_scores,
+            }),
+            Call::Aggregate(it) => Some(Selection {
+                query: &it.query,
+                order: Order::Any,
+                count: it.hits_wanted(),
+                with_scores: it.with_scores,
+            }),
+            Call::Tags(_) => None,
+        }
+    }
+
+    /// The fields that it wants of them.
+    pub fn projection(&self) -> Option<&Projection> {
+        match self {
+            Call::Search(it) => it.projection.as_ref(),
+            Call::Aggregate(it) => Some(&it.projection),
+            Call::Tags(_) => None,
+        }
+        .filter(|it| it.has_all || !it.named.is_empty())
+    }
+
+    /// The steps that one shard, or the coordinator, may take for it.
+    pub fn steps_max(&self) -> u64 {
+        let timeout_ms = match self {
+            Call::Search(it) => it.timeout_ms,
+            Call::Aggregate(it) => it.timeout_ms,
+            Call::Tags(_) => 0,
+        };
+        match timeout_ms {
+            0 => STEPS_MAX,
+            millis => STEPS_MAX.min(millis.saturating_mul(MILLISECOND_STEPS)),
+        }
+    }
+}
+
+/// What identifies a definition in a [`Request`].
+pub fn digest(name: &str, definition: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64_with_seed(definition, xxhash_rust::xxh3::xxh3_64(name.as_bytes()))
+}
+
+fn answer(state: &ShardState, request: &Request, call: &[&[u8]]) -> Reply<'static> {
+    let defined = definitions::resolve(state.settings(), call[1]);
+    let answer = match defined.filter(|it| digest(it.0, it.1) == request.definition) {
+        None => Ok(Answer::OtherDefinition),
+        Some((name, definition)) => {
+            let index = (state.indexes.get(name)).filter(|it| it.definition == definition);
+            match index {
+                _ if request.question == Question::Describe => Ok(describe(index)),
+                Some(index) if index.is_filled() && state.indexes.is_current(state) => {
+                    Part::new(state, index, request, call).and_then(|it| it.answer(request))
+                }
+                index => Ok(Answer::NotReady {
+                    permille: index.map_or(0, Maintained::progress_permille),
+                    lacks_memory: Indexes::lacks_memory(state),
+                }),
+            }
+        }
+    };
+    match answer {
+        Ok(answer) => owned(Plain::encode(&answer)),
+        Err(Stop::Query(Error::OutOfWork)) if !request.is_long => {
+            owned(Plain::encode(&Answer::Long))
+        }
+        Err(Stop::Query(error)) => Reply::error(error),
+        Err(Stop::Refused(refusal)) => refusal,
+    }
+}
+
+fn describe(index: Option<&Maintained>) -> Answer {
+    let description = index.map(|it| {
+        let (failed_key, failure) = it.last_failure.clone().unwrap_or_default();
+        Description {
+            counts: it.index.counts(),
+            permille: it.progress_permille(),
+            failures: it.failures,
+            failed_key,
+            failure,
+        }
+    });
+    Answer::Description(description.unwrap_or_default())
+}
+
+enum Stop {
+    Query(Error),
+    Refused(Reply<'static>),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Stop {
+        Stop::Query(error)
+    }
+}
+
+/// A call on an index that is ready.
+struct Part<'p> {
+    state: &'p ShardState,
+    index: &'p Maintained,
+    call: Call,
+    steps: u64,
+}
+
+impl<'p> Part<'p> {
+    fn new(
+        state: &'p ShardState,
+        index: &'p Maintained,
+        request: &Request,
+        call: &[&[u8]],
+    ) -> Result<Part<'p>, Stop> {
+        if let Some(key) = index.unreadable.first() {
+            return Err(Stop::Refused(Reply::error(format_args!(
+                "ERR the index lacks the key '{}', whose value is damaged on disk; delete or overwrite it",
+                key.escape_ascii()
+            ))));
+        }
+        let call = Call::parse(call, &index.schema)?;
+        let steps = call.steps_max().min(if request.is_long {
+            u64::MAX
+        } else {
+            SHORT_STEPS
+        });
+        Ok(Part {
+            state,
+            index,
+            call,
+            steps,
+        })
+    }
+
+    fn token(&self) -> Token {
+        Token {
+            index: self.index.id,
+            gaps: self.state.indexes.gaps(),
+            sequence: self.index.index.sequence(),
+            time: self.state.stamp(),
+        }
+    }
+
+    fn answer(&self, request: &Request) -> Result<Answer, Stop> {
+        let (index, work) = (&self.index.index, &mut Work::within(self.steps));
+        let selection = self.call.selection();
+        Ok(match (&request.question, selection) {
+            (Question::Statistics, Some(it)) => {
+                Answer::Statistics(index.statistics(it.query, work)?)
+            }
+            (Question::Whole, Some(it)) => {
+                let statistics = match it.needs_statistics() {
+                    true => index.statistics(it.query, work)?,
+                    false => Statistics::default(),
+                };
+                let (mut found, _) = it.merge(vec![self.find(it, &statistics, work)?]);
+                let skipped = match &self.call {
+                    Call::Search(search) => search.offset.min(found.hits.len()),
+                    _ => 0,
+                };
+                self.fill(&mut found.hits[skipped..], work)?;
+                Answer::Found(self.token(), found)
+            }
+            (Question::Find(statistics), Some(it)) => {
+                let mut found = self.find(it, statistics, work)?;
+                if matches!(self.call, Call::Aggregate(_)) {
+                    self.fill(&mut found.hits, work)?;
+                }
+                Answer::Found(self.token(), found)
+            }
+            (
+                Question::Check {
+                    token,
+                    is_locked,
+                    statistics,
+                    cutoff,
+                    keys,
+                },
+                _,
+            ) => {
+                let now = self.token();
+                let has_changed = !is_locked
+                    && ((token.index, token.gaps) != (now.index, now.gaps)
+                        || token.sequence != now.sequence
+                            && selection.map_or(Ok(true), |it| {
+                                index.may_differ(token.sequence, it, statistics, cutoff, work)
+                            })?);
+                match has_changed {
+                    true => Answer::Changed,
+                    false => Answer::Contents(self.load(
+                        keys.iter().map(|it| &it[..]),
+                        token.time,
+                        work,
+                    )?),
+                }
+            }
+            _ => {
+                let Call::Tags(field) = self.call else {
+                    return Err(Stop::Refused(SYNTAX));
+                };
+                let tags = index.tags(field, work)?.into_iter();
+                let hits = Vec::from_iter(tags.map(|key| Hit {
+                    key,
+                    ..Hit::default()
+                }));
+                Answer::Found(self.token(), Found { total: 0, hits })
+            }
+        })
+    }
+
+    fn find(
+        &self,
+        selection: Selection<'_>,
+        statistics: &Statistics,
+        work: &mut Work,
+    ) -> Result<Found, Stop> {
+        let schema = &*self.index.schema;
+        let read_text = &mut |key: &[u8], field| {
+            let read = |it: source::Source<'_>| source::sort_text(schema, field, it);
+            with_source(self.state, (key, schema.key_type), self.state.stamp(), read)?
+        };
+        Ok((self.index.index).search(selection, statistics, read_text, work)?)
+    }
+
+    fn fill(&self, hits: &mut [Hit], work: &mut Work) -> Result<(), Stop> {
+        let all = self.load(hits.iter().map(|it| &it.key[..]), self.state.stamp(), work)?;
+        for (hit, fields) in hits.iter_mut().zip(all) {
+            hit.fields = fields;
+        }
+        Ok(())
+    }
+
+    /// The fields of each key at that time; none at all if the call wants none.
+    fn load<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k [u8]>,
+        time: Timestamp,
+        work: &mut Work,
+    ) -> Result<Vec<Fields>, Stop> {
+        let (Some(projection), Some(selection)) = (self.call.projection(), self.call.selection())
+        else {
+            return Ok(Vec::new());
+        };
+        let (state, schema) = (self.state, &*self.index.schema);
+        let loader = Loader::new(projection, schema, selection.query)?;
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        for key in keys {
+            work.spend(50)?;
+            (state.live(Db::default(), key, time)).inspect(|it| it.touch(time));
+            let fields = with_source(state, (key, schema.key_type), time, |it| {
+                loader.load(it, work)
+            });
+            let fields = fields.transpose()?.unwrap_or_default();
+            let sizes = fields
+                .iter()
+                .map(|it| size_of_val(it) + it.0.len() + it.1.memory_bytes());
+            bytes += size_of::<Hit>() + key.len() + sizes.sum::<usize>();
+            if bytes > ANSWER_BYTES {
+                return Err(Stop::Refused(Reply::refusal(
+                    "ERR the query reads more than 256 MiB of one shard; make it more selective, or load fewer fields",
+                )));
+            }
+            // The answer is a second copy.
+            if !transient::fits(state, 2 * bytes) {
+                return Err(Stop::Refused(NO_MEMORY));
+            }
+            all.push(fields);
+        }
+        Ok(all)
+    }
+}

@@ -1,0 +1,211 @@
+//! The `FT` commands (ADR 57).
+//!
+//! - `definitions` changes indexes and aliases, which are settings.
+//! - `rounds` reads an index on all shards at one moment.
+//! - `aggregation` runs the steps of `FT.AGGREGATE`, and its cursors.
+//! - `replies` and `description` give the replies their shapes.
+//!
+//! A call starts with the definitions that its node knows. Each shard confirms the one that it uses, and shard 0 has the last word.
+
+mod aggregation;
+mod definitions;
+mod description;
+mod replies;
+mod rounds;
+
+use std::sync::Arc;
+
+use base::Rng;
+use commands::Reply;
+use commands::searching::{Call, DEFAULT_DIALECT, DEFINITIONS};
+use keyspace::Settings;
+use keyspace::indexes::definitions as stored;
+use search::query::QueryOptions;
+use search::schema::Schema;
+use shard::Refusal;
+
+pub use definitions::drop_all;
+
+use crate::host::{META, call};
+use crate::{Host, refusals};
+
+const UNKNOWN_INDEX: Reply<'static> = refusals::text("Unknown index name");
+/// How often a call starts again because its index was redefined.
+const REDEFINITIONS_MAX: u32 = 100;
+
+/// A command of the query engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "each is the command of its name")]
+pub enum Verb {
+    Create,
+    Alter,
+    DropIndex,
+    AliasAdd,
+    AliasUpdate,
+    AliasDel,
+    List,
+    Info,
+    Search,
+    Aggregate,
+    TagVals,
+    Explain,
+    ExplainCli,
+    Cursor,
+}
+
+/// A client's call. Its arity is checked, and the cluster's format has [`base::Feature::Search`].
+pub struct Searcher<'s, H> {
+    /// Its node.
+    pub host: &'s H,
+    /// The settings as that knows them.
+    pub known: Arc<Settings>,
+    /// Whether the client's user may use the command on all keys with these prefixes: read them, or with `true` also delete them.
+    pub may_use: &'s dyn Fn(&[Vec<u8>], bool) -> bool,
+    /// Whether the client speaks RESP3, in which replies have other shapes.
+    pub is_resp3: bool,
+    /// For ids and nonces.
+    pub rng: Rng,
+}
+
+/// Why a call has no result.
+enum Stop {
+    Reply(Reply<'static>),
+    /// The known definitions may be outdated. If they are not, this is the reply.
+    Unless(Reply<'static>),
+}
+
+impl From<Refusal> for Stop {
+    fn from(refusal: Refusal) -> Stop {
+        Stop::Reply(refusals::reply(refusals::without_effect(refusal)))
+    }
+}
+
+impl From<search::Error> for Stop {
+    fn from(error: search::Error) -> Stop {
+        Stop::Unless(Reply::error(error))
+    }
+}
+
+type Outcome<T = Reply<'static>> = Result<T, Stop>;
+
+/// An index that the client may use.
+struct Target {
+    name: String,
+    definition: Vec<u8>,
+    schema: Schema,
+}
+
+impl<H: Host> Searcher<'_, H> {
+    /// Runs the call. `args[0]` is its name.
+    pub async fn run(mut self, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
+        // No shard confirms what these rely on.
+        let mut needs_refresh = !matches!(
+            verb,
+            Verb::Search | Verb::Aggregate | Verb::TagVals | Verb::Info
+        );
+        let mut unless = None;
+        for _ in 0..REDEFINITIONS_MAX {
+            if needs_refresh {
+                match (self.refresh().await, unless.take()) {
+                    (Err(refusal), _) | (Ok(false), Some(refusal)) => return refusal,
+                    _ => {}
+                }
+            }
+            match self.attempt(verb, args).await {
+                Ok(reply) | Err(Stop::Reply(reply)) => return reply,
+                Err(Stop::Unless(reply)) => (unless, needs_refresh) = (Some(reply), true),
+            }
+        }
+        refusals::text("TRYAGAIN other clients keep changing the indexes or settings")
+    }
+
+    /// Takes the settings of shard 0. Returns whether they are others than the known ones.
+    async fn refresh(&mut self) -> Result<bool, Reply<'static>> {
+        let settings = match call(self.host, META, &DEFINITIONS, &[]).await {
+            Reply::Bulk(encoded) => Settings::decode(&encoded),
+            refusal => return Err(refusal),
+        };
+        let settings = settings.map_err(|error| Reply::error(format_args!("ERR {error}")))?;
+        let is_new = settings.version() != self.known.version();
+        self.known = Arc::new(settings);
+        Ok(is_new)
+    }
+
+    async fn attempt(&mut self, verb: Verb, args: &[&[u8]]) -> Outcome {
+        match verb {
+            Verb::Create => self.create(args).await,
+            Verb::Alter => self.alter(args).await,
+            Verb::DropIndex => self.drop_index(args).await,
+            Verb::AliasAdd | Verb::AliasUpdate => {
+                self.set_alias(args, verb == Verb::AliasUpdate).await
+            }
+            Verb::AliasDel => self.delete_alias(args[1]).await,
+            Verb::List => {
+                let names = stored::indexes(&self.known).map(|it| it.0.as_bytes());
+                let names = names.filter(|name| self.target(name).is_ok());
+                Ok(Reply::Set(names.map(replies::bulk).collect()))
+            }
+            Verb::Info => {
+                let target = self.target(args[1])?;
+                let parts = self.describe(&target, args).await?;
+                Ok(description::reply(&target, &parts, self.is_resp3))
+            }
+            Verb::Search | Verb::Aggregate | Verb::TagVals => {
+                let target = self.target(args[1])?;
+                let call = Call::parse(args, &target.schema)?;
+                let found = self.find(&target, &call, args).await?;
+                match &call {
+                    Call::Search(search) => Ok(replies::search(search, found, self.is_resp3)),
+                    Call::Aggregate(it) => {
+                        self.aggregate(&target, (it, call.steps_max()), found).await
+                    }
+                    Call::Tags(_) => Ok(Reply::Set(
+                        found
+                            .hits
+                            .into_iter()
+                            .map(|it| replies::bulk(it.key))
+                            .collect(),
+                    )),
+                }
+            }
+            Verb::Explain | Verb::ExplainCli => {
+                let text = explain(&self.target(args[1])?.schema, args[2], &args[3..])?;
+                Ok(match verb {
+                    Verb::Explain => replies::bulk(text),
+                    _ => Reply::Array(text.split('\n').map(replies::bulk).collect()),
+                })
+            }
+            Verb::Cursor => self.use_cursor(args).await,
+        }
+    }
+
+    /// The index of that name or alias.
+    fn target(&self, name: &[u8]) -> Outcome<Target> {
+        let (name, definition) =
+            stored::resolve(&self.known, name).ok_or(Stop::Unless(UNKNOWN_INDEX))?;
+        let schema = stored::schema(definition)?;
+        self.permit(&schema, false)?;
+        Ok(Target {
+            name: name.to_owned(),
+            definition: definition.to_vec(),
+            schema,
+        })
+    }
+
+    fn permit(&self, schema: &Schema, deletes: bool) -> Outcome<()> {
+        (self.may_use)(&schema.prefixes, deletes).then_some(()).ok_or(Stop::Unless(refusals::text(
+            "NOPERM this user has no permissions to access all keys with the prefixes of the index",
+        )))
+    }
+}
+
+/// The other options of `FT.SEARCH` do not change what a query means, so they are passed over.
+fn explain(schema: &Schema, query: &[u8], mut args: &[&[u8]]) -> Result<String, search::Error> {
+    let mut options = QueryOptions::new(DEFAULT_DIALECT);
+    while !args.is_empty() {
+        if !options.take(&mut args)? {
+            args = &args[1..];
+        }
+    }
+    Ok(options.parse(query, schema)?.explain(schema))
+}

@@ -1,0 +1,103 @@
+//! Runs the steps of `FT.AGGREGATE` on the hits of all shards, and leaves the rows of a cursor at shard 0.
+
+use std::time::Duration;
+
+use base::layout::{Layout, Plain};
+use commands::Reply;
+use commands::argument::{is, parse_integer};
+use commands::searching::{ANSWER_BYTES, CURSOR, CursorCall, Page};
+use search::Work;
+use search::aggregate::{Aggregation, Rows};
+use search::index::Found;
+
+use super::{Outcome, Searcher, Stop, Target, replies};
+use crate::host::{META, call};
+use crate::{Host, refusals};
+
+/// The thread serves others after this many [steps](Work).
+const SLICE_STEPS: u64 = 500_000;
+/// Some clients keep a cursor in a double.
+const CURSOR_BITS: u32 = 53;
+
+impl<H: Host> Searcher<'_, H> {
+    pub(super) async fn aggregate(
+        &mut self,
+        target: &Target,
+        (aggregation, steps): (&Aggregation, u64),
+        found: Found,
+    ) -> Outcome {
+        let failed = |error: search::Error| Stop::Reply(Reply::error(error));
+        let (mut pipeline, mut work) = (aggregation.start(ANSWER_BYTES), Work::within(steps));
+        pipeline.set_matches(found.total);
+        let (mut hits, mut paused_at) = (found.hits.into_iter(), steps);
+        let Rows { total, mut rows } = loop {
+            match hits.next() {
+                Some(hit) => pipeline.push(hit, &mut work).map_err(failed)?,
+                None => match pipeline.finish(&mut work).map_err(failed)? {
+                    Some(rows) => break rows,
+                    None => {}
+                },
+            }
+            if paused_at - work.left() >= SLICE_STEPS {
+                paused_at = work.left();
+                self.host.sleep(Duration::from_micros(1)).await;
+            }
+        };
+        let Some(cursor) = aggregation.cursor else {
+            return Ok(replies::rows(total, rows, self.is_resp3));
+        };
+        let (rest, mut id) = (rows.split_off(cursor.count.min(rows.len())), 0);
+        if !rest.is_empty() {
+            id = (self.rng.draw() >> (u64::BITS - CURSOR_BITS)).max(1);
+            let open = CursorCall::Open(cursor.count as u64, cursor.idle_ms, rest);
+            self.call_cursor(id, target, &open).await?;
+        }
+        Ok(replies::page(replies::rows(total, rows, self.is_resp3), id))
+    }
+
+    /// `FT.CURSOR READ` and `DEL`.
+    pub(super) async fn use_cursor(&mut self, args: &[&[u8]]) -> Outcome {
+        let positive = |arg, refusal| {
+            let number = parse_integer(arg)
+                .filter(|it| *it > 0)
+                .map(i64::cast_unsigned);
+            number.ok_or(Stop::Reply(refusals::text(refusal)))
+        };
+        let (target, nonce) = (self.target(args[2])?, self.rng.draw());
+        let id = positive(args[3], "Cursor not found")?;
+        let count = match args[4..] {
+            [] if is(args[1], "del") => {
+                return self
+                    .call_cursor(id, &target, &CursorCall::Close(nonce))
+                    .await;
+            }
+            [] => 0,
+            [option, count] if is(option, "count") => {
+                positive(count, "ERR COUNT must be a positive integer")?
+            }
+            _ => return Err(Stop::Reply(refusals::text("ERR syntax error"))),
+        };
+        let page = match self
+            .call_cursor(id, &target, &CursorCall::Read(nonce, count))
+            .await?
+        {
+            Reply::Bulk(page) => Plain::decode(&page, "page").ok(),
+            _ => None,
+        };
+        let Page { is_last, rows } = page.ok_or(crate::Refusal::Busy)?;
+        let rows = replies::rows(rows.len() as u64, rows, self.is_resp3);
+        Ok(replies::page(rows, if is_last { 0 } else { id }))
+    }
+
+    async fn call_cursor(&self, id: u64, target: &Target, request: &CursorCall) -> Outcome {
+        let args = [
+            &id.to_le_bytes()[..],
+            target.name.as_bytes(),
+            &Plain::encode(request),
+        ];
+        match call(self.host, META, &CURSOR, &args).await {
+            error @ Reply::Error(_) => Err(Stop::Reply(error)),
+            reply => Ok(reply),
+        }
+    }
+}

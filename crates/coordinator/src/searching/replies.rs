@@ -1,0 +1,132 @@
+//! The replies of `FT.SEARCH` and `FT.AGGREGATE`, which have other shapes in RESP3.
+
+use commands::Reply;
+use search::Value;
+use search::content::Fields;
+use search::index::{Found, Hit, Order};
+use search::request::Search;
+
+pub(super) fn bulk(bytes: impl Into<Vec<u8>>) -> Reply<'static> {
+    Reply::Bulk(bytes.into().into())
+}
+
+pub(super) fn map(
+    pairs: impl IntoIterator<Item = (&'static str, Reply<'static>)>,
+) -> Reply<'static> {
+    Reply::Map(
+        pairs
+            .into_iter()
+            .map(|(name, it)| (Reply::Simple(name), it))
+            .collect(),
+    )
+}
+
+pub(super) fn integer(number: u64) -> Reply<'static> {
+    Reply::Integer(number.cast_signed())
+}
+
+fn value(it: Value) -> Reply<'static> {
+    match it {
+        Value::Text(text) => bulk(text),
+        Value::List(values) => Reply::Array(values.into_iter().map(value).collect()),
+        it => it.to_text().map_or(Reply::Null, bulk),
+    }
+}
+
+fn fields(all: impl IntoIterator<Item = (Vec<u8>, Value)>) -> Reply<'static> {
+    Reply::Map(
+        all.into_iter()
+            .map(|(name, it)| (bulk(name), value(it)))
+            .collect(),
+    )
+}
+
+/// The elements of a result, or in RESP3 one map for each hit or row.
+fn result(total: u64, mut elements: Vec<Reply<'static>>, is_resp3: bool) -> Reply<'static> {
+    if !is_resp3 {
+        elements.insert(0, integer(total));
+        return Reply::Array(elements);
+    }
+    map([
+        ("attributes", Reply::Array(Vec::new())),
+        ("total_results", integer(total)),
+        ("format", Reply::Simple("STRING")),
+        ("results", Reply::Array(elements)),
+        ("warning", Reply::Array(Vec::new())),
+    ])
+}
+
+fn push_result(
+    elements: &mut Vec<Reply<'static>>,
+    parts: Vec<(&'static str, Reply<'static>)>,
+    is_resp3: bool,
+) {
+    match is_resp3 {
+        true => elements.push(map(parts
+            .into_iter()
+            .chain([("values", Reply::Array(Vec::new()))]))),
+        false => elements.extend(parts.into_iter().map(|it| it.1)),
+    }
+}
+
+pub(super) fn search(search: &Search, found: Found, is_resp3: bool) -> Reply<'static> {
+    let mut elements = Vec::new();
+    for hit in found
+        .hits
+        .into_iter()
+        .skip(search.offset)
+        .take(search.count)
+    {
+        let Hit {
+            key,
+            score,
+            distances,
+            sort_key,
+            fields: loaded,
+        } = hit;
+        let distance = |at: usize| Some(Value::Number((*distances.get(at)?)?.into()));
+        let mut parts = vec![("id", bulk(key))];
+        parts.extend(
+            search
+                .with_scores
+                .then_some(("score", Reply::Double(score))),
+        );
+        if search.with_sort_keys {
+            let sort_key = match search.order {
+                Order::Distance(at, _) => distance(at).unwrap_or_default(),
+                _ => sort_key,
+            };
+            let sign = if matches!(sort_key, Value::Number(_)) {
+                b"#"
+            } else {
+                b"$"
+            };
+            let text = sort_key.to_text().map(|it| [sign, &it[..]].concat());
+            parts.push(("sortkey", text.map_or(Reply::Null, bulk)));
+        }
+        if search.projection.is_some() {
+            let named = search.distances.iter();
+            let distances = named.filter_map(|(at, name)| Some((name.clone(), distance(*at)?)));
+            parts.push(("extra_attributes", fields(distances.chain(loaded))));
+        }
+        push_result(&mut elements, parts, is_resp3);
+    }
+    result(found.total, elements, is_resp3)
+}
+
+pub(super) fn rows(total: u64, rows: Vec<Fields>, is_resp3: bool) -> Reply<'static> {
+    let mut elements = Vec::with_capacity(rows.len() + 1);
+    for row in rows {
+        push_result(
+            &mut elements,
+            vec![("extra_attributes", fields(row))],
+            is_resp3,
+        );
+    }
+    result(total, elements, is_resp3)
+}
+
+/// Rows of a cursor, which is 0 after the last.
+pub(super) fn page(rows: Reply<'static>, cursor: u64) -> Reply<'static> {
+    Reply::Array(vec![rows, integer(cursor)])
+}

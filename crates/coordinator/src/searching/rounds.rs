@@ -1,0 +1,319 @@
+//! Reads an index on all shards at one moment, usually without a lock.
+//!
+//! 1. If scores are needed, the shards' statistics are added.
+//! 2. Each shard finds its best hits, and the coordinator merges them.
+//! 3. Each shard waits for the transactions that are prepared there, and checks that no change since step 2 has affected the merged
+//!    result. It then returns the fields of its winners.
+//!
+//! If all shards confirm, and own the same slots as before, the result was true at the end of step 2. A write that a client could
+//! see by then was applied or prepared on each of its shards, so step 3 has found it. After repeated conflicts, the same steps run
+//! under the locks of a [`Cut`]. A single shard answers in one step.
+
+use std::time::Duration;
+
+use base::layout::{Layout, Plain};
+use base::{Db, ShardId};
+use commands::Reply;
+use commands::cross::mark::{MARK, Mark};
+use commands::cross::{Halt, protocol};
+use commands::searching::{Answer, Call, Description, Question, Request, SEARCH, digest};
+use keyspace::TransactionId;
+use search::index::{Cutoff, Found, Statistics};
+use shard::{Commands, Refusal};
+
+use super::{Outcome, Searcher, Stop, Target, UNKNOWN_INDEX};
+use crate::cross::{owns_all_slots, shards_of_store, unlocked};
+use crate::host::{META, join_all};
+use crate::{Cut, Host, refusals};
+
+/// A search takes locks after this many conflicts.
+const CONFLICTS_MAX: u32 = 3;
+/// It waits this long for an index that is being filled, and for slots that are moving.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The pauses meanwhile double between these.
+const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(100)];
+/// Its locks last no longer than this.
+const LOCKS_MAX: Duration = Duration::from_secs(24);
+
+/// Why an attempt has no result.
+enum Retry {
+    /// A write has interfered.
+    Conflict,
+    /// It is too early. This is the reply once the time is over.
+    Wait(Reply<'static>),
+    Stop(Stop),
+}
+
+impl<T: Into<Stop>> From<T> for Retry {
+    fn from(stop: T) -> Retry {
+        Retry::Stop(stop.into())
+    }
+}
+
+/// A shard's answer, and its state at that moment.
+type Answered = (Mark, Answer);
+
+/// One attempt of a call.
+struct Attempt<'a, H> {
+    host: &'a H,
+    definition: u64,
+    args: &'a [&'a [u8]],
+    shards: Vec<ShardId>,
+    is_locked: bool,
+}
+
+impl<H: Host> Searcher<'_, H> {
+    fn attempt_of<'a>(&'a self, target: &Target, args: &'a [&'a [u8]]) -> Attempt<'a, H> {
+        Attempt {
+            host: self.host,
+            definition: digest(&target.name, &target.definition),
+            args,
+            shards: shards_of_store(self.host),
+            is_locked: false,
+        }
+    }
+
+    /// The part of each shard, each at its own moment.
+    pub(super) async fn describe(
+        &self,
+        target: &Target,
+        args: &[&[u8]],
+    ) -> Outcome<Vec<Description>> {
+        let mut waits = Waits::new(self.host);
+        loop {
+            match self
+                .attempt_of(target, args)
+                .ask_all(|_| Question::Describe)
+                .await
+            {
+                Ok(all) => {
+                    let described = all.into_iter().filter_map(|(_, it)| match it {
+                        Answer::Description(description) => Some(description),
+                        _ => None,
+                    });
+                    return Ok(described.collect());
+                }
+                Err(retry) => waits.after(retry).await?,
+            }
+        }
+    }
+
+    /// The result of a call, with the fields that it wants.
+    pub(super) async fn find(
+        &mut self,
+        target: &Target,
+        call: &Call,
+        args: &[&[u8]],
+    ) -> Outcome<Found> {
+        let (host, mut waits, mut conflicts) = (self.host, Waits::new(self.host), 0);
+        let mut cut = Cut::locking(host, self.rng.draw(), LOCKS_MAX);
+        loop {
+            let mut attempt = self.attempt_of(target, args);
+            attempt.is_locked = conflicts >= CONFLICTS_MAX;
+            if attempt.is_locked {
+                cut.begin(host).await?;
+                attempt.shards = cut.shards().to_vec();
+            }
+            let mut outcome = attempt.find(call).await;
+            if attempt.is_locked && !cut.end(host).await? {
+                outcome = outcome.and(Err(Retry::Conflict));
+            }
+            match outcome {
+                Ok(found) => return Ok(found),
+                Err(Retry::Conflict) => conflicts += 1,
+                Err(retry) => {
+                    conflicts = conflicts.min(CONFLICTS_MAX - 1);
+                    waits.after(retry).await?;
+                }
+            }
+        }
+    }
+}
+
+/// The pauses between the attempts of a call.
+struct Waits<'w, H> {
+    host: &'w H,
+    until: Duration,
+    pause: Duration,
+}
+
+impl<'w, H: Host> Waits<'w, H> {
+    fn new(host: &'w H) -> Waits<'w, H> {
+        Waits {
+            host,
+            until: host.monotonic() + TIMEOUT,
+            pause: PAUSES[0],
+        }
+    }
+
+    async fn after(&mut self, retry: Retry) -> Outcome<()> {
+        let refusal = match retry {
+            Retry::Stop(stop) => return Err(stop),
+            Retry::Wait(refusal) => refusal,
+            Retry::Conflict => refusals::reply(Refusal::Busy),
+        };
+        if self.host.monotonic() >= self.until {
+            return Err(Stop::Reply(refusal));
+        }
+        self.host.sleep(self.pause).await;
+        self.pause = PAUSES[1].min(2 * self.pause);
+        Ok(())
+    }
+}
+
+impl<H: Host> Attempt<'_, H> {
+    async fn find(&self, call: &Call) -> Result<Found, Retry> {
+        let (selection, mut statistics) = (call.selection(), Statistics::default());
+        if let [_] = self.shards[..] {
+            return match self.ask_all(|_| Question::Whole).await?.pop() {
+                Some((_, Answer::Found(_, found))) => Ok(found),
+                _ => Err(Refusal::Busy.into()),
+            };
+        }
+        if selection.is_some_and(|it| it.needs_statistics()) {
+            for (_, answer) in self.ask_all(|_| Question::Statistics).await? {
+                if let Answer::Statistics(part) = answer {
+                    statistics.add(part);
+                }
+            }
+        }
+        let (mut before, mut parts) = (Vec::new(), Vec::new());
+        for answered in self.ask_all(|_| Question::Find(statistics.clone())).await? {
+            let (mark, Answer::Found(token, found)) = answered else {
+                return Err(Refusal::Busy.into());
+            };
+            before.push((token, mark.slots));
+            parts.push(found);
+        }
+        let (mut found, cutoff) = match selection {
+            Some(selection) => selection.merge(parts),
+            None => (distinct(parts), Cutoff::default()),
+        };
+        // For each shard, the positions of the hits whose fields it returns.
+        let mut wanted = vec![Vec::new(); self.shards.len()];
+        if let (Call::Search(search), Some(_)) = (call, call.projection()) {
+            for (position, hit) in found.hits.iter().enumerate().skip(search.offset) {
+                let mut owners = self.shards.iter().zip(&before);
+                let owner = owners.position(|(shard, it)| it.1.owner_of_key(&hit.key) == *shard);
+                wanted[owner.ok_or(Retry::Conflict)?].push(position);
+            }
+        }
+        let check = |at: usize| Question::Check {
+            token: before[at].0,
+            is_locked: self.is_locked,
+            statistics: statistics.clone(),
+            cutoff: cutoff.clone(),
+            keys: Vec::from_iter(wanted[at].iter().map(|it| found.hits[*it].key.clone())),
+        };
+        let checked = self.ask_all(check).await?;
+        for (((mark, answer), before), wanted) in checked.into_iter().zip(&before).zip(wanted) {
+            let (Answer::Contents(contents), true) = (answer, mark.slots == before.1) else {
+                return Err(Retry::Conflict);
+            };
+            for (position, fields) in wanted.into_iter().zip(contents) {
+                found.hits[position].fields = fields;
+            }
+        }
+        Ok(found)
+    }
+
+    /// One round. `question` takes a position among the shards, and the answers are in that order.
+    async fn ask_all(&self, question: impl Fn(usize) -> Question) -> Result<Vec<Answered>, Retry> {
+        let shards = self.shards.iter().enumerate();
+        let each = shards.map(async |(at, shard)| (at, self.ask(*shard, question(at)).await));
+        let mut outcomes = join_all(each).await;
+        // Shard 0 comes first, so that an index that it has dropped is not awaited elsewhere.
+        outcomes.sort_by_key(|(at, _)| *at);
+        let all: Result<Vec<Answered>, Retry> = outcomes.into_iter().map(|it| it.1).collect();
+        let moving = || Retry::Wait(refusals::reply(Refusal::Busy));
+        // A shard may have been removed.
+        if all.is_err() && shards_of_store(self.host) != self.shards {
+            return Err(moving());
+        }
+        let all = all?;
+        if !owns_all_slots(&self.shards, all.iter().map(|it| &it.0)) {
+            all.iter().for_each(|it| self.host.adopt_slots(&it.0.slots));
+            return Err(moving());
+        }
+        Ok(all)
+    }
+
+    async fn ask(&self, shard: ShardId, question: Question) -> Result<Answered, Retry> {
+        let is_last = matches!(question, Question::Whole | Question::Check { .. });
+        let mut request = Request {
+            is_long: false,
+            definition: self.definition,
+            question,
+        };
+        let nobody = protocol::ids_argument([TransactionId {
+            nonce: 0,
+            home: META,
+            epoch: 0,
+        }]);
+        loop {
+            let encoded = Plain::encode(&request);
+            let args = [&[SEARCH.spec.name.as_bytes(), &encoded], self.args].concat();
+            let add = |commands: &mut Commands| {
+                commands.push(&MARK, Db::default(), &[MARK.spec.name.as_bytes(), &nobody]);
+                commands.push(&SEARCH, Db::default(), &args);
+            };
+            let mut replies = if is_last {
+                unlocked::read(self.host, shard, &[], add).await?
+            } else {
+                let mut commands = Commands::default();
+                add(&mut commands);
+                self.host.submit(shard, commands).await.outcome?
+            };
+            if Halt::split_off(&mut replies).is_some() {
+                return Err(Retry::Wait(refusals::reply(Refusal::Busy)));
+            }
+            if let Some(error) = replies.iter().find(|it| it.is_error()) {
+                return Err(Stop::Reply(error.clone()).into());
+            }
+            let answered = match &replies[..] {
+                [mark, Reply::Bulk(answer)] => {
+                    Mark::of(mark).zip(Plain::decode(answer, "answer").ok())
+                }
+                _ => None,
+            };
+            return match answered.ok_or(Refusal::Busy)? {
+                (_, Answer::Long) if !request.is_long => {
+                    request.is_long = true;
+                    continue;
+                }
+                (_, Answer::OtherDefinition) if shard == META => {
+                    Err(Stop::Unless(UNKNOWN_INDEX).into())
+                }
+                (_, Answer::OtherDefinition) => Err(not_ready(shard, 0, false)),
+                (
+                    _,
+                    Answer::NotReady {
+                        permille,
+                        lacks_memory,
+                    },
+                ) => Err(not_ready(shard, permille, lacks_memory)),
+                answered => Ok(answered),
+            };
+        }
+    }
+}
+
+fn not_ready(shard: ShardId, permille: u16, lacks_memory: bool) -> Retry {
+    let (shard, percent) = (shard.0, permille / 10);
+    match lacks_memory && permille < 1000 {
+        true => Retry::Stop(Stop::Reply(Reply::error(format_args!(
+            "OOM the leader of shard {shard} has built {percent} % of the index, and has no memory for the rest; add memory, delete keys or drop an index"
+        )))),
+        false => Retry::Wait(Reply::error(format_args!(
+            "TRYAGAIN the index is still being built ({percent} % on shard {shard}); FT.INFO shows its progress"
+        ))),
+    }
+}
+
+/// The tags of all shards.
+fn distinct(parts: Vec<Found>) -> Found {
+    let mut hits = Vec::from_iter(parts.into_iter().flat_map(|it| it.hits));
+    hits.sort_by(|one, other| one.key.cmp(&other.key));
+    hits.dedup();
+    Found { total: 0, hits }
+}

@@ -1,0 +1,312 @@
+//! The commands of the query engine. [`coordinator::searching`] runs them.
+
+use std::sync::Arc;
+
+use base::{Feature, Rng, ShardId};
+use commands::searching::{DEFAULT_DIALECT, RESULTS_MAX};
+use commands::{Categories, Flags, Reply, Spec, glob};
+use coordinator::acl::User;
+use coordinator::searching::{self, Searcher, Verb};
+use coordinator::{Replicas, refusals};
+use resp::Protocol;
+
+use super::argument::{bulk, is, refusal};
+use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
+use crate::session::{Asked, Session};
+use crate::shared::CoreServer;
+
+const READ: Spec = Spec {
+    flags: Flags::READONLY
+        .with(Flags::MODULE)
+        .with(Flags::NOSCRIPT)
+        .with(Flags::NO_MULTI),
+    categories: Categories::SEARCH,
+    group: "search",
+    since: "8.0.0",
+    complexity: "O(1)",
+    ..Spec::EMPTY
+};
+
+const WRITE: Spec = Spec {
+    flags: Flags::WRITE
+        .with(Flags::MODULE)
+        .with(Flags::NOSCRIPT)
+        .with(Flags::NO_MULTI),
+    ..READ
+};
+
+/// The record of a command that [`Searcher`] runs as that [`Verb`].
+macro_rules! command {
+    ($verb:ident, $like:ident { $($field:ident: $value:expr),* $(,)? }) => {
+        SessionCommand {
+            spec: Spec { $($field: $value,)* ..$like },
+            run: |session, args| ask(session, Verb::$verb, args),
+        }
+    };
+}
+
+pub(super) const COMMANDS: &[SessionCommand] = &[
+    command!(
+        Create,
+        WRITE {
+            name: "ft.create",
+            arity: -5,
+            summary: "Creates an index of hashes or JSON documents.",
+            complexity: "O(1), and O(N) in the background for N existing keys",
+            syntax: "index [ON <HASH | JSON>] [PREFIX count prefix [prefix ...]] [option [option ...]] SCHEMA field [field ...]",
+        }
+    ),
+    command!(
+        Alter,
+        WRITE {
+            name: "ft.alter",
+            arity: -6,
+            summary: "Adds fields to an index, which is then built again.",
+            complexity: "O(1), and O(N) in the background for N existing keys",
+            syntax: "index SCHEMA ADD field [field ...]",
+        }
+    ),
+    command!(
+        DropIndex,
+        WRITE {
+            name: "ft.dropindex",
+            arity: -2,
+            categories: Categories::SEARCH.with(Categories::DANGEROUS),
+            summary: "Drops an index, and with DD deletes its documents.",
+            complexity: "O(1), or O(N) for N deleted documents",
+            syntax: "index [DD]",
+        }
+    ),
+    command!(
+        AliasAdd,
+        WRITE {
+            name: "ft.aliasadd",
+            arity: 3,
+            summary: "Gives an index another name.",
+            syntax: "alias index",
+        }
+    ),
+    command!(
+        AliasUpdate,
+        WRITE {
+            name: "ft.aliasupdate",
+            arity: 3,
+            summary: "Creates an alias, or moves it to another index.",
+            syntax: "alias index",
+        }
+    ),
+    command!(
+        AliasDel,
+        WRITE {
+            name: "ft.aliasdel",
+            arity: 2,
+            summary: "Deletes an alias.",
+            syntax: "alias",
+        }
+    ),
+    command!(
+        List,
+        READ {
+            name: "ft._list",
+            arity: 1,
+            summary: "Returns the names of the indexes.",
+            complexity: "O(N) for N indexes",
+        }
+    ),
+    command!(
+        Info,
+        READ {
+            name: "ft.info",
+            arity: 2,
+            summary: "Returns the definition, size and progress of an index.",
+            syntax: "index",
+        }
+    ),
+    command!(
+        Search,
+        READ {
+            name: "ft.search",
+            arity: -3,
+            summary: "Returns the documents that match a query.",
+            complexity: "O(N) for N matches",
+            syntax: "index query [option [option ...]]",
+        }
+    ),
+    command!(
+        Aggregate,
+        READ {
+            name: "ft.aggregate",
+            arity: -3,
+            summary: "Groups, transforms and sorts the documents that match a query.",
+            complexity: "O(N*log(N)) for N matches",
+            syntax: "index query [step [step ...]]",
+        }
+    ),
+    command!(
+        TagVals,
+        READ {
+            name: "ft.tagvals",
+            arity: 3,
+            summary: "Returns the distinct tags of a field.",
+            complexity: "O(N) for N tags",
+            syntax: "index field",
+        }
+    ),
+    command!(
+        Explain,
+        READ {
+            name: "ft.explain",
+            arity: -3,
+            summary: "Returns how a query is understood.",
+            syntax: "index query [option [option ...]]",
+        }
+    ),
+    command!(
+        ExplainCli,
+        READ {
+            name: "ft.explaincli",
+            arity: -3,
+            summary: "Returns how a query is understood, line by line.",
+            syntax: "index query [option [option ...]]",
+        }
+    ),
+    SessionCommand {
+        spec: Spec {
+            name: "ft.cursor",
+            group: "search",
+            since: "8.0.0",
+            summary: "Reads and deletes the cursors of aggregations.",
+            subcommands: &specs::<{ CURSOR.len() }>(CURSOR),
+            ..CONTAINER
+        },
+        run: |session, args| run_subcommand(CURSOR, session, args),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "ft.config",
+            arity: -3,
+            summary: "Returns the limits and defaults of the query engine, which cannot be changed.",
+            syntax: "<GET option | SET option value>",
+            ..READ
+        },
+        run: |_, args| config(args),
+    },
+];
+
+const CURSOR: &[SessionCommand] = &[
+    command!(
+        Cursor,
+        READ {
+            name: "ft.cursor|del",
+            arity: 4,
+            summary: "Deletes a cursor.",
+            syntax: "index cursor",
+        }
+    ),
+    help_of("ft.cursor|help", "search"),
+    command!(
+        Cursor,
+        READ {
+            name: "ft.cursor|read",
+            arity: -4,
+            summary: "Returns the next rows of a cursor, through any node.",
+            complexity: "O(N) for N rows",
+            syntax: "index cursor [COUNT count]",
+        }
+    ),
+];
+
+/// A call that waits for the shards.
+pub(crate) struct Searching {
+    verb: Verb,
+    spec: &'static Spec,
+    args: Vec<Vec<u8>>,
+    user: Arc<User>,
+    is_resp3: bool,
+}
+
+fn ask(session: &mut Session, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
+    let spec = super::called(args).expect("the call is checked");
+    let (store, is_write) = (session.shared.store(), spec.flags.contains(Flags::WRITE));
+    if let Some(refusal) = session.state.fence.refusal(is_write) {
+        return refusal;
+    }
+    if store.shards() > 0 && store.format().lacks(Feature::Search) {
+        return refusals::needs_upgrade(spec, store.format());
+    }
+    if verb == Verb::Create && session.state.db.number() != 0 {
+        return refusal("Cannot create index on db != 0");
+    }
+    if is_write {
+        session
+            .state
+            .written
+            .extend((0..store.shards() as u32).map(ShardId));
+    }
+    session.uses_cluster = true;
+    session.ask(Asked::Search(Box::new(Searching {
+        verb,
+        spec,
+        args: args.iter().map(|it| it.to_vec()).collect(),
+        user: session.state.access.shared_user(),
+        is_resp3: session.replies.protocol == Protocol::Resp3,
+    })))
+}
+
+impl Searching {
+    pub(crate) async fn carry_out(self, server: &CoreServer) -> Reply<'static> {
+        let core = &*server.core;
+        if core.shards() == 0 {
+            return refusals::no_shards(&core.unavailable());
+        }
+        let args = Vec::from_iter(self.args.iter().map(Vec::as_slice));
+        let searcher = Searcher {
+            host: core,
+            known: core.store().settings(),
+            may_use: &|prefixes, deletes| {
+                self.user
+                    .may_use_prefixes(self.spec, &args, prefixes, deletes)
+            },
+            is_resp3: self.is_resp3,
+            rng: Rng::new(core.random()),
+        };
+        searcher.run(self.verb, &args).await
+    }
+}
+
+/// Follows a flush of database 0.
+pub(crate) async fn drop_indexes(server: &CoreServer) {
+    let known = server.core.store().settings();
+    if let Reply::Error(why) = searching::drop_all(&*server.core, known).await {
+        tracing::warn!(%why, "a flush has left the search indexes, which are empty now");
+    }
+}
+
+fn config(args: &[&[u8]]) -> Reply<'static> {
+    let options = [
+        ("DEFAULT_DIALECT", DEFAULT_DIALECT.to_string()),
+        ("MAXAGGREGATERESULTS", "unlimited".to_owned()),
+        ("MAXEXPANSIONS", "unlimited".to_owned()),
+        ("MAXPREFIXEXPANSIONS", "unlimited".to_owned()),
+        ("MAXSEARCHRESULTS", RESULTS_MAX.to_string()),
+        ("ON_TIMEOUT", "fail".to_owned()),
+        ("TIMEOUT", "5000".to_owned()),
+    ];
+    let is_named =
+        |it: &(&str, String)| glob::matches(&args[2].to_ascii_uppercase(), it.0.as_bytes());
+    let mut named = options.into_iter().filter(is_named);
+    match args[1..] {
+        [verb, _] if is(verb, "get") => {
+            let pairs = named.map(|(name, value)| (Reply::Simple(name), bulk(value)));
+            Reply::Pairs(pairs.collect())
+        }
+        [verb, _, value] if is(verb, "set") => match named.next() {
+            Some((_, current)) if is(value, &current) => Reply::Ok,
+            Some((name, current)) => Reply::error(format_args!(
+                "ERR {name} is {current} and cannot be changed; a query can give its own DIALECT and TIMEOUT"
+            )),
+            None => refusal("Invalid option"),
+        },
+        _ => refusal("ERR syntax error; expected FT.CONFIG GET option, or SET option value"),
+    }
+}

@@ -1,0 +1,283 @@
+"""The FT commands on real nodes. The engine's own tests, in `crates/search`, cover what queries mean."""
+
+import random
+import struct
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from threading import Event
+
+import pytest
+import redis
+from redis.commands.search.field import NumericField, TagField, TextField, VectorField
+from redis.commands.search.index_definition import IndexDefinition, IndexType
+from redis.commands.search.query import Query
+
+from support.node import run
+from support.resp import ReplyError, command
+from support.tiering import COLD, pipelined
+from support.waiting import wait_until
+
+SCHEMA = "PREFIX 1 d: SCHEMA body TEXT tag TAG n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2".split()
+WORDS = "red green blue running runs apple apples pear stone river".split()
+
+
+def vector(*numbers):
+    return struct.pack(f"{len(numbers)}f", *numbers)
+
+
+def fill(node, count):
+    rng = random.Random(62)
+
+    def document(number):
+        body = " ".join(rng.choices(WORDS, k=rng.randrange(1, 8)))
+        point = vector(rng.random(), rng.random())
+        return "HSET", f"d:{number}", "body", body, "tag", rng.choice("abc"), "n", rng.randrange(50), "v", point
+
+    assert set(pipelined(node, map(document, range(count)))) == {4}
+
+
+def keys(connection, query="*"):
+    total, *found = connection.call("FT.SEARCH", "i", query, "NOCONTENT", "LIMIT", 0, 100)
+    assert total == len(found)
+    return b" ".join(found).decode()
+
+
+def error(connection, *words):
+    connection.send(command(*words))
+    reply = connection.reply()
+    assert isinstance(reply, ReplyError), reply
+    return str(reply)
+
+
+@pytest.mark.quick
+def test_a_client_library_searches_documents(node):
+    client = node.client(protocol=2)
+    index = client.ft("books")
+    options = {"TYPE": "FLOAT32", "DIM": 2, "DISTANCE_METRIC": "L2"}
+    fields = [
+        TextField("$.title", as_name="title"),
+        TagField("$.tags[*]", as_name="tags"),
+        NumericField("$.year", as_name="year"),
+        VectorField("$.v", "HNSW", options, as_name="v"),
+    ]
+    client.json().set("book:1", "$", {"title": "Running rivers", "tags": ["a", "b"], "year": 1990, "v": [0, 1]})
+    index.create_index(fields, definition=IndexDefinition(["book:"], index_type=IndexType.JSON))
+    client.json().set("book:2", "$", {"title": "A river runs", "tags": ["b"], "year": 2001, "v": [3, 0]})
+    client.json().set("book:3", "$", {"title": "Stones", "year": "unknown"})
+
+    found = index.search(Query("river run @tags:{b}").sort_by("year", asc=False).return_fields("title").highlight())
+    assert [(it.id, it.title) for it in found.docs] == [
+        ("book:2", "A <b>river</b> <b>runs</b>"),
+        ("book:1", "<b>Running</b> <b>rivers</b>"),
+    ]
+    nearest = Query("@year:[1900 +inf]=>[KNN 1 @v $p AS distance]").return_fields("distance")
+    assert [(it.id, it.distance) for it in index.search(nearest, {"p": vector(1, 0)}).docs] == [("book:1", "2")]
+    info = index.info()
+    assert (info["num_docs"], info["indexing"], info["hash_indexing_failures"]) == (2, 0, 1)
+    assert "search" in [it["name"] for it in client.module_list()]
+    index.dropindex(delete_documents=True)
+    assert client.keys() == ["book:3"]
+    with pytest.raises(redis.ResponseError, match=r"^Unknown index name$"):
+        index.info()
+
+
+def test_replies_in_resp3(node):
+    with node.connect() as connection:
+        connection.call("HELLO", 3)
+        connection.call("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC", "SORTABLE")
+        connection.call("HSET", "k", "n", 1)
+    client = node.client(protocol=3)
+    raw = client.connection_pool.get_connection()
+    raw.send_command("FT.SEARCH", "i", "@n:[1 1]", "SORTBY", "n", "WITHSORTKEYS")
+    assert raw.read_response() == {
+        "attributes": [],
+        "total_results": 1,
+        "format": "STRING",
+        "results": [{"id": "k", "sortkey": "#1", "extra_attributes": {"n": "1"}, "values": []}],
+        "warning": [],
+    }
+    raw.send_command("FT.INFO", "i")
+    attribute = {"identifier": "n", "attribute": "n", "type": "NUMERIC", "flags": ["SORTABLE", "UNF"]}
+    assert raw.read_response()["attributes"] == [attribute]
+
+
+def test_results_and_scores_do_not_depend_on_the_shards(node, make_cluster):
+    cluster = make_cluster(3, cluster__shards=4, cluster__replicas=1).start()
+    probe = ("PARAMS", 2, "p", vector(0.5, 0.5), "DIALECT", 2)
+    calls = [
+        ("FT.SEARCH", "i", "apple | run*", "WITHSCORES", "LIMIT", 5, 20),
+        ("FT.SEARCH", "i", '"red stone" -@tag:{a}', "SORTBY", "n", "DESC", "RETURN", 1, "body"),
+        ("FT.SEARCH", "i", "*", "SORTBY", "body", "LIMIT", 290, 20, "NOCONTENT"),
+        ("FT.SEARCH", "i", "@n:[10 30]=>[KNN 15 @v $p AS d]", "SORTBY", "n", "LIMIT", 3, 5, *probe),
+        ("FT.SEARCH", "i", "@v:[VECTOR_RANGE 0.02 $p]=>{$YIELD_DISTANCE_AS: d}", "SORTBY", "d", *probe),
+        ("FT.AGGREGATE", "i", "river", "GROUPBY", 1, "@tag", "REDUCE", "AVG", 1, "@n", "REDUCE", "COUNT", 0),
+        ("FT.TAGVALS", "i", "tag"),
+    ]
+    replies = []
+    for writer, reader in [(node, node), cluster.nodes[:2]]:
+        fill(writer, 300)
+        replies.append(list(pipelined(reader, [("FT.CREATE", "i", *SCHEMA), *calls])))
+    assert replies[0] == replies[1]
+    assert all(len(it) > 2 for it in replies[0][1:]), replies[0]
+
+    with cluster.nodes[0].connect() as connection:
+        page, cursor = connection.call("FT.AGGREGATE", "i", "*", "LOAD", 1, "@__key", "WITHCURSOR", "COUNT", 70)
+    rows, first = page[1:], cursor
+    for other in cluster.nodes * 2:
+        if cursor:
+            [(page, cursor)] = pipelined(other, [("FT.CURSOR", "READ", "i", cursor)])
+            rows += page[1:]
+    assert cursor == 0 and [it[1] for it in rows] == sorted(b"d:%d" % it for it in range(300))
+    with cluster.nodes[1].connect() as connection:
+        assert error(connection, "FT.CURSOR", "READ", "i", first) == "Cursor not found"
+
+
+def test_whatever_changes_a_key_changes_the_index(make_node):
+    with make_node(cluster__shards=4).start().connect() as connection:
+        call = connection.call
+        call("FT.CREATE", "i", *SCHEMA)
+        call("HSET", "other", "tag", "a", "n", 1)
+        script = "redis.call('hset', 'd:5', 'tag', 'a') return redis.call('del', 'd:1', 'd:3')"
+        for words, expected in [
+            (("COPY", "other", "d:1"), "d:1"),
+            (("RESTORE", "d:2", 0, call("DUMP", "other")), "d:1 d:2"),
+            (("RENAME", "d:2", "d:3"), "d:1 d:3"),
+            (("MOVE", "d:3", 1), "d:1"),
+            (("SWAPDB", 0, 1), "d:3"),
+            (("SWAPDB", 0, 1), "d:1"),
+            (("EVAL", script, 0), "d:5"),
+            (("HSET", "d:6", "tag", "a", "n", "no number"), "d:5"),
+            (("HSET", "d:6", "n", 2), "d:5 d:6"),
+        ]:
+            call(*words)
+            assert keys(connection, "@tag:{a}") == expected, words
+        call("PEXPIRE", "d:5", 20)
+        call("HPEXPIRE", "d:6", 20, "FIELDS", 1, "tag")
+        wait_until(lambda: call("HEXISTS", "d:6", "tag") == 0, "both have expired")
+        assert (keys(connection, "@tag:{a}"), keys(connection)) == ("", "d:6")
+
+
+def test_definitions_and_aliases(make_cluster):
+    one, other, _ = make_cluster(3, cluster__shards=2).start().nodes
+    with one.connect() as writer, other.connect() as reader:
+        writer.call("HSET", "d:1", "color", "red")
+        writer.call("FT.CREATE", "real", *SCHEMA)
+        assert error(reader, "FT.CREATE", "real", *SCHEMA) == "Index already exists"
+        writer.call("FT.ALIASADD", "i", "real")
+        writer.call("FT.ALTER", "i", "SCHEMA", "ADD", "color", "TAG")
+        assert keys(reader, "@color:{red}") == "d:1"
+        assert "TEMPORARY" in error(writer, "FT.CREATE", "x", "TEMPORARY", 5, *SCHEMA)
+        assert error(reader, "FT.SEARCH", "i", "@color:{red").startswith("Syntax error")
+        writer.call("MULTI")
+        assert error(writer, "FT.SEARCH", "i", "*") == "ERR Command not allowed inside a transaction"
+        writer.call("DISCARD")
+        writer.call("SELECT", 1)
+        writer.call("FLUSHDB")
+        assert error(writer, "FLUSHALL", "LATER") and reader.call("FT._LIST") == [b"real"]
+        writer.call("FLUSHALL")
+        assert reader.call("FT._LIST") == []
+        assert error(reader, "FT.SEARCH", "i", "*") == "Unknown index name"
+
+
+def test_a_user_needs_all_keys_of_an_index(node):
+    with node.connect() as connection:
+        call = connection.call
+        call("FT.CREATE", "i", *SCHEMA)
+        call("FT.CREATE", "all", "SCHEMA", "n", "NUMERIC")
+        call("FT.ALIASADD", "alias", "all")
+        call("HSET", "d:1", "n", 1)
+        call("ACL", "SETUSER", "reader", "on", "nopass", "+@search", "%R~d:*", "(+get ~*)")
+        call("AUTH", "reader", "")
+        assert (keys(connection), call("FT._LIST")) == ("d:1", [b"i"])
+        for words in [
+            ("FT.SEARCH", "all", "*"),
+            ("FT.AGGREGATE", "alias", "*"),
+            ("FT.INFO", "alias"),
+            ("FT.ALIASDEL", "alias"),
+            ("FT.CREATE", "wider", "PREFIX", 1, "d", "SCHEMA", "n", "NUMERIC"),
+            ("FT.DROPINDEX", "i", "DD"),
+        ]:
+            assert error(connection, *words).startswith("NOPERM"), words
+
+
+def test_an_index_is_built_again_from_values_on_disk(make_node):
+    node = make_node(cluster__shards=2).start(**COLD)
+    fill(node, 500)
+    calls = [("FT.SEARCH", "i", "@tag:{b} apple", "WITHSCORES"), ("FT.AGGREGATE", "i", "*", "LOAD", 1, "body")]
+    wait_until(lambda: node.client().info("tiering")["tiering_cold_keys"] == 500, "all values are cold")
+    _, *before = pipelined(node, [("FT.CREATE", "i", *SCHEMA), *calls])
+    assert before[0][0] > 50 and len(before[1]) == 501
+    node.kill()
+    assert list(pipelined(node.start(**COLD), calls)) == before
+
+
+@contextmanager
+def repeating(*steps):
+    """Repeats each (node, step) on a connection of its own. Yields a function that waits for so many further steps of each."""
+    stop, counts = Event(), [0] * len(steps)
+
+    def repeat(number, node, step):
+        with node.connect(60) as connection:
+            while not stop.is_set():
+                step(connection)
+                counts[number] += 1
+
+    def advance(count):
+        def has_advanced():
+            assert not any(it.done() for it in futures), [it.exception() for it in futures if it.done()]
+            return all(now >= then + count for now, then in zip(counts, before, strict=True))
+
+        before = list(counts)
+        wait_until(has_advanced, "all clients make progress", 120)
+
+    with ThreadPoolExecutor(len(steps)) as pool:
+        futures = [pool.submit(repeat, number, *step) for number, step in enumerate(steps)]
+        try:
+            yield advance
+        finally:
+            stop.set()
+    for future in futures:
+        future.result()
+
+
+def test_searches_see_every_write_and_whole_transactions_through_a_resize_and_a_failover(make_cluster):
+    # No request waits in vain on a busy machine.
+    cluster = make_cluster(3, cluster__shards=3, cluster__patience_ms=20_000).start()
+    leader = cluster.leader()
+    one, other = cluster.others(leader)
+    accounts = [f"d:{it}" for it in range(12)]
+    calls = [("HSET", it, "n", 100, "tag", "token" if it == "d:0" else "idle") for it in accounts]
+    assert list(pipelined(one, [("FT.CREATE", "i", *SCHEMA), *calls])) == ["OK"] + [2] * 12
+    rng, moves = random.Random(62), ["d:0"]
+
+    def pass_token(connection):
+        source = moves[-1]
+        target = rng.choice([it for it in accounts if it != source])
+        calls = [
+            ("MULTI",),
+            ("HSET", source, "tag", "idle"),
+            ("HSET", target, "tag", "token", "move", len(moves)),
+            ("HINCRBY", source, "n", -7),
+            ("HINCRBY", target, "n", 7),
+            ("EXEC",),
+        ]
+        connection.send(b"".join(command(*it) for it in calls))
+        assert isinstance([connection.reply() for _ in calls][-1], list)
+        moves.append(target)
+
+    def find_token(connection):
+        acknowledged = len(moves) - 1
+        total, _, fields = connection.call("FT.SEARCH", "i", "@tag:{token}", "RETURN", 1, "move")
+        assert total == 1 and int(fields[1] if fields else 0) >= acknowledged
+
+    def add_balances(connection):
+        reply = connection.call("FT.AGGREGATE", "i", "*", "GROUPBY", 0, "REDUCE", "SUM", 1, "@n", "AS", "sum")
+        assert reply == [1, [b"sum", b"1200"]]
+
+    with repeating((one, pass_token), (other, find_token), (other, add_balances)) as advance:
+        advance(30)
+        resized = run("shard", "resize", 4, "--address", "{}:{}".format(*one.redis_address), cwd="/", timeout=180)
+        assert resized.returncode == 0, resized.stderr
+        advance(10)
+        leader.kill()
+        advance(10)
