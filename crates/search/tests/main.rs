@@ -3,3 +3,4 @@
 #![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
 
 mod aggregations;
+mod queries;

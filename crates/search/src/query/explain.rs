@@ -161,7 +161,7 @@ impl Printer<'_> {
 
     fn list(&mut self, head: &str, nodes: &[Node]) {
         self.block(head, |printer| {
-            nodes.iter().for_each(|node| printer.node(node))
+            nodes.iter().for_each(|node| printer.node(node));
         });
     }
 
