@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
+use rdb::auxiliary::Definitions;
 use rdb::{Flavor, Loss};
 
 use self::snapshot::Download;
@@ -26,8 +27,8 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Back up a cluster into an RDB file.
 ///
 /// Each shard is captured at one point of its log, while writes continue. The file holds all databases, function
-/// libraries, users and settings. `piccolo import` restores it into any cluster. Redis 7.0 and later and Valkey load
-/// it too, unless it has hash field expiry, XNACK or IDMP state, arrays or module types such as JSON: then see --flavor.
+/// libraries, search indexes, users and settings. `piccolo import` restores it into any cluster. Redis 7.0 and later and
+/// Valkey load its keys too, unless it has hash field expiry, XNACK or IDMP state, arrays or module types such as JSON: then see --flavor.
 /// If the cluster cannot take a snapshot, the keys are read one by one and the exit code is 3.
 #[derive(Args, Clone, Debug)]
 pub struct ExportArgs {
@@ -54,7 +55,7 @@ enum FlavorName {
     /// Redis 7.0 or later, or any Valkey; without field expiry, XNACK and IDMP state, arrays and module types
     #[value(name = "redis-7")]
     Redis7,
-    /// Redis 8.8 with its modules; lossless
+    /// Redis 8.8 with its modules; lossless but for search indexes
     #[value(name = "redis-8")]
     Redis8,
     /// Valkey 9.1; without XNACK and IDMP state, arrays and module types
@@ -85,6 +86,7 @@ struct Exported {
     /// How many; none if they are left out.
     users: Option<usize>,
     settings: Option<usize>,
+    definitions: Definitions,
 }
 
 /// Counts a key that was converted with these losses.
@@ -127,7 +129,15 @@ pub fn export(args: &ExportArgs) -> Result<Ended> {
              for other servers, export with --flavor redis-7 or --flavor valkey-9"
         );
     }
-    let (elapsed, tally) = (start.elapsed(), exported.tally);
+    let (elapsed, mut tally) = (start.elapsed(), exported.tally);
+    let Definitions { indexes, aliases } = exported.definitions;
+    if flavor == Flavor::Backup {
+        (tally.indexes, tally.aliases) = (indexes.len() as u64, aliases.len() as u64);
+    } else {
+        for name in indexes.keys() {
+            tally.refuse("search indexes, which only Piccolo loads", name);
+        }
+    }
     if !tally.is_whole() {
         eprintln!("warning: dropped because this flavor cannot hold it:");
         tally.write_refused(&mut io::stderr())?;

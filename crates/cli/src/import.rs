@@ -7,6 +7,7 @@
 //! `batches`, which store a `position` in the target together with the writes.
 //!
 //! - `files`, `manifest`, `directories`, `redis_cluster`: the parts of a source. `config`: users and settings.
+//! - `indexes`, `description`: search indexes and their aliases.
 //! - `replica`, `psync`, `spool`: a replication connection. `writes`: the commands in it or in an AOF.
 //! - `window`: how much is in flight. `ledger`, `clocks`, `memory`: keys that the target accepts and then loses.
 //! - `split`, `staging`, `dumps`: values that are too large for one `RESTORE` or `DUMP`. `types`: those that the target lacks.
@@ -18,10 +19,12 @@ mod clocks;
 mod config;
 mod content;
 mod databases;
+mod description;
 mod directories;
 mod dumps;
 mod files;
 mod follow;
+pub(crate) mod indexes;
 mod ledger;
 mod manifest;
 mod memory;
@@ -223,6 +226,8 @@ impl Report {
         let stop = AtomicBool::new(false);
         let mut evictions = Side::Target.of(Evictions::watch(target, &stop))?;
         self.configure(target, Pairs::new(), &before)?;
+        // Before the keys, so that no index is still being built afterwards.
+        self.create_indexes(source, target, replaces)?;
         self.tally()
             .join(copy(source, target, &ledger, replaces, again)?);
         Side::Source.of(source.report_gaps(self.tally()))?;
@@ -231,6 +236,14 @@ impl Report {
         self.warn_of(&mut evictions)?;
         // Last, because a restored password locks the importer out.
         self.configure(target, users, &Pairs::new())
+    }
+
+    fn create_indexes(&mut self, source: &Source, target: &Target, replaces: bool) -> Result<()> {
+        for listing in Side::Source.of(source.indexes())? {
+            listing.warn(&mut self.warnings);
+            Side::Target.of(listing.create(target, replaces, self.tally()))?;
+        }
+        Ok(())
     }
 
     fn configure(&mut self, target: &Target, users: Pairs, settings: &Pairs) -> Result<()> {
@@ -357,6 +370,7 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
     match &source {
         Source::File(files) if files.has_commands => {
             aof::replay(files, &target, args, settings, &mut report)?;
+            report.create_indexes(&source, &target, args.replace)?;
             Side::Source.of(source.report_gaps(report.tally()))?;
             report.configure(&target, users, &Pairs::new())?;
         }

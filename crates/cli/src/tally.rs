@@ -91,6 +91,9 @@ pub(crate) struct Tally {
     pub(crate) expired: u64,
     /// Libraries of functions that were loaded.
     pub(crate) libraries: u64,
+    /// Search indexes that were created, and their aliases.
+    pub(crate) indexes: u64,
+    pub(crate) aliases: u64,
     /// Commands of an AOF or a replication stream that were sent to the target.
     pub(crate) commands: u64,
     /// What was there already.
@@ -130,6 +133,8 @@ impl Tally {
         self.bytes += other.bytes;
         self.expired += other.expired;
         self.libraries += other.libraries;
+        self.indexes += other.indexes;
+        self.aliases += other.aliases;
         self.commands += other.commands;
         self.present.join(other.present);
         for (reason, several) in other.refused {
@@ -195,12 +200,20 @@ impl Tally {
             1 => "1 key".to_owned(),
             keys => format!("{} keys", thousands(keys)),
         };
-        let libraries = match self.libraries {
-            0 => String::new(),
-            1 => " and 1 function library".to_owned(),
-            libraries => format!(" and {libraries} function libraries"),
-        };
-        format!("{keys}{libraries}, {},", size(self.bytes))
+        let others = [
+            (self.libraries, "function library", "function libraries"),
+            (self.indexes, "search index", "search indexes"),
+            (self.aliases, "alias", "aliases"),
+        ];
+        let mut parts = vec![keys];
+        parts.extend(others.iter().filter_map(|(count, one, many)| match count {
+            0 => None,
+            1 => Some(format!("1 {one}")),
+            _ => Some(format!("{count} {many}")),
+        }));
+        let last = parts.pop_if(|_| others.iter().any(|it| it.0 > 0));
+        let last = last.map_or(String::new(), |it| format!(" and {it}"));
+        format!("{}{last}, {},", parts.join(", "), size(self.bytes))
     }
 
     /// For programs.
@@ -212,6 +225,8 @@ impl Tally {
             "bytes": self.bytes,
             "expired": self.expired,
             "libraries": self.libraries,
+            "search_indexes": self.indexes,
+            "search_aliases": self.aliases,
             "seconds": elapsed.as_secs_f64(),
             "present": { "count": self.present.count, "examples": self.present.examples },
             "not_taken": refused.map(|(reason, several)| several.json(reason)).collect::<Vec<_>>(),

@@ -1,5 +1,7 @@
 //! Auxiliary fields in RDB files. Redis ignores fields that it does not know.
 
+use std::collections::BTreeMap;
+
 use crate::reader::Reader;
 use crate::{Corrupt, Writer};
 
@@ -18,6 +20,8 @@ pub const SHARD: &[u8] = b"piccolo-shard";
 pub const USERS: &[u8] = b"piccolo-users";
 /// The settings that were changed by `CONFIG SET`, by name. See [`encode_pairs`].
 pub const SETTINGS: &[u8] = b"piccolo-settings";
+/// The search indexes and their aliases, if there are any. See [`Definitions`].
+pub const INDEXES: &[u8] = b"piccolo-indexes";
 
 /// Names with their values.
 pub type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
@@ -42,4 +46,83 @@ pub fn decode_pairs(bytes: &[u8]) -> Result<Pairs, Corrupt> {
         pairs.push((reader.string()?.into_owned(), reader.string()?.into_owned()));
     }
     Ok(pairs)
+}
+
+/// The definitions of search indexes, and their aliases.
+///
+/// The field has two RDB strings, each with [pairs](encode_pairs): the indexes, and the aliases. An index's value is its
+/// arguments, each as an RDB string.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Definitions {
+    /// By name, the arguments of `FT.CREATE` after the name.
+    pub indexes: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
+    /// By alias, the name of the index.
+    pub aliases: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl Definitions {
+    /// Whether there is nothing to write.
+    pub fn is_empty(&self) -> bool {
+        self.indexes.is_empty() && self.aliases.is_empty()
+    }
+
+    /// The value of [`INDEXES`].
+    pub fn encode(&self) -> Vec<u8> {
+        let indexes = self.indexes.iter();
+        let indexes = indexes.map(|(name, args)| (name.clone(), encode_strings(args)));
+        let aliases = self.aliases.clone().into_iter();
+        encode_strings(&[
+            encode_pairs(&indexes.collect()),
+            encode_pairs(&aliases.collect()),
+        ])
+    }
+
+    /// Decodes what [`Definitions::encode`] wrote.
+    ///
+    /// # Errors
+    /// The bytes are malformed.
+    pub fn decode(bytes: &[u8]) -> Result<Definitions, Corrupt> {
+        let mut reader = Reader::new(bytes);
+        let indexes = decode_pairs(&reader.string()?)?.into_iter();
+        let indexes = indexes.map(|(name, args)| Ok((name, decode_strings(&args)?)));
+        Ok(Definitions {
+            indexes: indexes.collect::<Result<_, Corrupt>>()?,
+            aliases: decode_pairs(&reader.string()?)?.into_iter().collect(),
+        })
+    }
+}
+
+fn encode_strings(strings: &[Vec<u8>]) -> Vec<u8> {
+    let mut writer = Writer::of_nothing();
+    for string in strings {
+        writer.string(string);
+    }
+    writer.into_bytes()
+}
+
+fn decode_strings(bytes: &[u8]) -> Result<Vec<Vec<u8>>, Corrupt> {
+    let (mut reader, mut strings) = (Reader::new(bytes), Vec::new());
+    while reader.len() > 0 {
+        strings.push(reader.string()?.into_owned());
+    }
+    Ok(strings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn definitions_read_back_unless_they_are_truncated() {
+        let args = [&b"PREFIX"[..], b"2", b"", b"\xff \n"].map(Vec::from);
+        let definitions = Definitions {
+            indexes: [(b"i".to_vec(), args.to_vec())].into(),
+            aliases: [(b"a".to_vec(), b"i".to_vec())].into(),
+        };
+        let bytes = definitions.encode();
+        assert_eq!(Definitions::decode(&bytes).unwrap(), definitions);
+        for end in 0..bytes.len() {
+            assert!(Definitions::decode(&bytes[..end]).is_err());
+        }
+    }
 }

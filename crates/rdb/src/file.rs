@@ -28,6 +28,9 @@ const PIECE_BYTES: u64 = 64 << 10;
 /// Once a value has an [`Overflow`], its nodes go there in batches of this size.
 const BATCH_BYTES: usize = 1 << 20;
 
+/// The module type under which Redis's query engine saves its indexes.
+const SEARCH_MODULE: &str = "ft_index0";
+
 /// Creates a temporary file, if that is possible.
 type Create = fn() -> Option<Box<dyn Medium>>;
 
@@ -90,6 +93,8 @@ pub enum Part {
     Functions(Vec<u8>),
     /// The module of that name keeps something beside the keys.
     Module(String),
+    /// Redis's query engine has indexes. Their definitions and aliases are not decoded.
+    SearchIndexes,
     /// KeyDB has expiry times for members of the preceding entry, whose database and key these are. Its value lacks them.
     MemberTtls(u64, Vec<u8>),
 }
@@ -263,8 +268,11 @@ impl<R: Read> File<R> {
                     self.is_too_long = true;
                     let name = module_name(self.length()?);
                     self.lengths(2)?;
-                    self.module_parts()?;
-                    return Ok(Some(Part::Module(name)));
+                    // The engine also writes its record to state that there are 0 indexes.
+                    return Ok(Some(match self.module_parts()? && name == SEARCH_MODULE {
+                        true => Part::SearchIndexes,
+                        false => Part::Module(name),
+                    }));
                 }
                 kind => {
                     let form = self.form(kind)?;
@@ -586,7 +594,7 @@ impl<R: Read> File<R> {
         let foreign = (!(self.keeps_tag)(tag)).then(|| tag.into());
         self.is_too_long |= foreign.is_some();
         match tag {
-            TypeTag::Module(_) => self.module_parts()?,
+            TypeTag::Module(_) => _ = self.module_parts()?,
             TypeTag::Array => self.array_elements()?,
         }
         Ok(foreign)
@@ -619,20 +627,24 @@ impl<R: Read> File<R> {
             if class & MAY_BE_IGNORED == 0 && required.is_none() {
                 required = Some(Foreign::Metadata(letters((class >> 8).into(), 4)));
             }
-            file.module_parts()
+            file.module_parts().map(drop)
         })?;
         Ok(required)
     }
 
-    /// What a module has written: numbers and strings, each with its kind before it.
-    fn module_parts(&mut self) -> Result<(), FileError> {
+    /// What a module has written: numbers and strings, each with its kind before it. Returns whether there is a string.
+    fn module_parts(&mut self) -> Result<bool, FileError> {
+        let mut has_string = false;
         loop {
             match self.length()? {
-                0 => return Ok(()),
+                0 => return Ok(has_string),
                 1 | 2 => self.lengths(1)?,
                 3 => self.pass(4)?,
                 4 => self.pass(8)?,
-                5 => self.string()?,
+                5 => {
+                    self.string()?;
+                    has_string = true;
+                }
                 _ => return Err(self.corrupt("module data is malformed")),
             }
         }

@@ -8,14 +8,14 @@ use std::sync::mpsc;
 use std::thread;
 
 use anyhow::{Context, Result, anyhow, bail};
-use rdb::{FileWriter, Flavor};
+use rdb::{FileWriter, Flavor, auxiliary};
 use resp::Value;
 use resp::client::request;
 
 use super::{Exported, count_key};
 use crate::control::Target;
-use crate::import::News;
 use crate::import::source::{Source, Work};
+use crate::import::{News, indexes};
 use crate::link::{Link, Patience, may_pass};
 use crate::progress::Progress;
 use crate::tally::Tally;
@@ -58,11 +58,19 @@ pub(super) fn write(
         stop.store(true, Ordering::Relaxed);
         written.and(named.join().expect("no thread panics"))
     })?;
+    let listing = indexes::read(target)?;
+    listing.warn(&mut Vec::new());
+    let definitions = listing.definitions;
+    writer.tally.join(listing.unread);
+    if !definitions.is_empty() {
+        (writer.file).auxiliary(auxiliary::INDEXES, &definitions.encode())?;
+    }
     let needs_redis_8 = writer.file.needs_redis_8();
     writer.file.finish()?;
     Ok(Exported {
         tally: writer.tally,
         needs_redis_8,
+        definitions,
         ..Exported::default()
     })
 }

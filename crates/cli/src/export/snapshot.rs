@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use rdb::auxiliary::Definitions;
 use rdb::{File, FileError, FileWriter, Flavor, Overflow, Part, auxiliary};
 use resp::client::request;
 
@@ -38,16 +39,33 @@ impl Download {
     /// # Errors
     /// The cluster cannot be reached, or stays unavailable.
     pub(crate) fn start(target: &Target) -> Result<Result<Download, String>> {
+        Download::start_with(target, &[])
+    }
+
+    /// The search indexes and aliases of a Piccolo cluster, which come with its function libraries and need no snapshot.
+    ///
+    /// # Errors
+    /// As [`Download::start`].
+    pub(crate) fn definitions(target: &Target) -> Result<Result<Definitions, String>> {
+        let download = match Download::start_with(target, &[b"rdb-filter-only", b"functions"])? {
+            Ok(download) => download,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        let mut progress = Progress::new(0);
+        let exported = download.copy(&mut io::sink(), Flavor::Backup, &mut progress)?;
+        progress.clear();
+        Ok(Ok(exported.definitions))
+    }
+
+    fn start_with(target: &Target, options: &[&[u8]]) -> Result<Result<Download, String>> {
+        let replconf: [&[u8]; 5] = [b"REPLCONF", b"capa", b"eof", b"rdb-only", b"1"];
         let stop = AtomicBool::new(false);
         let mut patience = Patience::new(&stop);
         loop {
             let stream = target.connect()?;
             stream.socket().set_read_timeout(Some(READ_TIMEOUT))?;
             let mut input = BufReader::with_capacity(BUFFER_BYTES, stream);
-            let mut line = call(
-                &mut input,
-                &[b"REPLCONF", b"capa", b"eof", b"rdb-only", b"1"],
-            )?;
+            let mut line = call(&mut input, &[&replconf, options].concat())?;
             if line.starts_with("-ERR") {
                 return Ok(Err(format!(
                     "{target} runs a version without snapshot export"
@@ -169,7 +187,7 @@ fn read_file(
         let mut fields = Vec::new();
         let part = file.next_part_with(|name, value| fields.push((name.to_vec(), value)))?;
         for (name, value) in fields {
-            note_auxiliary(&name, &value, &mut exported);
+            note_auxiliary(&name, &value, &mut exported)?;
             if let Some(out) = &mut converted {
                 out.auxiliary(&name, &value)?;
             }
@@ -201,6 +219,7 @@ fn read_file(
                 }
             }
             Some(Part::Module(name)) => bail!("unexpected data of module {name}"),
+            Some(Part::SearchIndexes) => bail!("unexpected data of Redis's query engine"),
             Some(Part::MemberTtls(..)) => bail!("unexpected data of KeyDB"),
         }
         progress.read(exported.tally.keys);
@@ -213,11 +232,15 @@ fn read_file(
     Ok(exported)
 }
 
-fn note_auxiliary(name: &[u8], value: &[u8], exported: &mut Exported) {
+fn note_auxiliary(name: &[u8], value: &[u8], exported: &mut Exported) -> Result<()> {
     let count = || auxiliary::decode_pairs(value).ok().map(|pairs| pairs.len());
     match name {
         auxiliary::USERS => exported.users = count(),
         auxiliary::SETTINGS => exported.settings = count(),
+        auxiliary::INDEXES => {
+            exported.definitions =
+                Definitions::decode(value).context("the search indexes are malformed")?;
+        }
         auxiliary::SHARD => {
             let position = String::from_utf8_lossy(value);
             let index = position
@@ -228,6 +251,7 @@ fn note_auxiliary(name: &[u8], value: &[u8], exported: &mut Exported) {
         }
         _ => {}
     }
+    Ok(())
 }
 
 /// Writes whatever is read through it.

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use base::{Db, DbSet};
 use flate2::Crc;
 use flate2::read::MultiGzDecoder;
-use rdb::auxiliary;
+use rdb::auxiliary::{self, Definitions};
 
 use super::config::Fields;
 use super::manifest;
@@ -32,6 +32,7 @@ pub(crate) struct Files {
     pub(super) name: String,
     pub(super) parts: Vec<Part>,
     pub(super) fields: Fields,
+    pub(super) definitions: Definitions,
     /// Whether there are commands to replay.
     pub(super) has_commands: bool,
     /// The databases that are used.
@@ -197,16 +198,22 @@ impl Files {
         if !is_aof(input.fill_buf()?) {
             let mut rdb = rdb::File::open(&mut input)?;
             rdb.skip_values();
+            let mut definitions = None;
             let mut note = |name: &[u8], value: Vec<u8>| match name {
                 auxiliary::AOF_BASE => *is_base = value == b"1",
                 auxiliary::USERS => self.fields.users = Some(value),
                 auxiliary::SETTINGS => self.fields.settings = Some(value),
+                auxiliary::INDEXES => definitions = Some(value),
                 _ => {}
             };
             while let Some(part) = rdb.next_part_with(&mut note)? {
                 if let rdb::Part::Entry(entry) = part {
                     self.databases.extend(Db::among(Db::COUNT_MAX, entry.db));
                 }
+            }
+            if let Some(bytes) = definitions {
+                self.definitions =
+                    Definitions::decode(&bytes).context("its search indexes are malformed")?;
             }
             rdb_bytes = rdb.offset();
             ensure!(self.parts.is_empty(), "an incremental file holds RDB data");

@@ -23,12 +23,12 @@ use super::replay::{Replay, scope_of};
 use super::replica::{Event, Replica};
 use super::verify;
 use super::writes::Decoder;
-use super::{ImportArgs, Report, Side, databases};
+use super::{ImportArgs, Report, Side, databases, indexes};
 use crate::admin::interrupt;
 use crate::bench::thousands;
 use crate::control::{Control, Target};
 use crate::progress::{self, Progress, Status};
-use crate::tally::size;
+use crate::tally::{Tally, size};
 
 /// An empty batch keeps expired keys held, and shows whether another importer took over.
 const HEARTBEAT: Duration = Duration::from_secs(2);
@@ -104,7 +104,14 @@ pub(super) fn follow(
     let mut follower = Follower::start(replay, &primaries)?;
     let mut comparison = None;
     let mut is_whole = follower.catch_up()?;
+    let mut warnings = Vec::new();
     if is_whole {
+        // Readers may move before the cut-over. Only the second pass is reported.
+        let mut text = Vec::new();
+        (follower.copy_indexes(db, &mut warnings)?).write_refused(&mut text)?;
+        for line in String::from_utf8_lossy(&text).lines() {
+            progress::note(&format!("warning: not imported: {}", line.trim_start()));
+        }
         progress::note("caught up; to cut over, stop the source's writers, then press Ctrl-C");
     }
     if is_whole && args.verify {
@@ -117,6 +124,13 @@ pub(super) fn follow(
         follower.step(None)?;
     }
     is_whole = is_whole && follower.catch_up()?;
+    if is_whole {
+        let tally = follower.copy_indexes(db, &mut warnings)?;
+        follower.replay.tally.join(tally);
+    } else if follower.replay.has_indexes {
+        let reason = "any search indexes that were not read before the source was lost";
+        (follower.replay.tally).refuse(reason, seed.to_string().as_bytes());
+    }
     let Follower {
         mut replay, redo, ..
     } = follower;
@@ -133,6 +147,7 @@ pub(super) fn follow(
         source: seed.to_string(),
         tally: Some(replay.tally),
         comparison,
+        warnings,
         ..Report::default()
     };
     report.warn_of(&mut evictions)?;
@@ -213,6 +228,29 @@ impl<'s> Follower<'s> {
             status: Status::every(progress::PLAIN_INTERVAL),
             buffer: vec![0; BUFFER_BYTES],
         })
+    }
+
+    /// Creates the source's search indexes that the target lacks. Equal ones count as imported.
+    fn copy_indexes(&self, db: Option<u64>, warnings: &mut Vec<String>) -> Result<Tally> {
+        let (mut tally, mut listings) = (Tally::default(), Vec::new());
+        let servers = self.streams.iter().map(|it| &it.primary.target);
+        match indexes::read_all(servers, db) {
+            Ok(read) => listings = read,
+            Err(error) if self.replay.has_indexes => {
+                tally.refuse(&format!("search indexes: {error:#}"), b"all");
+            }
+            Err(error) => {
+                progress::note(&format!("warning: cannot list search indexes: {error:#}"))
+            }
+        }
+        for listing in listings {
+            if listing.is_denied && self.replay.has_indexes {
+                tally.refuse(indexes::DENIED, b"all");
+            }
+            listing.warn(warnings);
+            Side::Target.of(listing.create(self.replay.batches.target, true, &mut tally))?;
+        }
+        Ok(tally)
     }
 
     fn offset(&self, index: usize) -> Option<&Offset> {

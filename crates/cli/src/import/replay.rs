@@ -14,7 +14,7 @@ use super::position::Position;
 use super::source::{MEMBER_TTLS, library_name};
 use super::split::{is_large, split};
 use super::writes::Write;
-use super::{ImportArgs, Side};
+use super::{ImportArgs, Side, indexes};
 use crate::progress::Progress;
 use crate::tally::Tally;
 
@@ -27,6 +27,8 @@ pub(super) struct Replay<'s> {
     /// As of the commands pushed so far.
     pub(super) position: Position,
     pub(super) tally: Tally,
+    /// A snapshot or a command has shown that the followed source has search indexes.
+    pub(super) has_indexes: bool,
     /// The only database to import.
     db: Option<u64>,
     /// The databases that the import fills and may flush.
@@ -63,6 +65,7 @@ impl<'s> Replay<'s> {
             batches,
             position: Position::default(),
             tally: Tally::default(),
+            has_indexes: false,
             db,
             scope,
             args,
@@ -197,6 +200,9 @@ impl<'s> Replay<'s> {
         {
             match part {
                 Part::Functions(code) => self.load_library(&code),
+                // `--follow` asks the server for them.
+                Part::SearchIndexes if self.args.follow => self.has_indexes = true,
+                Part::SearchIndexes => self.batches.refuse(indexes::IN_REDIS_FILE, b"all"),
                 Part::Module(name) => self
                     .batches
                     .refuse("what modules keep beside the keys", name.as_bytes()),
@@ -333,6 +339,16 @@ impl<'s> Replay<'s> {
             (b"function", ..) => self.function(words),
             (b"script", ..) => self.batches.push(0, words),
             (_, false, false) | (b"copy", true, false) => return Ok(()),
+            (b"ft.create" | b"ft._createifnx", ..) if self.args.follow => {
+                self.has_indexes = true;
+                return Ok(());
+            }
+            // A batch holds only commands of shards.
+            _ if name.starts_with(b"ft.") => {
+                let call = [word(0), b" ", word(1)].concat();
+                self.batches.refuse(indexes::COMMANDS, &call);
+                return Ok(());
+            }
             (b"move", true, false) => self.batches.push(from as u8, &[b"DEL", word(1)]),
             (_, true, false) | (_, false, true) => bail!(
                 "the source ran {} between the databases {from} and {to}, of which the URL selects only one: remove \

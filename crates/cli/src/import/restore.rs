@@ -27,7 +27,7 @@ use crate::tally::size;
 
 /// Restore a continuous backup into a cluster with any number of shards, or into an RDB file.
 ///
-/// It restores keys, functions, users and settings; with --match, only keys. A target that has keys is refused, unless --flush,
+/// It restores keys, functions, search indexes, users and settings; with --match, only keys. A target that has keys is refused, unless --flush,
 /// --replace or --keep says what becomes of them.
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
@@ -42,7 +42,7 @@ pub struct RestoreArgs {
     /// Write an RDB file instead of restoring into a cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["flush", "keep", "address"])]
     to: Option<PathBuf>,
-    /// Delete all keys and functions of the target first
+    /// Delete all keys, functions and search indexes of the target first
     #[arg(long, conflicts_with_all = ["replace", "keep", "pattern"])]
     flush: bool,
     /// Overwrite existing keys, and keep those that the backup lacks. With --to: overwrite the file

@@ -14,6 +14,7 @@ use rdb::{File, Overflow, Part};
 use resp::Value;
 
 use super::files::Files;
+use super::indexes::{self, Listing};
 use super::redis_cluster::{self, is_cluster};
 use super::{ImportArgs, News};
 use crate::control::{Control, Target, fields};
@@ -225,6 +226,19 @@ impl Source {
         }
     }
 
+    /// Its search indexes.
+    ///
+    /// # Errors
+    /// A server cannot be asked.
+    pub(super) fn indexes(&self) -> Result<Vec<Listing>> {
+        match self {
+            Source::File(files) => Ok(vec![Listing::of_files(files)]),
+            Source::Server { servers, db, .. } => {
+                indexes::read_all(servers.iter().map(|it| &it.target), *db)
+            }
+        }
+    }
+
     /// After the last key was fetched: adds the reasons why keys may have been missed.
     ///
     /// # Errors
@@ -378,6 +392,10 @@ pub(super) fn read_entries(
             }
             Part::MemberTtls(_, key) => {
                 take(Piece::Skipped(MEMBER_TTLS, &key), 0)?;
+                continue;
+            }
+            Part::SearchIndexes => {
+                take(Piece::Skipped(indexes::IN_REDIS_FILE, b"all"), 0)?;
                 continue;
             }
             Part::Module(name) => {

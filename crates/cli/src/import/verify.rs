@@ -20,6 +20,7 @@ use super::batches::Batches;
 use super::content::Content;
 use super::files::Files;
 use super::follow::import_name;
+use super::indexes::{self, Listing};
 use super::redis_cluster::Primary;
 use super::{databases, dumps, source};
 use crate::bench::thousands;
@@ -40,6 +41,7 @@ const LAG_MAX: Duration = Duration::from_secs(10);
 
 pub(super) const MISSING: &str = "missing in the target";
 const EXTRA: &str = "only in the target";
+const INDEXES: &str = "missing or different search indexes and aliases";
 const CHANGING: &str = "changing on the source (stop its writers, or use --follow --verify)";
 
 /// Applies a primary's stream up to an offset; false if the target is not exactly there afterwards.
@@ -345,7 +347,22 @@ pub(super) fn servers(
     })?;
     let mut comparison = verifier.comparison;
     compare_libraries(&libraries, &mut verifier.target, &mut comparison)?;
+    let servers = primaries.iter().map(|it| &it.target);
+    for listing in Side::Source.of(indexes::read_all(servers, only))? {
+        compare_indexes(listing, target, &mut comparison)?;
+    }
     Ok(comparison)
+}
+
+fn compare_indexes(source: Listing, target: &Target, comparison: &mut Comparison) -> Result<()> {
+    for name in Side::Target.of(source.differences(target))? {
+        comparison.add(INDEXES, &name);
+    }
+    for several in source.unread.into_refused() {
+        let differences = comparison.differences.entry(INDEXES);
+        differences.or_default().join(several);
+    }
+    Ok(())
 }
 
 fn compare_libraries(
@@ -564,5 +581,6 @@ pub(super) fn file(files: &Files, target: &Target) -> Result<Comparison> {
             .insert(EXTRA, Several::counted(extra));
     }
     compare_libraries(&libraries, &mut reader, &mut comparison)?;
+    compare_indexes(Listing::of_files(files), target, &mut comparison)?;
     Ok(comparison)
 }

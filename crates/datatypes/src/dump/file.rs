@@ -3,8 +3,9 @@
 use std::io::{self, Read, Seek, Write};
 
 use base::{ShardId, Timestamp};
+use keyspace::indexes::definitions as stored;
 use keyspace::{Fragment, Scanned, Settings, View, scan_snapshot};
-use rdb::auxiliary::{self, Pairs};
+use rdb::auxiliary::{self, Definitions, Pairs};
 use rdb::{FileWriter, Flavor, StreamState};
 
 use super::writing::{Encoder, stream_state};
@@ -26,6 +27,10 @@ pub struct RdbFile<W> {
     /// The state of the next stream, if that has several fragments.
     next_stream: Option<StreamState>,
     now: Timestamp,
+    /// The search indexes to write at the end. Every shard has them, so they outlive shard 0.
+    definitions: Definitions,
+    /// Their rank: whether they are those of shard 0, which decides, and their version.
+    definitions_rank: (bool, u64),
     /// If set, the file gets nothing but the keys that match this glob pattern.
     pub pattern: Option<Vec<u8>>,
 }
@@ -41,12 +46,14 @@ impl<W: Write> RdbFile<W> {
             open: None,
             next_stream: None,
             now,
+            definitions: Definitions::default(),
+            definitions_rank: (false, 0),
             pattern: None,
         })
     }
 
     /// Appends the keys of a shard's snapshot at log index `index`. Shard 0 also contributes the function libraries,
-    /// and what `config` selects from its settings.
+    /// and what `config` selects from its settings. The search indexes are those of shard 0, or without it the newest.
     ///
     /// # Errors
     /// Also those of [`scan_snapshot`].
@@ -59,16 +66,41 @@ impl<W: Write> RdbFile<W> {
     ) -> io::Result<()> {
         let position = format!("{} {index}", shard.0);
         self.file.auxiliary(auxiliary::SHARD, position.as_bytes())?;
+        // A snapshot may have no record of settings.
+        self.indexes(shard, &Settings::default());
         scan_snapshot(snapshot, &mut |scanned| match scanned {
             Scanned::Fragment(fragment) => self.fragment(&fragment),
             Scanned::LastOfStream(stream) => {
                 self.next_stream = Some(stream_state(stream, self.now));
                 Ok(())
             }
-            _ if shard != ShardId(0) || self.pattern.is_some() => Ok(()),
+            _ if self.pattern.is_some() => Ok(()),
+            Scanned::Library(_) if shard != ShardId(0) => Ok(()),
             Scanned::Library(source) => self.file.library(source),
-            Scanned::Settings(settings) => self.config(config(settings)),
+            Scanned::Settings(settings) => {
+                self.indexes(shard, settings);
+                match shard {
+                    ShardId(0) => self.config(config(settings)),
+                    _ => Ok(()),
+                }
+            }
         })
+    }
+
+    /// Takes the search indexes and aliases in a shard's settings, unless those of another shard outrank them.
+    pub fn indexes(&mut self, shard: ShardId, settings: &Settings) {
+        let rank = (shard == ShardId(0), settings.data_version());
+        if rank < self.definitions_rank {
+            return;
+        }
+        let arguments = |text| stored::arguments(text).into_iter().map(Vec::from).collect();
+        let indexes = stored::indexes(settings).map(|(name, text)| (name.into(), arguments(text)));
+        let aliases = stored::aliases(settings).map(|(alias, name)| (alias.into(), name.into()));
+        self.definitions_rank = rank;
+        self.definitions = Definitions {
+            indexes: indexes.collect(),
+            aliases: aliases.collect(),
+        };
     }
 
     /// Appends the libraries in a payload of `FUNCTION DUMP`.
@@ -77,8 +109,12 @@ impl<W: Write> RdbFile<W> {
             .write(rdb::open(payload).map_err(io::Error::other)?)
     }
 
-    /// Writes the end marker and the checksum.
-    pub fn finish(self) -> io::Result<W> {
+    /// Writes the search indexes, the end marker and the checksum.
+    pub fn finish(mut self) -> io::Result<W> {
+        if !self.definitions.is_empty() {
+            self.file
+                .auxiliary(auxiliary::INDEXES, &self.definitions.encode())?;
+        }
         self.file.finish()
     }
 

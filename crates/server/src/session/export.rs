@@ -9,9 +9,10 @@ use std::io::{self, BufWriter, ErrorKind, Seek, Write};
 use std::sync::Arc;
 use std::time::Instant;
 
-use base::{Clock, ShardId};
+use base::{Clock, Feature, ShardId};
 use commands::{ExportedConfig, RdbFile, Reply};
 use coordinator::acl::{DEFAULT, Users, setting_of};
+use coordinator::archive::read::current_definitions;
 use coordinator::capture::CaptureError;
 use coordinator::refusals;
 use keyspace::{PlainSnapshot, Settings, ShardState};
@@ -37,6 +38,13 @@ pub(crate) struct Export {
     pub(crate) settings: bool,
 }
 
+/// The content of a file without keys. It is how `piccolo import` reads the exact definitions of search indexes.
+struct Keyless {
+    /// The payload of `FUNCTION DUMP`.
+    libraries: Vec<u8>,
+    definitions: Settings,
+}
+
 /// Bytes for the client, or the error reply that it gets instead of a file.
 type Output = Result<Vec<u8>, Reply<'static>>;
 
@@ -48,15 +56,15 @@ impl Export {
                 "TRYAGAIN {CAPTURES_MAX} exports are running on this node already"
             ))
         })?;
-        let libraries = match self.functions_only {
-            true => Some(dump_functions(core).await?),
+        let keyless = match self.functions_only {
+            true => Some(read_keyless(core).await?),
             false => None,
         };
         let store = Arc::clone(core.store());
         let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
         let thread = std::thread::Builder::new().name("export".into());
         let spawned = thread.spawn(move || {
-            self.run(&store, libraries.as_deref(), &sender);
+            self.run(&store, keyless.as_ref(), &sender);
             drop(permit);
         });
         spawned.map_err(|error| {
@@ -65,13 +73,13 @@ impl Export {
         Ok(receiver)
     }
 
-    fn run(self, store: &Store, libraries: Option<&[u8]>, sender: &Sender<Output>) {
+    fn run(self, store: &Store, keyless: Option<&Keyless>, sender: &Sender<Output>) {
         let started = Instant::now();
-        let captured = match libraries {
+        let captured = match keyless {
             Some(_) => Ok(Vec::new()),
             None => store.capture(&|| Pipe(sender).write_all(b"\n").is_ok()),
         };
-        match captured.map(|shards| self.write(shards, libraries, Pipe(sender))) {
+        match captured.map(|shards| self.write(shards, keyless, Pipe(sender))) {
             Ok(Ok(())) => info!(
                 millis = started.elapsed().as_millis() as u64,
                 "exported an RDB file"
@@ -94,7 +102,7 @@ impl Export {
     fn write(
         self,
         shards: Vec<CapturedShard<'_>>,
-        libraries: Option<&[u8]>,
+        keyless: Option<&Keyless>,
         pipe: Pipe<'_>,
     ) -> io::Result<()> {
         let mut random = [0; 20];
@@ -104,8 +112,9 @@ impl Export {
         write!(out, "$EOF:{marker}\r\n")?;
         out.flush()?;
         let mut file = RdbFile::new(out, SystemClock.now())?;
-        if let Some(payload) = libraries {
-            file.libraries(payload)?;
+        if let Some(keyless) = keyless {
+            file.libraries(&keyless.libraries)?;
+            file.indexes(ShardId(0), &keyless.definitions);
         }
         for captured in shards {
             let (shard, index) = (captured.snapshot.shard, captured.snapshot.index);
@@ -176,11 +185,17 @@ impl<W: Write> StatesFile<W> {
     }
 }
 
-async fn dump_functions(core: &Core) -> Result<Vec<u8>, Reply<'static>> {
+async fn read_keyless(core: &Core) -> Result<Keyless, Reply<'static>> {
     if core.store().shards() == 0 {
         return Err(refusals::no_shards(&core.store().why_not()));
     }
-    coordinator::libraries::dump(core).await
+    Ok(Keyless {
+        libraries: coordinator::libraries::dump(core).await?,
+        definitions: match core.store().format().lacks(Feature::Search) {
+            true => Settings::default(),
+            false => current_definitions(core).await?,
+        },
+    })
 }
 
 /// The default user is left out while it only follows each node's configuration file.
