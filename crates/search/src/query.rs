@@ -42,9 +42,11 @@ pub struct Query {
 /// How matches are scored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Scorer {
-    /// `BM25STD`, and `BM25`.
+    /// `BM25STD`.
     #[default]
     Bm25,
+    /// `BM25`, Redis's earlier variant: it ignores a document's length, and favours words that are close together.
+    LegacyBm25,
     /// `TFIDF`.
     TfIdf,
     /// `TFIDF.DOCNORM`.

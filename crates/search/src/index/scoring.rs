@@ -19,6 +19,8 @@ use crate::{Error, Work};
 const K1: f64 = 1.2;
 /// BM25's influence of a document's length.
 const B: f64 = 0.75;
+/// [`K1`] in single precision, with which the scores of [`Scorer::LegacyBm25`] equal those of Redis.
+const LEGACY_K1: f64 = 1.2_f32 as f64;
 
 /// Whether a query has a word that adds to scores.
 pub(super) fn has_words(node: &Node) -> bool {
@@ -132,10 +134,11 @@ impl<'a> Scoring<'a> {
         let score = match self.scorer {
             Scorer::DisMax => sum,
             Scorer::Bm25 | Scorer::DocScore => sum * document.score,
-            Scorer::TfIdf | Scorer::TfIdfByLength => {
+            Scorer::TfIdf | Scorer::TfIdfByLength | Scorer::LegacyBm25 => {
                 let norm = match self.scorer {
                     Scorer::TfIdf => self.highest_frequency(document, work)?,
-                    _ => document.length,
+                    Scorer::TfIdfByLength => document.length,
+                    _ => 1.0,
                 };
                 let gaps = proximity::squared_gaps(plan, document, work)?;
                 sum * document.score / norm / libm::sqrt(gaps.max(1.0))
@@ -218,7 +221,8 @@ impl<'a> Scoring<'a> {
         let all = self.statistics.documents as f64;
         match self.scorer {
             Scorer::Bm25 => libm::log(1.0 + (all - having + 0.5) / (having + 0.5)),
-            _ => libm::log2(1.0 + all / having.max(1.0)),
+            // Redis rounds it down.
+            _ => libm::log2(1.0 + all / having.max(1.0)).floor(),
         }
     }
 
@@ -228,6 +232,9 @@ impl<'a> Scoring<'a> {
             Scorer::Bm25 => {
                 let norm = 1.0 - B + B * document.length / self.average_length;
                 rarity * frequency * (K1 + 1.0) / (frequency + K1 * norm)
+            }
+            Scorer::LegacyBm25 => {
+                rarity * frequency / (frequency + LEGACY_K1 * (0.5 + 0.5 * self.average_length))
             }
             Scorer::DisMax => frequency,
             _ => frequency * rarity,

@@ -420,6 +420,33 @@ fn bm25_has_the_documented_value() {
 }
 
 #[test]
+fn the_earlier_scorers_have_the_values_of_redis() {
+    let mut index = index(FLAT);
+    let texts = ["b c d e f", "fox fox g h red", "fox i", "j i i"];
+    for (number, text) in texts.into_iter().enumerate() {
+        index.put(
+            &key(number),
+            Some(document_of([(BODY, Values::Texts(vec![text.into()]))])),
+        );
+    }
+    for (scorer, words, expected) in [
+        (Scorer::LegacyBm25, "fox", "0.412371124392"),
+        (Scorer::LegacyBm25, "h", "0.519480504200"),
+        (Scorer::LegacyBm25, "fox red", "0.310617209530"),
+        (Scorer::TfIdf, "h", "1.000000000000"),
+        (Scorer::TfIdfByLength, "h", "0.400000000000"),
+    ] {
+        let word = |text: &str| Node::Word(vec![BODY], Word::Exact(text.into()));
+        let query = Query {
+            scorer,
+            ..query_of(Node::And(words.split(' ').map(word).collect(), None))
+        };
+        let found = Outcome::of(&index, first(9, Order::Relevance, &query)).found;
+        assert_eq!(format!("{:.12}", found.hits[0].score), expected, "{words}");
+    }
+}
+
+#[test]
 fn selective_queries_cost_the_same_on_ten_times_the_documents() {
     let range =
         |low: f64, high: f64| Node::Range(NUMBER, Bound::Included(low), Bound::Excluded(high));

@@ -132,7 +132,8 @@ impl<'a> QueryOptions<'a> {
 
 fn scorer(name: &[u8]) -> Result<Scorer, Error> {
     Ok(match keyword(name).as_str() {
-        "BM25STD" | "BM25" => Scorer::Bm25,
+        "BM25STD" => Scorer::Bm25,
+        "BM25" => Scorer::LegacyBm25,
         "TFIDF" => Scorer::TfIdf,
         "TFIDF.DOCNORM" => Scorer::TfIdfByLength,
         "DISMAX" => Scorer::DisMax,

@@ -178,7 +178,11 @@ impl Totals<'_> {
                             ((all + 1.0) / (n + 0.5)).ln() * 2.2 / (1.0 + 1.2 * norm / tf)
                         }
                         Scorer::DisMax => tf,
-                        _ => tf * (1.0 + all / n).log2(),
+                        Scorer::LegacyBm25 => {
+                            let norm = f64::from(1.2_f32) * f64::midpoint(1.0, self.average_length);
+                            (1.0 + all / n).log2().floor() / (1.0 + norm / tf)
+                        }
+                        _ => tf * (1.0 + all / n).log2().floor(),
                     }
                 }))
             }
@@ -202,6 +206,7 @@ impl Totals<'_> {
             Scorer::Bm25 => return self.sum(entry, root) * entry.source.score,
             Scorer::TfIdf => entry.tokens.iter().map(frequency).fold(1.0, f64::max),
             Scorer::TfIdfByLength => length(entry).max(1.0),
+            Scorer::LegacyBm25 => 1.0,
         };
         self.sum(entry, root) * entry.source.score / norm / entry.squared_gaps(root).max(1.0).sqrt()
     }

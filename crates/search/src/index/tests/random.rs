@@ -133,6 +133,7 @@ pub(super) fn query(rng: &mut Rng, keys: usize) -> Query {
         Scorer::TfIdfByLength,
         Scorer::DisMax,
         Scorer::DocScore,
+        Scorer::LegacyBm25,
     ];
     Query {
         knn: (rng.below(4) == 0).then(|| knn(vector(rng), rng.index(12))),
