@@ -74,6 +74,14 @@ impl Search {
             }
             query.root = Node::And(nodes, None);
         }
+        if (given.highlight.is_some() || given.summary.is_some())
+            && let Some(option) =
+                (schema.options.iter()).find(|it| matches!(**it, "NOOFFSETS" | "NOHL"))
+        {
+            return Err(invalid(format!(
+                "Cannot use highlight/summarize because {option} was specified at index level"
+            )));
+        }
         let order = given.order(&query, schema)?;
         let (offset, count) = given.limit.unwrap_or((0, 10));
         let mut search = Search {

@@ -75,7 +75,7 @@ pub struct Schema {
     pub score_field: Option<Identifier>,
     /// `STOPWORDS`.
     pub stop_words: StopWords,
-    /// Those of `NOOFFSETS`, `NOHL`, `NOFIELDS`, `NOFREQS` and `MAXTEXTFIELDS` that were given. They are hints, and change no result.
+    /// Those of `NOOFFSETS`, `NOHL`, `NOFIELDS`, `NOFREQS` and `MAXTEXTFIELDS` that were given. They change no result, but the first two forbid `HIGHLIGHT` and `SUMMARIZE`.
     pub options: Vec<&'static str>,
     /// At least one. A [`FieldId`] is a position here.
     pub fields: Vec<Field>,

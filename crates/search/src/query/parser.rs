@@ -263,9 +263,15 @@ impl<'q> Parser<'q> {
             _ => {}
         }
         let mut scope = Vec::new();
+        let mut wrong_field = None;
         for name in names {
-            let field = self.field(name, "TEXT")?.map(|(id, _)| id);
-            scope.extend(field.filter(|id| self.scope.binary_search(id).is_ok()));
+            match self.field(name, "TEXT") {
+                Ok(field) => {
+                    let id = field.map(|(id, _)| id);
+                    scope.extend(id.filter(|id| self.scope.binary_search(id).is_ok()));
+                }
+                Err(error) => wrong_field = wrong_field.or(Some(error)),
+            }
         }
         scope.sort_unstable();
         scope.dedup();
@@ -273,7 +279,8 @@ impl<'q> Parser<'q> {
         let was_in_modifier = std::mem::replace(&mut self.is_in_modifier, true);
         let node = self.operand_of(b':');
         (self.scope, self.is_in_modifier) = (outer_scope, was_in_modifier);
-        node
+        // As in Redis, a syntax error in the operand is reported first.
+        node.and_then(|node| wrong_field.map_or(Ok(node), Err))
     }
 
     /// A word or a phrase.
@@ -310,20 +317,25 @@ impl<'q> Parser<'q> {
     /// As in Redis, a phrase with a stop word matches nothing, and is an error in dialect 1.
     fn phrase(&mut self, token: Token<'q>) -> Result<Node, Error> {
         let mut terms = Vec::new();
-        tokenize(token.text, &mut |term, _| {
+        tokenize(token.text, &mut |term, span| {
             if terms.len() <= CLAUSES_MAX {
-                terms.push(term.to_vec());
+                terms.push((term.to_vec(), span));
             }
         });
         if self.options.is_dialect_1()
-            && let Some(text) = terms.iter().find(|term| self.is_stop_word(term))
+            && let Some((_, span)) = terms.iter().find(|(term, _)| self.is_stop_word(term))
         {
-            return Err(Token { text, ..token }.unexpected());
+            let stop_word = Token {
+                text: &token.text[span.clone()],
+                offset: token.offset + 1 + span.start,
+                ..token
+            };
+            return Err(stop_word.unexpected());
         }
         self.count_clauses(usize::from(terms.is_empty()))?;
         let words = terms
             .into_iter()
-            .map(|term| self.in_scope(Word::Exact(term)));
+            .map(|(term, _)| self.in_scope(Word::Exact(term)));
         let words = words.collect::<Result<_, _>>()?;
         let phrase = combine(words, |words| Node::And(words, Some(PHRASE)));
         Ok(phrase

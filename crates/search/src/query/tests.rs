@@ -70,7 +70,7 @@ fn dialect_1_has_its_precedences() {
         @t:(@n:[0 10]) ==> NUMERIC {0 <= @n <= 10}
         ((@g:{b})| (@g:{c})) (-(@n:[1 1])) ==> AND{OR{TAG:@g {b} TAG:@g {c}} NOT{NUMERIC {1 <= @n <= 1}}}
         @t|zz:b | @zz:{b} ==> OR{@t:b <empty>}
-        "b the c" ==> Syntax error at offset 0 near the
+        @t:"b The c" ==> Syntax error at offset 6 near The
         $w ==> Syntax error at offset 0 near w
         @n:[1] ==> Syntax error at offset 5 near 1
         b=>[KNN 1 @v $b] ==> Syntax error at offset 1 near b
@@ -95,6 +95,8 @@ fn later_dialects_have_theirs() {
             ((*)) ==> <WILDCARD>
             * b ==> Syntax error at offset 2 near b
             @t:(@n:[0 10]) ==> Syntax error at offset 4 near n
+            @g:(@n:[0 10]) ==> Syntax error at offset 4 near n
+            @g:(b) ==> Expected a TEXT field at offset 0 near g
             (b ==> Syntax error at offset 1 near b
             b @zz:c ==> Unknown field at offset 2 near zz
             @t:{b} ==> Expected a TAG field at offset 0 near t

@@ -102,3 +102,14 @@ fn bad_options_are_refused_by_name() {
         assert_eq!(parse("*", options).unwrap_err(), expected);
     }
 }
+
+#[test]
+fn an_index_can_forbid_highlights_and_summaries() {
+    for (option, call) in [("NOHL", "b SUMMARIZE"), ("NOOFFSETS", "b HIGHLIGHT")] {
+        let schema = Schema::parse(&words(&format!("{option} SCHEMA t TEXT"))).unwrap();
+        let error = Search::parse(&words(call), &schema, 2).unwrap_err();
+        let reason = format!("because {option} was specified at index level");
+        assert!(error.to_string().ends_with(&reason), "{error}");
+        assert!(Search::parse(&words("b"), &schema, 2).is_ok());
+    }
+}
