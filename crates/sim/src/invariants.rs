@@ -8,6 +8,7 @@ mod acknowledged;
 pub mod calls;
 mod election_safety;
 mod expiry;
+pub mod indexes;
 mod leader_completeness;
 mod leases;
 mod log_matching;
@@ -99,6 +100,8 @@ pub enum Invariant {
     Serializability,
     /// Requests of the whole command table get the replies of one keyspace, and leave its state.
     Oracle,
+    /// A search index equals one that is built anew from the keys.
+    Indexes,
     /// SCAN, DBSIZE and RANDOMKEY see every key that exists throughout.
     Scan,
     /// A write runs at a time that some clock showed, and not before the last write of its keys.
@@ -179,6 +182,8 @@ pub struct Witness {
     pub killed_appends: std::collections::BTreeSet<u64>,
     /// What exports, saves and waits have returned.
     pub calls: calls::NodeCalls,
+    /// What searches have met.
+    pub searches: indexes::SearchCounts,
     /// What was published and received.
     pub pubsub: pubsub::PubSub,
     logs: BTreeMap<ReplicaKey, ReplicaLog>,

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use sim::fault::ProtocolStep;
 use sim::invariants::Violation;
+use sim::invariants::indexes::SearchCounts;
 use sim::plan::{Disaster, Plan, file};
 use sim::planted::Planted;
 use sim::process::TieringCounts;
@@ -22,7 +23,7 @@ use sim::run::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--slow] [--memory] [--disasters] [--tiering] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--slow] [--memory] [--disasters] [--search] [--tiering] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -40,6 +41,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --slow        keeps machines slow or hung, and demands progress from the others meanwhile
   --memory      writes several times as much as maxmemory or the memory guard allows
   --disasters   runs only the disasters: lost majorities, quarantines, and reverted disks beside an archive
+  --search      runs only searches, and writes that move documents into and out of their results
   --tiering     also keeps values on disk, with cold, hot and random replicas
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
@@ -67,6 +69,7 @@ struct Options {
     slow: bool,
     memory: bool,
     disasters: bool,
+    search: bool,
     tiering: bool,
     planted: Option<Planted>,
     trace: bool,
@@ -84,6 +87,7 @@ impl Options {
             _ if self.slow => Plan::with_slow_machines(seed),
             _ if self.memory => Plan::with_memory_limit(seed),
             _ if self.disasters => Plan::with_disaster(seed),
+            _ if self.search => Plan::with_search(seed),
             _ if self.pubsub => Plan::with_pubsub(seed),
             _ if self.archive => Plan::with_archive(seed),
             _ if self.calls => Plan::with_calls(seed),
@@ -115,6 +119,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         slow: false,
         memory: false,
         disasters: false,
+        search: false,
         tiering: false,
         planted: None,
         trace: false,
@@ -153,6 +158,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--slow" => options.slow = true,
             "--memory" => options.memory = true,
             "--disasters" => options.disasters = true,
+            "--search" => options.search = true,
             "--failovers" => options.failovers = true,
             "--pubsub" => options.pubsub = true,
             "--archive" => options.archive = true,
@@ -206,6 +212,7 @@ struct Found {
     exports: u64,
     lossy: u64,
     tiering: TieringCounts,
+    searches: SearchCounts,
     runs: u64,
     /// The number of runs with a crash at each step of the commit protocol.
     crashed_at: BTreeMap<ProtocolStep, u64>,
@@ -259,6 +266,9 @@ fn main() -> ExitCode {
         found.crashed_at
     );
     println!("disasters (all, beside an archive): {:?}", found.disasters);
+    if options.search {
+        println!("{:?}", found.searches);
+    }
     if options.tiering {
         println!("{:?}", found.tiering);
     }
@@ -341,6 +351,7 @@ fn search(options: &Options, began: Instant) -> Found {
                             found.tiering.fetches += report.tiering.fetches;
                             found.tiering.compactions += report.tiering.compactions;
                             found.tiering.flips += report.tiering.flips;
+                            found.searches += report.searches;
                             found.lossy += u64::from(report.lost_writes);
                         }
                         Err(violation) => {

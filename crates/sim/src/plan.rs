@@ -23,6 +23,7 @@ mod lagging;
 mod memory;
 mod queues;
 mod resizes;
+mod search;
 mod slow;
 mod storage;
 mod tiering;

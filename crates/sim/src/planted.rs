@@ -135,11 +135,15 @@ pub enum Planted {
     QuarantineBlocksElections,
     /// The archive identifies entries by term and index only, and ignores the history hash.
     ArchiveIgnoresHistory,
+    /// A shard confirms the result of a search without looking for changes.
+    SkippedSearchValidation,
+    /// A search does not wait for prepared transactions.
+    SearchPastPrepared,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 60] = [
+    pub const ALL: [Planted; 62] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -200,6 +204,8 @@ impl Planted {
         Planted::NewerLibrariesOverwritten,
         Planted::QuarantineBlocksElections,
         Planted::ArchiveIgnoresHistory,
+        Planted::SkippedSearchValidation,
+        Planted::SearchPastPrepared,
     ];
 
     /// The format that has this bug, if it is one of a release or of its protocol.
@@ -278,6 +284,7 @@ impl Planted {
             Planted::ApplyBlocksConsensus => several && plan.apply_allowance.is_some(),
             Planted::GapIgnored | Planted::SubscribedWhileBehind => several && plan.pubsub,
             Planted::SkippedCutValidation => plan.has_calls(),
+            Planted::SkippedSearchValidation | Planted::SearchPastPrepared => plan.has_search(),
             Planted::ArchiverHangs => plan.archive,
             // The elections of several voters skip terms after a start.
             Planted::ArchiveIgnoresHistory => {

@@ -21,6 +21,7 @@ mod pubsub;
 mod reads;
 mod requests;
 mod resize;
+mod searching;
 mod snapshots;
 mod start;
 mod steps;

@@ -6,6 +6,7 @@
 pub mod fill;
 mod generate;
 pub mod observe;
+pub mod search;
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::table::Session;
 /// Every key of this workload begins with it.
 pub const PREFIX: &str = "tx:";
 /// The number of keys in a bank or pool.
-const WIDTH: u8 = 4;
+pub(crate) const WIDTH: u8 = 4;
 /// The lowest balance that [`Bank::Guarded`] allows.
 const FLOOR: i64 = -10;
 
@@ -91,6 +92,8 @@ pub enum Work {
     Table(Session),
     /// Adds keys, against a memory limit.
     Fill(fill::Fill),
+    /// A part of the [search workload](search).
+    Search(search::SearchWork),
 }
 
 /// How the operations on lists are sent.
@@ -211,6 +214,7 @@ impl Work {
     pub fn next_commands(&self, replies: &[Reply<'_>]) -> Vec<Words> {
         let text = match (self, replies) {
             (Work::Table(session), _) => return session.next_commands(replies),
+            (Work::Search(work), _) => work.commands(replies),
             (_, []) => self.select() + &self.first_commands(),
             _ if replies.iter().any(Reply::is_error) => String::new(),
             (Work::Lists(Via::Watch, ops), _) => {
@@ -329,7 +333,7 @@ impl Work {
             Work::Publish(job) => format!("set|{PREFIX}job:{job}|1;set|{PREFIX}latest|{job}"),
             Work::Follow => format!("get|{PREFIX}latest"),
             Work::Fill(fill) => fill.commands(),
-            Work::Table(_) => unreachable!("a session makes its own commands"),
+            Work::Table(_) | Work::Search(_) => unreachable!("it makes its own commands"),
         }
     }
 }

@@ -29,6 +29,7 @@ use wal::testing::MemDisk;
 use crate::clock::MachineClock;
 use crate::fault::{ProtocolStep, Victim};
 use crate::history::{History, Outcome};
+use crate::invariants::indexes::{self, SearchCounts};
 use crate::invariants::{Finished, Violation, Witness};
 use crate::linearizability::register::Clocks;
 use crate::network::{Delay, EndId, Machine, Network};
@@ -45,6 +46,9 @@ use self::clients::Clients;
 use self::health::Health;
 pub use self::memory::Pressure;
 use self::transactions::Transactions;
+
+/// Search indexes are checked after every so many events.
+const INDEX_CHECK_EVENTS: u64 = 200;
 
 /// A place for a node: clocks, a disk, and maybe a process.
 struct Site {
@@ -134,6 +138,8 @@ pub struct Report {
     pub restored: (u64, u64),
     /// The effects of the plan's memory limit.
     pub pressure: Pressure,
+    /// What searches have met.
+    pub searches: SearchCounts,
     /// The use of segments.
     pub tiering: TieringCounts,
     /// See [`Witness::may_have_lost_writes`].
@@ -301,6 +307,9 @@ impl World {
                 break;
             }
             self.note_shortages();
+            if self.events.is_multiple_of(INDEX_CHECK_EVENTS) {
+                self.check_indexes()?;
+            }
             if let Some(violation) = self.scene.violation.take() {
                 return Err(violation);
             }
@@ -314,6 +323,7 @@ impl World {
             no_room: self.scene.no_room,
         };
         self.check_archive()?;
+        self.check_indexes()?;
         let transactions = self.check_transactions()?;
         let pressure = self
             .plan
@@ -353,6 +363,7 @@ impl World {
             crashed_at: self.scene.crashed_at.clone(),
             finished,
             pressure: pressure.unwrap_or_default(),
+            searches: self.scene.witness.searches,
             tiering: self.scene.tiering,
             restored: self.scene.store.checked,
             lost_writes: self.scene.witness.may_have_lost_writes(),
@@ -515,6 +526,16 @@ impl World {
         } else if paused > Duration::ZERO {
             self.pause(machine, paused);
         }
+    }
+
+    fn check_indexes(&mut self) -> Result<(), Violation> {
+        let processes = self.sites.iter().filter_map(|site| site.process.as_ref());
+        for (replica, state) in processes.flat_map(Process::replicas) {
+            if state.indexes.is_on() && !replica.is_applying() {
+                self.scene.witness.searches.compared += indexes::check(replica.id(), state)?;
+            }
+        }
+        Ok(())
     }
 
     fn hash_seed(&self) -> u64 {

@@ -12,6 +12,7 @@ mod pubsub;
 mod regressions;
 mod resize;
 mod round_trips;
+mod search;
 mod seeds;
 mod settings;
 mod slow;

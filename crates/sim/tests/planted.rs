@@ -70,6 +70,8 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::NoMemoryGuard => &[6, 7],
         Planted::HungDiskUnnoticed => &[11],
         Planted::NoElectionBackoff => &[6, 12],
+        Planted::SkippedSearchValidation => &[1, 2],
+        Planted::SearchPastPrepared => &[5],
         Planted::ArchiverHangs => &[19, 39],
         Planted::NewerLibrariesOverwritten => &[2, 5],
         Planted::QuarantineBlocksElections => &[1, 7],
@@ -84,6 +86,7 @@ fn plan_for(bug: Planted, seed: u64) -> Plan {
         Planted::SealIgnored => (ProtocolStep::Run, None, 1_550 + seed % 4 * 50),
         Planted::LateVoteAccepted => (ProtocolStep::Prepare, Some(1), 2_300),
         Planted::DoneBeforeAllRan => (ProtocolStep::Run, Some(1), 2_300),
+        Planted::SearchPastPrepared => (ProtocolStep::Run, Some(1), 200),
         Planted::RetriedAfterForgotten => (ProtocolStep::Run, None, 100),
         Planted::GapIgnored | Planted::SubscribedWhileBehind => return Plan::with_pubsub(seed),
         Planted::LostInquiries | Planted::NoReceipts | Planted::OwnClockTrusted => {
@@ -95,6 +98,7 @@ fn plan_for(bug: Planted, seed: u64) -> Plan {
         Planted::NewerLibrariesOverwritten
         | Planted::QuarantineBlocksElections
         | Planted::ArchiveIgnoresHistory => return Plan::with_disaster(seed),
+        Planted::SkippedSearchValidation => return Plan::with_search(seed),
         Planted::NoMemoryGuard => return Plan::with_memory_limit(seed),
         _ => {
             let mut plan = Plan::of(seed);
@@ -110,7 +114,10 @@ fn plan_for(bug: Planted, seed: u64) -> Plan {
             };
         }
     };
-    let mut plan = Plan::with_transactions(seed);
+    let mut plan = match bug {
+        Planted::SearchPastPrepared => Plan::with_search(seed),
+        _ => Plan::with_transactions(seed),
+    };
     let (at, delay) = (Duration::from_secs(3), Duration::from_millis(delay_ms));
     let slow = SlowStep {
         step,
@@ -148,6 +155,8 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 | Planted::LateVoteAccepted
                 | Planted::DoneBeforeAllRan
                 | Planted::RetriedAfterForgotten
+                | Planted::SkippedSearchValidation
+                | Planted::SearchPastPrepared
                 | Planted::DecisionDroppedEarly => Invariant::Serializability,
                 Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => {
                     Invariant::Ownership

@@ -47,6 +47,8 @@ pub(super) struct Connection {
     /// Whether the client has hung up.
     pub(super) is_closed: bool,
     in_flight: Option<Task<Box<Batch>>>,
+    /// The `FT` command in flight. Clients send these alone.
+    search: Option<Task<Reply<'static>>>,
     /// The batch in flight waits for read indexes.
     pub(super) is_reading: bool,
     /// For planted bugs: where the replicas stood when it began to.
@@ -72,6 +74,7 @@ impl Connection {
             delivered: 0,
             is_closed: false,
             in_flight: None,
+            search: None,
             is_reading: false,
             read_from: Vec::new(),
             blocked_until: None,
@@ -86,6 +89,13 @@ impl Connection {
             self.is_over.set(true);
         }
         loop {
+            if let Some(task) = &mut self.search {
+                let Poll::Ready(reply) = poll(task) else {
+                    return None;
+                };
+                self.output.push(reply);
+                self.search = None;
+            }
             if let Some(task) = &mut self.in_flight {
                 let Poll::Ready(batch) = poll(task) else {
                     return None;
@@ -120,7 +130,10 @@ impl Connection {
                 return Some(hold);
             }
             self.taken_at = now;
-            if let Some(batch) = self.round(local, pool) {
+            self.search = super::searching::begin(&self.input[self.taken], &self.port, local);
+            if self.search.is_some() {
+                self.taken += 1;
+            } else if let Some(batch) = self.round(local, pool) {
                 self.submit(batch, local, now);
             }
         }

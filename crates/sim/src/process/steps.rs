@@ -14,7 +14,7 @@ use keyspace::ShardState;
 use shard::{Commands, Refusal, Request, Response, Ticket};
 
 use super::reads::Local;
-use super::{Doom, Process};
+use super::{Doom, Process, searching};
 use crate::clock::MachineClock;
 use crate::fault::{ProtocolStep, Victim};
 use crate::planted::Planted;
@@ -32,6 +32,9 @@ impl Process {
         clock: &MachineClock,
         scene: &mut Scene,
     ) -> bool {
+        if scene.has(Planted::SkippedSearchValidation) {
+            searching::skip_validation(&mut request.commands);
+        }
         if request.commands.len() != 1 {
             return true;
         }
@@ -171,7 +174,11 @@ impl Process {
 
     /// The coordinator is about to receive a response.
     pub(super) fn on_response(&mut self, response: &mut Response, scene: &mut Scene) {
-        if scene.has(Planted::ScanPastPrepared)
+        searching::count(response, &mut scene.witness.searches);
+        let skips_wait = scene.has(Planted::ScanPastPrepared)
+            || scene.has(Planted::SearchPastPrepared)
+                && searching::round_of(&response.commands).is_some();
+        if skips_wait
             && let Ok([Reply::Bulk(prepared), _, ..]) = response.outcome.as_deref_mut()
             && (response.commands.as_reads()).is_some_and(starts_with_holding)
         {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use commands::Reply;
 
+use super::search::UNKNOWN_INDEX;
 use super::{BUDGET, Bank, FAILURE, FLOOR, Pool, Via, Work, list};
 use crate::op::Failure;
 use crate::serializability::{Op, Outcome, Transaction};
@@ -27,10 +28,12 @@ pub struct Dialog {
 }
 
 impl Dialog {
-    /// Whether a command has a cluster error or no reply.
+    /// Whether a command has a cluster error or no reply, or a search lacks the index that it has just created.
     pub fn has_failed(&self) -> bool {
         let is_failure = |reply| Failure::of(reply).is_some();
-        self.replies.len() < self.sent || self.replies.iter().any(is_failure)
+        self.replies.len() < self.sent
+            || self.replies.iter().any(is_failure)
+            || self.replies.get(2) == Some(&UNKNOWN_INDEX)
     }
 
     /// `None` if a reply is impossible for its command.
@@ -39,6 +42,9 @@ impl Dialog {
         let op = match (work, reply) {
             (Work::Table(_) | Work::Fill(_), _) => return Some(Vec::new()),
             (Work::Lists(via, ops), _) => return self.lists(*via, ops),
+            (Work::Search(work), _) => {
+                return Some(vec![self.transaction(outcome, work.ops(reply)?)]);
+            }
             (Work::Rename(..), Some(Reply::Error(text))) if text == "ERR no such key" => None,
             _ if self.replies.iter().any(is_command_error) => return None,
             (Work::Mint(pool, _, token), _) => Some(Op::Mint {

@@ -8,7 +8,7 @@ use meta::ClusterMap;
 
 use super::{Site, World};
 use crate::history::{Call, Outcome};
-use crate::invariants::{Invariant, state_digest, violated};
+use crate::invariants::{Invariant, indexes, state_digest, violated};
 use crate::network::Machine;
 use crate::op::{Op, Words};
 use crate::plan::Plan;
@@ -226,6 +226,12 @@ impl World {
                         member.replica.0,
                         shard.0,
                         replica.applied()
+                    ));
+                }
+                if !indexes::are_ready(state) {
+                    return Some(format!(
+                        "replica {} of shard {} lacks an index",
+                        member.replica.0, shard.0
                     ));
                 }
             }

@@ -1,0 +1,84 @@
+//! The `FT` commands of a connection, and their rounds as they pass between the coordinator and its host.
+
+use base::layout::{Layout, Plain};
+use base::{Feature, Rng};
+use commands::Reply;
+use commands::searching::{Answer, Question, Request, SEARCH};
+use coordinator::searching::{Searcher, Verb};
+use coordinator::{Replicas, refusals};
+use shard::{Commands, Refusal, Response};
+
+use super::connection::Task;
+use super::host::Port;
+use super::reads::Local;
+use crate::invariants::indexes::SearchCounts;
+use crate::op::Words;
+
+/// The task of a command, if it is one of these.
+pub(super) fn begin(words: &Words, port: &Port, local: &Local<'_>) -> Option<Task<Reply<'static>>> {
+    let verb = match &words[0][..] {
+        b"ft.create" => Verb::Create,
+        b"ft.alter" => Verb::Alter,
+        b"ft.dropindex" => Verb::DropIndex,
+        b"ft.search" => Verb::Search,
+        b"ft.aggregate" => Verb::Aggregate,
+        _ => return None,
+    };
+    let is_formed = local.shards() > 0 && port.known.format().has(Feature::Search);
+    let (words, port, rng) = (words.clone(), port.clone(), Rng::new(local.random()));
+    Some(Box::pin(async move {
+        if !is_formed {
+            return refusals::reply(Refusal::Unreachable);
+        }
+        let searcher = Searcher {
+            host: &port,
+            known: port.known.get(),
+            may_use: &|_, _| true,
+            is_resp3: false,
+            rng,
+        };
+        let args = Vec::from_iter(words.iter().map(Vec::as_slice));
+        searcher.run(verb, &args).await
+    }))
+}
+
+/// The round that these commands belong to, if they are a search's.
+pub(super) fn round_of(commands: &Commands) -> Option<Request> {
+    let mut request = None;
+    commands.for_each(|command, _, args| {
+        if command.id == SEARCH.id {
+            request = Plain::decode(args[1], "request").ok();
+        }
+    });
+    request
+}
+
+/// Counts the answer to a validation.
+pub(super) fn count(response: &Response, counts: &mut SearchCounts) {
+    if let Some(Question::Check { is_locked, .. }) =
+        round_of(&response.commands).map(|it| it.question)
+        && let Ok([.., Reply::Bulk(answer)]) = response.outcome.as_deref()
+    {
+        match Plain::decode(answer, "answer") {
+            Ok(Answer::Changed) => counts.conflicts += 1,
+            Ok(Answer::Contents(_)) if is_locked => counts.locked += 1,
+            Ok(Answer::Contents(_)) => counts.confirmed += 1,
+            _ => {}
+        }
+    }
+}
+
+/// For a planted bug: a validation claims to hold locks, so its shard does not look for changes.
+pub(super) fn skip_validation(commands: &mut Commands) {
+    let Some(mut request) = round_of(commands) else {
+        return;
+    };
+    if let Question::Check { is_locked, .. } = &mut request.question {
+        *is_locked = true;
+    }
+    let encoded = Plain::encode(&request);
+    std::mem::take(commands).for_each(|command, db, args| match command.id == SEARCH.id {
+        true => commands.push(command, db, &[&[args[0], &encoded], &args[2..]].concat()),
+        false => commands.push(command, db, args),
+    });
+}
