@@ -109,6 +109,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         READ {
             name: "ft._list",
             arity: 1,
+            categories: Categories::SEARCH.with(Categories::ADMIN),
             summary: "Returns the names of the indexes.",
             complexity: "O(N) for N indexes",
         }
