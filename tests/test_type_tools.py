@@ -143,9 +143,10 @@ def test_clients_find_the_modules_and_their_commands(node):
         call = connection.call
         modules = call("HELLO", 3)["modules"]
         assert modules == call("MODULE", "LIST")
-        assert modules == [{"name": name, "ver": 80800, "path": b"", "args": []} for name in (b"ReJSON", b"bf")]
-        assert [each["name"] for each in node.client().info("modules")["modules"]] == ["ReJSON", "bf"]
-        for module, pattern in ("rejson", "json.*"), ("bf", "bf.*"):
+        names = ["ReJSON", "bf", "search"]
+        assert modules == [{"name": name.encode(), "ver": 80800, "path": b"", "args": []} for name in names]
+        assert [each["name"] for each in node.client().info("modules")["modules"]] == names
+        for module, pattern in ("rejson", "json.*"), ("bf", "bf.*"), ("search", "ft.*"):
             names = call("COMMAND", "LIST", "FILTERBY", "MODULE", module)
             assert len(names) > 10
             assert names == call("COMMAND", "LIST", "FILTERBY", "PATTERN", pattern)

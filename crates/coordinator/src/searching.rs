@@ -24,7 +24,7 @@ use search::query::QueryOptions;
 use search::schema::Schema;
 use shard::Refusal;
 
-pub use definitions::drop_all;
+pub use definitions::{drop_all, has_indexes};
 
 use crate::host::{META, call};
 use crate::{Host, refusals};
@@ -32,6 +32,19 @@ use crate::{Host, refusals};
 const UNKNOWN_INDEX: Reply<'static> = refusals::text("Unknown index name");
 /// How often a call starts again because its index was redefined.
 const REDEFINITIONS_MAX: u32 = 100;
+
+/// The settings of shard 0, which has the current definitions.
+///
+/// # Errors
+/// The reply of a shard that cannot serve.
+pub async fn current_definitions(host: &impl Host) -> Result<Settings, Reply<'static>> {
+    match call(host, META, &DEFINITIONS, &[]).await {
+        Reply::Bulk(encoded) => {
+            Settings::decode(&encoded).map_err(|error| Reply::error(format_args!("ERR {error}")))
+        }
+        refusal => Err(refusal),
+    }
+}
 
 /// A command of the query engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,11 +134,7 @@ impl<H: Host> Searcher<'_, H> {
 
     /// Takes the settings of shard 0. Returns whether they are others than the known ones.
     async fn refresh(&mut self) -> Result<bool, Reply<'static>> {
-        let settings = match call(self.host, META, &DEFINITIONS, &[]).await {
-            Reply::Bulk(encoded) => Settings::decode(&encoded),
-            refusal => return Err(refusal),
-        };
-        let settings = settings.map_err(|error| Reply::error(format_args!("ERR {error}")))?;
+        let settings = current_definitions(self.host).await?;
         let is_new = settings.version() != self.known.version();
         self.known = Arc::new(settings);
         Ok(is_new)

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use base::{Db, Timestamp};
 
-pub use cursors::{CursorPage, Cursors};
+pub use cursors::{CursorPage, Cursors, row_bytes};
 pub use maintained::Maintained;
 pub use reading::with_source;
 pub use upkeep::{Upkeep, upkeep};
@@ -53,7 +53,7 @@ impl ChangedKeys {
     }
 }
 
-/// When indexed keys, or their first fields, expire. A sweep may come much later.
+/// When the next field of each indexed hash expires. A sweep may come much later.
 #[derive(Default)]
 struct Expiries {
     by_time: BTreeSet<(Timestamp, Arc<[u8]>)>,
@@ -129,8 +129,11 @@ impl Indexes {
         self.bytes
     }
 
-    /// Indexes changed and expired keys for about that many steps. Those with cold values are left, and `fetches` gets these.
+    /// Indexes changed keys, and those with expired fields, for about that many steps. Those with cold values are left, and `fetches` gets these.
     fn index_changed(&mut self, keyspace: &mut Keyspace, steps: u64, fetches: &mut Fetches) -> u64 {
+        if self.is_current(keyspace) {
+            return 0;
+        }
         let Some(changed) = &mut keyspace.database_mut(DB).changed else {
             self.is_lost = true;
             return 0;
@@ -167,6 +170,7 @@ impl Indexes {
         only: Option<&str>,
     ) -> Result<u64, Vec<crate::tier::Fetch>> {
         let (mut steps, mut is_indexed) = (KEY_STEPS, false);
+        let entry = keyspace.live(DB, key, Timestamp::ZERO);
         for (name, index) in &mut self.all {
             if only.is_some_and(|only| only != name) || !index.schema.covers(key) {
                 continue;
@@ -174,18 +178,17 @@ impl Indexes {
             match reading::extract(keyspace, &index.schema, key) {
                 Err(Miss::Cold(fetches)) => return Err(fetches),
                 Err(Miss::Damaged(_)) => index.put_unreadable(key),
-                Ok(None) => steps += index.put(key, Ok(None)),
+                Ok(None) => steps += index.put(key, Ok(None), None),
                 Ok(Some((extracted, bytes))) => {
                     is_indexed = true;
-                    steps += bytes as u64 / 16 + index.put(key, extracted);
+                    steps += bytes as u64 / 16
+                        + index.put(key, extracted, entry.and_then(|it| it.expires_at()));
                 }
             }
         }
         if is_indexed {
-            let entry = keyspace.entry(DB, key);
-            let expiries =
-                entry.map(|it| [it.expires_at(), reading::next_field_expiry(keyspace, it)]);
-            (self.expiries).set(key, expiries.into_iter().flatten().flatten().min());
+            let next = entry.and_then(|it| reading::next_field_expiry(keyspace, it));
+            self.expiries.set(key, next);
         }
         Ok(steps)
     }

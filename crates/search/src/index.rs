@@ -7,12 +7,13 @@
 //! 3. If no shard's part [may differ](Index::may_differ) since then, the result was true at one moment.
 //!
 //! For the last step, documents are immutable, and the latest changes are remembered with the documents that they replaced.
-//! A query is checked against both documents of each change. Postings and statistics have only the live documents.
+//! A query is checked against both documents of each change. Postings and statistics have only the live documents, which may have expired.
 
 mod document;
 mod geo;
 mod layouts;
 mod lexicon;
+mod lifetimes;
 mod nearest;
 mod plan;
 mod proximity;
@@ -29,11 +30,14 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use base::Timestamp;
+
 use self::lexicon::Dictionary;
+use self::lifetimes::Lifetimes;
 use self::plan::Plan;
 use self::rank::Rank;
 use self::run::Run;
-use self::store::{Change, Store};
+use self::store::{Change, SEEK_STEPS, Store};
 use crate::content::Fields;
 use crate::query::{Query, Scorer};
 use crate::schema::{FieldId, FieldKind, Schema};
@@ -72,6 +76,8 @@ pub struct Selection<'q> {
     pub count: usize,
     /// Whether their scores are, also if the order needs none.
     pub with_scores: bool,
+    /// Documents that have expired by then do not match.
+    pub time: Timestamp,
 }
 
 impl Selection<'_> {
@@ -196,11 +202,32 @@ pub struct Counts {
 /// Reads the text by which a `TEXT` field that is not `SORTABLE` sorts, given the key.
 pub type ReadText<'r> = dyn FnMut(&[u8], FieldId) -> Option<Vec<u8>> + 'r;
 
+/// A change that a search may have to be checked against.
+struct Remembered {
+    change: Change,
+    /// When the old and the new document expire.
+    expiries: [Option<Timestamp>; 2],
+    /// The memory that it keeps.
+    retired_bytes: usize,
+}
+
+impl Remembered {
+    /// The change without the documents that have expired by then.
+    fn at(&self, time: Timestamp) -> Change {
+        let [has_old, has_new] = self.expiries.map(|it| it.is_none_or(|at| at > time));
+        Change {
+            old: self.change.old.filter(|_| has_old),
+            new: self.change.new.filter(|_| has_new),
+        }
+    }
+}
+
 /// The documents of one shard, and their latest changes.
 pub struct Index {
     store: Store,
-    /// The oldest first, each with the memory that it keeps.
-    changes: VecDeque<(Change, usize)>,
+    lifetimes: Lifetimes,
+    /// The oldest first.
+    changes: VecDeque<Remembered>,
     retired_bytes: usize,
     sequence: u64,
 }
@@ -210,15 +237,26 @@ impl Index {
     pub fn new(schema: Arc<Schema>, seed: u64) -> Index {
         Index {
             store: Store::new(schema, seed),
+            lifetimes: Lifetimes::default(),
             changes: VecDeque::new(),
             retired_bytes: 0,
             sequence: 0,
         }
     }
 
+    /// [Puts](Index::put_until) a document that does not expire.
+    pub fn put(&mut self, key: &[u8], document: Option<Extracted>) -> u64 {
+        self.put_until(key, document, None)
+    }
+
     /// Replaces or removes the document of a key. That is a change even if its indexed fields stay the same,
     /// but not if the key has no document before or after. Returns the steps taken.
-    pub fn put(&mut self, key: &[u8], document: Option<Extracted>) -> u64 {
+    pub fn put_until(
+        &mut self,
+        key: &[u8],
+        document: Option<Extracted>,
+        expires_at: Option<Timestamp>,
+    ) -> u64 {
         let mut steps = 0;
         let change = self.store.put(key, document, &mut steps);
         if change.old.or(change.new).is_none() {
@@ -229,7 +267,18 @@ impl Index {
         }
         self.sequence += 1;
         let retired_bytes = self.store.retired_bytes(change);
-        self.changes.push_back((change, retired_bytes));
+        let expiries = [
+            change.old.and_then(|id| self.lifetimes.remove(id)),
+            expires_at,
+        ];
+        if let Some((id, at)) = change.new.zip(expires_at) {
+            self.lifetimes.insert(id, at);
+        }
+        self.changes.push_back(Remembered {
+            change,
+            expiries,
+            retired_bytes,
+        });
         self.retired_bytes += retired_bytes;
         while self.retired_bytes > RETIRED_BYTES_MAX {
             steps += self.forget_oldest();
@@ -238,12 +287,10 @@ impl Index {
     }
 
     fn forget_oldest(&mut self) -> u64 {
-        self.changes
-            .pop_front()
-            .map_or(0, |(change, retired_bytes)| {
-                self.retired_bytes -= retired_bytes;
-                self.store.purge(change)
-            })
+        self.changes.pop_front().map_or(0, |oldest| {
+            self.retired_bytes -= oldest.retired_bytes;
+            self.store.purge(oldest.change)
+        })
     }
 
     /// The earliest sequence since which all changes are remembered.
@@ -262,6 +309,21 @@ impl Index {
     /// The number of changes so far.
     pub fn sequence(&self) -> u64 {
         self.sequence
+    }
+
+    /// When the first document expires that has not by that time.
+    pub fn next_expiry(&self, time: Timestamp) -> Option<Timestamp> {
+        self.lifetimes.next_after(time)
+    }
+
+    /// The number of documents that have expired by that time.
+    pub fn count_expired(&self, time: Timestamp) -> u64 {
+        self.lifetimes.expired(time).count() as u64
+    }
+
+    fn expired(&self, time: Timestamp, work: &mut Work) -> Result<Vec<DocumentId>, Error> {
+        let each = self.lifetimes.expired(time);
+        each.map(|id| work.spend(4).map(|()| id)).collect()
     }
 
     /// Links vectors for about that many steps. Returns whether some still wait.
@@ -300,7 +362,8 @@ impl Index {
         read_text: &mut ReadText<'_>,
         work: &mut Work,
     ) -> Result<Found, Error> {
-        Run::new(&self.store, selection, statistics, work)?.search(read_text, work)
+        let expired = self.store.bitmap(self.expired(selection.time, work)?);
+        Run::new(&self.store, selection, statistics, work)?.search(&expired, read_text, work)
     }
 
     /// False only if, with these statistics, no change since that [sequence](Index::sequence) has affected the merged result at any time:
@@ -326,21 +389,32 @@ impl Index {
             .changes
             .range((since - self.remembered_since()) as usize..);
         Run::new(&self.store, selection, statistics, work)?.is_affected(
-            changes.map(|(change, _)| *change),
+            changes.map(|it| it.at(selection.time)),
             cutoff,
             work,
         )
     }
 
-    /// The distinct tags of a field, in ascending order.
+    /// The distinct tags of a field at that time, in ascending order.
     ///
     /// # Errors
     /// [`Error::OutOfWork`].
-    pub fn tags(&self, field: FieldId, work: &mut Work) -> Result<Vec<Vec<u8>>, Error> {
-        let mut tags = Vec::new();
+    pub fn tags(
+        &self,
+        field: FieldId,
+        time: Timestamp,
+        work: &mut Work,
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        let (mut tags, mut expired) = (Vec::new(), BTreeMap::new());
+        for document in self.expired(time, work)? {
+            for (id, _) in self.store.documents[document].terms(field).distinct() {
+                work.spend(SEEK_STEPS)?;
+                *expired.entry(id).or_insert(0) += 1;
+            }
+        }
         for (text, id) in self.store.lexicon.scan(Dictionary::Tags(field), &[]) {
             work.spend(10 + text.len() as u64 / 16)?;
-            if self.store.lexicon.term(id).documents > 0 {
+            if self.store.lexicon.term(id).documents > expired.get(&id).copied().unwrap_or(0) {
                 tags.push(text.to_vec());
             }
         }
@@ -350,7 +424,8 @@ impl Index {
     /// In a time that does not depend on the documents.
     pub fn counts(&self) -> Counts {
         let mut counts = self.store.counts();
-        counts.memory_bytes += (self.changes.capacity() * size_of::<(Change, usize)>()) as u64;
+        let changes_bytes = self.changes.capacity() * size_of::<Remembered>();
+        counts.memory_bytes += (changes_bytes + self.lifetimes.memory_bytes()) as u64;
         counts
     }
 }

@@ -377,6 +377,10 @@ impl Session {
                 return self.replies.close_over_limit();
             };
             self.calls.note_reply(reply);
+            if self.pending.begins_with_flush {
+                self.pending.begins_with_flush = false;
+                self.pending.drops_indexes = *reply == Reply::Ok;
+            }
             let is_closing = self.replies.closing.is_some();
             if !calls.is_empty()
                 && let Reply::Array(replies) = reply
@@ -428,8 +432,7 @@ impl Session {
         if std::mem::take(&mut self.pending.awaits_freeing) {
             Box::pin(server.core.store().lazy_frees_done()).await;
         }
-        // A flush that was refused has raised the fence.
-        if std::mem::take(&mut self.pending.drops_indexes) && !self.state.fence.is_raised() {
+        if std::mem::take(&mut self.pending.drops_indexes) {
             Box::pin(handlers::drop_indexes(server)).await;
         }
         if let Some(exec) = self.pending.exec.take() {

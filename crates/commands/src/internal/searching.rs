@@ -6,11 +6,12 @@ mod messages;
 use base::layout::{Layout, Plain};
 use base::{Db, Timestamp};
 use command::argument::{SYNTAX, is, owned};
+use command::estimate::reach::SHORT_BYTES;
 use command::estimate::transient;
 use command::reply::NO_MEMORY;
 use command::{Command, Flags, Handler, Loads, Reach, Reply, Spec, internal};
 use keyspace::ShardState;
-use keyspace::indexes::{Indexes, Maintained, definitions, with_source};
+use keyspace::indexes::{Indexes, Maintained, definitions, row_bytes, with_source};
 use search::aggregate::Aggregation;
 use search::content::{Fields, Loader, Projection};
 use search::index::{Found, Hit, Order, Selection, Statistics};
@@ -28,7 +29,7 @@ const SHORT_STEPS: u64 = 200_000;
 pub const STEPS_MAX: u64 = 500_000_000;
 /// The steps in a millisecond of a call's `TIMEOUT`.
 const MILLISECOND_STEPS: u64 = 100_000;
-/// The most that the documents in one shard's answer take.
+/// The most that the hits and documents of one call take.
 pub const ANSWER_BYTES: usize = 256 << 20;
 /// The dialect of a query that names none.
 pub const DEFAULT_DIALECT: u8 = 1;
@@ -40,7 +41,7 @@ pub static SEARCH: Command = Spec {
     flags: Flags::READONLY,
     // The first byte of a request says whether it is long.
     reach: Reach::Of(|args, _, _| match args[1].first() {
-        Some(0) => SHORT_STEPS as usize,
+        Some(0) => SHORT_BYTES / 4,
         _ => usize::MAX,
     }),
     loads: Loads::Unknown,
@@ -95,8 +96,8 @@ impl Call {
         }
     }
 
-    /// The documents that it wants.
-    pub fn selection(&self) -> Option<Selection<'_>> {
+    /// The documents that it wants of those that are live at that time.
+    pub fn selection(&self, time: Timestamp) -> Option<Selection<'_>> {
         match self {
             Call::Search(it) => Some(Selection {
                 query: &it.query,
@@ -107,12 +108,15 @@ impl Call {
                     it.offset + it.count
                 },
                 with_scores: it.with_scores,
+                time,
             }),
             Call::Aggregate(it) => Some(Selection {
                 query: &it.query,
                 order: Order::Any,
-                count: it.hits_wanted(),
+                // So many exceed the limit in any case.
+                count: it.hits_wanted().min(ANSWER_BYTES / size_of::<Hit>() + 1),
                 with_scores: it.with_scores,
+                time,
             }),
             Call::Tags(_) => None,
         }
@@ -154,7 +158,7 @@ fn answer(state: &ShardState, request: &Request, call: &[&[u8]]) -> Reply<'stati
         Some((name, definition)) => {
             let index = (state.indexes.get(name)).filter(|it| it.definition == definition);
             match index {
-                _ if request.question == Question::Describe => Ok(describe(index)),
+                _ if request.question == Question::Describe => Ok(describe(index, state.stamp())),
                 Some(index) if index.is_filled() && state.indexes.is_current(state) => {
                     Part::new(state, index, request, call).and_then(|it| it.answer(request))
                 }
@@ -175,11 +179,13 @@ fn answer(state: &ShardState, request: &Request, call: &[&[u8]]) -> Reply<'stati
     }
 }
 
-fn describe(index: Option<&Maintained>) -> Answer {
+fn describe(index: Option<&Maintained>, time: Timestamp) -> Answer {
     let description = index.map(|it| {
         let (failed_key, failure) = it.last_failure.clone().unwrap_or_default();
+        let mut counts = it.index.counts();
+        counts.documents -= it.index.count_expired(time);
         Description {
-            counts: it.index.counts(),
+            counts,
             permille: it.progress_permille(),
             failures: it.failures,
             failed_key,
@@ -206,6 +212,10 @@ struct Part<'p> {
     index: &'p Maintained,
     call: Call,
     steps: u64,
+    /// What its answer may take.
+    limit_bytes: usize,
+    /// When keys count as expired.
+    time: Timestamp,
 }
 
 impl<'p> Part<'p> {
@@ -216,6 +226,9 @@ impl<'p> Part<'p> {
         call: &[&[u8]],
     ) -> Result<Part<'p>, Stop> {
         if let Some(key) = index.unreadable.first() {
+            // A read that meets the damage itself goes to another replica, if there is one.
+            let read = |it: source::Source<'_>| source::extract(&index.schema, key, it);
+            with_source(state, (key, index.schema.key_type), state.stamp(), read);
             return Err(Stop::Refused(Reply::error(format_args!(
                 "ERR the index lacks the key '{}', whose value is damaged on disk; delete or overwrite it",
                 key.escape_ascii()
@@ -232,6 +245,8 @@ impl<'p> Part<'p> {
             index,
             call,
             steps,
+            limit_bytes: request.limit_bytes as usize,
+            time: request.time.unwrap_or(state.stamp()),
         })
     }
 
@@ -240,13 +255,14 @@ impl<'p> Part<'p> {
             index: self.index.id,
             gaps: self.state.indexes.gaps(),
             sequence: self.index.index.sequence(),
-            time: self.state.stamp(),
+            time: self.time,
+            next_expiry: self.index.index.next_expiry(self.time),
         }
     }
 
     fn answer(&self, request: &Request) -> Result<Answer, Stop> {
         let (index, work) = (&self.index.index, &mut Work::within(self.steps));
-        let selection = self.call.selection();
+        let selection = self.call.selection(self.time);
         Ok(match (&request.question, selection) {
             (Question::Statistics, Some(it)) => {
                 Answer::Statistics(index.statistics(it.query, work)?)
@@ -301,7 +317,7 @@ impl<'p> Part<'p> {
                 let Call::Tags(field) = self.call else {
                     return Err(Stop::Refused(SYNTAX));
                 };
-                let tags = index.tags(field, work)?.into_iter();
+                let tags = index.tags(field, self.time, work)?.into_iter();
                 let hits = Vec::from_iter(tags.map(|key| Hit {
                     key,
                     ..Hit::default()
@@ -322,7 +338,23 @@ impl<'p> Part<'p> {
             let read = |it: source::Source<'_>| source::sort_text(schema, field, it);
             with_source(self.state, (key, schema.key_type), self.state.stamp(), read)?
         };
-        Ok((self.index.index).search(selection, statistics, read_text, work)?)
+        let found = (self.index.index).search(selection, statistics, read_text, work)?;
+        let sizes = (found.hits.iter())
+            .map(|it| size_of_val(it) + it.key.len() + it.sort_key.memory_bytes());
+        self.check_size(sizes.sum())?;
+        Ok(found)
+    }
+
+    fn check_size(&self, bytes: usize) -> Result<(), Stop> {
+        let refusal = match bytes {
+            _ if bytes > self.limit_bytes => Reply::refusal(
+                "ERR the query reads more than 256 MiB, or twice one shard's share of that; make it more selective, or load fewer fields",
+            ),
+            // The answer is a second copy.
+            _ if !transient::fits(self.state, 2 * bytes) => NO_MEMORY,
+            _ => return Ok(()),
+        };
+        Err(Stop::Refused(refusal))
     }
 
     fn fill(&self, hits: &mut [Hit], work: &mut Work) -> Result<(), Stop> {
@@ -340,7 +372,8 @@ impl<'p> Part<'p> {
         time: Timestamp,
         work: &mut Work,
     ) -> Result<Vec<Fields>, Stop> {
-        let (Some(projection), Some(selection)) = (self.call.projection(), self.call.selection())
+        let (Some(projection), Some(selection)) =
+            (self.call.projection(), self.call.selection(self.time))
         else {
             return Ok(Vec::new());
         };
@@ -354,19 +387,8 @@ impl<'p> Part<'p> {
                 loader.load(it, work)
             });
             let fields = fields.transpose()?.unwrap_or_default();
-            let sizes = fields
-                .iter()
-                .map(|it| size_of_val(it) + it.0.len() + it.1.memory_bytes());
-            bytes += size_of::<Hit>() + key.len() + sizes.sum::<usize>();
-            if bytes > ANSWER_BYTES {
-                return Err(Stop::Refused(Reply::refusal(
-                    "ERR the query reads more than 256 MiB of one shard; make it more selective, or load fewer fields",
-                )));
-            }
-            // The answer is a second copy.
-            if !transient::fits(state, 2 * bytes) {
-                return Err(Stop::Refused(NO_MEMORY));
-            }
+            bytes += size_of::<Hit>() + key.len() + row_bytes(&fields);
+            self.check_size(bytes)?;
             all.push(fields);
         }
         Ok(all)

@@ -554,23 +554,6 @@ fn digest(state: &mut ShardState) -> u64 {
     digest.value()
 }
 
-/// The current settings of shard 0 that define search indexes, for a copy without a snapshot.
-///
-/// # Errors
-/// The reply of a shard that cannot serve.
-pub async fn current_definitions(
-    host: &impl crate::Host,
-) -> Result<keyspace::Settings, commands::Reply<'static>> {
-    use crate::host::{META, call};
-    use commands::Reply;
-
-    match call(host, META, &commands::searching::DEFINITIONS, &[]).await {
-        Reply::Bulk(encoded) => keyspace::Settings::decode(&encoded)
-            .map_err(|error| Reply::error(format_args!("ERR {error}"))),
-        refusal => Err(refusal),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,6 +18,8 @@ use crate::{Host, cross, refusals};
 const NAME_BYTES_MAX: usize = 1024;
 /// The most indexes.
 const INDEXES_MAX: usize = 1024;
+/// The most that all definitions and aliases take. The rest of the settings' space is for users.
+const DEFINITIONS_BYTES_MAX: usize = Settings::BYTES_MAX / 2;
 /// `FT.DROPINDEX DD` finds and deletes this many keys at a time.
 const DELETED_KEYS: &[u8] = b"10000";
 
@@ -32,6 +34,11 @@ fn name_of(arg: &[u8]) -> Outcome<&str> {
     name.ok_or(refusal(
         "ERR the name of an index or alias must be UTF-8 of at most 1024 bytes",
     ))
+}
+
+/// Whether a flush has anything to [drop](drop_all).
+pub fn has_indexes(settings: &Settings) -> bool {
+    stored::indexes(settings).next().is_some()
 }
 
 /// Drops all indexes and aliases, as a flush of database 0 does in Redis. The reply is `OK` or a refusal.
@@ -62,6 +69,19 @@ pub async fn drop_all(host: &impl Host, known: Arc<Settings>) -> Reply<'static> 
 
 impl<H: Host> Searcher<'_, H> {
     async fn change(&self, changes: Changes) -> Outcome {
+        let added = changes
+            .iter()
+            .filter_map(|it| Some(it.0.len() + it.1.as_ref()?.len()));
+        let present = stored::indexes(&self.known).chain(stored::aliases(&self.known));
+        let present: usize = present.map(|it| it.0.len() + it.1.len()).sum();
+        if added
+            .max()
+            .is_some_and(|it| present + it > DEFINITIONS_BYTES_MAX)
+        {
+            return Err(refusal(
+                "ERR the definitions of indexes and aliases would exceed 512 KiB; drop some first",
+            ));
+        }
         let shards = self.host.routing().shards();
         let reply = settings::change_at(self.host, shards, Some(&self.known), &changes).await;
         reply.ok_or(Stop::Unless(refusals::reply(crate::Refusal::Busy)))

@@ -1,7 +1,8 @@
 //! Reads an index on all shards at one moment, usually without a lock.
 //!
 //! 1. If scores are needed, the shards' statistics are added.
-//! 2. Each shard finds its best hits, and the coordinator merges them.
+//! 2. Each shard finds its best hits, and the coordinator merges them. Keys expire by the latest time among the shards, so one
+//!    that has judged a key by an earlier time is asked again.
 //! 3. Each shard waits for the transactions that are prepared there, and checks that no change since step 2 has affected the merged
 //!    result. It then returns the fields of its winners.
 //!
@@ -12,11 +13,13 @@
 use std::time::Duration;
 
 use base::layout::{Layout, Plain};
-use base::{Db, ShardId};
+use base::{Db, ShardId, Timestamp};
 use commands::Reply;
 use commands::cross::mark::{MARK, Mark};
 use commands::cross::{Halt, protocol};
-use commands::searching::{Answer, Call, Description, Question, Request, SEARCH, digest};
+use commands::searching::{
+    ANSWER_BYTES, Answer, Call, Description, Question, Request, SEARCH, digest,
+};
 use keyspace::TransactionId;
 use search::index::{Cutoff, Found, Statistics};
 use shard::{Commands, Refusal};
@@ -32,8 +35,12 @@ const CONFLICTS_MAX: u32 = 3;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pauses meanwhile double between these.
 const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(100)];
-/// Its locks last no longer than this.
-const LOCKS_MAX: Duration = Duration::from_secs(24);
+/// Its locks last no longer than this, because all writes wait for them.
+const LOCKS_MAX: Duration = Duration::from_secs(2);
+
+const TOO_SLOW: Reply<'static> = refusals::text(
+    "TRYAGAIN writes keep changing the result, and the query takes too long to pause them; make it more selective",
+);
 
 /// Why an attempt has no result.
 enum Retry {
@@ -60,6 +67,8 @@ struct Attempt<'a, H> {
     args: &'a [&'a [u8]],
     shards: Vec<ShardId>,
     is_locked: bool,
+    /// The time by which all shards judge expiry, once it is known.
+    time: Option<Timestamp>,
 }
 
 impl<H: Host> Searcher<'_, H> {
@@ -70,6 +79,7 @@ impl<H: Host> Searcher<'_, H> {
             args,
             shards: shards_of_store(self.host),
             is_locked: false,
+            time: None,
         }
     }
 
@@ -114,13 +124,19 @@ impl<H: Host> Searcher<'_, H> {
                 cut.begin(host).await?;
                 attempt.shards = cut.shards().to_vec();
             }
+            let began = host.monotonic();
             let mut outcome = attempt.find(call).await;
             if attempt.is_locked && !cut.end(host).await? {
                 outcome = outcome.and(Err(Retry::Conflict));
             }
             match outcome {
                 Ok(found) => return Ok(found),
-                Err(Retry::Conflict) => conflicts += 1,
+                Err(Retry::Conflict) if host.monotonic() < began + LOCKS_MAX => conflicts += 1,
+                // Locks would expire before it ends.
+                Err(Retry::Conflict) => {
+                    conflicts = 0;
+                    waits.after(Retry::Wait(TOO_SLOW)).await?;
+                }
                 Err(retry) => {
                     conflicts = conflicts.min(CONFLICTS_MAX - 1);
                     waits.after(retry).await?;
@@ -162,8 +178,8 @@ impl<'w, H: Host> Waits<'w, H> {
 }
 
 impl<H: Host> Attempt<'_, H> {
-    async fn find(&self, call: &Call) -> Result<Found, Retry> {
-        let (selection, mut statistics) = (call.selection(), Statistics::default());
+    async fn find(&mut self, call: &Call) -> Result<Found, Retry> {
+        let (selection, mut statistics) = (call.selection(Timestamp::ZERO), Statistics::default());
         if let [_] = self.shards[..] {
             return match self.ask_all(|_| Question::Whole).await?.pop() {
                 Some((_, Answer::Found(_, found))) => Ok(found),
@@ -184,6 +200,18 @@ impl<H: Host> Attempt<'_, H> {
             };
             before.push((token, mark.slots));
             parts.push(found);
+        }
+        let time = before.iter().map(|it| it.0.time).max();
+        self.time = time;
+        let behind = (before.iter().enumerate())
+            .filter(|(_, it)| it.0.next_expiry.is_some_and(|at| Some(at) <= time));
+        let again = |at: usize| self.ask(self.shards[at], Question::Find(statistics.clone()));
+        for (at, answered) in join_all(behind.map(async |(at, _)| (at, again(at).await))).await {
+            // Step 3 checks all changes since the first answer.
+            let (_, Answer::Found(_, found)) = answered? else {
+                return Err(Refusal::Busy.into());
+            };
+            parts[at] = found;
         }
         let (mut found, cutoff) = match selection {
             Some(selection) => selection.merge(parts),
@@ -243,6 +271,8 @@ impl<H: Host> Attempt<'_, H> {
         let mut request = Request {
             is_long: false,
             definition: self.definition,
+            limit_bytes: ANSWER_BYTES.min(2 * ANSWER_BYTES / self.shards.len()) as u64,
+            time: self.time,
             question,
         };
         let nobody = protocol::ids_argument([TransactionId {

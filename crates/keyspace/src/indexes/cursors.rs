@@ -18,6 +18,14 @@ pub struct CursorPage {
     pub is_last: bool,
 }
 
+/// About the memory of a row.
+pub fn row_bytes(row: &Fields) -> usize {
+    let fields = row
+        .iter()
+        .map(|it| size_of_val(it) + it.0.len() + it.1.memory_bytes());
+    size_of_val(row) + fields.sum::<usize>()
+}
+
 struct Cursor {
     index: String,
     rows: VecDeque<Fields>,
@@ -38,6 +46,8 @@ impl Cursors {
     pub const COUNT_MAX: usize = 4096;
     /// The most memory that all of them take.
     pub const BYTES_MAX: usize = 256 << 20;
+    /// A page takes no further row at this size, because it is copied in a turn.
+    pub const PAGE_BYTES: usize = 4 << 20;
     /// An ended one is kept this long, for a repetition of its last read.
     const ENDED: Duration = Duration::from_secs(5);
 
@@ -49,9 +59,7 @@ impl Cursors {
         (count, idle): (usize, Duration),
         (now, free_bytes): (Timestamp, usize),
     ) -> bool {
-        let fields = rows.iter().flatten();
-        let bytes = fields.map(|it| size_of_val(it) + it.0.len() + it.1.memory_bytes());
-        let bytes = bytes.sum::<usize>() + size_of_val(&rows[..]);
+        let bytes = rows.iter().map(row_bytes).sum::<usize>();
         let mut all = lock(&self.0);
         all.remove(&id);
         let open = all.values().filter(|it| !it.rows.is_empty()).count();
@@ -84,13 +92,19 @@ impl Cursors {
             return Some(page.clone());
         }
         cursor.rows.front()?;
-        let count = count.unwrap_or(cursor.count).min(cursor.rows.len());
+        let (wanted, mut bytes) = (cursor.rows.iter().take(count.unwrap_or(cursor.count)), 0);
+        let fitting = wanted.take_while(|row| {
+            let fits = bytes < Self::PAGE_BYTES;
+            bytes += row_bytes(row) * usize::from(fits);
+            fits
+        });
+        let count = fitting.count();
         let page = CursorPage {
             rows: cursor.rows.drain(..count).collect(),
             is_last: cursor.rows.is_empty(),
         };
         if page.is_last {
-            (cursor.idle, cursor.bytes, cursor.rows) = (Self::ENDED, 0, VecDeque::new());
+            (cursor.idle, cursor.bytes, cursor.rows) = (Self::ENDED, bytes, VecDeque::new());
         }
         (cursor.used_at, cursor.last) = (now, Some((nonce, page.clone())));
         Some(page)

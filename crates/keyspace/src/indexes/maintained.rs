@@ -70,14 +70,19 @@ impl Maintained {
     }
 
     /// Returns the steps taken.
-    pub(super) fn put(&mut self, key: &[u8], extracted: Result<Option<Extracted>, String>) -> u64 {
+    pub(super) fn put(
+        &mut self,
+        key: &[u8],
+        extracted: Result<Option<Extracted>, String>,
+        expires_at: Option<base::Timestamp>,
+    ) -> u64 {
         self.unreadable.remove(key);
         let document = extracted.unwrap_or_else(|reason| {
             self.failures += 1;
             self.last_failure = Some((key.to_vec(), reason));
             None
         });
-        self.index.put(key, document)
+        self.index.put_until(key, document, expires_at)
     }
 
     pub(super) fn put_unreadable(&mut self, key: &[u8]) {

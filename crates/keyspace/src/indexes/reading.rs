@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use base::Timestamp;
 use search::schema::{KeyType, Schema};
-use search::source::{self, Extracted, Source};
+use search::source::{self, Extracted, Source, Values};
 use values::json;
 
 use super::DB;
@@ -24,8 +24,8 @@ impl source::Hash for Hash<'_> {
     }
 }
 
-/// Runs `read` on the value of a key at that time, if it is of that type. This is no use of the key, and a cold value that is
-/// loaded for it stays in memory only if few are.
+/// Runs `read` on the value of a key, if it is of that type. `now` hides expired fields, but not an expired key. This is no use of
+/// the key, and a cold value that is loaded for it stays in memory only if few are.
 pub fn with_source<R>(
     keyspace: &Keyspace,
     (key, key_type): (&[u8], KeyType),
@@ -36,18 +36,32 @@ pub fn with_source<R>(
         KeyType::Hash => entry.kind() == Kind::Hash,
         KeyType::Json => entry.value_type().is_some_and(|it| it.id == json::TYPE.id),
     };
-    keyspace.live(DB, key, now).filter(is_of_type)?;
+    keyspace.live(DB, key, Timestamp::ZERO).filter(is_of_type)?;
     let copy = (tier::keeps_no_copies(keyspace))
         .then(|| tier::detached(keyspace, DB, &[key]))
         .flatten();
     let keyspace = copy.as_ref().map_or(keyspace, |it| it);
-    match keyspace.view_at(keyspace.live(DB, key, now)?, now) {
+    match keyspace.view_at(keyspace.live(DB, key, Timestamp::ZERO)?, now) {
         View::Hash(hash) => (hash.len() > 0).then(|| read(Source::Hash(&hash))),
         View::Extension(value) => {
             let document = (value as &dyn Any).downcast_ref::<json::Document>()?;
             Some(read(Source::Json(document.root.view())))
         }
         _ => None,
+    }
+}
+
+/// The most that a schema may take from one key. Indexing it is one step, which may run in a turn.
+const DOCUMENT_BYTES_MAX: usize = 4 << 20;
+
+/// Each value counts 16 bytes more.
+fn size_bytes(values: &Values) -> usize {
+    match values {
+        Values::Missing => 0,
+        Values::Texts(all) | Values::Tags(all, _) => all.iter().map(|it| 16 + it.len()).sum(),
+        Values::Numbers(all) => 24 * all.len(),
+        Values::Points(all) => 32 * all.len(),
+        Values::Vectors(all) => all.iter().map(|it| 16 + size_of_val(&it[..])).sum(),
     }
 }
 
@@ -61,9 +75,17 @@ pub(super) fn extract(
     key: &[u8],
 ) -> Result<Option<Extraction>, Miss> {
     let read = || {
-        let extract = |source: Source<'_>| source::extract(schema, key, source);
+        let extract = |source: Source<'_>| match source::extract(schema, key, source)? {
+            Some(it) if it.fields.iter().map(size_bytes).sum::<usize>() > DOCUMENT_BYTES_MAX => {
+                Err("the indexed fields of a document may take 4 MiB together".to_owned())
+            }
+            extracted => Ok(extracted),
+        };
         let extracted = with_source(keyspace, (key, schema.key_type), keyspace.stamp, extract)?;
-        Some((extracted, keyspace.entry(DB, key)?.data_bytes()))
+        Some((
+            extracted,
+            keyspace.live(DB, key, Timestamp::ZERO)?.data_bytes(),
+        ))
     };
     match keyspace.tier.may_block {
         true => tier::read_within(keyspace, usize::MAX, read),

@@ -54,6 +54,7 @@ fn found(state: &ShardState, tag: &str) -> String {
         order: Order::Any,
         count: usize::MAX,
         with_scores: false,
+        time: state.stamp(),
     };
     let work = &mut Work::within(u64::MAX);
     let found = (it.index).search(selection, &Statistics::default(), &mut |_, _| None, work);
@@ -97,9 +98,10 @@ fn an_expired_key_is_hidden_before_it_is_swept() {
     follow(&mut state, u64::MAX);
     assert_eq!(found(&state, "a"), "d:1");
     state.set_stamp(Timestamp::from_millis(5));
-    assert!(!state.indexes.is_current(&state));
-    follow(&mut state, u64::MAX);
     assert_eq!((found(&state, "a"), state.len(DB)), (String::new(), 1));
+    let index = &state.indexes.get("i").unwrap().index;
+    let tags = |millis| index.tags(0, Timestamp::from_millis(millis), &mut Work::within(1000));
+    assert_eq!([4, 5].map(|it| tags(it).unwrap().len()), [1, 0]);
 }
 
 #[test]
@@ -165,6 +167,17 @@ fn cold_values_are_fetched_and_spilling_changes_nothing() {
     state.remove(DB, b"d:x");
     follow(&mut state, u64::MAX);
     assert!(state.indexes.get("i").unwrap().unreadable.is_empty());
+}
+
+#[test]
+fn a_huge_document_is_a_failure() {
+    let mut state = indexed();
+    for (bytes, keys, failures) in [(1 << 20, "d:1", 0), (4 << 20, "", 1)] {
+        tag(&mut state, "d:1", &format!("a,{}", "b".repeat(bytes)));
+        follow(&mut state, u64::MAX);
+        assert_eq!(found(&state, "a"), keys);
+        assert_eq!(state.indexes.get("i").unwrap().failures, failures);
+    }
 }
 
 #[test]

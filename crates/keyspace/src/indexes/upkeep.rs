@@ -100,11 +100,17 @@ impl Indexes {
             && let Some(it) = self.all.get_mut(name).filter(|it| !it.is_filled())
         {
             if let (Some(cursor), true) = (it.cursor, it.scanned.is_empty()) {
-                let next = state.scan(DB, cursor, SCANNED_KEYS, state.stamp(), &mut |entry| {
-                    if it.schema.covers(entry.key()) {
-                        it.scanned.push_back(entry.key().into());
-                    }
-                });
+                let next = state.scan(
+                    DB,
+                    cursor,
+                    SCANNED_KEYS,
+                    base::Timestamp::ZERO,
+                    &mut |entry| {
+                        if it.schema.covers(entry.key()) {
+                            it.scanned.push_back(entry.key().into());
+                        }
+                    },
+                );
                 it.cursor = Some(next).filter(|next| *next != 0);
                 spent += SCANNED_KEYS as u64 * SCAN_STEPS;
             }

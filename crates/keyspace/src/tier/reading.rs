@@ -101,13 +101,17 @@ pub fn keeps_no_copies(keyspace: &Keyspace) -> bool {
 /// A state with only these keys and the same headroom, unless all their values are in memory. What it loads is freed with it.
 #[cold]
 pub fn detached(keyspace: &Keyspace, db: Db, keys: &[&[u8]]) -> Option<Box<ShardState>> {
-    let mut entries = keys.iter().filter_map(|key| keyspace.entry(db, key));
+    let mut entries = keys
+        .iter()
+        .filter_map(|key| keyspace.live(db, key, base::Timestamp::ZERO));
     entries.find(|entry| entry.has_cold_parts() || peek(|| entry.warm()).is_none())?;
     let mut state = Box::new(ShardState::new(keyspace.hasher.seed));
-    (state.stamp, state.format) = (keyspace.stamp, keyspace.format);
+    state.format = keyspace.format;
     (state.limits, state.eviction) = (keyspace.limits, keyspace.eviction);
     state.set_free_memory(keyspace.free_memory());
+    // Before the stamp is set, so that expired keys are copied as they are.
     (keys.iter()).for_each(|key| state.copy_from(keyspace, db, db, key));
+    state.stamp = keyspace.stamp;
     state.is_applying = keyspace.is_applying;
     let hard_bytes = state
         .data_bytes()

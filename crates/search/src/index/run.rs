@@ -65,12 +65,16 @@ impl<'a> Run<'a> {
 
     pub(super) fn search(
         &self,
+        expired: &RoaringBitmap,
         read_text: &mut ReadText<'_>,
         work: &mut Work,
     ) -> Result<Found, Error> {
         let (store, query) = (self.store, self.selection.query);
         let universe = store.universe(query.keys.as_deref(), work)?;
-        let matches = store.select(&self.plan, universe, work)?;
+        let mut matches = store.select(&self.plan, universe, work)?;
+        if !matches.is_disjoint(expired) {
+            *matches.to_mut() -= expired;
+        }
         let yielding = self.yielding();
         let mut rank =
             |id, work: &mut Work| self.rank(&store.documents[id], &yielding, read_text, work);

@@ -162,7 +162,7 @@ impl Store {
     }
 
     /// The ids may be in any order, and may repeat.
-    fn bitmap(&self, mut ids: Vec<DocumentId>) -> RoaringBitmap {
+    pub(super) fn bitmap(&self, mut ids: Vec<DocumentId>) -> RoaringBitmap {
         let end = self.documents.end() as usize;
         if ids.len() <= end / 128 {
             ids.sort_unstable();

@@ -92,6 +92,7 @@ fn query_of(root: Node) -> Query {
 
 fn first(count: usize, order: Order, query: &Query) -> Selection<'_> {
     Selection {
+        time: base::Timestamp::ZERO,
         query,
         order,
         count,
@@ -380,7 +381,10 @@ fn counts_and_tags_follow_the_live_documents_and_memory_is_returned() {
             documents,
             terms,
             records,
-            index.tags(TAG, &mut unlimited()).unwrap().join(&b' '),
+            index
+                .tags(TAG, base::Timestamp::ZERO, &mut unlimited())
+                .unwrap()
+                .join(&b' '),
         )
     };
     let [index] = &mut world.single;

@@ -232,7 +232,9 @@ pub(crate) struct Pending {
     /// What [`Session::finish`](super::Session::finish) has to wait for: replies of other nodes within an EXEC, and the memory of a flush.
     pub(super) exec: Option<Box<PendingExec>>,
     pub(super) awaits_freeing: bool,
-    /// Set if the batch in flight flushes database 0, whose indexes are then dropped.
+    /// Set if the first command of the batch in flight flushes keys that have indexes.
+    pub(super) begins_with_flush: bool,
+    /// Set once that has succeeded.
     pub(super) drops_indexes: bool,
     /// Present while the batch in flight has a blocking command among others.
     pub(super) returnable: Option<Box<Returnable>>,

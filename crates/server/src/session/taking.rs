@@ -253,9 +253,13 @@ impl Taking<'_> {
                     && args
                         .get(1)
                         .is_none_or(|mode| mode.eq_ignore_ascii_case(b"sync"));
-            drops_indexes = flushes_indexed_keys(command, session.state.db, args);
+            drops_indexes = flushes_indexed_keys(session, command);
         }
-        let taken = self.round.execute(&mut session.state, command, args, mark);
+        // As the first of its batch, it is known by its reply.
+        let taken = match drops_indexes && self.round.has_batch() {
+            true => Taken::Later,
+            false => self.round.execute(&mut session.state, command, args, mark),
+        };
         if queued.is_none() {
             self.current = Some(counted);
         } else if queued != session.state.queued() {
@@ -279,7 +283,7 @@ impl Taking<'_> {
                 Outcome::Later
             }
             taken => {
-                session.pending.drops_indexes |= drops_indexes;
+                session.pending.begins_with_flush |= drops_indexes;
                 session.taken(taken, self.output)
             }
         }
@@ -430,12 +434,9 @@ impl Taking<'_> {
     }
 }
 
-/// Whether it is a valid flush of database 0.
-fn flushes_indexed_keys(command: &Command, db: base::Db, args: &[&[u8]]) -> bool {
-    let is_mode =
-        |arg: &[u8]| arg.eq_ignore_ascii_case(b"sync") || arg.eq_ignore_ascii_case(b"async");
+/// Whether it is a flush of database 0, and that has indexes.
+fn flushes_indexed_keys(session: &Session, command: &Command) -> bool {
     let role = command.spec.role;
-    (role == Role::FlushAll || role == Role::FlushDb && db.number() == 0)
-        && args.len() <= 2
-        && args[1..].iter().all(|it| is_mode(it))
+    (role == Role::FlushAll || role == Role::FlushDb && session.state.db.number() == 0)
+        && coordinator::searching::has_indexes(&session.shared.store().settings())
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::{Db, ShardId};
+use base::{Db, ShardId, Timestamp};
 use commands::searching::Call;
 use keyspace::indexes::{Maintained, definitions, with_source};
 use keyspace::{ShardState, tier};
@@ -64,7 +64,8 @@ pub(crate) fn check(shard: ShardId, state: &ShardState) -> Result<u64, Violation
             continue;
         };
         for probe in name.probes() {
-            let [has, wanted] = [&kept.index, &new].map(|it| answer(it, &kept.schema, &probe));
+            let [has, wanted] =
+                [&kept.index, &new].map(|it| answer(it, &kept.schema, &probe, state.stamp()));
             if has != wanted {
                 let (shard, probe) = (shard.0, probe.escape_debug());
                 let text = format!("{probe} finds {has:?} in shard {shard}, and not {wanted:?}");
@@ -78,7 +79,7 @@ pub(crate) fn check(shard: ShardId, state: &ShardState) -> Result<u64, Violation
 
 fn build(state: &ShardState, schema: &Arc<Schema>) -> Index {
     let (db, mut keys) = (Db::default(), Vec::new());
-    state.for_each(db, state.stamp(), &mut |it| keys.push(it.key().to_vec()));
+    state.for_each(db, Timestamp::ZERO, &mut |it| keys.push(it.key().to_vec()));
     let mut index = Index::new(Arc::clone(schema), 0);
     for key in keys.iter().filter(|key| schema.covers(key)) {
         // Cold values stay cold.
@@ -87,15 +88,18 @@ fn build(state: &ShardState, schema: &Arc<Schema>) -> Index {
         let extracted = with_source(holder, (key, schema.key_type), state.stamp(), |it| {
             source::extract(schema, key, it).expect("the workload's values fit their fields")
         });
-        index.put(key, extracted.flatten());
+        let expires_at = state
+            .live(db, key, Timestamp::ZERO)
+            .and_then(|it| it.expires_at());
+        index.put_until(key, extracted.flatten(), expires_at);
     }
     index
 }
 
-fn answer(index: &Index, schema: &Schema, probe: &str) -> Found {
+fn answer(index: &Index, schema: &Schema, probe: &str, time: Timestamp) -> Found {
     let args = Vec::from_iter(probe.split('|').map(str::as_bytes));
     let call = Call::parse(&args, schema).expect("a probe is valid");
-    let selection = call.selection().expect("a probe is a search");
+    let selection = call.selection(time).expect("a probe is a search");
     let work = &mut Work::within(u64::MAX);
     let found = (index.statistics(selection.query, work))
         .and_then(|statistics| index.search(selection, &statistics, &mut |_, _| None, work));

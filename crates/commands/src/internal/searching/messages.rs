@@ -1,6 +1,6 @@
 //! What a coordinator asks a shard about an index, and the answers.
 
-use base::layout::List;
+use base::layout::{List, OrZero, Plain};
 use base::{Timestamp, layout, tagged};
 use search::content::Fields;
 use search::index::{Counts, Cutoff, Found, Statistics};
@@ -13,6 +13,10 @@ pub struct Request {
     pub is_long: bool,
     /// The [digest](super::digest) of the definition that the coordinator knows.
     pub definition: u64,
+    /// The most that the hits and documents in the answer may take.
+    pub limit_bytes: u64,
+    /// The time by which it judges the expiry of keys. Without, the shard's own.
+    pub time: Option<Timestamp>,
     /// What it wants.
     pub question: Question,
 }
@@ -20,6 +24,8 @@ pub struct Request {
 layout!(Request {
     is_long,
     definition,
+    limit_bytes,
+    time: OrZero<Plain>,
     question
 });
 
@@ -63,14 +69,18 @@ pub struct Token {
     pub(super) index: u64,
     pub(super) gaps: u64,
     pub(super) sequence: u64,
-    pub(super) time: Timestamp,
+    /// The time by which it has judged expiry.
+    pub time: Timestamp,
+    /// When its next document expires.
+    pub next_expiry: Option<Timestamp>,
 }
 
 layout!(Token {
     index,
     gaps,
     sequence,
-    time
+    time,
+    next_expiry: OrZero<Plain>
 });
 
 /// The reply to a [`Request`].

@@ -146,6 +146,7 @@ pub(super) fn query(rng: &mut Rng, keys: usize) -> Query {
 pub(super) fn selection<'q>(rng: &mut Rng, query: &'q Query) -> Selection<'q> {
     let is_descending = rng.below(2) == 0;
     Selection {
+        time: base::Timestamp::ZERO,
         query,
         order: match rng.below(8) {
             0..3 => Order::Relevance,
