@@ -139,11 +139,9 @@ mod tests {
         let mut files = Files::open(Path::new("."));
         let write = Box::new(move || hung.recv().unwrap_or(()));
         // Timers fire in the order of their deadlines, however late.
-        tokio::select! {
-            biased;
-            () = files.write("map", write, WRITE_TIMEOUT / 10 * 9) => {}
-            () = tokio::time::sleep(WRITE_TIMEOUT / 2) => panic!("it still waits"),
-        }
+        let writing = files.write("map", write, WRITE_TIMEOUT / 10 * 9);
+        let ended = tokio::time::timeout(WRITE_TIMEOUT / 2, writing).await;
+        ended.expect("it still waits");
         assert!(files.overdue.is_some());
         drop(release);
     }
