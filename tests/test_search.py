@@ -17,8 +17,8 @@ from support.resp import ReplyError, command
 from support.tiering import COLD, pipelined
 from support.waiting import wait_until
 
-SCHEMA = "PREFIX 1 d: SCHEMA body TEXT tag TAG n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2".split()
-WORDS = "red green blue running runs apple apples pear stone river".split()
+SCHEMA = ["PREFIX", "1", "d:", "SCHEMA", "body", "TEXT", "tag", "TAG", "n", "NUMERIC", "v", "VECTOR", "FLAT", "6", "TYPE", "FLOAT32", "DIM", "2", "DISTANCE_METRIC", "L2"]
+WORDS = ["red", "green", "blue", "running", "runs", "apple", "apples", "pear", "stone", "river"]
 
 
 def vector(*numbers):

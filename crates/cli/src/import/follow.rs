@@ -240,7 +240,7 @@ impl<'s> Follower<'s> {
                 tally.refuse(&format!("search indexes: {error:#}"), b"all");
             }
             Err(error) => {
-                progress::note(&format!("warning: cannot list search indexes: {error:#}"))
+                progress::note(&format!("warning: cannot list search indexes: {error:#}"));
             }
         }
         for listing in listings {

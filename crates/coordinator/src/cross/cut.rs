@@ -317,12 +317,13 @@ impl<H: Host> Drop for RequestTimer<'_, H> {
 /// Whether the shards, which have these marks, own all slots in every family.
 pub(crate) fn owns_all_slots<'m>(
     shards: &[ShardId],
-    marks: impl Iterator<Item = &'m Mark> + Clone,
+    marks: impl Iterator<Item = &'m Mark>,
 ) -> bool {
-    let families = marks.clone().flat_map(|mark| mark.slots.families());
+    let marks = Vec::from_iter(marks);
+    let families = marks.iter().flat_map(|mark| mark.slots.families());
     let families: BTreeSet<Prefix> = families.chain([Prefix::EMPTY]).collect();
     families.iter().all(|family| {
-        let owned = shards.iter().zip(marks.clone()).flat_map(|(shard, mark)| {
+        let owned = shards.iter().zip(&marks).flat_map(|(shard, mark)| {
             (mark.slots.ranges_in(family)).filter(move |(_, owner)| owner == shard)
         });
         owned.map(|(range, _)| range.count()).sum::<usize>() == Slot::COUNT

@@ -31,12 +31,10 @@ impl<H: Host> Searcher<'_, H> {
         pipeline.set_matches(found.total);
         let (mut hits, mut paused_at) = (found.hits.into_iter(), steps);
         let Rows { total, mut rows } = loop {
-            match hits.next() {
-                Some(hit) => pipeline.push(hit, &mut work).map_err(failed)?,
-                None => match pipeline.finish(&mut work).map_err(failed)? {
-                    Some(rows) => break rows,
-                    None => {}
-                },
+            if let Some(hit) = hits.next() {
+                pipeline.push(hit, &mut work).map_err(failed)?;
+            } else if let Some(rows) = pipeline.finish(&mut work).map_err(failed)? {
+                break rows;
             }
             if paused_at - work.left() >= SLICE_STEPS {
                 paused_at = work.left();

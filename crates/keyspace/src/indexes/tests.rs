@@ -29,6 +29,8 @@ fn settle(state: &mut ShardState) {
     panic!("the upkeep does not end");
 }
 
+type Change = fn(&mut ShardState);
+
 fn indexed() -> ShardState {
     let mut state = ShardState::new(1);
     define(&mut state, "i", "PREFIX 2 d: d:sub: SCHEMA t TAG");
@@ -69,7 +71,7 @@ fn found(state: &ShardState, tag: &str) -> String {
 #[test]
 fn an_index_follows_whatever_changes_a_key() {
     let mut state = indexed();
-    let steps: [(fn(&mut ShardState), &str); 8] = [
+    let steps: [(Change, &str); 8] = [
         (|it| tag(it, "d:1", "a"), "d:1"),
         (|it| tag(it, "other", "a"), "d:1"),
         (
@@ -140,7 +142,7 @@ fn cold_values_are_fetched_and_spilling_changes_nothing() {
             &mut state,
             &format!("d:{it}"),
             ["a", "b"][usize::from(it > 1)],
-        )
+        );
     });
     state.relieve().unwrap();
     define(&mut state, "i", "SCHEMA t TAG");

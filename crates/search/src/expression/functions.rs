@@ -26,10 +26,10 @@ pub(super) enum Function {
 
 impl Function {
     /// By its name in any case, with the numbers of arguments that it takes.
-    pub(super) fn by_name(name: &[u8]) -> Option<(Function, RangeInclusive<usize>)> {
+    pub(super) fn by_name(called: &[u8]) -> Option<(Function, RangeInclusive<usize>)> {
         use Function::{Calendar, Numeric, Other};
         let unary = |function| (function, 1..=1);
-        Some(match name.to_ascii_lowercase().as_slice() {
+        Some(match called.to_ascii_lowercase().as_slice() {
             b"exists" => unary(Function::Exists),
             b"case" => (Function::Case, 3..=3),
             b"abs" => unary(Numeric(libm::fabs)),

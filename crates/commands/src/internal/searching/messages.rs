@@ -31,6 +31,7 @@ layout!(Request {
 
 /// One round of a search.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "it is encoded at once")]
 pub enum Question {
     /// For `FT.INFO`. An index that is not ready answers it too.
     Describe,
