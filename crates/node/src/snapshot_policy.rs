@@ -34,6 +34,8 @@ const ARCHIVE_SEGMENTS: u64 = 16;
 const SLOW_AFTER: Duration = Duration::from_secs(60);
 /// After this long without a new segment, the log of a node with cold values is kept short for the sake of restarts.
 const QUIET_AFTER: Duration = Duration::from_secs(3);
+/// Snapshots hurry for this long after the log was last seen to grow by more than a segment in [`QUIET_AFTER`].
+const FAST_FOR: Duration = Duration::from_secs(10);
 /// A snapshot should be done before a restart would read one part in so many of the cold values' size.
 const RESTART_DIVISOR: u64 = 8;
 
@@ -49,6 +51,8 @@ pub struct SnapshotPolicy {
     grown_at: Duration,
     /// Its size after it last shrank: about what it had grown by during a snapshot.
     left_bytes: u64,
+    fast_until: Duration,
+    is_fast: bool,
     is_slow: bool,
     is_quiet: bool,
     /// The size of the node's values on disk.
@@ -87,6 +91,8 @@ impl SnapshotPolicy {
             log_bytes: 0,
             grown_at: Duration::ZERO,
             left_bytes: 0,
+            fast_until: Duration::ZERO,
+            is_fast: false,
             is_slow: false,
             is_quiet: false,
             cold_bytes: 0,
@@ -101,11 +107,23 @@ impl SnapshotPolicy {
 
     /// Records the size of the segments in use.
     pub(crate) fn note_log(&mut self, bytes: u64, now: Duration) {
-        match bytes.cmp(&std::mem::replace(&mut self.log_bytes, bytes)) {
-            Ordering::Greater => self.grown_at = now,
-            Ordering::Less => self.left_bytes = bytes,
-            Ordering::Equal => {}
+        let before = std::mem::replace(&mut self.log_bytes, bytes);
+        let is_fast = match bytes.cmp(&before) {
+            Ordering::Greater => {
+                let segments = (bytes - before).div_ceil(self.segment_size_bytes) as u32;
+                now < std::mem::replace(&mut self.grown_at, now) + QUIET_AFTER * segments
+            }
+            // A snapshot may have freed more segments than were added meanwhile.
+            Ordering::Less => {
+                self.left_bytes = bytes;
+                self.is_fast && bytes > self.segment_size_bytes
+            }
+            Ordering::Equal => false,
+        };
+        if is_fast {
+            self.fast_until = now + FAST_FOR;
         }
+        self.is_fast = now < self.fast_until;
         self.is_slow = now >= self.grown_at + SLOW_AFTER;
         self.is_quiet = now >= self.grown_at + QUIET_AFTER;
     }
@@ -166,9 +184,11 @@ impl SnapshotPolicy {
 
     /// Whether the log grows fast and is kept short for restarts, so that a snapshot must begin and end without delay.
     pub(crate) fn is_pressing(&self) -> bool {
-        // `is_quiet` cannot tell: a snapshot may free as many segments as were added meanwhile.
-        let grown_bytes = self.left_bytes.saturating_sub(self.segment_size_bytes);
-        self.log_bytes_for_restart() < grown_bytes.saturating_mul(4)
+        // Where the snapshots alone exceed the allowance, no hurry helps.
+        let allowance = (self.cold_bytes / RESTART_DIVISOR).checked_sub(self.sizes.values().sum());
+        self.is_fast
+            && self.every_bytes.is_none()
+            && allowance.is_some_and(|it| it > 0 && it < 2 * self.log_bytes_max(LOG_SEGMENTS))
     }
 
     /// Snapshots are cheap where most data is cold, and the log is then most of what a restart reads.
@@ -177,7 +197,7 @@ impl SnapshotPolicy {
         if self.every_bytes.is_some() || self.cold_bytes <= snapshots {
             return u64::MAX;
         }
-        let least = if self.is_quiet {
+        let least = if self.is_quiet || self.is_pressing() {
             snapshots / u64::from(PAYOFF)
         } else {
             snapshots
@@ -265,15 +285,32 @@ mod tests {
         let mut policy = SnapshotPolicy::new(None, 64);
         policy.note_snapshot(ShardId(0), 10);
         policy.note_cold(2400);
-        for (left, most, is_pressing) in [(0, 290, false), (64, 226, false), (128, 162, true)] {
+        for (left, most) in [(0, 290), (64, 226), (128, 162)] {
             for bytes in [1000, left] {
                 policy.note_log(bytes, Duration::ZERO);
             }
             assert!(!is_due(&policy, most) && is_due(&policy, most + 1));
-            assert_eq!(policy.is_pressing(), is_pressing);
         }
-        policy.note_log(128, QUIET_AFTER);
-        assert!(policy.is_pressing());
+    }
+
+    #[test]
+    fn snapshots_hurry_for_as_long_as_the_log_grows_fast() {
+        let mut policy = SnapshotPolicy::new(None, 64);
+        policy.note_snapshot(ShardId(0), 100);
+        policy.note_cold(2400);
+        let looks = [
+            (10, 64),
+            (14, 128),
+            (15, 192),
+            (24, 128),
+            (33, 64),
+            (34, 64),
+        ];
+        let pressing = looks.map(|(seconds, bytes)| {
+            policy.note_log(bytes, Duration::from_secs(seconds));
+            policy.is_pressing()
+        });
+        assert_eq!(pressing, [false, false, true, true, true, false]);
     }
 
     #[test]
