@@ -123,14 +123,13 @@ fn a_node_keeps_its_log_its_snapshots_and_its_identity() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_start_reads_large_entries_once() {
-    const SEGMENT_BYTES: u64 = 8 << 20;
     let read_bytes = || -> u64 {
         let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
         counters.split_whitespace().nth(1).unwrap().parse().unwrap()
     };
     let (folder, payload) = (tempfile::tempdir().unwrap(), &vec![7; 600 << 10]);
     let options = Options {
-        segment_size_bytes: SEGMENT_BYTES,
+        segment_size_bytes: 8 << 20,
     };
     let open = || {
         let disk = Arc::new(RealDisk);
@@ -153,7 +152,9 @@ fn a_start_reads_large_entries_once() {
     drop(wal);
     let before = read_bytes();
     assert_eq!(open().1.records, 12);
-    // The end of the segment is also searched for torn blocks.
     let read = read_bytes() - before;
-    assert!(read < SEGMENT_BYTES + (2 << 20), "{read}");
+    // The rest of the last segment is searched for torn blocks, which reads one window again.
+    let files = std::fs::read_dir(folder.path()).unwrap();
+    let size: u64 = files.map(|it| it.unwrap().metadata().unwrap().len()).sum();
+    assert!(read < size + (1 << 20), "{read} of {size}");
 }
