@@ -205,8 +205,8 @@ pub type ReadText<'r> = dyn FnMut(&[u8], FieldId) -> Option<Vec<u8>> + 'r;
 /// A change that a search may have to be checked against.
 struct Remembered {
     change: Change,
-    /// When the old and the new document expire.
-    expiries: [Option<Timestamp>; 2],
+    /// The last moment of the old and of the new document, in milliseconds.
+    last_millis: [u64; 2],
     /// The memory that it keeps.
     retired_bytes: usize,
 }
@@ -214,7 +214,7 @@ struct Remembered {
 impl Remembered {
     /// The change without the documents that have expired by then.
     fn at(&self, time: Timestamp) -> Change {
-        let [has_old, has_new] = self.expiries.map(|it| it.is_none_or(|at| at > time));
+        let [has_old, has_new] = self.last_millis.map(|last| last >= time.millis());
         Change {
             old: self.change.old.filter(|_| has_old),
             new: self.change.new.filter(|_| has_new),
@@ -276,7 +276,7 @@ impl Index {
         }
         self.changes.push_back(Remembered {
             change,
-            expiries,
+            last_millis: expiries.map(|it| it.map_or(u64::MAX, |at| at.millis().saturating_sub(1))),
             retired_bytes,
         });
         self.retired_bytes += retired_bytes;
