@@ -180,6 +180,34 @@ def test_definitions_and_aliases(make_cluster):
         assert error(reader, "FT.SEARCH", "i", "*") == "Unknown index name"
 
 
+def test_defaults_hold_on_every_node(make_cluster):
+    one, other, _ = make_cluster(3, cluster__shards=2).start().nodes
+    fill(one, 3)
+    with one.connect() as writer, other.connect() as reader:
+        writer.call("FT.CREATE", "i", *SCHEMA)
+        assert error(reader, "FT.SEARCH", "i", "(*)").startswith("Syntax error")
+        assert writer.call("FT.CONFIG", "SET", "default_dialect", 2) == "OK"
+        assert reader.call("CONFIG", "GET", "search-default-dialect") == [b"search-default-dialect", b"2"]
+        assert keys(reader, "(*)") == "d:0 d:1 d:2"
+        assert reader.call("FT.EXPLAIN", "i", "(*)") == b"<WILDCARD>\n"
+        assert error(reader, "FT.AGGREGATE", "i", "(*)", "DIALECT", 1).startswith("Syntax error")
+        assert "`x` at position 1 " in error(reader, "FT.SEARCH", "i", "(*)", "x")
+
+        writer.call("CONFIG", "SET", "search-timeout", 1, "search-max-search-results", 20)
+        assert reader.call("FT.CONFIG", "GET", "TIMEOUT") == [["TIMEOUT", b"1"]]
+        slow = ("FT.SEARCH", "i", " | ".join(f"w{it}" for it in range(3000)))
+        assert error(reader, *slow).startswith("Timeout limit was reached")
+        assert reader.call(*slow, "TIMEOUT", 0) == [0]
+        assert error(reader, "FT.SEARCH", "i", "*", "LIMIT", 1, 20) == "LIMIT exceeds maximum of 20"
+        for option, value, reason in [
+            ("DEFAULT_DIALECT", 0, "between 1 and 4"),
+            ("ON_TIMEOUT", "return", "fail"),
+            ("MAXEXPANSIONS", 200, "always unlimited"),
+            ("*", 1, "Invalid option"),
+        ]:
+            assert reason in error(writer, "FT.CONFIG", "SET", option, value)
+
+
 def test_a_user_needs_all_keys_of_an_index(node):
     with node.connect() as connection:
         call = connection.call

@@ -1,6 +1,7 @@
 //! The `FT` commands (ADR 57).
 //!
 //! - `definitions` changes indexes and aliases, which are settings.
+//! - `defaults` applies the `search-*` settings to a call.
 //! - `rounds` reads an index on all shards at one moment.
 //! - `aggregation` runs the steps of `FT.AGGREGATE`, and its cursors.
 //! - `replies` and `description` give the replies their shapes.
@@ -8,6 +9,7 @@
 //! A call starts with the definitions that its node knows. Each shard confirms the one that it uses, and shard 0 has the last word.
 
 mod aggregation;
+mod defaults;
 mod definitions;
 mod description;
 mod replies;
@@ -17,13 +19,14 @@ use std::sync::Arc;
 
 use base::Rng;
 use commands::Reply;
-use commands::searching::{Call, DEFAULT_DIALECT, DEFINITIONS};
+use commands::searching::{Call, DEFINITIONS};
 use keyspace::Settings;
 use keyspace::indexes::definitions as stored;
 use search::query::QueryOptions;
 use search::schema::Schema;
 use shard::Refusal;
 
+pub use defaults::Defaults;
 pub use definitions::{drop_all, has_indexes};
 
 use crate::host::{META, call};
@@ -161,8 +164,9 @@ impl<H: Host> Searcher<'_, H> {
             }
             Verb::Search | Verb::Aggregate | Verb::TagVals => {
                 let target = self.target(args[1])?;
-                let call = Call::parse(args, &target.schema)?;
-                let found = self.find(&target, &call, args).await?;
+                let defaults = Defaults::of(&self.known);
+                let (call, args) = defaults.parse(args, &target.schema)?;
+                let found = self.find(&target, &call, &args).await?;
                 match &call {
                     Call::Search(search) => Ok(replies::search(search, found, self.is_resp3)),
                     Call::Aggregate(it) => {
@@ -178,7 +182,8 @@ impl<H: Host> Searcher<'_, H> {
                 }
             }
             Verb::Explain | Verb::ExplainCli => {
-                let text = explain(&self.target(args[1])?.schema, args[2], &args[3..])?;
+                let (target, dialect) = (self.target(args[1])?, Defaults::of(&self.known).dialect);
+                let text = explain(&target.schema, dialect, args[2], &args[3..])?;
                 Ok(match verb {
                     Verb::Explain => replies::bulk(text),
                     _ => Reply::Array(text.split('\n').map(replies::bulk).collect()),
@@ -209,8 +214,13 @@ impl<H: Host> Searcher<'_, H> {
 }
 
 /// The other options of `FT.SEARCH` do not change what a query means, so they are passed over.
-fn explain(schema: &Schema, query: &[u8], mut args: &[&[u8]]) -> Result<String, search::Error> {
-    let mut options = QueryOptions::new(DEFAULT_DIALECT);
+fn explain(
+    schema: &Schema,
+    dialect: u8,
+    query: &[u8],
+    mut args: &[&[u8]],
+) -> Result<String, search::Error> {
+    let mut options = QueryOptions::new(dialect);
     while !args.is_empty() {
         if !options.take(&mut args)? {
             args = &args[1..];

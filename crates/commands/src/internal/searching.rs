@@ -80,13 +80,21 @@ impl Call {
     /// # Errors
     /// It is invalid.
     pub fn parse(args: &[&[u8]], schema: &Schema) -> Result<Call, Error> {
+        Call::parse_in(DEFAULT_DIALECT, args, schema)
+    }
+
+    /// The same with another default dialect.
+    ///
+    /// # Errors
+    /// It is invalid.
+    pub fn parse_in(dialect: u8, args: &[&[u8]], schema: &Schema) -> Result<Call, Error> {
         let rest = args.get(2..).unwrap_or_default();
         if is(args[0], "ft.aggregate") {
-            let aggregation = Aggregation::parse(rest, schema, DEFAULT_DIALECT)?;
+            let aggregation = Aggregation::parse(rest, schema, dialect)?;
             return Ok(Call::Aggregate(Box::new(aggregation)));
         }
         if !is(args[0], "ft.tagvals") {
-            let search = Search::parse(rest, schema, DEFAULT_DIALECT)?;
+            let search = Search::parse(rest, schema, dialect)?;
             return Ok(Call::Search(Box::new(search)));
         }
         match rest.first().and_then(|name| schema.field(name)) {

@@ -256,6 +256,14 @@ pub(crate) const SETTINGS: &[Setting] = &[
         .says("The memory that the Lua values of one script or function call may take, from 4 MiB to 32 GiB."),
     setting("script-max-steps", "3000000000", Form::Number(1000, LONG))
         .says("The work that one script or function call may do, at least 1,000 steps. The default is roughly what Redis does in 10 s."),
+    setting("search-default-dialect", "1", Form::Number(1, 4))
+        .says("The dialect of a [search](search.md) that names none."),
+    setting("search-max-search-results", "1000000", Form::Number(0, 1_000_000))
+        .says("The most that the offset and count of `FT.SEARCH` may be together."),
+    setting("search-on-timeout", "fail", Form::Word(&["fail"]))
+        .says("Always `fail`, because no result is partial."),
+    setting("search-timeout", "5000", SMALL)
+        .says("The `TIMEOUT` of a search that names none, in milliseconds of work per shard. 0 and values above 5,000 mean 5,000."),
     setting("set-max-intset-entries", "512", COUNT)
         .says("Maximum number of members in a set encoded as an intset."),
     setting("set-max-listpack-entries", "128", COUNT)
@@ -315,6 +323,19 @@ mod tests {
         assert_eq!(
             default("script-max-memory"),
             limits.script_max_memory.to_string()
+        );
+    }
+
+    #[test]
+    fn search_defaults_are_those_of_the_coordinator() {
+        let mut state = keyspace::ShardState::new(1);
+        let unset = coordinator::searching::Defaults::of(state.settings());
+        let all = SETTINGS.iter().filter(|it| it.name.starts_with("search-"));
+        let changes = Vec::from_iter(all.map(|it| (it.name, Some(it.default.as_bytes()))));
+        state.change_settings(&changes).unwrap();
+        assert_eq!(
+            coordinator::searching::Defaults::of(state.settings()),
+            unset
         );
     }
 

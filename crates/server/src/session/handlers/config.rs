@@ -261,7 +261,7 @@ async fn change_cluster(
     }
 }
 
-fn set(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
+pub(super) fn set(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let (pairs, []) = args[2..].as_chunks::<2>() else {
         return SYNTAX;
     };

@@ -1,16 +1,17 @@
 //! The commands of the query engine. [`coordinator::searching`] runs them.
 
+mod config;
+
 use std::sync::Arc;
 
 use base::{Feature, Rng, ShardId};
-use commands::searching::{DEFAULT_DIALECT, RESULTS_MAX};
-use commands::{Categories, Flags, Reply, Spec, glob};
+use commands::{Categories, Flags, Reply, Spec};
 use coordinator::acl::User;
 use coordinator::searching::{self, Searcher, Verb};
 use coordinator::{Replicas, refusals};
 use resp::Protocol;
 
-use super::argument::{bulk, is, refusal};
+use super::argument::refusal;
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::session::{Asked, Session};
 use crate::shared::CoreServer;
@@ -182,16 +183,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         },
         run: |session, args| run_subcommand(CURSOR, session, args),
     },
-    SessionCommand {
-        spec: Spec {
-            name: "ft.config",
-            arity: -3,
-            summary: "Returns the limits and defaults of the query engine, which cannot be changed.",
-            syntax: "<GET option | SET option value>",
-            ..READ
-        },
-        run: |_, args| config(args),
-    },
+    config::COMMAND,
 ];
 
 const CURSOR: &[SessionCommand] = &[
@@ -280,34 +272,5 @@ pub(crate) async fn drop_indexes(server: &CoreServer) {
     let known = server.core.store().settings();
     if let Reply::Error(why) = searching::drop_all(&*server.core, known).await {
         tracing::warn!(%why, "a flush has left the search indexes, which are empty now");
-    }
-}
-
-fn config(args: &[&[u8]]) -> Reply<'static> {
-    let options = [
-        ("DEFAULT_DIALECT", DEFAULT_DIALECT.to_string()),
-        ("MAXAGGREGATERESULTS", "unlimited".to_owned()),
-        ("MAXEXPANSIONS", "unlimited".to_owned()),
-        ("MAXPREFIXEXPANSIONS", "unlimited".to_owned()),
-        ("MAXSEARCHRESULTS", RESULTS_MAX.to_string()),
-        ("ON_TIMEOUT", "fail".to_owned()),
-        ("TIMEOUT", "5000".to_owned()),
-    ];
-    let is_named =
-        |it: &(&str, String)| glob::matches(&args[2].to_ascii_uppercase(), it.0.as_bytes());
-    let mut named = options.into_iter().filter(is_named);
-    match args[1..] {
-        [verb, _] if is(verb, "get") => {
-            let pairs = named.map(|(name, value)| (Reply::Simple(name), bulk(value)));
-            Reply::Pairs(pairs.collect())
-        }
-        [verb, _, value] if is(verb, "set") => match named.next() {
-            Some((_, current)) if is(value, &current) => Reply::Ok,
-            Some((name, current)) => Reply::error(format_args!(
-                "ERR {name} is {current} and cannot be changed; a query can give its own DIALECT and TIMEOUT"
-            )),
-            None => refusal("Invalid option"),
-        },
-        _ => refusal("ERR syntax error; expected FT.CONFIG GET option, or SET option value"),
     }
 }

@@ -1,0 +1,54 @@
+//! The `search-*` settings. Shards do not have them: the coordinator writes them into the call, so all shards read it alike.
+
+use std::str::FromStr;
+
+use commands::searching::{Call, DEFAULT_DIALECT, RESULTS_MAX};
+use keyspace::Settings;
+use search::Error;
+use search::schema::Schema;
+
+/// What holds for a call that does not say otherwise.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Defaults {
+    pub(super) dialect: u8,
+    /// In milliseconds.
+    timeout: Vec<u8>,
+    results_max: usize,
+}
+
+fn number<T: FromStr>(settings: &Settings, name: &str) -> Option<T> {
+    str::from_utf8(settings.get(name)?).ok()?.parse().ok()
+}
+
+impl Defaults {
+    /// Those of these settings.
+    pub fn of(settings: &Settings) -> Defaults {
+        let dialect = number(settings, "search-default-dialect");
+        Defaults {
+            dialect: (dialect.filter(|it| (1..=4).contains(it))).unwrap_or(DEFAULT_DIALECT),
+            timeout: settings.get("search-timeout").unwrap_or(b"5000").to_vec(),
+            results_max: number(settings, "search-max-search-results").unwrap_or(RESULTS_MAX),
+        }
+    }
+
+    /// Reads a call as [`Call::parse`] does. Also returns the arguments that mean the same without these defaults.
+    pub(super) fn parse<'a>(
+        &'a self,
+        args: &[&'a [u8]],
+        schema: &Schema,
+    ) -> Result<(Call, Vec<&'a [u8]>), Error> {
+        let dialect = &b"1234"[usize::from(self.dialect) - 1..][..1];
+        // The client's own options follow, and override these.
+        let options: [&[u8]; 4] = [b"dialect", dialect, b"timeout", &self.timeout];
+        let explicit = [&args[..3], &options, &args[3..]].concat();
+        // An error may name a position among the client's arguments.
+        let call = Call::parse(&explicit, schema)
+            .map_err(|error| (Call::parse_in(self.dialect, args, schema).err()).unwrap_or(error))?;
+        match &call {
+            Call::Search(it) if it.offset + it.count > self.results_max => Err(Error::Invalid(
+                format!("LIMIT exceeds maximum of {}", self.results_max),
+            )),
+            _ => Ok((call, explicit)),
+        }
+    }
+}
