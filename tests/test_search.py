@@ -229,6 +229,16 @@ def test_a_user_needs_all_keys_of_an_index(node):
             assert error(connection, *words).startswith("NOPERM"), words
 
 
+def test_the_categories_are_those_of_redis(node):
+    def commands(category):
+        return " ".join(sorted(it[3:] for it in node.client().acl_cat(category) if it.startswith("ft.")))
+
+    assert commands("read") == "aggregate cursor|del cursor|read search tagvals"
+    assert commands("write") == "dropindex"
+    assert commands("admin") == "_list config|get config|set"
+    assert commands("dangerous") == "config|set dropindex tagvals"
+
+
 def test_an_index_is_built_again_from_values_on_disk(make_node):
     node = make_node(cluster__shards=2).start(**COLD)
     fill(node, 500)

@@ -282,10 +282,15 @@ impl Spec {
     /// The ACL categories, with those that follow from the flags.
     pub const fn acl_categories(&self) -> Categories {
         let mut all = self.categories;
-        if self.flags.contains(Flags::WRITE) {
+        // As in Redis, only some commands of the query engine are in `read` or `write`, and those say so.
+        let is_derived = !all.contains(Categories::SEARCH);
+        if is_derived && self.flags.contains(Flags::WRITE) {
             all = all.with(Categories::WRITE);
         }
-        if self.flags.contains(Flags::READONLY) && !all.contains(Categories::SCRIPTING) {
+        if is_derived
+            && self.flags.contains(Flags::READONLY)
+            && !all.contains(Categories::SCRIPTING)
+        {
             all = all.with(Categories::READ);
         }
         if self.flags.contains(Flags::ADMIN) {

@@ -16,6 +16,10 @@ use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::session::{Asked, Session};
 use crate::shared::CoreServer;
 
+/// The categories of the commands that return documents.
+const READING: Categories = Categories::SEARCH.with(Categories::READ);
+const SLOW_AND_DANGEROUS: Categories = Categories::SLOW.with(Categories::DANGEROUS);
+
 const READ: Spec = Spec {
     flags: Flags::READONLY
         .with(Flags::MODULE)
@@ -72,7 +76,9 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         WRITE {
             name: "ft.dropindex",
             arity: -2,
-            categories: Categories::SEARCH.with(Categories::DANGEROUS),
+            categories: Categories::SEARCH
+                .with(Categories::WRITE)
+                .with(SLOW_AND_DANGEROUS),
             summary: "Drops an index, and with DD deletes its documents.",
             complexity: "O(1), or O(N) for N deleted documents",
             syntax: "index [DD]",
@@ -110,7 +116,9 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         READ {
             name: "ft._list",
             arity: 1,
-            categories: Categories::SEARCH.with(Categories::ADMIN),
+            categories: Categories::SEARCH
+                .with(Categories::ADMIN)
+                .with(Categories::SLOW),
             summary: "Returns the names of the indexes.",
             complexity: "O(N) for N indexes",
         }
@@ -128,6 +136,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         Search,
         READ {
             name: "ft.search",
+            categories: READING,
             arity: -3,
             summary: "Returns the documents that match a query.",
             complexity: "O(N) for N matches",
@@ -138,6 +147,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         Aggregate,
         READ {
             name: "ft.aggregate",
+            categories: READING,
             arity: -3,
             summary: "Groups, transforms and sorts the documents that match a query.",
             complexity: "O(N*log(N)) for N matches",
@@ -148,6 +158,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         TagVals,
         READ {
             name: "ft.tagvals",
+            categories: READING.with(SLOW_AND_DANGEROUS),
             arity: 3,
             summary: "Returns the distinct tags of a field.",
             complexity: "O(N) for N tags",
@@ -191,6 +202,7 @@ const CURSOR: &[SessionCommand] = &[
         Cursor,
         READ {
             name: "ft.cursor|del",
+            categories: READING,
             arity: 4,
             summary: "Deletes a cursor.",
             syntax: "index cursor",
@@ -201,6 +213,7 @@ const CURSOR: &[SessionCommand] = &[
         Cursor,
         READ {
             name: "ft.cursor|read",
+            categories: READING,
             arity: -4,
             summary: "Returns the next rows of a cursor, through any node.",
             complexity: "O(N) for N rows",
