@@ -74,6 +74,8 @@ def test_a_client_library_searches_documents(node):
     assert [(it.id, it.distance) for it in index.search(nearest, {"p": vector(1, 0)}).docs] == [("book:1", "2")]
     info = index.info()
     assert (info["num_docs"], info["indexing"], info["hash_indexing_failures"]) == (2, 0, 1)
+    wait_until(lambda: client.info("search")["search_used_memory_indexes"] > 0, "the memory is counted")
+    assert client.info("modules")["search_number_of_indexes"] == 1
     assert "search" in [it["name"] for it in client.module_list()]
     index.dropindex(delete_documents=True)
     assert client.keys() == ["book:3"]

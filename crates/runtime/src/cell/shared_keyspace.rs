@@ -60,6 +60,8 @@ pub struct KeyspaceMetrics {
     pub memory_used: usize,
     /// See [`keyspace::Keyspace::retained_bytes`].
     pub retained_bytes: usize,
+    /// See [`keyspace::indexes::Indexes::memory_bytes`].
+    pub index_bytes: usize,
     /// See [`keyspace::Metrics::lookups`].
     pub lookups: Lookups,
     /// See [`keyspace::Events::expired_keys`].
@@ -100,6 +102,7 @@ impl KeyspaceMetrics {
             hashes_with_expiry: by_db(Keyspace::hashes_with_expiry),
             memory_used: keyspace.live_bytes(),
             retained_bytes: keyspace.retained_bytes(),
+            index_bytes: keyspace.indexes.memory_bytes(),
             lookups: keyspace.metrics.lookups(),
             expired_keys: keyspace.events.expired_keys,
             expired_fields: keyspace.events.expired_fields,

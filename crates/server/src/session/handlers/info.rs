@@ -82,6 +82,9 @@ impl Section {
 /// The section whose fields come from [`Info::counts`].
 const KEYSPACE: &str = "Keyspace";
 
+/// As in Redis, `INFO modules` includes this section.
+const SEARCH: &str = "Search";
+
 /// In the order of the answer. Each is part of `all` and `everything`.
 const SECTIONS: &[Section] = &[
     section("Server", sections::server),
@@ -99,6 +102,7 @@ const SECTIONS: &[Section] = &[
     section("Cluster", sections::cluster),
     section(KEYSPACE, |_, _| {}).showing_writes(),
     section("Piccolo", sections::piccolo),
+    section(SEARCH, sections::search).on_request(),
 ];
 
 /// The text of an answer, in lines of `name:value`.
@@ -122,6 +126,7 @@ fn info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let wanted = |section: &&Section| {
         let names = |arg: &&[u8]| {
             is(arg, section.title)
+                || section.title == SEARCH && is(arg, "modules")
                 || is(arg, "all")
                 || is(arg, "everything")
                 || section.default && is(arg, "default")

@@ -7,7 +7,7 @@ use values::ValueType;
 use super::argument::{map, word};
 
 /// The name and version of Redis's query engine.
-const SEARCH: (&str, u32) = ("search", 80800);
+pub(super) const SEARCH: (&str, u32) = ("search", 80800);
 
 fn types(format: Format) -> impl Iterator<Item = &'static ValueType> {
     (values::TYPES.iter().copied()).filter(move |it| format.has(it.feature))

@@ -1,6 +1,6 @@
 //! What each section of INFO tells.
 
-use base::lock;
+use base::{Feature, lock};
 use coordinator::key_counts::{self, KeyCounts};
 use platform::Process;
 
@@ -401,6 +401,27 @@ pub(super) fn modules(shared: &Shared, fields: &mut Fields) {
     for (name, version) in modules::all(shared.store().format()) {
         let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
         fields.put("module", format_args!("name={name},ver={version},{rest}"));
+    }
+}
+
+pub(super) fn search(shared: &Shared, fields: &mut Fields) {
+    let store = shared.store();
+    if store.format().lacks(Feature::Search) {
+        return;
+    }
+    let version = modules::SEARCH.1;
+    let (major, minor, patch) = (version / 10_000, version / 100 % 100, version % 100);
+    fields.put("search_version", format_args!("{major}.{minor}.{patch}"));
+    let count = keyspace::indexes::definitions::indexes(&store.settings()).count();
+    fields.put("search_number_of_indexes", count);
+    let bytes: usize = store.keyspace_metrics().map(|it| it.index_bytes).sum();
+    fields.put("search_used_memory_indexes", bytes);
+    for (name, setting) in [
+        ("search_query_timeout_ms", "search-timeout"),
+        ("search_timeout_policy", "search-on-timeout"),
+        ("search_max_search_results", "search-max-search-results"),
+    ] {
+        fields.put(name, shared.settings.text_of(setting));
     }
 }
 

@@ -43,17 +43,18 @@ fn what_grows_with_the_commands_is_told_when_asked_for() {
         "Cluster",
         "Keyspace",
         "Piccolo",
+        "Search",
     ];
     for line in [
         "INFO all",
         "INFO everything",
-        "INFO default commandstats latencystats",
+        "INFO default commandstats latencystats search",
     ] {
         assert_eq!(titles(line), all, "{line}");
     }
     let by_default = all
         .into_iter()
-        .filter(|title| !title.ends_with("ncystats") && !title.ends_with("andstats"));
+        .filter(|title| !["Commandstats", "Latencystats", "Search"].contains(title));
     let by_default: Vec<&str> = by_default.collect();
     for line in ["INFO", "INFO default"] {
         assert_eq!(titles(line), by_default, "{line}");
