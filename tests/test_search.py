@@ -83,6 +83,14 @@ def test_a_client_library_searches_documents(node):
         index.info()
 
 
+def test_a_phrase_spans_fields_but_not_the_values_of_an_array(node):
+    with node.connect() as connection:
+        connection.call("FT.CREATE", "i", "ON", "JSON", "SCHEMA", "$.a", "TEXT", "$.b", "TEXT")
+        connection.call("JSON.SET", "k", "$", '{"b": "four", "a": ["one two", "three"]}')
+        queries = ['"three four"', '"two three"', "(two three)=>{$slop: 98}", "(two three)=>{$slop: 99}"]
+        assert [keys(connection, it) for it in queries] == ["k", "", "", "k"]
+
+
 def test_replies_in_resp3(node):
     with node.connect() as connection:
         connection.call("HELLO", 3)

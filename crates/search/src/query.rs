@@ -76,7 +76,7 @@ pub enum Node {
     VectorRange(VectorProbe, f64),
     /// `ismissing(@field)`.
     Missing(FieldId),
-    /// All of them, and with a [`Proximity`] their words close together in one value.
+    /// All of them, and with a [`Proximity`] their words close together.
     And(Vec<Node>, Option<Proximity>),
     /// Any of them.
     Or(Vec<Node>),

@@ -15,12 +15,15 @@ const MISSING: u32 = 1 << 31;
 const NONE: u32 = u32::MAX;
 /// The cells before the terms of a field.
 const HEADER: usize = 3;
+/// The unused places between two values of a field. With Redis's `MULTI_TEXT_SLOP` of 100, it has as many.
+const VALUE_GAP: u32 = 99;
 
 /// An immutable document. Its cells begin with the start of the first field's cells and the end of each field's. Those are:
 ///
 /// - `TAG`: two for the sort key, the number of tags, and their terms in ascending order. The sort key is a range of `sort_texts`,
 ///   or a term and [`NONE`], or [`NONE`] twice.
-/// - `TEXT`: the same, with a term for each token and each stem; then the position of each; then the position after each value.
+/// - `TEXT`: the same, with a term for each token and each stem; then the position of each; then the position after each value;
+///   then the [place](Occurrences::place) of its first token.
 /// - `NUMERIC`: two for each number, which is [`ordered`].
 /// - `GEO`: two for the bits of each longitude and latitude.
 /// - `VECTOR`: the id of each vector.
@@ -52,10 +55,12 @@ impl Document {
         };
         let (terms, rest) = rest.split_at(*count as usize);
         let (positions, ends) = rest.split_at(terms.len().min(rest.len()));
+        let (&start, ends) = ends.split_last().unwrap_or((&0, &[]));
         Occurrences {
             terms,
             positions,
             ends,
+            start,
         }
     }
 
@@ -114,13 +119,21 @@ pub(super) struct Occurrences<'d> {
     /// For each of them; none for tags.
     positions: &'d [u32],
     /// The position after each value.
-    pub(super) ends: &'d [u32],
+    ends: &'d [u32],
+    /// The place of the first token.
+    start: u32,
 }
 
 impl<'d> Occurrences<'d> {
     /// The number of tokens.
     pub(super) fn tokens(self) -> u32 {
         self.ends.last().copied().unwrap_or(0)
+    }
+
+    /// Where the token at a position stands in the document. As in Redis, each `TEXT` field continues the one before it in the schema.
+    pub(super) fn place(self, position: u32) -> u32 {
+        let values_before = self.ends.partition_point(|end| *end <= position);
+        self.start + position + VALUE_GAP * values_before as u32
     }
 
     /// The ascending positions of a term, if it occurs.
@@ -319,7 +332,7 @@ impl Drafts {
             sort_texts.extend_from_slice(text);
             [sort_texts.len() - text.len(), sort_texts.len()].map(|at| at as u32)
         };
-        let mut length = 0.0;
+        let (mut length, mut place) = (0.0, 0);
         for ((draft, field), id) in (self.fields.iter().zip(&schema.fields)).zip(0..=FieldId::MAX) {
             let mut flag = 0;
             match (draft, &field.kind) {
@@ -330,6 +343,9 @@ impl Drafts {
                     cells.extend(all.iter().map(|(term, _)| term));
                     cells.extend(all.iter().map(|(_, position)| position));
                     cells.extend(&tokens.value_ends);
+                    cells.push(place);
+                    let gaps = tokens.value_ends.len().saturating_sub(1) as u32;
+                    place += tokens.token_ends.len() as u32 + VALUE_GAP * gaps;
                     length += weight * tokens.token_ends.len() as f64;
                 }
                 (Draft::Tags(tags, key), _) => {

@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::document::Document;
 use super::plan::Plan;
 use crate::query::Proximity;
-use crate::schema::FieldId;
 use crate::{Error, Work};
 
-/// A field in the upper half, and a position in it in the lower half.
+/// See [`Occurrences::place`](super::document::Occurrences::place).
 type Place = u64;
 
 /// Where the words of a clause that matches stand, in ascending order. Optional and negated words have no place.
@@ -30,14 +29,11 @@ fn collect(
     match plan {
         Plan::Words(terms) => {
             for field in &terms.fields {
-                let mut runs = Vec::new();
-                terms.visit(document.terms(*field), work, |_, run| runs.push(run))?;
+                let (field, mut runs) = (document.terms(*field), Vec::new());
+                terms.visit(field, work, |_, run| runs.push(run))?;
                 for run in runs {
                     work.spend(4 + 2 * run.len() as u64)?;
-                    found.extend(
-                        run.iter()
-                            .map(|at| u64::from(*field) << 32 | u64::from(*at)),
-                    );
+                    found.extend(run.iter().map(|at| Place::from(field.place(*at))));
                 }
             }
         }
@@ -65,7 +61,7 @@ fn lists(
         .collect()
 }
 
-/// Whether clauses that all match have their words close enough in one value.
+/// Whether clauses that all match have their words close enough.
 pub(super) fn holds(
     proximity: Proximity,
     plans: &[Plan<'_>],
@@ -78,18 +74,13 @@ pub(super) fn holds(
         return Ok(true);
     }
     let width = count as u64 + u64::from(proximity.slop.unwrap_or(u32::MAX));
-    let window_end = |start: Place| {
-        let ends = document.terms((start >> 32) as FieldId).ends;
-        let end = ends[ends.partition_point(|end| *end <= start as u32)];
-        start + width.min(u64::from(end - start as u32))
-    };
     if proximity.is_in_order {
         for start in &lists[0] {
             work.spend(2 * count as u64)?;
             let last = lists[1..].iter().try_fold(start, |before, list| {
                 list.get(list.partition_point(|place| place <= before))
             });
-            if last.is_some_and(|last| *last < window_end(*start)) {
+            if last.is_some_and(|last| *last < start + width) {
                 return Ok(true);
             }
         }
@@ -97,7 +88,7 @@ pub(super) fn holds(
     }
     for start in lists.iter().flatten() {
         work.spend(2 * count as u64)?;
-        let end = window_end(*start);
+        let end = start + width;
         let windows = lists.iter().map(|list| {
             let rest = &list[list.partition_point(|place| place < start)..];
             Some(&rest[..rest.partition_point(|place| *place < end)]).filter(|it| !it.is_empty())
@@ -141,7 +132,6 @@ fn have_own_places(lists: &[&[Place]], work: &mut Work) -> Result<bool, Error> {
 }
 
 /// For a plan that matches: the sum of the squared least distances between consecutive words of its intersections.
-/// Words that share no field add nothing.
 pub(super) fn squared_gaps(
     plan: &Plan<'_>,
     document: &Document,
@@ -158,9 +148,7 @@ pub(super) fn squared_gaps(
         work.spend(2 * pair[0].len() as u64)?;
         let gaps = pair[0].iter().flat_map(|one| {
             let at = pair[1].partition_point(|other| other < one);
-            (pair[1][at.saturating_sub(1)..].iter().take(2))
-                .filter(move |other| *other >> 32 == one >> 32)
-                .map(move |other| other.abs_diff(*one))
+            (pair[1][at.saturating_sub(1)..].iter().take(2)).map(move |other| other.abs_diff(*one))
         });
         sum += gaps.min().map_or(0.0, |gap| (gap * gap) as f64);
     }

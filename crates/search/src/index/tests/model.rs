@@ -7,7 +7,7 @@ use std::ops::RangeBounds;
 use super::*;
 use crate::index::geo;
 
-/// A token: its field, its value, its position in the field, its text and its stem.
+/// A token: its field, its value, its place in the document, its text and its stem.
 type Token = (FieldId, usize, u32, Vec<u8>, Vec<u8>);
 
 pub(super) struct Entry {
@@ -96,9 +96,7 @@ impl Entry {
                     let pairs = pair[0]
                         .iter()
                         .flat_map(|a| pair[1].iter().map(move |b| (a, b)));
-                    let gaps = pairs
-                        .filter(|(a, b)| a.0 == b.0)
-                        .map(|(a, b)| a.2.abs_diff(b.2));
+                    let gaps = pairs.map(|(a, b)| a.2.abs_diff(b.2));
                     sum += f64::from(gaps.min().unwrap_or(0)).powi(2);
                 }
                 sum
@@ -126,8 +124,7 @@ fn can_place(proximity: Proximity, lists: &[Vec<&Token>], chosen: &[&Token]) -> 
     };
     list.iter().any(|next| {
         let follows = |it: &&Token| it.2 < next.2 || it.2 > next.2 && !proximity.is_in_order;
-        (chosen.iter()).all(|it| (it.0, it.1) == (next.0, next.1) && follows(it))
-            && can_place(proximity, rest, &[chosen, &[next]].concat())
+        (chosen.iter()).all(follows) && can_place(proximity, rest, &[chosen, &[next]].concat())
     })
 }
 
@@ -247,17 +244,19 @@ impl Model {
     pub(super) fn put(&mut self, key: &[u8], source: Option<Extracted>) {
         self.0.remove(key);
         let Some(source) = source else { return };
-        let mut tokens = Vec::new();
+        let (mut tokens, mut next) = (Vec::new(), 0);
         for field in [TITLE, BODY] {
             let Values::Texts(texts) = &source.fields[usize::from(field)] else {
                 continue;
             };
-            let words = texts.iter().enumerate().flat_map(|(value, text)| {
-                (text.split(|byte| *byte == b' ')).map(move |it| (value, it.to_ascii_lowercase()))
-            });
-            for ((value, word), at) in words.filter(|(_, word)| word != b"the").zip(0..) {
-                let stem = (field == TITLE).then(|| source.language.stem(&word));
-                tokens.push((field, value, at, word, stem.unwrap_or_default()));
+            for (value, text) in texts.iter().enumerate() {
+                next += if value == 0 { 0 } else { 99 };
+                let words = (text.split(|byte| *byte == b' ')).map(<[u8]>::to_ascii_lowercase);
+                for word in words.filter(|word| word != b"the") {
+                    let stem = (field == TITLE).then(|| source.language.stem(&word));
+                    tokens.push((field, value, next, word, stem.unwrap_or_default()));
+                    next += 1;
+                }
             }
         }
         self.0.insert(key.to_vec(), Entry { source, tokens });

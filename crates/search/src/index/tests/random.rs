@@ -117,7 +117,7 @@ fn node(rng: &mut Rng, depth: u32) -> Node {
         20 => Node::Weighted(0.3, Box::new(child(rng))),
         _ => {
             let proximity = Proximity {
-                slop: *rng.pick(&[Some(0), Some(0), Some(1), Some(2), None]),
+                slop: *rng.pick(&[Some(0), Some(0), Some(1), Some(2), Some(100), None]),
                 is_in_order: rng.below(2) == 0,
             };
             let mut clauses = vec![text(rng), child(rng)];
