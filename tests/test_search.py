@@ -91,6 +91,16 @@ def test_a_phrase_spans_fields_but_not_the_values_of_an_array(node):
         assert [keys(connection, it) for it in queries] == ["k", "", "", "k"]
 
 
+def test_the_earlier_scorers_count_tags_and_ranges_as_redis_does(make_node):
+    with make_node(cluster__shards=4).start().connect() as connection:
+        connection.call("FT.CREATE", "i", "SCHEMA", "a", "TEXT", "WEIGHT", 5, "t", "TAG", "n", "NUMERIC")
+        for key, tags in [("1", "u"), ("2", "u,v"), ("3", "w")]:
+            connection.call("HSET", key, "a", "x", "t", tags, "n", key)
+        for query, expected in [("*", [0.2] * 3), ("@t:{u|v}", [0.6, 0.2]), ("x @n:[1 1]", [1.2])]:
+            reply = connection.call("FT.SEARCH", "i", query, "SCORER", "TFIDF", "WITHSCORES", "NOCONTENT")
+            assert [float(it) for it in reply[2::2]] == expected, query
+
+
 def test_replies_in_resp3(node):
     with node.connect() as connection:
         connection.call("HELLO", 3)

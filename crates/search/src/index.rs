@@ -37,6 +37,7 @@ use self::lifetimes::Lifetimes;
 use self::plan::Plan;
 use self::rank::Rank;
 use self::run::Run;
+use self::scoring::Basis;
 use self::store::{Change, SEEK_STEPS, Store};
 use crate::content::Fields;
 use crate::query::{Query, Scorer};
@@ -85,8 +86,8 @@ impl Selection<'_> {
     pub fn needs_statistics(&self) -> bool {
         self.needs_scores()
             && self.count > 0
-            && !matches!(self.query.scorer, Scorer::DisMax | Scorer::DocScore)
-            && scoring::has_words(&self.query.root)
+            && self.query.scorer != Scorer::DisMax
+            && Basis::of(self.query) == Basis::Terms
     }
 
     /// The result over all shards, and what [`Index::may_differ`] needs of it.
@@ -151,10 +152,8 @@ pub struct Cutoff {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     documents: u64,
-    /// For each term of the query, the documents that have it.
+    /// For each word, stem and tag that adds to scores, the documents that have it.
     frequencies: Frequencies,
-    /// For each stem of the query, the documents that have another term with it.
-    stem_frequencies: Frequencies,
     /// For each field, the tokens in all documents.
     tokens: Vec<u64>,
 }
@@ -166,13 +165,8 @@ impl Statistics {
     pub fn add(&mut self, other: Statistics) {
         let add = |sum: &mut u64, part| *sum = sum.saturating_add(part);
         add(&mut self.documents, other.documents);
-        for (sums, parts) in [
-            (&mut self.frequencies, other.frequencies),
-            (&mut self.stem_frequencies, other.stem_frequencies),
-        ] {
-            for (term, part) in parts {
-                add(sums.entry(term).or_default(), part);
-            }
+        for (term, part) in other.frequencies {
+            add(self.frequencies.entry(term).or_default(), part);
         }
         self.tokens
             .resize(self.tokens.len().max(other.tokens.len()), 0);
@@ -348,7 +342,7 @@ impl Index {
     /// [`Error::OutOfWork`].
     pub fn statistics(&self, query: &Query, work: &mut Work) -> Result<Statistics, Error> {
         let plan = Plan::new(&self.store, &query.root, work)?;
-        scoring::statistics(&self.store, &plan, work)
+        scoring::statistics(&self.store, &plan, query.scorer, work)
     }
 
     /// This shard's part of a result.

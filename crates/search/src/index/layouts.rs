@@ -45,7 +45,6 @@ layout!(Cutoff {
 layout!(Statistics {
     documents,
     frequencies: Counted,
-    stem_frequencies: Counted,
     tokens: List,
 });
 layout!(Counts {

@@ -32,7 +32,7 @@ pub(super) enum Dictionary {
 }
 
 impl Dictionary {
-    fn position(self) -> usize {
+    pub(super) fn position(self) -> usize {
         match self {
             Dictionary::Words => 0,
             Dictionary::Stems => 1,

@@ -199,14 +199,6 @@ impl<'a> Plan<'a> {
         leaves
     }
 
-    /// The words that add to a score.
-    pub(super) fn words(&self) -> impl Iterator<Item = &Terms<'a>> {
-        self.leaves().into_iter().filter_map(|leaf| match leaf {
-            Plan::Words(terms) => Some(terms),
-            _ => None,
-        })
-    }
-
     pub(super) fn matches(&self, document: &Document, work: &mut Work) -> Result<bool, Error> {
         work.spend(1)?;
         Ok(match self {

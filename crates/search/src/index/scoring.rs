@@ -1,12 +1,12 @@
 //! The score of a document, and the statistics that it needs.
 //!
-//! Only words that are not negated add to a score. Floats are summed in the order of the query, of sorted terms and of fields,
+//! Words that are not negated add to a score. With [Redis's earlier scorers](Scorer::counts_filters), so do tags, ranges and `*`. Floats are summed in the order of the query, of sorted terms and of fields,
 //! which is the same in every index.
 
 use roaring::RoaringBitmap;
 
 use super::document::Document;
-use super::lexicon::{Dictionary, TermId};
+use super::lexicon::{Dictionary, Term, TermId};
 use super::plan::Plan;
 use super::store::{SEEK_STEPS, Store};
 use super::terms::Terms;
@@ -22,19 +22,63 @@ const B: f64 = 0.75;
 /// [`K1`] in single precision, with which the scores of [`Scorer::LegacyBm25`] equal those of Redis.
 const LEGACY_K1: f64 = 1.2_f32 as f64;
 
-/// Whether a query has a word that adds to scores.
-pub(super) fn has_words(node: &Node) -> bool {
+impl Scorer {
+    /// Whether a tag counts as a word that occurs once, and a numeric range, a radius and `*` as such a word of rarity 1.
+    /// The default scorer leaves them out, so that a query without text needs neither statistics nor a score for each match.
+    fn counts_filters(self) -> bool {
+        matches!(
+            self,
+            Scorer::TfIdf | Scorer::TfIdfByLength | Scorer::LegacyBm25 | Scorer::DisMax
+        )
+    }
+}
+
+impl Basis {
+    pub(super) fn of(query: &Query) -> Basis {
+        let counts_filters = query.scorer.counts_filters();
+        match (query.scorer, &query.root) {
+            (Scorer::DocScore, _) => Basis::DocumentScore,
+            (_, Node::All) if !counts_filters || query.knn.is_some() => Basis::DocumentScore,
+            (_, root) if has_terms(root, counts_filters) => Basis::Terms,
+            _ => Basis::Nothing,
+        }
+    }
+}
+
+/// Whether a clause adds to scores.
+fn has_terms(node: &Node, counts_filters: bool) -> bool {
+    let has_terms = |node| has_terms(node, counts_filters);
     match node {
         Node::Word(..) => true,
-        Node::And(nodes, _) | Node::Or(nodes) => nodes.iter().any(has_words),
-        Node::Optional(node) | Node::Weighted(_, node) => has_words(node),
+        Node::All | Node::Tags(..) | Node::Range(..) | Node::Near(..) => counts_filters,
+        Node::And(nodes, _) | Node::Or(nodes) => nodes.iter().any(has_terms),
+        Node::Optional(node) | Node::Weighted(_, node) => has_terms(node),
         _ => false,
     }
+}
+
+/// The clauses whose terms add to a score.
+fn scored<'p, 'a>(plan: &'p Plan<'a>, scorer: Scorer) -> impl Iterator<Item = &'p Terms<'a>> {
+    (plan.leaves().into_iter()).filter_map(move |leaf| match leaf {
+        Plan::Words(terms) => Some(terms),
+        Plan::Tags(terms) if scorer.counts_filters() => Some(terms),
+        _ => None,
+    })
+}
+
+/// Its name in [`Statistics`], which is the same in every index.
+fn name(term: &Term) -> Vec<u8> {
+    [
+        &(term.dictionary.position() as u16).to_le_bytes(),
+        &term.text[..],
+    ]
+    .concat()
 }
 
 pub(super) fn statistics(
     store: &Store,
     plan: &Plan<'_>,
+    scorer: Scorer,
     work: &mut Work,
 ) -> Result<Statistics, Error> {
     let mut statistics = Statistics {
@@ -42,16 +86,14 @@ pub(super) fn statistics(
         tokens: store.columns.iter().map(|column| column.tokens).collect(),
         ..Statistics::default()
     };
-    for terms in plan.words() {
-        let frequencies = match terms.dictionary {
-            Dictionary::Stems => &mut statistics.stem_frequencies,
-            _ => &mut statistics.frequencies,
-        };
+    for terms in scored(plan, scorer) {
         for id in terms.expand(u64::MAX, work)?.unwrap_or_default() {
             let term = store.lexicon.term(*id);
             work.spend(SEEK_STEPS + term.text.len() as u64 / 16)?;
             if term.documents > 0 {
-                frequencies.insert(term.text.to_vec(), term.documents.into());
+                statistics
+                    .frequencies
+                    .insert(name(term), term.documents.into());
             }
         }
     }
@@ -67,10 +109,10 @@ fn weight(field: &Field) -> f64 {
 
 /// What scores depend on.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Basis {
+pub(super) enum Basis {
     Nothing,
     DocumentScore,
-    Words,
+    Terms,
 }
 
 /// Scores the matches of one query.
@@ -90,11 +132,7 @@ impl<'a> Scoring<'a> {
             store,
             statistics,
             scorer: query.scorer,
-            basis: match (query.scorer, &query.root) {
-                (Scorer::DocScore, _) | (_, Node::All) => Basis::DocumentScore,
-                (_, root) if has_words(root) => Basis::Words,
-                _ => Basis::Nothing,
-            },
+            basis: Basis::of(query),
             average_length: length / statistics.documents as f64,
         }
     }
@@ -112,7 +150,7 @@ impl<'a> Scoring<'a> {
         ids: &RoaringBitmap,
         work: &mut Work,
     ) -> Result<(), Error> {
-        for terms in plan.words().filter(|_| self.basis == Basis::Words) {
+        for terms in scored(plan, self.scorer).filter(|_| self.basis == Basis::Terms) {
             let budget = self.store.check_steps(terms).saturating_mul(ids.len());
             terms.expand(budget, work)?;
         }
@@ -129,7 +167,7 @@ impl<'a> Scoring<'a> {
         let sum = match self.basis {
             Basis::Nothing => return Ok(0.0),
             Basis::DocumentScore => return Ok(document.score),
-            Basis::Words => self.sum(plan, document, work)?,
+            Basis::Terms => self.sum(plan, document, work)?,
         };
         let score = match self.scorer {
             Scorer::DisMax => sum,
@@ -140,6 +178,8 @@ impl<'a> Scoring<'a> {
                     Scorer::TfIdfByLength => document.length,
                     _ => 1.0,
                 };
+                // A document may have no text.
+                let norm = if norm == 0.0 { 1.0 } else { norm };
                 let gaps = proximity::squared_gaps(plan, document, work)?;
                 sum * document.score / norm / libm::sqrt(gaps.max(1.0))
             }
@@ -158,9 +198,13 @@ impl<'a> Scoring<'a> {
     /// The plan must match, unless it is a word.
     fn sum(&self, plan: &Plan<'_>, document: &Document, work: &mut Work) -> Result<f64, Error> {
         work.spend(1)?;
-        let mut sum = 0.0;
+        let (mut sum, counts_filters) = (0.0, self.scorer.counts_filters());
         match plan {
             Plan::Words(terms) => return self.words(terms, document, work),
+            Plan::Tags(terms) if counts_filters => return self.words(terms, document, work),
+            Plan::All | Plan::Range(..) | Plan::Near(..) if counts_filters => {
+                return Ok(self.term(1.0, 1.0, document));
+            }
             Plan::Weighted(weight, plan) => return Ok(weight * self.sum(plan, document, work)?),
             Plan::And(plans, _) => {
                 for plan in plans {
@@ -171,7 +215,8 @@ impl<'a> Scoring<'a> {
                 for plan in plan.children() {
                     work.spend(1)?;
                     if matches!(plan, Plan::Words(_))
-                        || !plan.children().is_empty() && plan.matches(document, work)?
+                        || (counts_filters || !plan.children().is_empty())
+                            && plan.matches(document, work)?
                     {
                         sum = self.unite(sum, self.sum(plan, document, work)?);
                     }
@@ -182,24 +227,27 @@ impl<'a> Scoring<'a> {
     }
 
     fn words(&self, terms: &Terms<'_>, document: &Document, work: &mut Work) -> Result<f64, Error> {
-        let weight = |field: &FieldId| self.store.field(*field).map_or(0.0, weight);
-        if terms.patterns() == 0 {
-            let Some(&[id]) = terms.known() else {
-                return Ok(0.0);
-            };
+        let weighted = |field: &FieldId, positions: &[u32]| match terms.dictionary {
+            Dictionary::Tags(_) => 1.0,
+            _ => self.store.field(*field).map_or(0.0, weight) * positions.len() as f64,
+        };
+        if let (0, Some(&[id])) = (terms.patterns(), terms.known()) {
             let mut frequency = 0.0;
             for field in &terms.fields {
                 terms.visit(document.terms(*field), work, |_, positions| {
-                    frequency += weight(field) * positions.len() as f64;
+                    frequency += weighted(field, positions);
                 })?;
             }
             let rarity = *terms.rarity.get_or_init(|| self.rarity(id));
             return Ok(self.term(frequency, rarity, document));
         }
+        if terms.known().is_some_and(<[_]>::is_empty) {
+            return Ok(0.0);
+        }
         let mut found = Vec::new();
         for field in &terms.fields {
             terms.visit(document.terms(*field), work, |id, positions| {
-                found.push((id, weight(field) * positions.len() as f64));
+                found.push((id, weighted(field, positions)));
             })?;
         }
         work.spend(found.len() as u64 * SEEK_STEPS)?;
@@ -212,12 +260,8 @@ impl<'a> Scoring<'a> {
 
     /// The inverse document frequency. A term can be newer than the statistics.
     fn rarity(&self, id: TermId) -> f64 {
-        let term = self.store.lexicon.term(id);
-        let frequencies = match term.dictionary {
-            Dictionary::Stems => &self.statistics.stem_frequencies,
-            _ => &self.statistics.frequencies,
-        };
-        let having = frequencies.get(&term.text[..]).map_or(0.0, |it| *it as f64);
+        let name = name(self.store.lexicon.term(id));
+        let having = (self.statistics.frequencies.get(&name)).map_or(0.0, |it| *it as f64);
         let all = self.statistics.documents as f64;
         match self.scorer {
             Scorer::Bm25 => libm::log(1.0 + (all - having + 0.5) / (having + 0.5)),

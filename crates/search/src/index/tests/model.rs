@@ -135,6 +135,8 @@ struct Totals<'m> {
     average_length: f64,
     /// For a text and whether it is a stem.
     having: BTreeMap<(&'m [u8], bool), f64>,
+    model: &'m Model,
+    has_knn: bool,
 }
 
 fn features(token: &Token) -> impl Iterator<Item = (&[u8], bool)> {
@@ -167,23 +169,39 @@ impl Totals<'_> {
                         *frequencies.entry(feature).or_insert(0.0) += weight(token.0);
                     }
                 }
-                self.unite(frequencies.into_iter().map(|(feature, tf)| {
-                    let (n, all) = (self.having[&feature], self.documents);
-                    let norm = 0.25 + 0.75 * length(entry) / self.average_length;
-                    match self.scorer {
-                        Scorer::Bm25 => {
-                            ((all + 1.0) / (n + 0.5)).ln() * 2.2 / (1.0 + 1.2 * norm / tf)
-                        }
-                        Scorer::DisMax => tf,
-                        Scorer::LegacyBm25 => {
-                            let norm = f64::from(1.2_f32) * f64::midpoint(1.0, self.average_length);
-                            (1.0 + all / n).log2().floor() / (1.0 + norm / tf)
-                        }
-                        _ => tf * (1.0 + all / n).log2().floor(),
-                    }
+                let each = frequencies.into_iter();
+                self.unite(each.map(|(feature, tf)| self.term(entry, tf, self.having[&feature])))
+            }
+            _ if self.scorer == Scorer::Bm25 => 0.0,
+            Node::All | Node::Range(..) | Node::Near(..) => self.term(entry, 1.0, self.documents),
+            Node::Tags(field, words) => {
+                let Values::Tags(tags, _) = entry.field(*field) else {
+                    unreachable!("it matches");
+                };
+                let wanted =
+                    (tags.iter()).filter(|tag| words.iter().any(|it| it.matches(tag, &[])));
+                self.unite(BTreeSet::from_iter(wanted).into_iter().map(|tag| {
+                    let node = Node::Tags(*field, vec![Word::Exact(tag.clone())]);
+                    let having = self.model.0.values().filter(|it| it.matches(&node));
+                    self.term(entry, 1.0, having.count() as f64)
                 }))
             }
             _ => 0.0,
+        }
+    }
+
+    /// For a term with that frequency in the entry, which `n` documents have.
+    fn term(&self, entry: &Entry, tf: f64, n: f64) -> f64 {
+        let all = self.documents;
+        let norm = 0.25 + 0.75 * length(entry) / self.average_length;
+        match self.scorer {
+            Scorer::Bm25 => ((all + 1.0) / (n + 0.5)).ln() * 2.2 / (1.0 + 1.2 * norm / tf),
+            Scorer::DisMax => tf,
+            Scorer::LegacyBm25 => {
+                let norm = f64::from(1.2_f32) * f64::midpoint(1.0, self.average_length);
+                (1.0 + all / n).log2().floor() / (1.0 + norm / tf)
+            }
+            _ => tf * (1.0 + all / n).log2().floor(),
         }
     }
 
@@ -197,7 +215,9 @@ impl Totals<'_> {
             .sum()
         };
         let norm = match self.scorer {
-            _ if *root == Node::All => return entry.source.score,
+            _ if *root == Node::All && (self.scorer == Scorer::Bm25 || self.has_knn) => {
+                return entry.source.score;
+            }
             Scorer::DocScore => return entry.source.score,
             Scorer::DisMax => return self.sum(entry, root),
             Scorer::Bm25 => return self.sum(entry, root) * entry.source.score,
@@ -270,6 +290,8 @@ impl Model {
             documents: self.0.len() as f64,
             average_length: self.0.values().map(length).sum::<f64>() / self.0.len() as f64,
             having: BTreeMap::new(),
+            model: self,
+            has_knn: query.knn.is_some(),
         };
         let has_scores =
             selection.with_scores || selection.order == Order::Relevance && query.knn.is_none();
