@@ -101,6 +101,16 @@ def test_the_earlier_scorers_count_tags_and_ranges_as_redis_does(make_node):
             assert [float(it) for it in reply[2::2]] == expected, query
 
 
+def test_payloads_are_returned_and_compared(make_node):
+    with make_node(cluster__shards=4).start().connect() as connection:
+        connection.call("FT.CREATE", "i", "PAYLOAD_FIELD", "p", "SCHEMA", "a", "TEXT")
+        for key, fields in [("1", ()), ("2", ("p", "abce")), ("3", ("p", "abcd"))]:
+            connection.call("HSET", key, "a", "x", *fields)
+        reply = connection.call("FT.SEARCH", "i", "*", "SCORER", "HAMMING", "PAYLOAD", "abcd", "WITHSCORES", "WITHPAYLOADS")
+        content = [b"a", b"x"]
+        assert reply == [3, b"3", b"1", b"abcd", content, b"2", b"0.5", b"abce", content, b"1", b"0", None, content]
+
+
 def test_replies_in_resp3(node):
     with node.connect() as connection:
         connection.call("HELLO", 3)

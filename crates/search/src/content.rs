@@ -175,6 +175,7 @@ impl<'l> Loader<'l> {
         if schema.key_type == KeyType::Hash {
             // As in Redis, these are not part of the content.
             let hidden = schema.language_field.iter().chain(&schema.score_field);
+            let hidden = hidden.chain(&schema.payload_field);
             taken.extend(hidden.map(|it| it.text.as_slice()));
         }
         Ok(Loader {

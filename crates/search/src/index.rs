@@ -126,6 +126,8 @@ pub struct Hit {
     pub distances: Vec<Option<f32>>,
     /// For [`Order::Field`].
     pub sort_key: Value,
+    /// If the query [yields it](Query::yields_payloads). Empty for none.
+    pub payload: Vec<u8>,
     /// The index leaves them empty.
     pub fields: Fields,
 }

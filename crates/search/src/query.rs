@@ -37,6 +37,10 @@ pub struct Query {
     pub keys: Option<Vec<Vec<u8>>>,
     /// `SCORER`.
     pub scorer: Scorer,
+    /// `PAYLOAD`, for [`Scorer::Hamming`].
+    pub payload: Vec<u8>,
+    /// `WITHPAYLOADS`.
+    pub yields_payloads: bool,
 }
 
 /// How matches are scored.
@@ -55,6 +59,8 @@ pub enum Scorer {
     DisMax,
     /// `DOCSCORE`.
     DocScore,
+    /// `HAMMING`: 1 / (1 + the bits in which the payloads of the query and the document differ), or 0 unless they have one length.
+    Hamming,
 }
 
 /// A condition on a document.

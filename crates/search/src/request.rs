@@ -67,6 +67,7 @@ impl Search {
             }
         }
         let mut query = options.parse(text, schema)?;
+        query.yields_payloads = given.with_payloads;
         if !given.filters.is_empty() {
             let mut nodes = vec![query.root];
             for filter in &given.filters {
@@ -142,6 +143,7 @@ type Returned<'a> = (&'a [u8], &'a [u8]);
 struct Given<'a> {
     has_no_content: bool,
     with_scores: bool,
+    with_payloads: bool,
     with_sort_keys: bool,
     limit: Option<(usize, usize)>,
     /// A name, and whether descending.
@@ -162,6 +164,7 @@ impl<'a> Given<'a> {
         match keyword(option).as_str() {
             "NOCONTENT" => self.has_no_content = true,
             "WITHSCORES" => self.with_scores = true,
+            "WITHPAYLOADS" => self.with_payloads = true,
             "WITHSORTKEYS" => self.with_sort_keys = true,
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
             "LIMIT" => self.limit = Some(take_limit(args)?),
@@ -195,7 +198,7 @@ impl<'a> Given<'a> {
                     return Err(invalid(format!("FORMAT {format} is not supported")));
                 }
             }
-            name @ ("WITHPAYLOADS" | "PAYLOAD" | "EXPLAINSCORE" | "EXPANDER") => {
+            name @ ("EXPLAINSCORE" | "EXPANDER") => {
                 return Err(invalid(format!("{name} is not supported")));
             }
             _ => {

@@ -73,6 +73,8 @@ pub struct Schema {
     pub default_score: f64,
     /// `SCORE_FIELD`.
     pub score_field: Option<Identifier>,
+    /// `PAYLOAD_FIELD`.
+    pub payload_field: Option<Identifier>,
     /// `STOPWORDS`.
     pub stop_words: StopWords,
     /// Those of `NOOFFSETS`, `NOHL`, `NOFIELDS`, `NOFREQS` and `MAXTEXTFIELDS` that were given. They change no result, but the first two forbid `HIGHLIGHT` and `SUMMARIZE`.

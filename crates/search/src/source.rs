@@ -66,6 +66,8 @@ pub struct Extracted {
     pub language: Language,
     /// Between 0 and 1.
     pub score: f64,
+    /// Empty for none.
+    pub payload: Vec<u8>,
 }
 
 /// `Ok(None)` if the key has another type, or fails the schema's filter.
@@ -95,8 +97,13 @@ pub fn extract(
         Value::Number(score) => score.clamp(0.0, 1.0),
         _ => schema.default_score,
     };
+    let payload = match reader.optional(schema.payload_field.as_ref())? {
+        Value::Text(payload) => payload,
+        _ => Vec::new(),
+    };
     Ok(Some(Extracted {
         fields,
+        payload,
         language: language(schema, &reader.optional(schema.language_field.as_ref())?),
         score,
     }))

@@ -347,8 +347,9 @@ impl<'p> Part<'p> {
             with_source(self.state, (key, schema.key_type), self.state.stamp(), read)?
         };
         let found = (self.index.index).search(selection, statistics, read_text, work)?;
-        let sizes = (found.hits.iter())
-            .map(|it| size_of_val(it) + it.key.len() + it.sort_key.memory_bytes());
+        let sizes = (found.hits.iter()).map(|it| {
+            size_of_val(it) + it.key.len() + it.payload.len() + it.sort_key.memory_bytes()
+        });
         self.check_size(sizes.sum())?;
         Ok(found)
     }

@@ -104,6 +104,7 @@ fn definition(schema: &Schema) -> Reply<'static> {
     pairs.extend((schema.language_field.iter()).map(|it| ("language_field", bulk(&*it.text))));
     pairs.push(("default_score", Reply::Double(schema.default_score)));
     pairs.extend((schema.score_field.iter()).map(|it| ("score_field", bulk(&*it.text))));
+    pairs.extend((schema.payload_field.iter()).map(|it| ("payload_field", bulk(&*it.text))));
     map(pairs)
 }
 

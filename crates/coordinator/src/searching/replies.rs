@@ -82,6 +82,7 @@ pub(super) fn search(search: &Search, found: Found, is_resp3: bool) -> Reply<'st
             score,
             distances,
             sort_key,
+            payload,
             fields: loaded,
         } = hit;
         let distance = |at: usize| Some(Value::Number((*distances.get(at)?)?.into()));
@@ -91,6 +92,10 @@ pub(super) fn search(search: &Search, found: Found, is_resp3: bool) -> Reply<'st
                 .with_scores
                 .then_some(("score", Reply::Double(score))),
         );
+        if search.query.yields_payloads {
+            let payload = Some(payload).filter(|it| !it.is_empty());
+            parts.push(("payload", payload.map_or(Reply::Null, bulk)));
+        }
         if search.with_sort_keys {
             let sort_key = match search.order {
                 Order::Distance(at, _) => distance(at).unwrap_or_default(),

@@ -76,7 +76,10 @@ pub(super) fn extract(
 ) -> Result<Option<Extraction>, Miss> {
     let read = || {
         let extract = |source: Source<'_>| match source::extract(schema, key, source)? {
-            Some(it) if it.fields.iter().map(size_bytes).sum::<usize>() > DOCUMENT_BYTES_MAX => {
+            Some(it)
+                if it.payload.len() + it.fields.iter().map(size_bytes).sum::<usize>()
+                    > DOCUMENT_BYTES_MAX =>
+            {
                 Err("the indexed fields of a document may take 4 MiB together".to_owned())
             }
             extracted => Ok(extracted),

@@ -37,6 +37,8 @@ fn load_within(
         distance_names: Vec::new(),
         keys: None,
         scorer: Scorer::Bm25,
+        payload: Vec::new(),
+        yields_payloads: false,
     };
     let schema = schema(definition);
     let loader = Loader::new(projection, &schema, &query);

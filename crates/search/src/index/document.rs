@@ -35,10 +35,17 @@ pub(super) struct Document {
     pub(super) length: f64,
     language: Language,
     cells: Box<[u32]>,
+    /// They end with the payload.
     sort_texts: Box<[u8]>,
+    payload_bytes: u32,
 }
 
 impl Document {
+    /// Empty for none.
+    pub(super) fn payload(&self) -> &[u8] {
+        &self.sort_texts[self.sort_texts.len() - self.payload_bytes as usize..]
+    }
+
     fn cells(&self, field: FieldId) -> &[u32] {
         let at = |at: usize| (self.cells[usize::from(field) + at] & !MISSING) as usize;
         &self.cells[at(0)..at(1)]
@@ -274,6 +281,7 @@ pub(super) struct Drafts {
     pub(super) fields: Vec<Draft>,
     pub(super) language: Language,
     pub(super) score: f64,
+    pub(super) payload: Vec<u8>,
 }
 
 impl Drafts {
@@ -315,6 +323,7 @@ impl Drafts {
             }
         };
         (self.language, self.score) == (document.language, document.score)
+            && self.payload == document.payload()
             && self.fields.iter().zip(0..=FieldId::MAX).all(is_same)
     }
 
@@ -366,6 +375,7 @@ impl Drafts {
             }
             cells[usize::from(id) + 1] = cells.len() as u32 | flag;
         }
+        sort_texts.extend_from_slice(&self.payload);
         Document {
             key,
             score: self.score,
@@ -373,6 +383,7 @@ impl Drafts {
             language: self.language,
             cells: cells.into(),
             sort_texts: sort_texts.into(),
+            payload_bytes: self.payload.len() as u32,
         }
     }
 }

@@ -36,6 +36,7 @@ layout!(Hit {
     distances: List<Optional<Bits>>,
     sort_key,
     fields: NamedValues,
+    payload: OwnedBytes,
 });
 layout!(Found { total, hits: List });
 layout!(Cutoff {

@@ -279,6 +279,11 @@ impl<'a> Run<'a> {
         if self.selection.with_scores && self.order != Order::Relevance {
             hit.score = self.scoring.score(&self.plan, document, work)?;
         }
+        if self.selection.query.yields_payloads {
+            // A copy of each could be far more than the limit on an answer allows.
+            work.spend(document.payload().len() as u64)?;
+            hit.payload = document.payload().to_vec();
+        }
         work.spend(10 + (hit.key.len() + hit.sort_key.memory_bytes()) as u64 / 16)?;
         Ok(hit)
     }

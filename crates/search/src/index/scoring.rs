@@ -9,7 +9,7 @@ use super::document::Document;
 use super::lexicon::{Dictionary, Term, TermId};
 use super::plan::Plan;
 use super::store::{SEEK_STEPS, Store};
-use super::terms::Terms;
+use super::terms::{CHECK_STEPS, Terms};
 use super::{Statistics, proximity};
 use crate::query::{Node, Query, Scorer};
 use crate::schema::{Field, FieldId, FieldKind};
@@ -37,6 +37,8 @@ impl Basis {
     pub(super) fn of(query: &Query) -> Basis {
         let counts_filters = query.scorer.counts_filters();
         match (query.scorer, &query.root) {
+            (Scorer::Hamming, _) if query.payload.is_empty() => Basis::Nothing,
+            (Scorer::Hamming, _) => Basis::Payload,
             (Scorer::DocScore, _) => Basis::DocumentScore,
             (_, Node::All) if !counts_filters || query.knn.is_some() => Basis::DocumentScore,
             (_, root) if has_terms(root, counts_filters) => Basis::Terms,
@@ -112,6 +114,7 @@ fn weight(field: &Field) -> f64 {
 pub(super) enum Basis {
     Nothing,
     DocumentScore,
+    Payload,
     Terms,
 }
 
@@ -121,11 +124,16 @@ pub(super) struct Scoring<'a> {
     statistics: &'a Statistics,
     scorer: Scorer,
     basis: Basis,
+    payload: &'a [u8],
     average_length: f64,
 }
 
 impl<'a> Scoring<'a> {
-    pub(super) fn new(store: &'a Store, query: &Query, statistics: &'a Statistics) -> Scoring<'a> {
+    pub(super) fn new(
+        store: &'a Store,
+        query: &'a Query,
+        statistics: &'a Statistics,
+    ) -> Scoring<'a> {
         let fields = store.schema.fields.iter().zip(&statistics.tokens);
         let length: f64 = (fields.map(|(field, tokens)| weight(field) * *tokens as f64)).sum();
         Scoring {
@@ -133,6 +141,7 @@ impl<'a> Scoring<'a> {
             statistics,
             scorer: query.scorer,
             basis: Basis::of(query),
+            payload: &query.payload,
             average_length: length / statistics.documents as f64,
         }
     }
@@ -167,11 +176,12 @@ impl<'a> Scoring<'a> {
         let sum = match self.basis {
             Basis::Nothing => return Ok(0.0),
             Basis::DocumentScore => return Ok(document.score),
+            Basis::Payload => return self.similarity(document.payload(), work),
             Basis::Terms => self.sum(plan, document, work)?,
         };
         let score = match self.scorer {
             Scorer::DisMax => sum,
-            Scorer::Bm25 | Scorer::DocScore => sum * document.score,
+            Scorer::Bm25 | Scorer::DocScore | Scorer::Hamming => sum * document.score,
             Scorer::TfIdf | Scorer::TfIdfByLength | Scorer::LegacyBm25 => {
                 let norm = match self.scorer {
                     Scorer::TfIdf => self.highest_frequency(document, work)?,
@@ -185,6 +195,17 @@ impl<'a> Scoring<'a> {
             }
         };
         Ok(if score.is_nan() { 0.0 } else { score })
+    }
+
+    /// See [`Scorer::Hamming`].
+    fn similarity(&self, payload: &[u8], work: &mut Work) -> Result<f64, Error> {
+        if payload.len() != self.payload.len() {
+            return Ok(0.0);
+        }
+        work.spend(CHECK_STEPS + payload.len() as u64 / 16)?;
+        let pairs = payload.iter().zip(self.payload);
+        let bits: u64 = pairs.map(|(a, b)| u64::from((a ^ b).count_ones())).sum();
+        Ok(1.0 / (1 + bits) as f64)
     }
 
     /// Adds an alternative to those before it.

@@ -107,8 +107,10 @@ impl Store {
                 fields: self.schema.fields.iter().map(draft).collect(),
                 language: extracted.language,
                 score: extracted.score,
+                payload: extracted.payload,
             };
             *steps += drafts.fields.iter().map(Draft::steps).sum::<u64>();
+            *steps += drafts.payload.len() as u64 / 16;
             old.filter(|old| self.is_same(&drafts, *old))
                 .unwrap_or_else(|| self.build(key, &drafts, old))
         });

@@ -47,6 +47,7 @@ fn document_of(values: impl IntoIterator<Item = (FieldId, Values)>) -> Extracted
         fields,
         language: Language::default(),
         score: 1.0,
+        payload: Vec::new(),
     }
 }
 
@@ -87,6 +88,8 @@ fn query_of(root: Node) -> Query {
         distance_names: vec![b"knn".to_vec(), b"range".to_vec()],
         keys: None,
         scorer: Scorer::Bm25,
+        payload: Vec::new(),
+        yields_payloads: false,
     }
 }
 

@@ -13,7 +13,7 @@ use crate::text::Language;
 pub const LIST_ARGUMENTS_MAX: usize = 100_000;
 
 /// The arguments that `FT.SEARCH`, `FT.AGGREGATE` and `FT.EXPLAIN` share: `PARAMS`, `DIALECT`, `VERBATIM`, `NOSTOPWORDS`, `INFIELDS`,
-/// `INKEYS`, `SLOP`, `INORDER`, `LANGUAGE`, `SCORER` and `TIMEOUT`.
+/// `INKEYS`, `SLOP`, `INORDER`, `LANGUAGE`, `SCORER`, `PAYLOAD` and `TIMEOUT`.
 #[derive(Clone, Debug, Default)]
 pub struct QueryOptions<'a> {
     /// 1 to 4.
@@ -30,6 +30,7 @@ pub struct QueryOptions<'a> {
     pub(super) is_in_order: bool,
     keys: Option<Vec<&'a [u8]>>,
     scorer: Scorer,
+    payload: &'a [u8],
 }
 
 impl<'a> QueryOptions<'a> {
@@ -81,6 +82,7 @@ impl<'a> QueryOptions<'a> {
                 let missing = || invalid(format!("No such language {}", shown(name)));
                 self.language = Some(Language::by_name(name).ok_or_else(missing)?);
             }
+            "PAYLOAD" => [self.payload] = take_values(values, "PAYLOAD")?,
             "SCORER" => {
                 let [name] = take_values(values, "SCORER")?;
                 self.scorer = scorer(name)?;
@@ -122,6 +124,8 @@ impl<'a> QueryOptions<'a> {
             distance_names: parser.distance_names,
             keys: keys.map(|keys| keys.iter().map(|key| key.to_vec()).collect()),
             scorer: self.scorer,
+            payload: self.payload.to_vec(),
+            yields_payloads: false,
         })
     }
 
@@ -138,9 +142,10 @@ fn scorer(name: &[u8]) -> Result<Scorer, Error> {
         "TFIDF.DOCNORM" => Scorer::TfIdfByLength,
         "DISMAX" => Scorer::DisMax,
         "DOCSCORE" => Scorer::DocScore,
+        "HAMMING" => Scorer::Hamming,
         _ => {
             return Err(invalid(format!(
-                "No such scorer {}; use BM25STD, BM25, TFIDF, TFIDF.DOCNORM, DISMAX or DOCSCORE",
+                "No such scorer {}; use BM25STD, BM25, TFIDF, TFIDF.DOCNORM, DISMAX, DOCSCORE or HAMMING",
                 shown(name)
             )));
         }

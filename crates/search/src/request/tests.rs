@@ -78,11 +78,11 @@ fn options_are_read() {
 #[test]
 fn bad_options_are_refused_by_name() {
     for (options, expected) in [
-        ("WITHPAYLOADS", "WITHPAYLOADS is not supported"),
+        ("EXPLAINSCORE", "EXPLAINSCORE is not supported"),
         ("FORMAT expand", "FORMAT EXPAND is not supported"),
         (
-            "SCORER HAMMING",
-            "No such scorer HAMMING; use BM25STD, BM25, TFIDF, TFIDF.DOCNORM, DISMAX or DOCSCORE",
+            "SCORER BEST",
+            "No such scorer BEST; use BM25STD, BM25, TFIDF, TFIDF.DOCNORM, DISMAX, DOCSCORE or HAMMING",
         ),
         ("foo", "Unknown argument `foo` at position 5 for <main>"),
         ("LIMIT 1 1000000", "LIMIT exceeds maximum of 1000000"),

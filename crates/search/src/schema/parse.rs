@@ -120,11 +120,12 @@ fn index_options(args: &mut Args<'_>) -> Result<Schema, Error> {
         language_field: None,
         default_score: 1.0,
         score_field: None,
+        payload_field: None,
         stop_words: StopWords::default(),
         options: Vec::new(),
         fields: Vec::new(),
     };
-    let (mut language_field, mut score_field) = (None, None);
+    let (mut language_field, mut score_field, mut payload_field) = (None, None, None);
     let mut has_hint = [false; HINTS.len()];
     while !args.take("SCHEMA") {
         let Some(arg) = args.next() else {
@@ -153,11 +154,12 @@ fn index_options(args: &mut Args<'_>) -> Result<Schema, Error> {
                 schema.default_score = score.or_else(|_| invalid("Invalid score"))?;
             }
             "SCORE_FIELD" => score_field = Some(name(args.value("SCORE_FIELD")?)?),
+            "PAYLOAD_FIELD" => payload_field = Some(name(args.value("PAYLOAD_FIELD")?)?),
             "STOPWORDS" => {
                 let words = args.names("STOPWORDS", STOP_WORDS_MAX)?;
                 schema.stop_words.0 = Some(words.iter().map(|it| lower_case(it)).collect());
             }
-            option @ ("TEMPORARY" | "SKIPINITIALSCAN" | "PAYLOAD_FIELD" | "INDEXALL") => {
+            option @ ("TEMPORARY" | "SKIPINITIALSCAN" | "INDEXALL") => {
                 return unsupported(option);
             }
             option => match HINTS.iter().position(|it| *it == option) {
@@ -175,6 +177,7 @@ fn index_options(args: &mut Args<'_>) -> Result<Schema, Error> {
     let identifier = |text| Identifier::parse(text, schema.key_type);
     schema.language_field = language_field.map(identifier).transpose()?;
     schema.score_field = score_field.map(identifier).transpose()?;
+    schema.payload_field = payload_field.map(identifier).transpose()?;
     Ok(schema)
 }
 

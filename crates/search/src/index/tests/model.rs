@@ -136,7 +136,7 @@ struct Totals<'m> {
     /// For a text and whether it is a stem.
     having: BTreeMap<(&'m [u8], bool), f64>,
     model: &'m Model,
-    has_knn: bool,
+    query: &'m Query,
 }
 
 fn features(token: &Token) -> impl Iterator<Item = (&[u8], bool)> {
@@ -215,7 +215,17 @@ impl Totals<'_> {
             .sum()
         };
         let norm = match self.scorer {
-            _ if *root == Node::All && (self.scorer == Scorer::Bm25 || self.has_knn) => {
+            Scorer::Hamming => {
+                let (own, wanted) = (&entry.source.payload, &self.query.payload);
+                if own.is_empty() || own.len() != wanted.len() {
+                    return 0.0;
+                }
+                let differs = |bit: &usize| (own[bit / 8] ^ wanted[bit / 8]) >> (bit % 8) & 1 == 1;
+                return 1.0 / (1 + (0..8 * own.len()).filter(differs).count()) as f64;
+            }
+            _ if *root == Node::All
+                && (self.scorer == Scorer::Bm25 || self.query.knn.is_some()) =>
+            {
                 return entry.source.score;
             }
             Scorer::DocScore => return entry.source.score,
@@ -291,7 +301,7 @@ impl Model {
             average_length: self.0.values().map(length).sum::<f64>() / self.0.len() as f64,
             having: BTreeMap::new(),
             model: self,
-            has_knn: query.knn.is_some(),
+            query,
         };
         let has_scores =
             selection.with_scores || selection.order == Order::Relevance && query.knn.is_none();
@@ -322,6 +332,10 @@ impl Model {
                 sort_key: match selection.order {
                     Order::Field(field, _) => entry.sort_key(field),
                     _ => Value::Null,
+                },
+                payload: match query.yields_payloads {
+                    true => entry.source.payload.clone(),
+                    false => Vec::new(),
                 },
                 fields: Vec::new(),
             })

@@ -63,13 +63,20 @@ pub(super) fn document(
         (1..5, Some(old)) => old.clone(),
         _ => document_of((0..=VECTOR).map(|field| (field, values(rng, field)))),
     };
-    match rng.below(10) as FieldId {
+    match rng.below(11) as FieldId {
         field @ ..=VECTOR => new.fields[usize::from(field)] = values(rng, field),
         6 if has_scores => new.score = 0.5,
         7 => new.language = Language::by_name(b"german").unwrap(),
+        8 | 9 => new.payload = payload(rng),
         _ => {}
     }
     Some(new)
+}
+
+fn payload(rng: &mut Rng) -> Vec<u8> {
+    (0..*rng.pick(&[0, 1, 2, 2, 2]))
+        .map(|_| rng.draw() as u8)
+        .collect()
 }
 
 fn word(rng: &mut Rng, texts: &[&str], kinds: u64) -> Word {
@@ -134,11 +141,14 @@ pub(super) fn query(rng: &mut Rng, keys: usize) -> Query {
         Scorer::DisMax,
         Scorer::DocScore,
         Scorer::LegacyBm25,
+        Scorer::Hamming,
     ];
     Query {
         knn: (rng.below(4) == 0).then(|| knn(vector(rng), rng.index(12))),
         keys: (rng.below(8) == 0).then(|| some(rng, 12, |rng| key(rng.index(keys)))),
-        scorer: scorers.get(rng.index(7)).copied().unwrap_or_default(),
+        scorer: scorers.get(rng.index(8)).copied().unwrap_or_default(),
+        payload: payload(rng),
+        yields_payloads: rng.below(2) == 0,
         ..query_of(node(rng, 3))
     }
 }
