@@ -111,6 +111,16 @@ def test_payloads_are_returned_and_compared(make_node):
         assert reply == [3, b"3", b"1", b"abcd", content, b"2", b"0.5", b"abce", content, b"1", b"0", None, content]
 
 
+def test_first_value_takes_the_best_match_unless_it_has_an_order(make_node):
+    with make_node(cluster__shards=4).start().connect() as connection:
+        connection.call("FT.CREATE", "i", *SCHEMA)
+        for number, body in enumerate(["red stone river", "red", "red stone"]):
+            connection.call("HSET", f"d:{number}", "body", body, "n", number)
+        first = ("GROUPBY", 0, "REDUCE", "FIRST_VALUE", 1, "@n", "AS", "n")
+        for words, expected in [(("red",), b"1"), (("*",), b"0"), (("red", "SORTBY", 2, "@n", "DESC"), b"2")]:
+            assert connection.call("FT.AGGREGATE", "i", *words, *first)[1] == [b"n", expected], words
+
+
 def test_replies_in_resp3(node):
     with node.connect() as connection:
         connection.call("HELLO", 3)

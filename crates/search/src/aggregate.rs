@@ -20,6 +20,7 @@ use self::arguments::Arguments;
 pub use self::pipeline::Pipeline;
 use self::plan::Plan;
 use crate::content::{Fields, Projection};
+use crate::index::Order;
 use crate::query::Query;
 use crate::schema::Schema;
 use crate::{Error, NamedValues};
@@ -86,6 +87,15 @@ impl Aggregation {
             timeout_ms,
             plan,
         })
+    }
+
+    /// The order of its hits. Redis's is that of insertion, which no index here knows. So a `FIRST_VALUE` without an order of its
+    /// own takes the hit that `FT.SEARCH` returns first; other aggregations need no scores.
+    pub fn order(&self) -> Order {
+        match self.plan.takes_first_hits() {
+            true => Order::Relevance,
+            false => Order::Any,
+        }
     }
 
     /// Only so many of the first hits can affect the rows; `usize::MAX` if all can. A caller that leaves the others out calls

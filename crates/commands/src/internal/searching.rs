@@ -14,7 +14,7 @@ use keyspace::ShardState;
 use keyspace::indexes::{Indexes, Maintained, definitions, row_bytes, with_source};
 use search::aggregate::Aggregation;
 use search::content::{Fields, Loader, Projection};
-use search::index::{Found, Hit, Order, Selection, Statistics};
+use search::index::{Found, Hit, Selection, Statistics};
 use search::request::Search;
 use search::schema::{FieldId, FieldKind, Schema};
 use search::{Error, Work, source};
@@ -120,7 +120,7 @@ impl Call {
             }),
             Call::Aggregate(it) => Some(Selection {
                 query: &it.query,
-                order: Order::Any,
+                order: it.order(),
                 // So many exceed the limit in any case.
                 count: it.hits_wanted().min(ANSWER_BYTES / size_of::<Hit>() + 1),
                 with_scores: it.with_scores,

@@ -112,6 +112,14 @@ impl Plan {
         }
     }
 
+    /// Whether the first grouping has a `FIRST_VALUE` that neither `BY` nor a sort gives an order.
+    pub(super) fn takes_first_hits(&self) -> bool {
+        let mut steps = self.steps.iter();
+        let first = steps.find(|step| matches!(step, Step::Sort(..) | Step::Group(_)));
+        let has_no_order = |it: &Reducer| matches!(it, Reducer::First { by: None, .. });
+        matches!(first, Some(Step::Group(grouping)) if grouping.reducers.iter().any(has_no_order))
+    }
+
     /// The position of the step whose incoming rows are the total. The result comes after the last.
     pub(super) fn counted_step(&self) -> usize {
         let last = (self.steps.iter())
