@@ -121,6 +121,27 @@ def test_first_value_takes_the_best_match_unless_it_has_an_order(make_node):
             assert connection.call("FT.AGGREGATE", "i", *words, *first)[1] == [b"n", expected], words
 
 
+def test_documents_by_key_and_profiles(make_node):
+    with make_node(cluster__shards=4).start().connect() as connection:
+        call = connection.call
+        call("FT.CREATE", "i", *SCHEMA)
+        for key, number in [("d:1", 1), ("d:2", 2), ("d:3", "no number"), ("other", 4)]:
+            call("HSET", key, "n", number)
+        one, two = [b"n", b"1"], [b"n", b"2"]
+        assert call("FT.MGET", "i", "d:2", "d:3", "other", "d:1", "d:2") == [two, None, None, one, two]
+        assert [call("FT.GET", "i", it) for it in ("d:1", "d:9")] == [one, None]
+
+        for kind, *words in [("SEARCH", "*", "LIMIT", 0, 1), ("AGGREGATE", "*", "LOAD", 1, "n")]:
+            results, (_, [profile], *_) = call("FT.PROFILE", "i", kind, "QUERY", *words)
+            profile = dict(zip(profile[::2], profile[1::2], strict=True))
+            assert results == call(f"FT.{kind}", "i", *words)
+            _, name, _, time, _, count = profile["Result processors profile"][0]
+            assert (name, count, profile["Query plan"]) == ("Index", 2, [b"<WILDCARD>"])
+            assert 0 < float(time) <= float(profile["Total profile time"])
+        assert "QUERY" in error(connection, "FT.PROFILE", "i", "SEARCH", "LIMITED", "QUERY")
+        assert "cursor" in error(connection, "FT.PROFILE", "i", "AGGREGATE", "QUERY", "*", "WITHCURSOR")
+
+
 def test_replies_in_resp3(node):
     with node.connect() as connection:
         connection.call("HELLO", 3)
@@ -262,6 +283,8 @@ def test_a_user_needs_all_keys_of_an_index(node):
             ("FT.SEARCH", "all", "*"),
             ("FT.AGGREGATE", "alias", "*"),
             ("FT.INFO", "alias"),
+            ("FT.MGET", "all", "d:1"),
+            ("FT.PROFILE", "all", "SEARCH", "QUERY", "*"),
             ("FT.ALIASDEL", "alias"),
             ("FT.CREATE", "wider", "PREFIX", 1, "d", "SCHEMA", "n", "NUMERIC"),
             ("FT.DROPINDEX", "i", "DD"),
@@ -273,9 +296,9 @@ def test_the_categories_are_those_of_redis(node):
     def commands(category):
         return " ".join(sorted(it[3:] for it in node.client().acl_cat(category) if it.startswith("ft.")))
 
-    assert commands("read") == "aggregate cursor|del cursor|read search tagvals"
+    assert commands("read") == "aggregate cursor|del cursor|read get mget profile search tagvals"
     assert commands("write") == "dropindex"
-    assert commands("admin") == "_list config|get config|set"
+    assert commands("admin") == "_list config|get config|set get mget"
     assert commands("dangerous") == "config|set dropindex tagvals"
 
 

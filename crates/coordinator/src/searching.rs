@@ -4,6 +4,7 @@
 //! - `defaults` applies the `search-*` settings to a call.
 //! - `rounds` reads an index on all shards at one moment.
 //! - `aggregation` runs the steps of `FT.AGGREGATE`, and its cursors.
+//! - `documents` and `profile` are searches with other replies.
 //! - `replies` and `description` give the replies their shapes.
 //!
 //! A call starts with the definitions that its node knows. Each shard confirms the one that it uses, and shard 0 has the last word.
@@ -12,6 +13,8 @@ mod aggregation;
 mod defaults;
 mod definitions;
 mod description;
+mod documents;
+mod profile;
 mod replies;
 mod rounds;
 
@@ -67,6 +70,9 @@ pub enum Verb {
     Explain,
     ExplainCli,
     Cursor,
+    Get,
+    MGet,
+    Profile,
 }
 
 /// A client's call. Its arity is checked, and the cluster's format has [`base::Feature::Search`].
@@ -117,7 +123,13 @@ impl<H: Host> Searcher<'_, H> {
         // No shard confirms what these rely on.
         let mut needs_refresh = !matches!(
             verb,
-            Verb::Search | Verb::Aggregate | Verb::TagVals | Verb::Info
+            Verb::Search
+                | Verb::Aggregate
+                | Verb::TagVals
+                | Verb::Info
+                | Verb::Get
+                | Verb::MGet
+                | Verb::Profile
         );
         let mut unless = None;
         for _ in 0..REDEFINITIONS_MAX {
@@ -190,6 +202,9 @@ impl<H: Host> Searcher<'_, H> {
                 })
             }
             Verb::Cursor => self.use_cursor(args).await,
+            Verb::Get => Ok(self.documents(args[1], &args[2..]).await?.remove(0)),
+            Verb::MGet => Ok(Reply::Array(self.documents(args[1], &args[2..]).await?)),
+            Verb::Profile => self.profile(args).await,
         }
     }
 

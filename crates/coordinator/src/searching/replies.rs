@@ -41,6 +41,12 @@ fn fields(all: impl IntoIterator<Item = (Vec<u8>, Value)>) -> Reply<'static> {
     )
 }
 
+/// Names and values in turn, also in RESP3.
+pub(super) fn flat(all: &Fields) -> Reply<'static> {
+    let pairs = all.iter().cloned();
+    Reply::Array((pairs.flat_map(|(name, it)| [bulk(name), value(it)])).collect())
+}
+
 /// The elements of a result, or in RESP3 one map for each hit or row.
 fn result(total: u64, mut elements: Vec<Reply<'static>>, is_resp3: bool) -> Reply<'static> {
     if !is_resp3 {

@@ -183,6 +183,38 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             syntax: "index query [option [option ...]]",
         }
     ),
+    command!(
+        Profile,
+        READ {
+            name: "ft.profile",
+            arity: -5,
+            categories: READING,
+            summary: "Runs a search or an aggregation, and also returns the times of its phases.",
+            complexity: "O(N) for N matches",
+            syntax: "index <SEARCH | AGGREGATE> [LIMITED] QUERY query [option [option ...]]",
+        }
+    ),
+    command!(
+        Get,
+        READ {
+            name: "ft.get",
+            arity: 3,
+            categories: READING.with(Categories::ADMIN),
+            summary: "Returns a document if the index has it.",
+            syntax: "index document",
+        }
+    ),
+    command!(
+        MGet,
+        READ {
+            name: "ft.mget",
+            arity: -3,
+            categories: READING.with(Categories::ADMIN),
+            summary: "Returns those of the documents that the index has.",
+            complexity: "O(N) for N documents",
+            syntax: "index document [document ...]",
+        }
+    ),
     SessionCommand {
         spec: Spec {
             name: "ft.cursor",
