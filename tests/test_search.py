@@ -142,6 +142,18 @@ def test_documents_by_key_and_profiles(make_node):
         assert "cursor" in error(connection, "FT.PROFILE", "i", "AGGREGATE", "QUERY", "*", "WITHCURSOR")
 
 
+def test_each_document_has_its_language(node):
+    with node.connect() as connection:
+        call = connection.call
+        call("FT.CREATE", "i", "LANGUAGE_FIELD", "language", "SCHEMA", "a", "TEXT")
+        call("HSET", "1", "a", "Οι άνθρωποι ισαισα", "language", "greek")
+        call("HSET", "2", "a", "我喜欢编程。", "language", "chinese")
+        call("HSET", "3", "a", "程编", "language", "chinese")
+        assert call("FT.SEARCH", "i", "άνθρωπος", "LANGUAGE", "greek", "NOCONTENT") == [1, b"1"]
+        marked = "我喜欢<b>编程</b>。".encode()
+        assert call("FT.SEARCH", "i", "编程", "LANGUAGE", "chinese", "HIGHLIGHT") == [1, b"2", [b"a", marked]]
+
+
 def test_replies_in_resp3(node):
     with node.connect() as connection:
         connection.call("HELLO", 3)

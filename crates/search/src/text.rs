@@ -1,31 +1,45 @@
 //! How text becomes terms: tokens, lower case, stop words and stems.
 
+pub(crate) mod chinese;
+
 use std::ops::Range;
 
-use rust_stemmers::{Algorithm, Stemmer};
+use snowball_stemmers_rs::{Algorithm, Stemmer};
 
 /// The longest term that is stemmed. A longer one is its own stem.
 pub const STEMMED_BYTES_MAX: usize = 128;
 
-/// The default comes first. Greek is left out: in rust-stemmers 1.2 its stemmer panics on some words, such as `ισαισα`.
-const LANGUAGES: [(&str, Algorithm); 17] = [
-    ("english", Algorithm::English),
-    ("arabic", Algorithm::Arabic),
-    ("danish", Algorithm::Danish),
-    ("dutch", Algorithm::Dutch),
-    ("finnish", Algorithm::Finnish),
-    ("french", Algorithm::French),
-    ("german", Algorithm::German),
-    ("hungarian", Algorithm::Hungarian),
-    ("italian", Algorithm::Italian),
-    ("norwegian", Algorithm::Norwegian),
-    ("portuguese", Algorithm::Portuguese),
-    ("romanian", Algorithm::Romanian),
-    ("russian", Algorithm::Russian),
-    ("spanish", Algorithm::Spanish),
-    ("swedish", Algorithm::Swedish),
-    ("tamil", Algorithm::Tamil),
-    ("turkish", Algorithm::Turkish),
+/// Those of Redis. The default comes first.
+const LANGUAGES: [(&str, Option<Algorithm>); 29] = [
+    ("english", Some(Algorithm::English)),
+    ("arabic", Some(Algorithm::Arabic)),
+    ("armenian", Some(Algorithm::Armenian)),
+    ("basque", Some(Algorithm::Basque)),
+    ("catalan", Some(Algorithm::Catalan)),
+    ("chinese", None),
+    ("danish", Some(Algorithm::Danish)),
+    ("dutch", Some(Algorithm::DutchPorter)),
+    ("finnish", Some(Algorithm::Finnish)),
+    ("french", Some(Algorithm::French)),
+    ("german", Some(Algorithm::German)),
+    ("greek", Some(Algorithm::Greek)),
+    ("hindi", Some(Algorithm::Hindi)),
+    ("hungarian", Some(Algorithm::Hungarian)),
+    ("indonesian", Some(Algorithm::Indonesian)),
+    ("irish", Some(Algorithm::Irish)),
+    ("italian", Some(Algorithm::Italian)),
+    ("lithuanian", Some(Algorithm::Lithuanian)),
+    ("nepali", Some(Algorithm::Nepali)),
+    ("norwegian", Some(Algorithm::Norwegian)),
+    ("portuguese", Some(Algorithm::Portuguese)),
+    ("romanian", Some(Algorithm::Romanian)),
+    ("russian", Some(Algorithm::Russian)),
+    ("serbian", Some(Algorithm::Serbian)),
+    ("spanish", Some(Algorithm::Spanish)),
+    ("swedish", Some(Algorithm::Swedish)),
+    ("tamil", Some(Algorithm::Tamil)),
+    ("turkish", Some(Algorithm::Turkish)),
+    ("yiddish", Some(Algorithm::Yiddish)),
 ];
 
 const DEFAULT_STOP_WORDS: [&str; 33] = [
@@ -34,7 +48,7 @@ const DEFAULT_STOP_WORDS: [&str; 33] = [
     "they", "this", "to", "was", "will", "with",
 ];
 
-/// A language that has a stemmer.
+/// The language of a document or a query.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Language(u8);
 
@@ -51,13 +65,33 @@ impl Language {
         LANGUAGES[usize::from(self.0)].0
     }
 
+    /// Whether its words have no spaces between them.
+    pub(crate) fn is_chinese(self) -> bool {
+        self.name() == "chinese"
+    }
+
+    /// Visits each token: its term, in lower case and without escapes, and where it stands. Stop words are among them.
+    ///
+    /// Terms have no control characters, except for an escaped tab, and are never empty.
+    pub fn tokenize(self, text: &[u8], visit: &mut dyn FnMut(&[u8], Range<usize>)) {
+        if !self.is_chinese() {
+            return tokenize(text, visit);
+        }
+        chinese::split(text, &mut |piece| {
+            let start = piece.start;
+            tokenize(&text[piece], &mut |term, span| {
+                visit(term, start + span.start..start + span.end);
+            });
+        });
+    }
+
     /// The stem of a term in lower case, which may be the term itself.
     pub fn stem(self, term: &[u8]) -> Vec<u8> {
-        let stemmer = Stemmer::create(LANGUAGES[usize::from(self.0)].1);
+        let stemmer = LANGUAGES[usize::from(self.0)].1.map(Stemmer::create);
         str::from_utf8(term)
             .ok()
             .filter(|word| word.len() <= STEMMED_BYTES_MAX)
-            .map(|word| stemmer.stem(word))
+            .and_then(|word| Some(stemmer?.stem(word)))
             .filter(|stem| !stem.is_empty())
             .map_or_else(|| term.to_vec(), |stem| stem.into_owned().into_bytes())
     }
@@ -98,10 +132,8 @@ pub fn is_separator(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte.is_ascii_punctuation() && !matches!(byte, b'_' | b'\\')
 }
 
-/// Visits each token: its term, in lower case and without escapes, and where it stands. Stop words are among them.
-///
-/// Terms have no control characters, except for an escaped tab, and are never empty.
-pub fn tokenize(text: &[u8], visit: &mut dyn FnMut(&[u8], Range<usize>)) {
+/// [`Language::tokenize`] for words that separators delimit.
+fn tokenize(text: &[u8], visit: &mut dyn FnMut(&[u8], Range<usize>)) {
     let (mut term, mut span, mut is_escaped) = (Vec::new(), 0..0, false);
     let mut finish = |term: &mut Vec<u8>, span: Range<usize>| {
         if !term.is_ascii() {
@@ -173,8 +205,39 @@ mod tests {
         assert_eq!(stem("english", b"\xffrunning"), b"\xffrunning");
         let long = "running".repeat(20).into_bytes();
         assert_eq!(stem("english", &long), long);
-        assert_eq!(Language::by_name(b"chinese"), None);
-        assert_eq!(Language::by_name(b"greek"), None);
+        assert_eq!(stem("greek", "άνθρωποι".as_bytes()), "ανθρωπ".as_bytes());
+        assert_eq!(stem("chinese", b"running"), b"running");
+        assert_eq!(Language::by_name(b"klingon"), None);
+    }
+
+    /// A panic would stop every replica that indexes the word. The Greek stemmer of Snowball 2.0 panics on some of these.
+    #[test]
+    fn words_that_consist_of_endings_have_stems() {
+        let endings = [
+            "ισα", "ιζα", "ισμο", "ακι", "αμε", "ανε", "ματα", "ω", "ş", "ies", "ها", "ость",
+        ];
+        for language in (0..LANGUAGES.len() as u8).map(Language) {
+            for (one, other) in endings
+                .iter()
+                .flat_map(|one| endings.map(|other| (one, other)))
+            {
+                assert!(!language.stem([*one, other].concat().as_bytes()).is_empty());
+            }
+        }
+    }
+
+    #[test]
+    fn chinese_has_a_token_for_each_character() {
+        let (text, mut found) = ("我爱Redis-8，𠀀。a\\-b".as_bytes(), Vec::new());
+        Language::by_name(b"chinese")
+            .unwrap()
+            .tokenize(text, &mut |term, span| {
+                found.push(format!("{}@{span:?}", str::from_utf8(term).unwrap()));
+            });
+        assert_eq!(
+            found.join("|"),
+            "我@0..3|爱@3..6|redis@6..11|8@12..13|𠀀@16..20|a-b@23..27"
+        );
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::{Budget, Projection, Summary};
 use crate::query::{Node, Query, Word};
 use crate::schema::{FieldKind, Schema, shown};
-use crate::text::{Language, StopWords, is_separator, tokenize};
+use crate::text::{Language, StopWords, is_separator};
 use crate::{Error, Work};
 
 /// Redis measures the context of a fragment in bytes, with this many for a word.
@@ -108,8 +108,7 @@ impl<'l> Marker<'l> {
         if highlight.is_none() && summary.is_none() {
             return Ok(text);
         }
-        let language = self.stemmed.contains(identifier).then_some(language);
-        let matches = self.matches(&text, language, budget.work)?;
+        let matches = self.matches(identifier, &text, language, budget.work)?;
         let (pieces, separator) = match summary {
             Some(summary) if matches.is_empty() => (vec![(head(&text, summary), &[][..])], &[][..]),
             Some(summary) => (fragments(&text, &matches, summary), &*summary.separator),
@@ -138,33 +137,42 @@ impl<'l> Marker<'l> {
         Ok(out)
     }
 
-    /// Without a language, tokens are not stemmed.
     fn matches(
         &self,
+        identifier: &[u8],
         text: &[u8],
-        language: Option<Language>,
+        language: Language,
         work: &mut Work,
     ) -> Result<Vec<Match>, Error> {
         work.spend(text.len() as u64)?;
         let listed = self.stop_words.0.as_ref().map_or(0, Vec::len) as u64;
+        let stems = self.stemmed.contains(identifier);
         let mut find = |term: &[u8]| {
             work.spend(STEM_STEPS + listed / 8)?;
             if self.stop_words.contains(term) {
                 return Ok(None);
             }
-            let stem = language.map(|it| it.stem(term)).unwrap_or_default();
+            let stem = if stems {
+                language.stem(term)
+            } else {
+                Vec::new()
+            };
             work.spend(self.words.iter().map(|word| word.steps(term)).sum())?;
             Ok(self.words.iter().position(|word| word.matches(term, &stem)))
         };
-        let (mut matches, mut position, mut outcome) = (Vec::new(), 0, Ok(()));
-        tokenize(text, &mut |term, span| {
-            match find(term) {
-                Ok(word) => matches.extend(word.map(|word| Match {
+        let (mut matches, mut position, mut outcome) = (Vec::<Match>::new(), 0, Ok(()));
+        language.tokenize(text, &mut |term, span| {
+            match (find(term), matches.last_mut()) {
+                // The characters of a Chinese word share one mark.
+                (Ok(Some(_)), Some(last)) if last.span.end == span.start => {
+                    last.span.end = span.end;
+                }
+                (Ok(word), _) => matches.extend(word.map(|word| Match {
                     span,
                     position,
                     word,
                 })),
-                Err(error) => outcome = Err(error),
+                (Err(error), _) => outcome = Err(error),
             }
             position += 1;
         });

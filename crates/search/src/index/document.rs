@@ -221,7 +221,7 @@ pub(super) fn sort_text(field: &Field, value: &[u8]) -> Vec<u8> {
 
 impl Draft {
     /// Values of another type than the field's count as missing.
-    pub(super) fn new(schema: &Schema, field: &Field, values: Values) -> Draft {
+    pub(super) fn new(schema: &Schema, field: &Field, values: Values, language: Language) -> Draft {
         match (&field.kind, values) {
             (FieldKind::Text { .. }, Values::Texts(texts)) => {
                 let mut tokens = Tokens::default();
@@ -229,7 +229,7 @@ impl Draft {
                     if value.is_empty() && field.indexes_empty {
                         tokens.token_ends.push(tokens.bytes.len());
                     }
-                    text::tokenize(value, &mut |token, _| {
+                    language.tokenize(value, &mut |token, _| {
                         if !schema.stop_words.contains(token) {
                             tokens.bytes.extend_from_slice(token);
                             tokens.token_ends.push(tokens.bytes.len());

@@ -101,6 +101,7 @@ impl Store {
                     &self.schema,
                     field,
                     values.next().unwrap_or(Values::Missing),
+                    extracted.language,
                 )
             };
             let drafts = Drafts {

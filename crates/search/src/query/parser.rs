@@ -13,7 +13,7 @@ use super::lexer::{Kind, Lexer, Token, unescape};
 use super::{FUZZY_DISTANCE_MAX, Knn, Node, Proximity, QueryOptions, Word, invalid, shown};
 use crate::Error;
 use crate::schema::{Field, FieldId, FieldKind, Schema};
-use crate::text::{lower_case, tokenize};
+use crate::text::{Language, chinese, lower_case};
 
 /// The longest query. The value of a parameter counts each time that it is used.
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
@@ -301,12 +301,9 @@ impl<'q> Parser<'q> {
                 }
                 Word::Exact(term)
             }
+            word if self.language().is_chinese() => return self.chinese(word),
             Word::Exact(term) if self.stems() => {
-                let stem = self
-                    .options
-                    .language
-                    .unwrap_or(self.schema.language)
-                    .stem(&term);
+                let stem = self.language().stem(&term);
                 Word::Stemmed(term, stem)
             }
             word => word,
@@ -317,7 +314,7 @@ impl<'q> Parser<'q> {
     /// As in Redis, a phrase with a stop word matches nothing, and is an error in dialect 1.
     fn phrase(&mut self, token: Token<'q>) -> Result<Node, Error> {
         let mut terms = Vec::new();
-        tokenize(token.text, &mut |term, span| {
+        self.language().tokenize(token.text, &mut |term, span| {
             if terms.len() <= CLAUSES_MAX {
                 terms.push((term.to_vec(), span));
             }
@@ -341,6 +338,32 @@ impl<'q> Parser<'q> {
         Ok(phrase
             .filter(|_| !self.scope.is_empty())
             .unwrap_or(Node::Nothing))
+    }
+
+    /// The phrase of a word's [pieces](chinese::split). The stars of an affix go to the first and the last.
+    fn chinese(&mut self, word: Word) -> Parsed {
+        let (text, stars) = match &word {
+            Word::Exact(text) => (text, (false, false)),
+            Word::Prefix(text) => (text, (false, true)),
+            Word::Suffix(text) => (text, (true, false)),
+            Word::Infix(text) => (text, (true, true)),
+            _ => return self.in_scope(word).map(Some),
+        };
+        let mut pieces = Vec::new();
+        chinese::split(text, &mut |piece| pieces.push(piece));
+        self.count_clauses(1)?;
+        let mut nodes = Vec::new();
+        for piece in pieces {
+            let stars = (
+                stars.0 && piece.start == 0,
+                stars.1 && piece.end == text.len(),
+            );
+            match affix(text[piece].to_vec(), stars)? {
+                Word::Exact(term) if self.schema.stop_words.contains(&term) => {}
+                word => nodes.push(self.in_scope(word)?),
+            }
+        }
+        Ok(combine(nodes, |nodes| Node::And(nodes, Some(PHRASE))))
     }
 
     fn fuzzy(&mut self) -> Result<Node, Error> {
@@ -373,16 +396,7 @@ impl<'q> Parser<'q> {
             check_pattern(pattern)?;
             return Ok(Word::Pattern(fold(pattern)));
         }
-        let text = fold(&unescape(self.resolve(token)?));
-        Ok(match token.stars {
-            (false, false) => Word::Exact(text),
-            (false, true) => Word::Prefix(text),
-            (true, false) => Word::Suffix(text),
-            (true, true) => {
-                check_pattern(&text)?;
-                Word::Infix(text)
-            }
-        })
+        affix(fold(&unescape(self.resolve(token)?)), token.stars)
     }
 
     /// Takes a word without stars, and returns its text or the value of its parameter.
@@ -445,6 +459,10 @@ impl<'q> Parser<'q> {
             .map(|id| &self.schema.fields[usize::from(*id)])
     }
 
+    fn language(&self) -> Language {
+        self.options.language.unwrap_or(self.schema.language)
+    }
+
     fn stems(&self) -> bool {
         let stems = |field: &Field| matches!(field.kind, FieldKind::Text { stems: true, .. });
         !self.options.is_verbatim && self.fields_in_scope().any(stems)
@@ -453,6 +471,19 @@ impl<'q> Parser<'q> {
     fn is_stop_word(&self, term: &[u8]) -> bool {
         !self.options.keeps_stop_words && self.schema.stop_words.contains(term)
     }
+}
+
+/// A text with a star before it, after it, or both.
+fn affix(text: Vec<u8>, stars: (bool, bool)) -> Result<Word, Error> {
+    Ok(match stars {
+        (false, false) => Word::Exact(text),
+        (false, true) => Word::Prefix(text),
+        (true, false) => Word::Suffix(text),
+        (true, true) => {
+            check_pattern(&text)?;
+            Word::Infix(text)
+        }
+    })
 }
 
 fn is_plain(token: Token<'_>) -> bool {

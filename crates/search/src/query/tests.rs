@@ -148,6 +148,19 @@ fn words_are_resolved() {
 }
 
 #[test]
+fn a_chinese_word_is_the_phrase_of_its_characters() {
+    check(
+        "LANGUAGE chinese",
+        r#"
+        编程 running ==> AND{EXACT {编 程} running}
+        @t:"我爱，Redis" ==> EXACT {@t:我 @t:爱 @t:redis}
+        the数据re* ==> EXACT {数 据 PREFIX{re*}}
+        ， 我 ==> 我
+    "#,
+    );
+}
+
+#[test]
 fn numbers_points_and_attributes_are_read() {
     check(
         "VERBATIM",
