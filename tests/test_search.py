@@ -154,6 +154,17 @@ def test_each_document_has_its_language(node):
         assert call("FT.SEARCH", "i", "编程", "LANGUAGE", "chinese", "HIGHLIGHT") == [1, b"2", [b"a", marked]]
 
 
+def test_a_phonetic_field_matches_words_that_sound_alike(node):
+    with node.connect() as connection:
+        call = connection.call
+        call("FT.CREATE", "i", "SCHEMA", "a", "TEXT", "PHONETIC", "dm:en", "b", "TEXT")
+        for key, name in [("1", "John"), ("2", "Jon"), ("3", "Jack")]:
+            call("HSET", key, "a", name, "b", name)
+        queries = ["jon", "jon=>{$phonetic: true}", "jon=>{$phonetic: false}", "@b:jon", '"jon"']
+        assert [keys(connection, it) for it in queries] == ["2 1", "2 1", "2", "2", "2"]
+        assert call("FT.SEARCH", "i", "jon", "HIGHLIGHT")[4] == [b"a", b"<b>John</b>", b"b", b"John"]
+
+
 def test_replies_in_resp3(node):
     with node.connect() as connection:
         connection.call("HELLO", 3)

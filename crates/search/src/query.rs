@@ -72,7 +72,7 @@ pub enum Node {
     Nothing,
     /// A token in one of these `TEXT` fields, in ascending order. An empty [`Word::Exact`] matches the empty values of `INDEXEMPTY` fields.
     Word(Vec<FieldId>, Word),
-    /// One of these tags, in lower case unless the field is case-sensitive. None is [`Word::Stemmed`] or [`Word::Fuzzy`].
+    /// One of these tags, in lower case unless the field is case-sensitive. None is [`Word::Stemmed`], [`Word::Sound`] or [`Word::Fuzzy`].
     Tags(FieldId, Vec<Word>),
     /// A number in that range. Its lower bound may be above its upper bound; neither is NaN.
     Range(FieldId, Bound<f64>, Bound<f64>),
@@ -101,6 +101,8 @@ pub enum Word {
     Exact(Vec<u8>),
     /// That one, and in fields that stem, all with this stem.
     Stemmed(Vec<u8>, Vec<u8>),
+    /// Those with this phonetic code. Its fields are `PHONETIC`.
+    Sound(Vec<u8>),
     /// `foo*`.
     Prefix(Vec<u8>),
     /// `*foo`.

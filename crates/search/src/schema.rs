@@ -146,6 +146,8 @@ pub struct Field {
     pub indexes_empty: bool,
     /// `INDEXMISSING`.
     pub indexes_missing: bool,
+    /// `PHONETIC`. As in Redis, all its matchers are the same.
+    pub is_phonetic: bool,
     /// `WITHSUFFIXTRIE`, which is a hint.
     pub has_suffix_trie: bool,
 }

@@ -1,6 +1,7 @@
 //! How text becomes terms: tokens, lower case, stop words and stems.
 
 pub(crate) mod chinese;
+pub(crate) mod metaphone;
 
 use std::ops::Range;
 

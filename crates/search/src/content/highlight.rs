@@ -21,10 +21,11 @@ pub(super) struct Marker<'l> {
     projection: &'l Projection,
     stop_words: &'l StopWords,
     words: Vec<&'l Word>,
-    /// The identifiers of the fields that are highlighted, summarized and stemmed.
+    /// The identifiers of the fields that are highlighted, summarized, stemmed and phonetic.
     highlighted: BTreeSet<&'l [u8]>,
     summarized: BTreeSet<&'l [u8]>,
     stemmed: BTreeSet<&'l [u8]>,
+    phonetic: BTreeSet<&'l [u8]>,
 }
 
 /// A token that matches.
@@ -83,6 +84,7 @@ impl<'l> Marker<'l> {
         let stemmed = (schema.fields.iter())
             .filter(|it| matches!(it.kind, FieldKind::Text { stems: true, .. }))
             .map(|it| it.identifier.text.as_slice());
+        let phonetic = schema.fields.iter().filter(|it| it.is_phonetic);
         Ok(Some(Marker {
             projection,
             stop_words: &schema.stop_words,
@@ -90,6 +92,7 @@ impl<'l> Marker<'l> {
             highlighted,
             summarized,
             stemmed: stemmed.collect(),
+            phonetic: phonetic.map(|it| it.identifier.text.as_slice()).collect(),
         }))
     }
 
@@ -147,6 +150,7 @@ impl<'l> Marker<'l> {
         work.spend(text.len() as u64)?;
         let listed = self.stop_words.0.as_ref().map_or(0, Vec::len) as u64;
         let stems = self.stemmed.contains(identifier);
+        let is_phonetic = self.phonetic.contains(identifier);
         let mut find = |term: &[u8]| {
             work.spend(STEM_STEPS + listed / 8)?;
             if self.stop_words.contains(term) {
@@ -158,7 +162,9 @@ impl<'l> Marker<'l> {
                 Vec::new()
             };
             work.spend(self.words.iter().map(|word| word.steps(term)).sum())?;
-            Ok(self.words.iter().position(|word| word.matches(term, &stem)))
+            Ok(self.words.iter().position(|word| {
+                (is_phonetic || !matches!(word, Word::Sound(_))) && word.matches(term, &stem)
+            }))
         };
         let (mut matches, mut position, mut outcome) = (Vec::<Match>::new(), 0, Ok(()));
         language.tokenize(text, &mut |term, span| {

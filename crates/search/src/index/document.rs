@@ -8,7 +8,7 @@ use super::lexicon::{Dictionary, Lexicon, TermId, entry_bytes};
 use super::{allocation_bytes, ordered};
 use crate::schema::{Field, FieldId, FieldKind, Schema};
 use crate::source::Values;
-use crate::text::{self, Language};
+use crate::text::{self, Language, metaphone};
 
 /// In the end of a field's cells: the document lacks the field.
 const MISSING: u32 = 1 << 31;
@@ -22,7 +22,7 @@ const VALUE_GAP: u32 = 99;
 ///
 /// - `TAG`: two for the sort key, the number of tags, and their terms in ascending order. The sort key is a range of `sort_texts`,
 ///   or a term and [`NONE`], or [`NONE`] twice.
-/// - `TEXT`: the same, with a term for each token and each stem; then the position of each; then the position after each value;
+/// - `TEXT`: the same, with a term for each token, stem and sound; then the position of each; then the position after each value;
 ///   then the [place](Occurrences::place) of its first token.
 /// - `NUMERIC`: two for each number, which is [`ordered`].
 /// - `GEO`: two for the bits of each longitude and latitude.
@@ -178,8 +178,13 @@ impl Tokens {
         &self.bytes[start..self.token_ends[position]]
     }
 
-    /// Each token and stem with its position, in ascending order.
-    fn intern(&self, language: Option<Language>, lexicon: &mut Lexicon) -> Vec<(TermId, u32)> {
+    /// Each token, stem and sound with its position, in ascending order.
+    fn intern(
+        &self,
+        language: Option<Language>,
+        is_phonetic: bool,
+        lexicon: &mut Lexicon,
+    ) -> Vec<(TermId, u32)> {
         let mut positions: Vec<u32> = (0..self.token_ends.len() as u32).collect();
         positions.sort_unstable_by_key(|position| self.get(*position));
         let mut all = Vec::with_capacity(positions.len());
@@ -188,8 +193,11 @@ impl Tokens {
             let stem = language.map(|language| language.stem(token));
             let stem = stem.filter(|stem| stem != token);
             let stem = stem.map(|stem| lexicon.intern(Dictionary::Stems, &stem));
+            let sound = is_phonetic.then(|| metaphone::of_token(token)).flatten();
+            let sound = sound.map(|code| lexicon.intern(Dictionary::Sounds, &code));
             for term in stem
                 .into_iter()
+                .chain(sound)
                 .chain([lexicon.intern(Dictionary::Words, token)])
             {
                 all.extend(run.iter().map(|position| (term, *position)));
@@ -301,7 +309,7 @@ impl Drafts {
                     && document.sort_text(field, lexicon) == key.as_deref()
                     && old.distinct().all(|(term, positions)| {
                         let term = lexicon.term(term);
-                        term.dictionary == Dictionary::Stems
+                        term.dictionary != Dictionary::Words
                             || positions.iter().all(|at| *tokens.get(*at) == *term.text)
                     })
             }
@@ -346,7 +354,8 @@ impl Drafts {
             let mut flag = 0;
             match (draft, &field.kind) {
                 (Draft::Text(tokens, key), FieldKind::Text { weight, stems }) => {
-                    let all = tokens.intern(stems.then_some(self.language), lexicon);
+                    let all =
+                        tokens.intern(stems.then_some(self.language), field.is_phonetic, lexicon);
                     cells.extend(key.as_ref().map_or([NONE; 2], &mut keep));
                     cells.push(all.len() as u32);
                     cells.extend(all.iter().map(|(term, _)| term));

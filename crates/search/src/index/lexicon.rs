@@ -1,4 +1,4 @@
-//! Words, stems and tags, each with the live documents that have it.
+//! Words, stems, sounds and tags, each with the live documents that have it.
 //!
 //! Invariant: a term keeps its number and stays in its dictionary while any document has it, also a retired one.
 
@@ -27,6 +27,8 @@ pub(super) enum Dictionary {
     Words,
     /// Their stems. A token that is its own stem has none here.
     Stems,
+    /// The phonetic codes of those in `PHONETIC` fields.
+    Sounds,
     /// The tags of a field.
     Tags(FieldId),
 }
@@ -36,7 +38,8 @@ impl Dictionary {
         match self {
             Dictionary::Words => 0,
             Dictionary::Stems => 1,
-            Dictionary::Tags(field) => 2 + usize::from(field),
+            Dictionary::Sounds => 2,
+            Dictionary::Tags(field) => 3 + usize::from(field),
         }
     }
 }
@@ -134,7 +137,7 @@ impl Lexicon {
     pub(super) fn new(fields: usize) -> Lexicon {
         Lexicon {
             terms: Slab::default(),
-            dictionaries: vec![BTreeMap::new(); 2 + fields],
+            dictionaries: vec![BTreeMap::new(); 3 + fields],
             words: 0,
             records: 0,
             lists: 0,

@@ -166,6 +166,9 @@ impl<'a> Plan<'a> {
             let fields = fields.iter().copied().filter(is_wanted).collect();
             Terms::new(&store.lexicon, dictionary, fields, wanted, work).map(Plan::Words)
         };
+        if let Word::Sound(code) = word {
+            return words(Dictionary::Sounds, false, (&[code], Vec::new()));
+        }
         let (texts, patterns) = split(std::slice::from_ref(word));
         let own = words(Dictionary::Words, false, (&texts, patterns))?;
         let Word::Stemmed(text, stem) = word else {

@@ -5,7 +5,7 @@
 use super::lexer::{Kind, Token};
 use super::options::parse_number;
 use super::parser::{Parsed, Parser};
-use super::{Knn, Node, Proximity, VectorProbe, invalid, keyword, shown};
+use super::{Knn, Node, Proximity, VectorProbe, Word, invalid, keyword, shown};
 use crate::Error;
 use crate::request::RESULTS_MAX;
 use crate::schema::{FieldKind, VectorField};
@@ -56,9 +56,14 @@ impl<'q> Parser<'q> {
                     slop = Some(u32::try_from(number.ok_or_else(bad)?).ok());
                 }
                 ("INORDER", _) => is_in_order = Some(boolean(value).ok_or_else(bad)?),
-                ("PHONETIC", _) => {
-                    if boolean(value).ok_or_else(bad)? {
-                        return Err(invalid("$phonetic is not supported"));
+                ("PHONETIC", node) => {
+                    let is_wanted = boolean(value).ok_or_else(bad)?;
+                    let lacks_sounds =
+                        (node.as_mut()).is_some_and(|it| !keep_sounds(it, is_wanted));
+                    if is_wanted && lacks_sounds {
+                        return Err(invalid(
+                            "field does not support phonetics: $phonetic needs a plain word in a PHONETIC field, and no VERBATIM",
+                        ));
                     }
                 }
                 (_, Some(Node::VectorRange(probe, _))) => self.range_attribute(probe, attribute)?,
@@ -225,6 +230,25 @@ impl<'q> Parser<'q> {
             return Ok(());
         };
         Err(invalid(problem))
+    }
+}
+
+/// Returns whether a clause matches words by their sound, and ends that unless it is wanted.
+fn keep_sounds(node: &mut Node, is_wanted: bool) -> bool {
+    match node {
+        Node::Word(_, Word::Sound(_)) => {
+            if !is_wanted {
+                *node = Node::Nothing;
+            }
+            true
+        }
+        Node::And(nodes, _) | Node::Or(nodes) => {
+            (nodes.iter_mut()).fold(false, |any, node| keep_sounds(node, is_wanted) | any)
+        }
+        Node::Not(node) | Node::Optional(node) | Node::Weighted(_, node) => {
+            keep_sounds(node, is_wanted)
+        }
+        _ => false,
     }
 }
 

@@ -110,6 +110,7 @@ impl Printer<'_> {
         let (before, text, after) = match word {
             Word::Exact(term) if term.is_empty() => ("\"", term, "\""),
             Word::Exact(term) => ("", term, ""),
+            Word::Sound(code) => ("<", code, "(expanded)"),
             Word::Prefix(part) => ("PREFIX{", part, "*}"),
             Word::Suffix(part) => ("SUFFIX{*", part, "}"),
             Word::Infix(part) => ("INFIX{*", part, "*}"),

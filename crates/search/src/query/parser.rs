@@ -13,7 +13,7 @@ use super::lexer::{Kind, Lexer, Token, unescape};
 use super::{FUZZY_DISTANCE_MAX, Knn, Node, Proximity, QueryOptions, Word, invalid, shown};
 use crate::Error;
 use crate::schema::{Field, FieldId, FieldKind, Schema};
-use crate::text::{Language, chinese, lower_case};
+use crate::text::{Language, chinese, lower_case, metaphone};
 
 /// The longest query. The value of a parameter counts each time that it is used.
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
@@ -302,13 +302,31 @@ impl<'q> Parser<'q> {
                 Word::Exact(term)
             }
             word if self.language().is_chinese() => return self.chinese(word),
-            Word::Exact(term) if self.stems() => {
-                let stem = self.language().stem(&term);
-                Word::Stemmed(term, stem)
-            }
+            Word::Exact(term) if !self.options.is_verbatim => return self.expanded(term).map(Some),
             word => word,
         };
         self.in_scope(word).map(Some)
+    }
+
+    /// A term, with the others that have its stem or its sound in the fields that match by those.
+    fn expanded(&mut self, term: Vec<u8>) -> Result<Node, Error> {
+        let is_phonetic = |id: &FieldId| self.schema.fields[usize::from(*id)].is_phonetic;
+        let phonetic = Vec::from_iter(self.scope.iter().copied().filter(is_phonetic));
+        let code = (!phonetic.is_empty()).then(|| metaphone::code(&term));
+        let stems = |field: &Field| matches!(field.kind, FieldKind::Text { stems: true, .. });
+        let stem = (self.fields_in_scope().any(stems)).then(|| self.language().stem(&term));
+        let node = self.in_scope(match stem {
+            Some(stem) => Word::Stemmed(term, stem),
+            None => Word::Exact(term),
+        })?;
+        let Some(code) = code else {
+            return Ok(node);
+        };
+        self.count_clauses(1 + phonetic.len() / 64)?;
+        Ok(Node::Or(vec![
+            node,
+            Node::Word(phonetic, Word::Sound(code)),
+        ]))
     }
 
     /// As in Redis, a phrase with a stop word matches nothing, and is an error in dialect 1.
@@ -461,11 +479,6 @@ impl<'q> Parser<'q> {
 
     fn language(&self) -> Language {
         self.options.language.unwrap_or(self.schema.language)
-    }
-
-    fn stems(&self) -> bool {
-        let stems = |field: &Field| matches!(field.kind, FieldKind::Text { stems: true, .. });
-        !self.options.is_verbatim && self.fields_in_scope().any(stems)
     }
 
     fn is_stop_word(&self, term: &[u8]) -> bool {

@@ -175,7 +175,7 @@ fn numbers_points_and_attributes_are_read() {
         @t:(b=>{$weight:2} | c) => { $weight: 0.5 } ==> OR{@t:b => {$weight: 2;} @t:c} => {$weight: 0.5;}
         (b c)=>{$slop:$k; $inorder:true;} ==> AND{b c} => {$slop: 5; $inorder: true;}
         b=>{$weight:-1} ==> Invalid value (-1) for `weight`
-        b=>{$phonetic:true} ==> $phonetic is not supported
+        b=>{$phonetic:true} ==> field does not support phonetics: $phonetic needs a plain word in a PHONETIC field, and no VERBATIM
         b=>{$epsilon:1} ==> Invalid attribute epsilon
     "#,
     );

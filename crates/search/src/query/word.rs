@@ -1,6 +1,7 @@
-//! Whether a term or a tag matches a [`Word`]. Nothing here allocates or recurses.
+//! Whether a term or a tag matches a [`Word`]. Nothing here recurses.
 
 use super::Word;
+use crate::text::metaphone;
 
 /// The largest distance of a fuzzy term, `%%%foo%%%`.
 pub const FUZZY_DISTANCE_MAX: u8 = 3;
@@ -11,6 +12,7 @@ impl Word {
         match self {
             Word::Exact(word) => term == word,
             Word::Stemmed(word, wanted) => term == word || !stem.is_empty() && stem == wanted,
+            Word::Sound(code) => metaphone::of_token(term).as_ref() == Some(code),
             Word::Prefix(part) => term.starts_with(part),
             Word::Suffix(part) => term.ends_with(part),
             Word::Infix(part) => part.is_empty() || term.windows(part.len()).any(|at| at == part),
@@ -27,7 +29,11 @@ impl Word {
                 .split(|byte| b"*?\\".contains(byte))
                 .next()
                 .unwrap_or_default(),
-            Word::Stemmed(..) | Word::Suffix(_) | Word::Infix(_) | Word::Fuzzy(..) => &[],
+            Word::Stemmed(..)
+            | Word::Sound(_)
+            | Word::Suffix(_)
+            | Word::Infix(_)
+            | Word::Fuzzy(..) => &[],
         }
     }
 
@@ -36,6 +42,7 @@ impl Word {
         let steps = match self {
             Word::Infix(part) | Word::Pattern(part) => term.len().saturating_mul(part.len()) / 8,
             Word::Fuzzy(word, distance) => usize::from(*distance) * (4 + word.len() / 2),
+            Word::Sound(_) => 20 + term.len(),
             _ => 0,
         };
         1 + steps as u64

@@ -213,6 +213,7 @@ fn field(identifier: &[u8], key_type: KeyType, args: &mut Args<'_>) -> Result<Fi
         is_indexed: true,
         indexes_empty: false,
         indexes_missing: false,
+        is_phonetic: false,
         has_suffix_trie: false,
     };
     while field_option(&mut field, args)? {}
@@ -254,7 +255,11 @@ fn field_option(field: &mut Field, args: &mut Args<'_>) -> Result<bool, Error> {
             *weight = args.number("weight", 0.0..=WEIGHT_MAX)?;
         }
         FieldKind::Text { .. } if !may_be_name && args.take("PHONETIC") => {
-            return unsupported("PHONETIC");
+            let matcher = keyword(args.value("PHONETIC")?);
+            if !["DM:EN", "DM:FR", "DM:PT", "DM:ES"].contains(&matcher.as_str()) {
+                return invalid("PHONETIC requires dm:en, dm:fr, dm:pt or dm:es");
+            }
+            field.is_phonetic = true;
         }
         FieldKind::Text { stems, .. } if args.take("NOSTEM") => *stems = false,
         FieldKind::Tag { separator, .. } if !may_be_name && args.take("SEPARATOR") => {

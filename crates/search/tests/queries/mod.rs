@@ -7,7 +7,7 @@ use search::request::{RESULTS_MAX, Search};
 use search::schema::{FieldId, FieldKind, Schema};
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
-    let text = "SCHEMA t TEXT u TEXT NOSTEM INDEXEMPTY x TEXT NOINDEX g TAG INDEXMISSING n NUMERIC p GEO \
+    let text = "SCHEMA t TEXT PHONETIC dm:en u TEXT NOSTEM INDEXEMPTY x TEXT NOINDEX g TAG INDEXMISSING n NUMERIC p GEO \
         v VECTOR HNSW 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
     let args: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
     Schema::parse(&args).expect("the schema is valid")

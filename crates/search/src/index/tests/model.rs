@@ -159,6 +159,14 @@ impl Totals<'_> {
             Node::Or(nodes) => self.unite(nodes.iter().map(|node| self.sum(entry, node))),
             Node::Optional(node) => self.sum(entry, node),
             Node::Weighted(weight, node) => weight * self.sum(entry, node),
+            Node::Word(_, Word::Sound(_)) => {
+                let having = self.model.0.values().filter(|it| it.matches(node));
+                self.term(
+                    entry,
+                    entry.places(node).len() as f64,
+                    having.count() as f64,
+                )
+            }
             Node::Word(_, word) => {
                 let mut frequencies = BTreeMap::new();
                 for token in entry.places(node) {

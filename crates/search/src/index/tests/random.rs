@@ -3,7 +3,7 @@
 use super::*;
 
 const WORDS: [&str; 10] = [
-    "run", "running", "Runs", "fox", "foxes", "box", "the", "red", "bed", "x",
+    "run", "running", "Runs", "fox", "foxes", "box", "the", "red", "rod", "x",
 ];
 const TAGS: [&str; 6] = ["a", "ab", "abc", "b", "cb", ""];
 const NUMBERS: [f64; 8] = [
@@ -94,6 +94,11 @@ fn word(rng: &mut Rng, texts: &[&str], kinds: u64) -> Word {
 }
 
 fn text(rng: &mut Rng) -> Node {
+    if rng.below(10) == 0 {
+        // `red` and `rod` sound alike, and `x` is too short to have its code.
+        let code = *rng.pick(&["RN", "RNS", "FKS", "FKSS", "RT", "S"]);
+        return Node::Word(vec![BODY], Word::Sound(code.into()));
+    }
     let fields = rng.pick(&[&[TITLE][..], &[BODY], &[TITLE, BODY]]).to_vec();
     Node::Word(fields, word(rng, &WORDS, 12))
 }
