@@ -66,7 +66,7 @@ fn get(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         let value = setting.map_or_else(|| UNLIMITED.into(), |it| settings.text_of(it));
         (Reply::Simple(name), bulk(value))
     });
-    Reply::Pairs(pairs.collect())
+    Reply::ByKey(pairs.collect())
 }
 
 fn set(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
