@@ -141,6 +141,10 @@ def test_documents_by_key_and_profiles(make_node):
         assert "QUERY" in error(connection, "FT.PROFILE", "i", "SEARCH", "LIMITED", "QUERY")
         assert "cursor" in error(connection, "FT.PROFILE", "i", "AGGREGATE", "QUERY", "*", "WITHCURSOR")
 
+        assert error(connection, "FT.DEL", "i", "d:1", "d:2") == "ERR syntax error"
+        assert [call("FT.DEL", "i", it) for it in ("d:1", "d:1", "other")] == [1, 0, 0]
+        assert (keys(connection), call("EXISTS", "d:1"), call("EXISTS", "other")) == ("d:2", 0, 1)
+
 
 def test_each_document_has_its_language(node):
     with node.connect() as connection:
@@ -311,6 +315,7 @@ def test_a_user_needs_all_keys_of_an_index(node):
             ("FT.ALIASDEL", "alias"),
             ("FT.CREATE", "wider", "PREFIX", 1, "d", "SCHEMA", "n", "NUMERIC"),
             ("FT.DROPINDEX", "i", "DD"),
+            ("FT.DEL", "i", "d:1"),
         ]:
             assert error(connection, *words).startswith("NOPERM"), words
 
@@ -320,8 +325,8 @@ def test_the_categories_are_those_of_redis(node):
         return " ".join(sorted(it[3:] for it in node.client().acl_cat(category) if it.startswith("ft.")))
 
     assert commands("read") == "aggregate cursor|del cursor|read get mget profile search tagvals"
-    assert commands("write") == "dropindex"
-    assert commands("admin") == "_list config|get config|set get mget"
+    assert commands("write") == "del dropindex"
+    assert commands("admin") == "_list config|get config|set del get mget"
     assert commands("dangerous") == "config|set dropindex tagvals"
 
 

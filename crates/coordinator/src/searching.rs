@@ -4,7 +4,7 @@
 //! - `defaults` applies the `search-*` settings to a call.
 //! - `rounds` reads an index on all shards at one moment.
 //! - `aggregation` runs the steps of `FT.AGGREGATE`, and its cursors.
-//! - `documents` and `profile` are searches with other replies.
+//! - `documents` reads and deletes documents by key, and `profile` times a search.
 //! - `replies` and `description` give the replies their shapes.
 //!
 //! A call starts with the definitions that its node knows. Each shard confirms the one that it uses, and shard 0 has the last word.
@@ -73,6 +73,7 @@ pub enum Verb {
     Get,
     MGet,
     Profile,
+    Del,
 }
 
 /// A client's call. Its arity is checked, and the cluster's format has [`base::Feature::Search`].
@@ -204,6 +205,7 @@ impl<H: Host> Searcher<'_, H> {
             Verb::Cursor => self.use_cursor(args).await,
             Verb::Get => Ok(self.documents(args[1], &args[2..]).await?.remove(0)),
             Verb::MGet => Ok(Reply::Array(self.documents(args[1], &args[2..]).await?)),
+            Verb::Del => self.delete_document(args).await,
             Verb::Profile => self.profile(args).await,
         }
     }

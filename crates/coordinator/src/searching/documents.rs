@@ -1,16 +1,30 @@
-//! `FT.GET` and `FT.MGET`, which are searches for keys.
+//! Documents by key: `FT.GET` and `FT.MGET`, which are searches, and `FT.DEL`.
 
 use std::collections::BTreeMap;
 
 use commands::Reply;
+use commands::argument::{SYNTAX, is};
 use commands::searching::{ANSWER_BYTES, Call};
 use keyspace::indexes::row_bytes;
 use search::query::LIST_ARGUMENTS_MAX;
 
 use super::{Outcome, Searcher, Stop, replies};
-use crate::{Host, refusals};
+use crate::{Host, cross, refusals};
 
 impl<H: Host> Searcher<'_, H> {
+    /// Deletes a key under one of the index's prefixes, which is what the user's access is checked for.
+    pub(super) async fn delete_document(&mut self, args: &[&[u8]]) -> Outcome {
+        let target = self.target(args[1])?;
+        self.permit(&target.schema, true)?;
+        Ok(match args[3..] {
+            // An index has no document without its key, so `DD` is implied.
+            [option] if !is(option, "dd") => SYNTAX,
+            [_, _, ..] => SYNTAX,
+            _ if !target.schema.covers(args[2]) => Reply::ZERO,
+            _ => cross::unlink(self.host, self.rng.draw(), &args[2..3]).await,
+        })
+    }
+
     /// For each key, its fields and values, or null unless the index has it.
     pub(super) async fn documents(
         &mut self,

@@ -215,6 +215,18 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             syntax: "index document [document ...]",
         }
     ),
+    command!(
+        Del,
+        WRITE {
+            name: "ft.del",
+            arity: -3,
+            categories: Categories::SEARCH
+                .with(Categories::WRITE)
+                .with(Categories::ADMIN),
+            summary: "Deletes a key that has one of the prefixes of an index.",
+            syntax: "index document [DD]",
+        }
+    ),
     SessionCommand {
         spec: Spec {
             name: "ft.cursor",
