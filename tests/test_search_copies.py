@@ -138,7 +138,7 @@ def test_without_sync_the_definitions_come_from_ft_info(node, make_node, tmp_pat
     assert b"documents" in content and b"hashes" not in content
 
     call(node, "ACL", "SETUSER", "limited", "-ft._list")
-    assert "may not run FT._LIST" in report(source, target)["warnings"][0]
+    assert "may not run FT._LIST" in not_taken(report(source, target, code=3))["all"]
 
 
 def test_what_does_not_travel_between_piccolo_and_redis_is_listed(node, tmp_path):
