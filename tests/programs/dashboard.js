@@ -4,5 +4,6 @@ require('./dashboard/harness').run({
   ...require('./dashboard/data'),
   ...require('./dashboard/keys'),
   ...require('./dashboard/operations'),
+  ...require('./dashboard/search'),
   ...require('./dashboard/types'),
 });

@@ -88,7 +88,7 @@ export const pairs = (items) => items.flatMap((item, index) => (index % 2 ? [] :
  * A map, which RESP2 sends as alternating names and values.
  * @type {(items: Reply[]) => Record<string, Reply>}
  */
-export const record = (items) => Object.fromEntries(pairs(items).map(([name, value]) => [decode(name), value]));
+export const record = (items) => Object.fromEntries(pairs(items).map(([name, value]) => [typeof name === 'string' ? name : decode(name), value]));
 
 /** @type {(bytes: Uint8Array, count: number) => Reply[]} */
 function parseReplies(bytes, count) {

@@ -15,6 +15,7 @@ import { keys } from './views/keys.js';
 import { brand, login } from './views/login.js';
 import { metrics } from './views/metrics.js';
 import { overview } from './views/overview.js';
+import { search } from './views/search.js';
 import { shards } from './views/shards.js';
 import { slowlog } from './views/slowlog.js';
 
@@ -23,7 +24,7 @@ import { slowlog } from './views/slowlog.js';
 /** How often sources are checked for being due. */
 const TICK_MS = 200;
 
-/** @type {{ id: import('./icons.js').IconName, title: string, group?: string, open: () => View }[]} */
+/** @type {{ id: import('./icons.js').IconName, title: string, group?: string, open: (parameters: URLSearchParams) => View }[]} */
 const PAGES = [
   { id: 'overview', title: 'Overview', open: overview, group: 'Cluster' },
   { id: 'shards', title: 'Shards', open: shards },
@@ -31,6 +32,7 @@ const PAGES = [
   { id: 'events', title: 'Events', open: events },
   { id: 'clients', title: 'Clients', open: clients },
   { id: 'keys', title: 'Keys', open: keys, group: 'Data' },
+  { id: 'search', title: 'Search', open: search },
   { id: 'console', title: 'Console', open: commandConsole },
   { id: 'families', title: 'Families', open: families },
   { id: 'backups', title: 'Backups', open: backups },
@@ -78,14 +80,15 @@ function poll() {
 }
 
 function navigate() {
-  const page = PAGES.find(({ id }) => `#${id}` === location.hash) ?? PAGES[0];
+  const [anchor, parameters] = location.hash.split('?');
+  const page = PAGES.find(({ id }) => `#${id}` === anchor) ?? PAGES[0];
   patch(navigation, ...PAGES.flatMap((each) => [
     each.group && h('small', '', each.group),
     h('a', { href: `#${each.id}`, 'aria-current': each === page && 'page' }, icon(each.id), each.title),
   ]));
   patch(title, page.title);
   document.title = `${page.title} · Piccolo`;
-  view = page.open();
+  view = page.open(new URLSearchParams(parameters));
   if (view.refresh) view.sources = [new Source('this page', view.refresh)];
   content.replaceChildren(view.element);
   poll();

@@ -4,7 +4,7 @@ import { attempt } from '../api.js';
 import { ask, bytesField } from '../dialog.js';
 import { button, form, h, select } from '../dom.js';
 import { KeyScan } from '../key-scan.js';
-import { decode, encode, fromByteString, toByteString, unescapeBytes } from '../text.js';
+import { decode, encode, escapeBytes, fromByteString, showName, toByteString, unescapeBytes } from '../text.js';
 import { KeyPanel, elementField } from './key.js';
 import { KeyList } from './key-list.js';
 import { KEY_TYPES, callIf, typeLabel } from './key-types.js';
@@ -56,8 +56,11 @@ function create(db, onCreated) {
   });
 }
 
-/** @returns {import('../dom.js').View} */
-export function keys() {
+/** @param {Uint8Array} key Of database 0. The link opens it on this page. */
+export const keyLink = (key) => h('a', { href: `#keys?${new URLSearchParams({ key: escapeBytes(key) })}` }, showName(key));
+
+/** @type {(parameters: URLSearchParams) => import('../dom.js').View} */
+export function keys(parameters) {
   const db = select('Database', Array.from({ length: DATABASES_MIN }, (_, number) => [String(number), `db${number}`]));
   // If the node does not respond, the scan reports that.
   countDatabases().then((count) => {
@@ -105,6 +108,8 @@ export function keys() {
   db.onchange = type.onchange = search;
   delimiter.onchange = () => list.draw();
   search();
+  const linked = parameters.get('key');
+  if (linked !== null) open({ id: toByteString(unescapeBytes(linked)) });
   const add = button('New key', () => create(list.scan.db, (key) => open(list.scan.entryOf(key))), 'primary');
   const toolbar = form('row toolbar', search, db, type, pattern, h('button', '', 'Search'), add);
   return { element: h('div', 'stack', toolbar, browser), refresh };

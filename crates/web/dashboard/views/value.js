@@ -8,7 +8,7 @@ import { show, showName, utf8 } from '../text.js';
 /** A longer value is truncated, and neither formatted nor editable. */
 export const VALUE_BYTES_MAX = 256 * 1024;
 const PREVIEW_CHARACTERS = 100;
-/** Of one stream message. */
+/** Of one stream message or document. */
 const FIELDS_MAX = 50;
 /** Deeper levels are not indented further. */
 const INDENT_MAX = 20;
@@ -70,7 +70,7 @@ export function valueCell(value) {
   return details;
 }
 
-/** @param {Uint8Array[]} fields The alternating names and values of a stream message. */
+/** @param {Uint8Array[]} fields The alternating names and values of a stream message or a document. */
 export function fieldsCell(fields) {
   const shown = pairs(fields.slice(0, 2 * FIELDS_MAX));
   const omitted = fields.length / 2 - shown.length;
