@@ -8,6 +8,8 @@ use anyhow::{Context, Result, bail};
 
 /// The longest bulk that is taken for an answer.
 const MAX_BULK_BYTES: usize = 1024 * 1024;
+/// A pipeline up to this size is sent in one write.
+const SEND_BYTES: usize = 64 * 1024;
 
 /// A connection to a server of this machine.
 pub(crate) struct Connection {
@@ -20,8 +22,25 @@ pub(crate) enum Answer {
     Simple(String),
     Integer(u64),
     Bulk(String),
+    Array(Vec<Answer>),
     /// A refusal, such as `LOADING ...`.
     Error(String),
+}
+
+impl Answer {
+    /// The integer of that name in an array of alternating names and values.
+    pub(crate) fn integer_named(&self, name: &str) -> Result<u64> {
+        if let Answer::Array(parts) = self {
+            for pair in parts.chunks(2) {
+                if let [Answer::Simple(it), Answer::Integer(value)] = pair
+                    && it == name
+                {
+                    return Ok(*value);
+                }
+            }
+        }
+        bail!("there is no {name} in {self:?}")
+    }
 }
 
 impl Connection {
@@ -46,16 +65,30 @@ impl Connection {
 
     /// Sends a command whose arguments may be large or binary, and waits for the answer.
     pub(crate) fn call(&mut self, words: &[&[u8]]) -> Result<Answer> {
-        let mut stream = io::BufWriter::new(self.stream.get_mut());
-        write!(stream, "*{}\r\n", words.len())?;
-        for word in words {
-            write!(stream, "${}\r\n", word.len())?;
-            stream.write_all(word)?;
-            stream.write_all(b"\r\n")?;
-        }
-        stream.flush()?;
-        drop(stream);
+        self.send([words])?;
         answer(&mut self.stream)
+    }
+
+    /// The same for a pipeline, whose commands or answers must fit the socket's buffers.
+    pub(crate) fn call_all(&mut self, commands: &[Vec<Vec<u8>>]) -> Result<Vec<Answer>> {
+        self.send(commands.iter().map(Vec::as_slice))?;
+        commands.iter().map(|_| answer(&mut self.stream)).collect()
+    }
+
+    fn send<'a, W: AsRef<[u8]> + 'a>(
+        &mut self,
+        commands: impl IntoIterator<Item = &'a [W]>,
+    ) -> io::Result<()> {
+        let mut stream = io::BufWriter::with_capacity(SEND_BYTES, self.stream.get_mut());
+        for words in commands {
+            write!(stream, "*{}\r\n", words.len())?;
+            for word in words.iter().map(W::as_ref) {
+                write!(stream, "${}\r\n", word.len())?;
+                stream.write_all(word)?;
+                stream.write_all(b"\r\n")?;
+            }
+        }
+        stream.flush()
     }
 
     /// Sends inline commands together and waits for all answers, whatever they are but a refusal.
@@ -95,6 +128,10 @@ fn answer(from: &mut impl BufRead) -> Result<Answer> {
         "+" => Answer::Simple(rest.to_owned()),
         "-" => Answer::Error(rest.to_owned()),
         ":" => Answer::Integer(rest.parse()?),
+        "*" => {
+            let parts = (0..rest.parse::<usize>()?).map(|_| answer(from));
+            Answer::Array(parts.collect::<Result<_>>()?)
+        }
         "$" => {
             let length: usize = rest.parse()?;
             if length > MAX_BULK_BYTES {
@@ -149,6 +186,14 @@ mod tests {
         }
         assert!(answer(&mut bytes).is_err());
         assert!(answer(&mut &b"$9999999999\r\n"[..]).is_err());
+    }
+
+    #[test]
+    fn an_integer_is_found_by_its_name() {
+        let mut bytes: &[u8] = b"*4\r\n+a\r\n*2\r\n+b\r\n:1\r\n+b\r\n:2\r\n";
+        let map = answer(&mut bytes).unwrap();
+        assert_eq!(map.integer_named("b").unwrap(), 2);
+        assert!(map.integer_named("a").is_err());
     }
 
     #[test]

@@ -32,6 +32,7 @@ mod relays;
 mod replicated;
 mod restart;
 mod results;
+mod search;
 pub(crate) mod sides;
 mod slow;
 mod snapshots;
@@ -43,6 +44,7 @@ mod tls;
 mod transfers;
 mod types;
 mod unions;
+mod vectors;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -69,7 +71,7 @@ enum Kind {
 }
 
 /// The names for `--only`, in the order in which they run.
-const SUBJECTS: [(&str, Kind); 30] = [
+const SUBJECTS: [(&str, Kind); 32] = [
     ("speed", Kind::Compared("One node", speed::run)),
     (
         "replicated",
@@ -97,6 +99,8 @@ const SUBJECTS: [(&str, Kind); 30] = [
     ("types", Kind::Compared("Other data types", types::run)),
     ("json", Kind::Compared("JSON", json::run)),
     ("json-changes", Kind::Printed(json::changes)),
+    ("search", Kind::Printed(search::run)),
+    ("vectors", Kind::Printed(vectors::run)),
     ("unions", Kind::Compared("Large unions", unions::run)),
     ("disk", Kind::Compared("Disk use", disk::run)),
     ("tls", Kind::Compared("TLS", tls::run)),
@@ -364,7 +368,8 @@ fn programs(bench: &mut Bench<'_>, workspace: &Workspace, links: &Path) -> Resul
     }
     let mut subjects = bench.options.subjects();
     if subjects.any(|(name, kind)| {
-        matches!(name, "growth" | "shared" | "regional") || matches!(kind, Kind::Compared(..))
+        matches!(name, "growth" | "shared" | "regional" | "vectors")
+            || matches!(kind, Kind::Compared(..))
     }) {
         let redis =
             given("PICCOLO_ORACLE_8")?.map_or_else(|| Tools::redis_server_8(workspace), Ok)?;

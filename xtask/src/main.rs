@@ -73,11 +73,12 @@ cargo xtask COMMAND
              --only NAMES     subjects, separated by commas: speed, replicated, publish, lua, memory, peak,
                               latency, values, aof, mix, bullmq, keys (these together: overview), types,
                               unions, disk, tls, restart, cluster, capacity, failover, slow, shared, regional,
-                              transfers, snapshots, backup, tiering, growth
+                              transfers, snapshots, backup, tiering, growth, search, vectors (only if named)
              --rounds N       rounds per comparison; the median is reported [default: 5]
              --seconds S      duration of a throughput round [default: 3]
              --keys N         number of keys [default: 1000000; memory, restart, snapshots: 5000000;
-                              replicated, types, tls: 100000; cluster: 20000; capacity, disk, transfers: 200000;
+                              replicated, types, tls, vectors: 100000; cluster: 20000;
+                              capacity, disk, transfers: 200000;
                               unions: 3000000 members; backup: 100000 written, 10000000 restored]
              --binary PATH    uses this binary instead of building a release
              --profile NAME   builds with release or dist [default: release]

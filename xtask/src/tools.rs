@@ -96,6 +96,12 @@ impl Tools {
         python::bring(workspace, &workspace.target.join("test-tools"))
     }
 
+    /// A Python interpreter with the packages of the vector benchmark.
+    pub(crate) fn python_for_vectors(workspace: &Workspace) -> Result<PathBuf> {
+        let requirements = workspace.root.join("benches/vectors/requirements.txt");
+        python::environment(&requirements, "faiss", &workspace.target.join("test-tools"))
+    }
+
     /// The Node.js packages alone.
     pub(crate) fn node_modules(workspace: &Workspace) -> Result<PathBuf> {
         node::bring(workspace, &workspace.target.join("test-tools"))

@@ -26,11 +26,15 @@ open(path, 'wb').write(data)";
 
 /// The interpreter of the environment for the end-to-end tests.
 pub(super) fn bring(workspace: &Workspace, folder: &Path) -> Result<PathBuf> {
-    environment(&workspace.root.join("tests/requirements.txt"), folder)
+    environment(
+        &workspace.root.join("tests/requirements.txt"),
+        "pytest, redis",
+        folder,
+    )
 }
 
-/// The interpreter of an environment with these packages, which is made if it is not there.
-pub(super) fn environment(requirements: &Path, folder: &Path) -> Result<PathBuf> {
+/// The interpreter of an environment with these packages, which is made unless one is there that imports `modules`.
+pub(super) fn environment(requirements: &Path, modules: &str, folder: &Path) -> Result<PathBuf> {
     let wanted = fs::read_to_string(requirements)
         .with_context(|| format!("cannot read {}", requirements.display()))?;
     let (python, version) = find()?;
@@ -39,8 +43,8 @@ pub(super) fn environment(requirements: &Path, folder: &Path) -> Result<PathBuf>
     let home = folder.join(format!("python-{:016x}", hasher.finish()));
     let interpreter = home.join("bin/python");
     let ready = home.join("ready");
-    if ready.exists() && output(program(&interpreter).args(["-c", "import pytest, redis"])).is_ok()
-    {
+    let import = format!("import {modules}");
+    if ready.exists() && output(program(&interpreter).args(["-c", &import])).is_ok() {
         return Ok(interpreter);
     }
     if home.exists() {

@@ -107,7 +107,8 @@ fn for_release(list: &str, release: &str) -> String {
 /// The sources of redis-py, and a Python that has what its tests import.
 pub(crate) fn of_redis_py(workspace: &Workspace) -> Result<(PathBuf, PathBuf)> {
     let requirements = workspace.root.join("xtask/redis-py-suite.txt");
-    let python = python::environment(&requirements, &workspace.target.join("test-tools"))?;
+    let tools = workspace.target.join("test-tools");
+    let python = python::environment(&requirements, "pytest, redis", &tools)?;
     let suite = bring(workspace, "redis-py-suite", |home| {
         println!("the suite of redis-py: downloading its sources");
         let downloads = home.join("downloads");
