@@ -155,10 +155,15 @@ macro_rules! defrag_fields {
     };
 }
 
+defrag_fields!(());
 defrag_fields!(u8);
 defrag_fields!(u16);
+defrag_fields!(u32);
+defrag_fields!(f32);
 
 impl<T: Defrag> Defrag for Option<T> {
+    const IS_PLAIN: bool = T::IS_PLAIN;
+
     fn defrag(&mut self, walk: &mut Walk<'_>) {
         if let Some(content) = self {
             content.defrag(walk);

@@ -16,13 +16,12 @@ mod sweep;
 mod tests;
 mod walk;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use base::Rng;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::rows::Rows;
-use crate::store::{Store, tree_bytes};
+use crate::store::Store;
+use crate::tree::{Map, Set};
 use crate::{EF_CONSTRUCTION_MAX, Graph, LINKS_MAX};
 use links::Links;
 use sweep::Sweep;
@@ -48,6 +47,7 @@ struct Slot {
     previous: u32,
 }
 
+#[derive(Clone)]
 pub(crate) struct Hnsw {
     parameters: Graph,
     seed: u64,
@@ -59,13 +59,16 @@ pub(crate) struct Hnsw {
     /// The size of the ring.
     nodes: usize,
     /// The nodes by the hash of their vectors. One that collides is missing, and gets no twins.
-    by_content: BTreeMap<u64, u32>,
+    by_content: Map<u64, u32>,
     /// Pairs of a node and its twin.
-    twins: BTreeSet<(u32, u32)>,
-    vacant: BTreeSet<u32>,
-    condemned: BTreeSet<u32>,
+    twins: Set<(u32, u32)>,
+    vacant: Set<u32>,
+    condemned: Set<u32>,
     sweep: Option<Sweep>,
 }
+
+base::defrag_fields!(Slot);
+base::defrag_fields!(Hnsw: slots, links, by_content, twins, vacant, condemned);
 
 impl Hnsw {
     pub(crate) fn new(parameters: Graph, seed: u64) -> Hnsw {
@@ -82,10 +85,10 @@ impl Hnsw {
             links: Links::new(links),
             entry: None,
             nodes: 0,
-            by_content: BTreeMap::new(),
-            twins: BTreeSet::new(),
-            vacant: BTreeSet::new(),
-            condemned: BTreeSet::new(),
+            by_content: Map::default(),
+            twins: Set::default(),
+            vacant: Set::default(),
+            condemned: Set::default(),
             sweep: None,
         }
     }
@@ -93,7 +96,9 @@ impl Hnsw {
     /// Adds a live vector as a node or a twin. Returns the distances computed, and at least 1.
     pub(crate) fn insert(&mut self, store: &Store, id: u32) -> usize {
         self.slots.extend_to(id);
-        let node = *self.by_content.entry(self.hash(store, id)).or_insert(id);
+        let hash = self.hash(store, id);
+        self.by_content.insert(hash, id);
+        let node = self.by_content.get(&hash).map_or(id, |&node| node);
         if node == id || store.vector(node) != store.vector(id) {
             return 1 + self.insert_node(store, id);
         }
@@ -122,15 +127,16 @@ impl Hnsw {
     pub(crate) fn memory_bytes(&self) -> usize {
         self.slots.memory_bytes()
             + self.links.memory_bytes()
-            + tree_bytes::<[u32; 3]>(self.by_content.len())
-            + tree_bytes::<(u32, u32)>(self.twins.len())
-            + tree_bytes::<u32>(self.vacant.len() + self.condemned.len())
+            + self.by_content.memory_bytes()
+            + self.twins.memory_bytes()
+            + self.vacant.memory_bytes()
+            + self.condemned.memory_bytes()
     }
 
     /// The owners of a node and of its twins. The first is `None` if the node itself was removed.
     fn owners(&self, store: &Store, node: u32) -> impl Iterator<Item = Option<u32>> {
-        let has_twins = self.slot(node).twins > 0;
-        let twins = has_twins.then(|| self.twins.range((node, 0)..=(node, u32::MAX)));
+        let count = self.slot(node).twins as usize;
+        let twins = (count > 0).then(|| self.twins.iter_from((node, 0)).take(count));
         let twins = twins.into_iter().flatten().map(|&(_, twin)| twin);
         std::iter::once(node).chain(twins).map(|id| store.owner(id))
     }

@@ -9,13 +9,15 @@ mod kernel;
 mod metric;
 mod rows;
 mod store;
-
-use std::collections::BTreeSet;
+mod tree;
 
 pub use element::Element;
 use hnsw::Hnsw;
 pub use metric::Metric;
-use store::{Store, tree_bytes};
+pub use rows::Rows;
+use store::Store;
+pub use tree::Map;
+use tree::Set;
 
 /// The most [`Graph::links`].
 pub const LINKS_MAX: usize = 512;
@@ -39,21 +41,26 @@ pub struct VectorId(pub u32);
 pub struct Probe(Vec<f32>);
 
 /// Vectors of one size, each with the number of its owner. With a [`Graph`], they are linked in the background.
+///
+/// A clone takes constant time, and a later change copies only the parts that it touches.
+#[derive(Clone)]
 pub struct Vectors {
     store: Store,
     /// The live vectors that are not in the graph. Every query scans them.
-    unlinked: BTreeSet<u32>,
+    unlinked: Set<u32>,
     graph: Option<Hnsw>,
     /// The distances that a sweep may compute before the next insertion: as many as the last one did.
     sweep_credit: usize,
 }
+
+base::defrag_fields!(Vectors: store, unlinked, graph);
 
 impl Vectors {
     /// The seed decides the levels of the graph's nodes.
     pub fn new(dimensions: usize, metric: Metric, graph: Option<Graph>, seed: u64) -> Vectors {
         Vectors {
             store: Store::new(dimensions, metric),
-            unlinked: BTreeSet::new(),
+            unlinked: Set::default(),
             graph: graph.map(|parameters| Hnsw::new(parameters, seed)),
             sweep_credit: 0,
         }
@@ -175,7 +182,7 @@ impl Vectors {
     /// The memory that it takes, in constant time.
     pub fn memory_bytes(&self) -> usize {
         self.store.memory_bytes()
-            + tree_bytes::<u32>(self.unlinked.len())
+            + self.unlinked.memory_bytes()
             + self.graph.as_ref().map_or(0, Hnsw::memory_bytes)
     }
 }

@@ -1,11 +1,23 @@
-//! A table with rows of one width that grows in chunks, so that growth copies at most one chunk.
+//! A persistent table with rows of one width. Clones share its chunks, and a change copies one chunk and the pointers above it.
+
+use std::sync::Arc;
+
+use base::defrag::{Defrag, Walk};
 
 /// The most that a chunk of several rows takes.
-const CHUNK_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 60 << 10;
+/// The most rows in a chunk. An insertion into a graph changes dozens of scattered rows.
+const CHUNK_ROWS: usize = 64;
+/// The chunks in a group.
+const GROUP_CHUNKS: usize = 128;
 
-pub(crate) struct Rows<T> {
-    /// The first grows by doubling. The others are allocated at their full size.
-    chunks: Vec<Vec<T>>,
+type Group<T> = Arc<[Arc<[T]>]>;
+
+/// Rows of `T` by their number.
+#[derive(Clone)]
+pub struct Rows<T> {
+    /// The first chunk grows by doubling. The others are allocated at their full size.
+    groups: Arc<[Group<T>]>,
     width: usize,
     /// The binary logarithm of the rows in a chunk.
     shift: u32,
@@ -13,12 +25,13 @@ pub(crate) struct Rows<T> {
 }
 
 impl<T: Clone + Default> Rows<T> {
-    pub(crate) fn new(width: usize) -> Rows<T> {
+    /// A table without rows.
+    pub fn new(width: usize) -> Rows<T> {
         let rows = CHUNK_BYTES / size_of::<T>() / width.max(1);
         Rows {
-            chunks: Vec::new(),
+            groups: Arc::default(),
             width,
-            shift: rows.max(1).ilog2(),
+            shift: rows.clamp(1, CHUNK_ROWS).ilog2(),
             len: 0,
         }
     }
@@ -28,35 +41,59 @@ impl<T: Clone + Default> Rows<T> {
     }
 
     /// Appends rows of default values until that row exists.
-    pub(crate) fn extend_to(&mut self, row: u32) {
+    pub fn extend_to(&mut self, row: u32) {
         while self.len <= row as usize {
-            let index = self.len >> self.shift;
-            if index == self.chunks.len() {
-                self.chunks.push(Vec::new());
+            if self.len == self.capacity() {
+                self.grow();
             }
             self.len += 1;
-            let rows = self.len.next_power_of_two().min(1 << self.shift);
-            let chunk = &mut self.chunks[index];
-            chunk.reserve_exact(rows * self.width - chunk.len());
-            chunk.resize(chunk.len() + self.width, T::default());
         }
     }
 
-    pub(crate) fn get(&self, row: u32) -> &[T] {
-        let (chunk, start) = self.locate(row);
-        &self.chunks[chunk][start..start + self.width]
+    /// The rows that are allocated.
+    fn capacity(&self) -> usize {
+        match self.len {
+            0 => 0,
+            len if len < 1 << self.shift => len.next_power_of_two(),
+            len => len.next_multiple_of(1 << self.shift),
+        }
     }
 
-    pub(crate) fn get_mut(&mut self, row: u32) -> &mut [T] {
-        let (chunk, start) = self.locate(row);
-        &mut self.chunks[chunk][start..start + self.width]
+    fn grow(&mut self) {
+        let (group, chunk, _) = self.locate(self.len as u32);
+        if group == self.groups.len() {
+            let groups = self.groups.iter().cloned();
+            self.groups = groups.chain([Arc::default()]).collect();
+        }
+        let group = &mut Arc::make_mut(&mut self.groups)[group];
+        let rows = (2 * self.len).clamp(1, 1 << self.shift);
+        let mut elements = group.get(chunk).map_or(Vec::new(), |it| it.to_vec());
+        elements.resize(rows * self.width, T::default());
+        let before = group[..chunk].iter().cloned();
+        *group = before.chain([elements.into()]).collect();
     }
 
-    fn locate(&self, row: u32) -> (usize, usize) {
-        let row = row as usize;
+    /// A row, which must exist.
+    #[inline]
+    pub fn get(&self, row: u32) -> &[T] {
+        let (group, chunk, start) = self.locate(row);
+        &self.groups[group][chunk][start..start + self.width]
+    }
+
+    /// The same for a change.
+    pub fn get_mut(&mut self, row: u32) -> &mut [T] {
+        let (group, chunk, start) = self.locate(row);
+        let group = Arc::make_mut(&mut Arc::make_mut(&mut self.groups)[group]);
+        &mut Arc::make_mut(&mut group[chunk])[start..start + self.width]
+    }
+
+    #[inline]
+    fn locate(&self, row: u32) -> (usize, usize, usize) {
+        let (chunk, within) = (row as usize >> self.shift, row & ((1 << self.shift) - 1));
         (
-            row >> self.shift,
-            (row & ((1 << self.shift) - 1)) * self.width,
+            chunk / GROUP_CHUNKS,
+            chunk % GROUP_CHUNKS,
+            within as usize * self.width,
         )
     }
 
@@ -64,8 +101,36 @@ impl<T: Clone + Default> Rows<T> {
         *self = Rows::new(self.width);
     }
 
-    pub(crate) fn memory_bytes(&self) -> usize {
-        let elements = self.chunks.first().map_or(0, Vec::capacity) * self.chunks.len();
-        elements * size_of::<T>() + self.chunks.capacity() * size_of::<Vec<T>>()
+    /// The memory that it takes, without what its elements own.
+    pub fn memory_bytes(&self) -> usize {
+        // Each chunk and group has a wide pointer and two reference counts.
+        let allocations = self.len.div_ceil(1 << self.shift) + self.groups.len();
+        self.capacity() * self.width * size_of::<T>() + allocations * 32
+    }
+}
+
+impl<T: Clone + Defrag> Defrag for Rows<T> {
+    fn defrag(&mut self, walk: &mut Walk<'_>) {
+        self.groups.defrag(walk);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_after_a_clone_copies_one_chunk() {
+        let mut rows = Rows::new(3);
+        for row in 0..20_000 {
+            rows.extend_to(row);
+            rows.get_mut(row).fill(row);
+        }
+        let shared = rows.clone();
+        rows.get_mut(9000)[1] = 7;
+        assert_eq!(rows.get(9000), [9000, 7, 9000]);
+        assert!((0..20_000).all(|row| shared.get(row) == [row; 3]));
+        let copied = (0..20_000).filter(|&row| !std::ptr::eq(rows.get(row), shared.get(row)));
+        assert_eq!(copied.count(), CHUNK_ROWS);
     }
 }

@@ -2,17 +2,17 @@
 //!
 //! An id is free, or holds a vector. A removed vector has no owner, and stays until it is released.
 
-use std::collections::BTreeSet;
-
 use crate::Metric;
 use crate::rows::Rows;
+use crate::tree::Set;
 
+#[derive(Clone)]
 pub(crate) struct Store {
     metric: Metric,
     dimensions: usize,
     elements: Rows<f32>,
     owners: Rows<Option<u32>>,
-    free: BTreeSet<u32>,
+    free: Set<u32>,
 }
 
 impl Store {
@@ -22,7 +22,7 @@ impl Store {
             dimensions,
             elements: Rows::new(dimensions),
             owners: Rows::new(1),
-            free: BTreeSet::new(),
+            free: Set::default(),
         }
     }
 
@@ -46,7 +46,7 @@ impl Store {
         if self.free.len() == self.owners.len() {
             self.elements.clear();
             self.owners.clear();
-            self.free.clear();
+            self.free = Set::default();
         }
     }
 
@@ -72,13 +72,8 @@ impl Store {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.elements.memory_bytes()
-            + self.owners.memory_bytes()
-            + tree_bytes::<u32>(self.free.len())
+        self.elements.memory_bytes() + self.owners.memory_bytes() + self.free.memory_bytes()
     }
 }
 
-/// An estimate for a B-tree with that many entries. Ascending insertions leave its nodes half full.
-pub(crate) fn tree_bytes<Entry>(len: usize) -> usize {
-    len * (2 * size_of::<Entry>() + 4)
-}
+base::defrag_fields!(Store: elements, owners, free);

@@ -1,25 +1,28 @@
 //! The directed links of each node on each of its levels.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::rows::Rows;
-use crate::store::tree_bytes;
+use crate::tree::Map;
 
+#[derive(Clone)]
 pub(super) struct Links {
     /// The capacity on the upper levels.
     degree: usize,
     /// A row holds the number of links, and then their targets.
     lowest: Rows<u32>,
     /// Such rows by level and node. Few nodes have any.
-    upper: BTreeMap<(u8, u32), Box<[u32]>>,
+    upper: Map<(u8, u32), Arc<[u32]>>,
 }
+
+base::defrag_fields!(Links: lowest, upper);
 
 impl Links {
     pub(super) fn new(degree: usize) -> Links {
         Links {
             degree,
             lowest: Rows::new(1 + 2 * degree),
-            upper: BTreeMap::new(),
+            upper: Map::default(),
         }
     }
 
@@ -50,7 +53,9 @@ impl Links {
         let row = if level == 0 {
             self.lowest.get(node)
         } else {
-            &self.upper[&(level, node)]
+            self.upper
+                .get(&(level, node))
+                .expect("the node has that level")
         };
         &row[1..=row[0] as usize]
     }
@@ -58,10 +63,11 @@ impl Links {
     pub(super) fn set(&mut self, node: u32, level: u8, targets: &[u32]) {
         let row = match level {
             0 => self.lowest.get_mut(node),
-            _ => self
-                .upper
-                .get_mut(&(level, node))
-                .expect("the node has that level"),
+            _ => Arc::make_mut(
+                self.upper
+                    .get_mut(&(level, node))
+                    .expect("the node has that level"),
+            ),
         };
         row[0] = targets.len() as u32;
         row[1..=targets.len()].copy_from_slice(targets);
@@ -69,15 +75,13 @@ impl Links {
 
     /// The nodes of each level from `top` down to 1.
     pub(super) fn descending(&self, top: u8) -> impl Iterator<Item = u32> {
-        self.upper
-            .range(..=(top, u32::MAX))
-            .rev()
-            .map(|(&(_, node), _)| node)
+        let ranks = (0..self.upper.rank(&(top + 1, 0))).rev();
+        ranks.filter_map(|rank| Some(self.upper.nth(rank)?.0.1))
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
         self.lowest.memory_bytes()
-            + tree_bytes::<((u8, u32), Box<[u32]>)>(self.upper.len())
-            + self.upper.len() * (1 + self.degree) * size_of::<u32>()
+            + self.upper.memory_bytes()
+            + self.upper.len() * (size_of::<[usize; 2]>() + (1 + self.degree) * size_of::<u32>())
     }
 }

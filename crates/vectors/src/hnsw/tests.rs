@@ -1,5 +1,7 @@
 //! Tests of [`Vectors`] against a scan, and of the graph's invariants.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::{Metric, VectorId, Vectors};
 
@@ -318,4 +320,21 @@ fn memory_is_close_to_the_raw_size() {
         let tenths = if count < 200 { 23 } else { 14 };
         assert!(vectors.memory_bytes() <= 500 + count as usize * RAW_BYTES * tenths / 10);
     }
+}
+
+#[test]
+fn a_clone_is_not_affected_by_later_changes() {
+    let mut fixture = Fixture::new(Metric::L2, SPARSE, 8);
+    fixture.add(300);
+    fixture.settle();
+    let point = fixture.point();
+    let expected = fixture.query(&point, 20, |_| true);
+    let shared = (fixture.vectors.clone(), fixture.live.clone());
+    fixture.remove(200);
+    fixture.add(200);
+    fixture.settle();
+    assert_ne!(fixture.query(&point, 20, |_| true), expected);
+    (fixture.vectors, fixture.live) = shared;
+    fixture.check();
+    assert_eq!(fixture.query(&point, 20, |_| true), expected);
 }
