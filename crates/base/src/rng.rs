@@ -20,6 +20,11 @@ impl Rng {
         Rng(rng.draw())
     }
 
+    /// The seed of the rest of its sequence.
+    pub fn state(&self) -> u64 {
+        self.0
+    }
+
     /// The next number.
     #[inline]
     pub fn draw(&mut self) -> u64 {

@@ -9,8 +9,10 @@
 //!   [sweep] *condemns* it. From then on it only routes: it gains no links, and is neither in the ring
 //!   nor the entry.
 
+mod adoption;
 mod linking;
 mod links;
+mod state;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -23,7 +25,9 @@ use crate::rows::Rows;
 use crate::store::Store;
 use crate::tree::{Map, Set};
 use crate::{EF_CONSTRUCTION_MAX, Graph, LINKS_MAX};
+pub use adoption::{Adoption, Link};
 use links::Links;
+pub use state::Usage;
 use sweep::Sweep;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -95,18 +99,35 @@ impl Hnsw {
 
     /// Adds a live vector as a node or a twin. Returns the distances computed, and at least 1.
     pub(crate) fn insert(&mut self, store: &Store, id: u32) -> usize {
+        match self.join_equal(store, id) {
+            true => 1,
+            false => 1 + self.insert_node(store, id),
+        }
+    }
+
+    /// The same with another number of candidates.
+    pub(crate) fn insert_with(&mut self, store: &Store, id: u32, ef: usize) -> usize {
+        let usual = self.parameters;
+        self.parameters.ef_construction = ef.clamp(usual.links, EF_CONSTRUCTION_MAX);
+        let spent = self.insert(store, id);
+        self.parameters = usual;
+        spent
+    }
+
+    /// Makes a new vector the twin of an equal node, if there is one. Otherwise the caller must make it a node.
+    fn join_equal(&mut self, store: &Store, id: u32) -> bool {
         self.slots.extend_to(id);
         let hash = self.hash(store, id);
         self.by_content.insert(hash, id);
         let node = self.by_content.get(&hash).map_or(id, |&node| node);
-        if node == id || store.vector(node) != store.vector(id) {
-            return 1 + self.insert_node(store, id);
+        if node == id || !store.holds(node, store.vector(id)) {
+            return false;
         }
         self.slot_mut(id).role = Role::TwinOf(node);
         self.slot_mut(node).twins += 1;
         self.twins.insert((node, id));
         self.vacant.remove(&node);
-        1
+        true
     }
 
     /// Removes an inserted vector that has lost its owner. A twin is released at once, a node by a sweep.
@@ -122,6 +143,19 @@ impl Hnsw {
         if self.slot(node).twins == 0 && store.owner(node).is_none() {
             self.vacant.insert(node);
         }
+    }
+
+    pub(crate) fn top_level(&self) -> u8 {
+        self.entry.map_or(0, |entry| self.slot(entry).level)
+    }
+
+    pub(crate) fn twin_count(&self) -> usize {
+        self.twins.len()
+    }
+
+    /// The sum of the levels of all nodes.
+    pub(crate) fn upper_levels(&self) -> usize {
+        self.links.upper_rows()
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

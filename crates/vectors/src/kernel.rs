@@ -6,7 +6,7 @@
 
 #![allow(
     unsafe_code,
-    reason = "AVX2 is detected at run time, and prefetching is an intrinsic"
+    reason = "AVX2 is detected at run time, and loads and prefetches are intrinsics"
 )]
 
 /// The `f32` in an AVX2 register.
@@ -66,6 +66,69 @@ fn accumulate<'v, const LANES: usize>(
     (lanes, a_rest, b_rest)
 }
 
+/// The inner product of the signed bytes that the words hold. It cannot overflow for up to 2^16 bytes.
+pub(crate) fn dot_of_bytes(a: &[f32], b: &[f32]) -> i32 {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        // SAFETY: The function needs only AVX2, which this processor has.
+        return unsafe { dot_of_bytes_avx2(a, b) };
+    }
+    portable_dot_of_bytes(a, b)
+}
+
+#[inline(always)]
+fn portable_dot_of_bytes(a: &[f32], b: &[f32]) -> i32 {
+    // SAFETY: Any bytes are valid `i8`, which need no alignment, and the slice covers the same memory.
+    let bytes = |it: &[f32]| unsafe {
+        std::slice::from_raw_parts(it.as_ptr().cast::<i8>(), size_of_val(it))
+    };
+    let pairs = bytes(a).iter().zip(bytes(b));
+    pairs.map(|(&x, &y)| i32::from(x) * i32::from(y)).sum()
+}
+
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx2")]
+fn dot_of_bytes_avx2(a: &[f32], b: &[f32]) -> i32 {
+    use std::arch::x86_64::{
+        _mm_loadu_si128, _mm256_add_epi32, _mm256_cvtepi8_epi16, _mm256_madd_epi16,
+        _mm256_setzero_si256,
+    };
+    // SAFETY: The array has the 16 bytes that are read, and the load needs no alignment.
+    let widen =
+        |it: &[f32; 4]| _mm256_cvtepi8_epi16(unsafe { _mm_loadu_si128(it.as_ptr().cast()) });
+    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<4>(), b.as_chunks::<4>());
+    let mut sums = _mm256_setzero_si256();
+    for (a, b) in a.iter().zip(b) {
+        sums = _mm256_add_epi32(sums, _mm256_madd_epi16(widen(a), widen(b)));
+    }
+    // SAFETY: Both types are 32 bytes without invalid values.
+    let lanes: [i32; WIDTH] = unsafe { std::mem::transmute(sums) };
+    lanes.iter().sum::<i32>() + portable_dot_of_bytes(a_rest, b_rest)
+}
+
+/// The Hamming distance of an even number of words.
+pub(crate) fn differing_bits(a: &[f32], b: &[f32]) -> u32 {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("popcnt") {
+        // SAFETY: The function is safe code that needs only POPCNT, which this processor has.
+        return unsafe { differing_bits_popcnt(a, b) };
+    }
+    portable_differing_bits(a, b)
+}
+
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "popcnt")]
+fn differing_bits_popcnt(a: &[f32], b: &[f32]) -> u32 {
+    portable_differing_bits(a, b)
+}
+
+#[inline(always)]
+fn portable_differing_bits(a: &[f32], b: &[f32]) -> u32 {
+    let wide = |[low, high]: &[f32; 2]| u64::from(high.to_bits()) << 32 | u64::from(low.to_bits());
+    let pairs = a.as_chunks().0.iter().zip(b.as_chunks().0);
+    pairs.map(|(a, b)| (wide(a) ^ wide(b)).count_ones()).sum()
+}
+
 /// Begins to load the first 128 bytes into the cache, on x86-64. The processor continues by itself.
 #[inline]
 pub(crate) fn prefetch(vector: &[f32]) {
@@ -104,6 +167,27 @@ mod tests {
             check(squared_l2(&pair[0], &pair[1]), &pair, |x, y| {
                 (x - y) * (x - y)
             });
+        }
+    }
+
+    #[test]
+    fn integer_kernels_agree_with_a_loop_over_the_bytes() {
+        let extreme = [(); 2].map(|()| vec![f32::from_bits(0x8080_8080); 1 << 14]);
+        for [a, b] in pairs().chain([extreme]).filter(|it| it[0].len() % 2 == 0) {
+            let [x, y] = [&a, &b].map(|it| it.iter().flat_map(|word| word.to_le_bytes()));
+            let (mut dot, mut bits) = (0, 0);
+            for (x, y) in x.zip(y) {
+                dot += i32::from(x as i8) * i32::from(y as i8);
+                bits += (x ^ y).count_ones();
+            }
+            assert_eq!(
+                [dot_of_bytes(&a, &b), portable_dot_of_bytes(&a, &b)],
+                [dot; 2]
+            );
+            assert_eq!(
+                [differing_bits(&a, &b), portable_differing_bits(&a, &b)],
+                [bits; 2]
+            );
         }
     }
 

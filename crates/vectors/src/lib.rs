@@ -2,18 +2,26 @@
 //!
 //! Changes take effect at once, and leave the graph's work to [`Vectors::link`]. Until then, queries
 //! scan new vectors and route through removed ones. The same calls give the same results everywhere.
+//!
+//! The graph of a [`Linked`] is the content of a vector set. So the distances, the choice of links, the sweep and the numbers of distances
+//! that calls return are part of format 4. A test of the `values` crate pins them with a digest. A change needs a feature of a later format.
 
 mod element;
 mod hnsw;
 mod kernel;
+mod linked;
 mod metric;
+mod quantization;
 mod rows;
 mod store;
 mod tree;
 
 pub use element::Element;
 use hnsw::Hnsw;
+pub use hnsw::{Adoption, Link, Usage};
+pub use linked::{Linked, Shape};
 pub use metric::Metric;
+pub use quantization::Quantization;
 pub use rows::Rows;
 use store::Store;
 pub use tree::Map;
@@ -37,7 +45,7 @@ pub struct Graph {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VectorId(pub u32);
 
-/// A vector that is prepared for comparisons with those of one [`Vectors`].
+/// A vector that is prepared for comparisons with those of one [`Vectors`] or [`Linked`].
 pub struct Probe(Vec<f32>);
 
 /// Vectors of one size, each with the number of its owner. With a [`Graph`], they are linked in the background.
@@ -160,7 +168,7 @@ impl Vectors {
         visit: &mut dyn FnMut(u32, f32),
     ) -> Option<usize> {
         let (linked, mut spent) = match &self.graph {
-            Some(graph) => graph.nearest(&self.store, &probe.0, ef, limit, accepted),
+            Some(graph) => graph.nearest(&self.store, &probe.0, ef, (limit, usize::MAX), accepted),
             None => (Vec::new(), 0),
         };
         let owned = |&id: &u32| Some((id, self.store.owner(id).filter(|&owner| accepted(owner))?));

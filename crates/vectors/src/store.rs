@@ -2,13 +2,15 @@
 //!
 //! An id is free, or holds a vector. A removed vector has no owner, and stays until it is released.
 
-use crate::Metric;
 use crate::rows::Rows;
 use crate::tree::Set;
+use crate::{Metric, Quantization, Usage};
 
 #[derive(Clone)]
 pub(crate) struct Store {
     metric: Metric,
+    /// The form of rows that the caller prepares, which also defines their distance.
+    quantization: Option<Quantization>,
     dimensions: usize,
     elements: Rows<f32>,
     owners: Rows<Option<u32>>,
@@ -19,6 +21,7 @@ impl Store {
     pub(crate) fn new(dimensions: usize, metric: Metric) -> Store {
         Store {
             metric,
+            quantization: None,
             dimensions,
             elements: Rows::new(dimensions),
             owners: Rows::new(1),
@@ -26,18 +29,57 @@ impl Store {
         }
     }
 
+    pub(crate) fn quantized(dimensions: usize, quantization: Quantization) -> Store {
+        Store {
+            quantization: Some(quantization),
+            elements: Rows::new(quantization.words(dimensions)),
+            ..Store::new(dimensions, Metric::Cosine)
+        }
+    }
+
+    /// The ids are below this.
+    pub(crate) fn len(&self) -> usize {
+        self.owners.len()
+    }
+
+    pub(crate) fn free_ids(&self) -> usize {
+        self.free.len()
+    }
+
     pub(crate) fn prepare(&self, vector: &[f32]) -> Vec<f32> {
         self.metric.prepare(vector, self.dimensions)
     }
 
     pub(crate) fn insert(&mut self, owner: u32, vector: &[f32]) -> u32 {
-        let id = self.free.pop_first().unwrap_or(self.owners.len() as u32);
-        let vector = self.prepare(vector);
-        self.elements.extend_to(id);
-        self.elements.get_mut(id).copy_from_slice(&vector);
-        self.owners.extend_to(id);
-        self.set_owner(id, Some(owner));
+        self.insert_prepared(owner, &self.prepare(vector))
+    }
+
+    pub(crate) fn insert_prepared(&mut self, owner: u32, prepared: &[f32]) -> u32 {
+        let id = self.free.pop_first().unwrap_or(self.len() as u32);
+        self.put(id, Some(owner), prepared);
         id
+    }
+
+    /// Adds the next id. A live one owns itself.
+    pub(crate) fn append(&mut self, prepared: &[f32], usage: Usage) {
+        let id = self.len() as u32;
+        self.put(id, (usage == Usage::Live).then_some(id), prepared);
+        if usage == Usage::Free {
+            self.free.insert(id);
+        }
+    }
+
+    fn put(&mut self, id: u32, owner: Option<u32>, prepared: &[f32]) {
+        self.elements.extend_to(id);
+        self.elements.get_mut(id).copy_from_slice(prepared);
+        self.owners.extend_to(id);
+        self.set_owner(id, owner);
+    }
+
+    /// Whether an id has a vector with these bits.
+    pub(crate) fn holds(&self, id: u32, prepared: &[f32]) -> bool {
+        let mut pairs = self.vector(id).iter().zip(prepared);
+        pairs.all(|(a, b)| a.to_bits() == b.to_bits())
     }
 
     /// Frees the id of a removed vector, and all memory if that was the last.
@@ -68,7 +110,10 @@ impl Store {
     }
 
     pub(crate) fn distance(&self, prepared: &[f32], id: u32) -> f32 {
-        self.metric.distance(prepared, self.vector(id))
+        match self.quantization {
+            Some(form) => form.distance(self.dimensions, prepared, self.vector(id)),
+            None => self.metric.distance(prepared, self.vector(id)),
+        }
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

@@ -5,17 +5,20 @@ use super::{Hnsw, Role, Slot};
 use crate::store::Store;
 
 /// The highest level. With the fewest links, one node in 2^24 reaches it.
-const LEVEL_MAX: u8 = 24;
+pub(super) const LEVEL_MAX: u8 = 24;
 
 impl Hnsw {
     /// Algorithm 1 of the paper. Returns the distances computed.
     pub(super) fn insert_node(&mut self, store: &Store, node: u32) -> usize {
+        let mut top = 0;
+        while top < LEVEL_MAX && self.rng.index(self.parameters.links) == 0 {
+            top += 1;
+        }
+        self.add_node(node, top);
         let Some(entry) = self.entry else {
             self.entry = Some(node);
-            self.add_node(node);
             return 0;
         };
-        let top = self.add_node(node);
         let shared_top = top.min(self.slot(entry).level);
         let mut walk = Walk::new(self, store, store.vector(node), self.walk_limit());
         let mut nearest = walk.descend(entry, shared_top);
@@ -41,12 +44,8 @@ impl Hnsw {
         spent
     }
 
-    /// Adds a node without links, in a ring of its own. Returns its level.
-    fn add_node(&mut self, node: u32) -> u8 {
-        let mut level = 0;
-        while level < LEVEL_MAX && self.rng.index(self.parameters.links) == 0 {
-            level += 1;
-        }
+    /// Adds a node without links, in a ring of its own.
+    pub(super) fn add_node(&mut self, node: u32, level: u8) {
         *self.slot_mut(node) = Slot {
             role: Role::Node,
             level,
@@ -56,7 +55,6 @@ impl Hnsw {
         };
         self.links.add_node(node, level);
         self.nodes += 1;
-        level
     }
 
     /// Replaces the links to condemned nodes on one level. Returns the distances computed.

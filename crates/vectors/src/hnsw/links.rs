@@ -79,6 +79,10 @@ impl Links {
         ranks.filter_map(|rank| Some(self.upper.nth(rank)?.0.1))
     }
 
+    pub(super) fn upper_rows(&self) -> usize {
+        self.upper.len()
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         self.lowest.memory_bytes()
             + self.upper.memory_bytes()

@@ -55,6 +55,8 @@ pub(super) struct Walk<'a> {
     /// The distances computed and the twins examined. Beyond the limit, searches end early.
     pub(super) spent: usize,
     limit: usize,
+    /// The most nodes whose links one search follows.
+    expansions: usize,
     seen: HashTable<u32>,
     frontier: BinaryHeap<Reverse<Neighbour>>,
     batch: Vec<u32>,
@@ -68,6 +70,7 @@ impl<'a> Walk<'a> {
             vector,
             spent: 0,
             limit,
+            expansions: usize::MAX,
             seen: HashTable::with_capacity(graph.nodes.min(1024)),
             frontier: BinaryHeap::with_capacity(128),
             batch: Vec::with_capacity(graph.links.capacity(0) + 1),
@@ -114,7 +117,10 @@ impl<'a> Walk<'a> {
         if counts(start.node, &mut self.spent) {
             best.push(start);
         }
-        while let Some(Reverse(nearest)) = self.frontier.pop() {
+        for _ in 0..self.expansions {
+            let Some(Reverse(nearest)) = self.frontier.pop() else {
+                break;
+            };
             if self.spent > self.limit || is_beyond(&best, nearest) {
                 break;
             }
@@ -165,13 +171,13 @@ impl<'a> Walk<'a> {
 
 impl Hnsw {
     /// The owners and distances of the `ef` best accepted vectors that a walk finds, and the distances
-    /// computed. The result is incomplete if those exceed the limit.
+    /// computed. The result is incomplete if those exceed the limit, or if it needs more expansions on the lowest level.
     pub(crate) fn nearest(
         &self,
         store: &Store,
         vector: &[f32],
         ef: usize,
-        limit: usize,
+        (limit, expansions): (usize, usize),
         accepted: &dyn Fn(u32) -> bool,
     ) -> (Vec<(u32, f32)>, usize) {
         let Some(entry) = self
@@ -182,6 +188,7 @@ impl Hnsw {
         };
         let mut walk = Walk::new(self, store, vector, limit);
         let start = walk.descend(entry, 0);
+        walk.expansions = expansions;
         // A node counts once, however many twins it has, so that they do not narrow the search.
         let nodes = walk.search(start, 0, ef, |node, spent| {
             self.accepted_owners(store, node, limit, accepted, spent)
