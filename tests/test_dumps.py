@@ -146,6 +146,7 @@ def content(server, version=None):
             b"hash": lambda call, key: describe_hash(call, key, version != "redis-7.0"),
             b"stream": describe_stream,
             b"array": lambda call, key: (call("ARSCAN", key, 0, 2**64 - 2), call("ARNEXT", key)),
+            b"vectorset": lambda call, key: {it: call("VEMB", key, it) for it in call("VRANGE", key, "-", "+")},
         }
         for key in call("KEYS *"):
             if (kind := call("TYPE", key)) in read:
@@ -195,18 +196,16 @@ def source(request, make_redis):
 @pytest.mark.parametrize("way", ["file", "live"])
 def test_a_dump_imports_equal(source, way, node, tmp_path):
     server, version = source
-    foreign = []
     if version == "redis-8.8":
         # So many that some stand between ordinary keys, in any order.
         for number in range(10):
             caller(server)(f"ARSET array:{number} {1000**number % 99991} short 7 3.5", "long " * 20)
             caller(server)(f"ARINSERT array:{number} inserted")
             caller(server)(f"VADD vectors:{number} VALUES 2 1 2 element")
-        foreign = [("values of the module type vectorset", 10)]
     origin = server.save() if way == "file" else f"redis://127.0.0.1:{server.port}"
     done = run("import", origin, "--json", "--address", address(node), cwd=tmp_path)
-    assert done.returncode == (3 if foreign else 0), done
-    assert [(each["reason"], each["count"]) for each in json.loads(done.stdout)["not_taken"]] == foreign
+    assert done.returncode == 0, done
+    assert json.loads(done.stdout)["not_taken"] == []
     assert_equal(content(node), content(server, version), slack_ms=0 if way == "file" else 10_000)
     assert caller(node)("FCALL answer 0") == 42
     if version == "redis-8.8":

@@ -11,8 +11,6 @@ from support.waiting import wait_until
 
 REFERENCES = ["redis-8.8", "valkey-9.1"]
 COMPATIBILITY = Path(__file__).parent.parent / "docs" / "compatibility.md"
-# Of the modules, the references have only vector sets.
-OTHER_TYPES = {b"module"}
 
 
 @pytest.fixture
@@ -37,7 +35,7 @@ def tokens(arguments):
 def features(docs):
     """Each (command, None) and (command, option) in a reply to COMMAND DOCS, except commands that only return an error."""
     for name, doc in docs.items():
-        if doc["group"] not in OTHER_TYPES and not doc.get("summary", b"").startswith(b"Not supported"):
+        if not doc.get("summary", b"").startswith(b"Not supported"):
             command = name.upper().replace("|", " ")
             yield command, None
             yield from ((command, token) for token in tokens(doc.get("arguments", [])))

@@ -82,7 +82,7 @@ def test_memory_and_roles(client):
     assert client.role()[0] == "master"
     assert client.lastsave()
     assert client.save() is True
-    assert sorted(module["name"] for module in client.module_list()) == ["ReJSON", "bf", "search"]
+    assert sorted(module["name"] for module in client.module_list()) == ["ReJSON", "bf", "search", "vectorset"]
     with pytest.raises(redis.ResponseError, match="piccolo import"):
         client.replicaof("localhost", 6379)
     with pytest.raises(redis.ResponseError, match="piccolo export"):

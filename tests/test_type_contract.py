@@ -33,10 +33,12 @@ class Type:
 
 
 TEXTS = [f'"{number:060}"' for number in range(1500)]
+REDUCED = f"REDUCE 64 VALUES 400 {' '.join(map(str, range(400)))}"
 TYPES = [
     Type("ReJSON-RL", "json", "ReJSON", "d", f"JSON.SET $ [{','.join(TEXTS)}]", "JSON.ARRAPPEND $ 7", "JSON.GET $[-1]"),
     Type("array", "array", None, "a", f"ARSET 0 {' '.join(TEXTS)}", "ARSET 4000000000 x", "ARGET 4000000000"),
     Type("MBbloom--", "bloom", "bf", "d", "BF.INSERT CAPACITY 70000 ITEMS a b c", "BF.ADD x", "BF.EXISTS x"),
+    Type("vectorset", "vectorset", "vectorset", "d", f"VADD {REDUCED} a", f"VADD {REDUCED} x", "VISMEMBER x"),
 ]
 each_type = pytest.mark.parametrize("kind", TYPES, ids=lambda it: it.category)
 # With four shards, the first two keys are in one, and the last two in two.
@@ -202,7 +204,9 @@ def primary(snapshot, stream):
                 while line := self.rfile.readline():
                     words = [self.rfile.readline().strip() for _ in range(2 * int(line[1:]))][1::2]
                     if words[0] == b"PSYNC":
-                        self.wfile.write(b"+FULLRESYNC %s 0\r\n$%d\r\n" % (b"a" * 40, len(snapshot)) + snapshot + stream)
+                        self.wfile.write(
+                            b"+FULLRESYNC %s 0\r\n$%d\r\n" % (b"a" * 40, len(snapshot)) + snapshot + stream
+                        )
                     elif words[0] == b"INFO":
                         info = b"redis_version:8.8.0\r\nrole:master\r\nmaster_repl_offset:%d\r\n" % len(stream)
                         self.wfile.write(b"$%d\r\n%s\r\n" % (len(info), info))

@@ -143,10 +143,11 @@ def test_clients_find_the_modules_and_their_commands(node):
         call = connection.call
         modules = call("HELLO", 3)["modules"]
         assert modules == call("MODULE", "LIST")
-        names = ["ReJSON", "bf", "search"]
-        assert modules == [{"name": name.encode(), "ver": 80800, "path": b"", "args": []} for name in names]
+        versions = {"ReJSON": 80800, "bf": 80800, "vectorset": 1, "search": 80800}
+        names = list(versions)
+        assert modules == [{"name": name.encode(), "ver": versions[name], "path": b"", "args": []} for name in names]
         assert [each["name"] for each in node.client().info("modules")["modules"]] == names
-        for module, pattern in ("rejson", "json.*"), ("bf", "bf.*"), ("search", "ft.*"):
+        for module, pattern in ("rejson", "json.*"), ("bf", "bf.*"), ("vectorset", "v*"), ("search", "ft.*"):
             names = call("COMMAND", "LIST", "FILTERBY", "MODULE", module)
             assert len(names) > 10
             assert names == call("COMMAND", "LIST", "FILTERBY", "PATTERN", pattern)
@@ -235,7 +236,10 @@ def test_a_script_across_shards_stores_no_type_that_an_old_node_lacks(mixed, nod
     script = "redis.call('set', 'a', 1) redis.call('set', 'b', 1) return redis.call(unpack(ARGV))"
     with connect(node) as current, connect(new) as connection:
         current.call("ARSET", "c", 0, "x")
-        for words, error in (["ARSET", "c", 0, "x"], "Unknown"), (["RESTORE", "c", 0, current.call("DUMP", "c")], "Bad data"):
+        for words, error in (
+            (["ARSET", "c", 0, "x"], "Unknown"),
+            (["RESTORE", "c", 0, current.call("DUMP", "c")], "Bad data"),
+        ):
             with pytest.raises(ReplyError, match=error):
                 connection.call("EVAL", script, 2, "a", "b", *words)
         with pytest.raises(ReplyError, match="uses format 3"):

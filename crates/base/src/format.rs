@@ -200,7 +200,7 @@ features! {
         HistoryHashes,
         /// A recovery suspends the recovered shards until each slot has one owner again, so it works during a resize.
         Reconciliation,
-        /// JSON documents, arrays and Bloom filters, with their event classes and ACL categories.
+        /// JSON documents, arrays, Bloom filters and vector sets, with their event classes and ACL categories.
         ExtensionTypes,
         /// Values on disk: snapshots that name segments, digests of value hashes, and budgets for two tiers.
         Tiering,

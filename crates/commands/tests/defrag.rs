@@ -27,6 +27,7 @@ const SHAPES: &[(usize, &str)] = &[
     (400, "json.set {k}# $ \"@\""),
     (1000, "arset k # @"),
     (1, "bf.reserve k 0.01 200000"),
+    (100, "vadd k values 2 1 # # ef 1 setattr @@@@@@@@"),
 ];
 
 /// The address and size of each block of one walk.

@@ -228,3 +228,21 @@ fn damaged_files_are_read_up_to_there() {
         }
     }
 }
+
+#[test]
+fn damaged_filters_are_compiled_or_refused() {
+    const VALID: &[u8] =
+        br#"not (.a ** -2 % 3 >= 1e-3) && 'x\'' in .b || .c in [1, "\u00e9"] and .d != null
+        {"a": 2, "e": {"f": ["]"]}, "b": ["x'", [true]], "c": "\ud83d\n", "d": false}"#;
+    save_seed("vector_filter", 0, VALID);
+    let (mut random, mut compiled) = (Random::new(1), 0);
+    for _ in 0..20_000 {
+        let mut input = VALID[..VALID.len() - random.below(2) * random.below(VALID.len())].to_vec();
+        for _ in 0..random.below(4) {
+            let at = random.below(input.len());
+            input[at] = random.pick(VALID);
+        }
+        compiled += usize::from(crate::filters::check(&input));
+    }
+    assert!((2000..18_000).contains(&compiled), "{compiled}");
+}

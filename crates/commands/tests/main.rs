@@ -12,6 +12,7 @@ mod defrag;
 mod determinism;
 mod dumps;
 mod feed;
+mod filters;
 mod golden;
 mod growth;
 mod holes;

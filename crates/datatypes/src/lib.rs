@@ -35,6 +35,7 @@ pub mod streams;
 mod strings;
 #[cfg(test)]
 mod tests;
+mod vector_sets;
 
 use command::{Command, index};
 
@@ -81,6 +82,7 @@ const SUBJECTS: &[&[Command]] = &[
     hyperloglog::COMMANDS,
     json::COMMANDS,
     bloom::COMMANDS,
+    vector_sets::COMMANDS,
 ];
 
 /// The records of this crate that clients call by name.

@@ -74,8 +74,10 @@ fn ours(session: &mut InProcess, args: &[Vec<u8>]) -> Vec<String> {
     session.call(args);
     let notices = session.keyspace.events.take().into_iter();
     let notices = notices.filter(|notice| notice.event != "expired");
-    // RedisBloom has no events. Client-side caching needs them here.
+    // Bloom filters and vector sets have no events in Redis. Client-side caching needs them here.
     let notices = notices.filter(|notice| !notice.event.starts_with("bf."));
+    let of_vector_sets = ["vadd", "vrem", "vsetattr", "vloadchunk"];
+    let notices = notices.filter(|notice| !of_vector_sets.contains(&notice.event));
     let line = |notice: keyspace::Notice| {
         let key = String::from_utf8_lossy(&notice.key).into_owned();
         format!("{}__:{} {key}", notice.db.number(), notice.event)

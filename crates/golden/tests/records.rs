@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use commands::{Argument, ArgumentKind, Begin, COMMANDS, Find, Flags, KeySpec, Spec};
+use commands::{Argument, ArgumentKind, Begin, COMMANDS, Categories, Find, Flags, KeySpec, Spec};
 use golden::Value;
 use golden::socket::Client;
 
@@ -299,6 +299,38 @@ fn is_of_module(spec: &Spec) -> bool {
     spec.flags.contains(Flags::MODULE)
 }
 
+fn is_of_vector_sets(spec: &Spec) -> bool {
+    spec.categories.contains(Categories::VECTORSET)
+}
+
+/// Redis names these commands in capitals, gives them no categories, and declares that each changes its key.
+#[test]
+fn vector_sets_have_the_commands_arities_and_flags_of_redis() {
+    let Some(redis) = Redis::start_8() else {
+        return;
+    };
+    let mut client = Client::connect(redis.address).unwrap();
+    client.hello(3).unwrap();
+    let listed = client.call(&["COMMAND", "LIST", "FILTERBY", "MODULE", "vectorset"]);
+    let specs = COMMANDS.iter().map(|command| command.spec);
+    let mut names = Vec::new();
+    for mut spec in specs.filter(|it| is_of_vector_sets(it) && it.name != "vloadchunk") {
+        names.push(bulk(&spec.name.to_uppercase()));
+        // In Redis, it may exceed the memory limit.
+        if spec.name == "vsetattr" {
+            spec.flags = Flags::WRITE.with(Flags::MODULE).with(Flags::FAST);
+        }
+        let Value::Array(mut theirs) = client.call(&["COMMAND", "INFO", spec.name]).unwrap() else {
+            panic!("COMMAND INFO returns an array");
+        };
+        let [Value::Array(ours), Value::Array(theirs)] = [info(&spec), theirs.remove(0)] else {
+            panic!("no record for {}", spec.name);
+        };
+        assert_eq!(ours[1..6], theirs[1..6], "{}", spec.name);
+    }
+    assert_eq!(Value::Array(names).sorted(), listed.unwrap().sorted());
+}
+
 /// The modules declare no exact arity or keys for these, and Piccolo needs both to route a call.
 const UNDECLARED: &[&str] = &["json.debug", "json.mget", "bf.debug"];
 
@@ -325,7 +357,8 @@ fn records_are_those_of_redis_with_modules() {
     let mut client = Client::connect(redis.address).unwrap();
     client.hello(3).unwrap();
     let specs = COMMANDS.iter().map(|command| &command.spec);
-    let specs: Vec<&Spec> = specs.filter(|spec| is_of_module(spec)).collect();
+    let specs = specs.filter(|spec| is_of_module(spec) && !is_of_vector_sets(spec));
+    let specs: Vec<&Spec> = specs.collect();
     assert!(!specs.is_empty(), "no command has the flag `module`");
     let mut failures = String::new();
     for spec in specs {

@@ -86,6 +86,8 @@ fn word(word: &str) -> Vec<u8> {
         "$scan" => SCAN.into(),
         "$transfer" => TRANSFER.into(),
         "$payload" => rdb::Writer::of_string(b"restored"),
+        // An element of two bits without links, named `v`.
+        "$vector" => [&[0, 0, 1][..], &[0; 7], &1_f32.to_le_bytes(), b"\x01v\0"].concat(),
         word => word.into(),
     }
 }

@@ -7,6 +7,7 @@ pub mod array;
 pub mod bloom;
 pub mod json;
 pub mod murmur;
+pub mod vector_set;
 
 use std::any::Any;
 
@@ -15,7 +16,7 @@ use base::defrag::{Defrag, Walk};
 use rdb::{Corrupt, Reader, TypeTag, Writer};
 
 /// Every extension type.
-pub static TYPES: &[&ValueType] = &[&json::TYPE, &array::TYPE, &bloom::TYPE];
+pub static TYPES: &[&ValueType] = &[&json::TYPE, &array::TYPE, &bloom::TYPE, &vector_set::TYPE];
 
 /// The facts about a type that do not depend on a value.
 pub struct ValueType {

@@ -22,11 +22,13 @@ pub(super) const FILES: &[&str] = &[
     "tests/test_pipeline.py",
     "tests/test_pubsub.py",
     "tests/test_scripting.py",
+    "tests/test_vsets.py",
     "tests/test_asyncio/test_commands.py",
     "tests/test_asyncio/test_lock.py",
     "tests/test_asyncio/test_pipeline.py",
     "tests/test_asyncio/test_pubsub.py",
     "tests/test_asyncio/test_scripting.py",
+    "tests/test_asyncio/test_vsets.py",
 ];
 
 /// The options that decide which tests run.

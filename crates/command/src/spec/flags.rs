@@ -142,6 +142,8 @@ bits! {
         BLOOM = 23 "bloom",
         /// Search indexes.
         SEARCH = 24 "search",
+        /// Vector sets.
+        VECTORSET = 25 "vectorset",
     }
 }
 

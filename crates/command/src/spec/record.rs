@@ -52,7 +52,7 @@ impl Command {
         match self.id.0 {
             320..500 => Format::V2,
             600..800 => Format::V3,
-            800..900 => Format::V4,
+            800..950 => Format::V4,
             _ => Format::V1,
         }
     }

@@ -41,6 +41,11 @@ const CALLS: &[&str] = &[
     "setbit key 7 1",
     "bf.madd key a b c",
     "bf.debug key",
+    "vadd key values 3 1 2 4 x",
+    "vsim key ele a count 1 ef 1 filter .year",
+    "vlinks key a withscores",
+    "vemb key a",
+    "vrem key a",
 ];
 
 fn call(keyspace: &mut ShardState, args: &[&[u8]]) -> Reply<'static> {

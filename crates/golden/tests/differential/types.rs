@@ -3,6 +3,7 @@
 mod array;
 mod bloom;
 mod json;
+mod vector_set;
 
 use golden::Value;
 

@@ -46,7 +46,7 @@ pub(super) const REFUSED: &[(&str, &[&str], &str)] = &[
     (
         "loadmodule",
         &[],
-        "modules cannot be loaded, but JSON and Bloom filters are built in; remove it if the application needs no other",
+        "modules cannot be loaded, but JSON, Bloom filters and vector sets are built in; remove it if the application needs no other",
     ),
     (
         "proto-max-bulk-len",
