@@ -56,7 +56,9 @@ fn rows(reply: &Value) -> Vec<String> {
         }
     }
     let is_name = |word: &str| {
-        word.starts_with('e') || word.starts_with(char::is_alphabetic) && word.contains('-')
+        word == "size"
+            || word.starts_with('e')
+            || word.starts_with(char::is_alphabetic) && word.contains('-')
     };
     let leaves = leaves(reply);
     let mut rows = Vec::from_iter(leaves.chunk_by(|_, next| !is_name(next)));
