@@ -1,4 +1,5 @@
-//! The search indexes of a replica (ADR 57). They are derived from the keys of database 0, and are in no snapshot or digest.
+//! The search indexes of a replica (ADR 57). They are derived from the keys of database 0, and are in no digest. Snapshots
+//! hold only their [graphs].
 //!
 //! Database 0 notes the keys that change under a prefix of an index. [`follow`] indexes them after each command of an entry, so an
 //! index passes through the same states as the keyspace. [`upkeep`] does the rest between entries, in slices: it creates and fills
@@ -8,6 +9,7 @@
 
 mod cursors;
 pub mod definitions;
+mod graphs;
 mod maintained;
 mod reading;
 mod upkeep;
@@ -16,8 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::{Db, Timestamp};
+use search::index::SavedGraph;
+use search::schema::FieldId;
 
 pub use cursors::{CursorPage, Cursors, row_bytes};
+pub(crate) use graphs::GraphCursor;
 pub use maintained::Maintained;
 pub use reading::with_source;
 pub use upkeep::{Upkeep, upkeep};
@@ -94,6 +99,10 @@ pub struct Indexes {
     /// The cold values that keys wait for.
     fetches: Fetches,
     bytes: usize,
+    /// The graphs of a snapshot, by index and field, until the indexes are created.
+    loaded_graphs: BTreeMap<(String, FieldId), SavedGraph>,
+    /// The steps that linking has taken since the last snapshot began.
+    pub(crate) unsaved_steps: u64,
     /// The rows of aggregations that clients read page by page.
     pub cursors: Cursors,
 }

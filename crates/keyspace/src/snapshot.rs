@@ -22,13 +22,14 @@ use std::collections::VecDeque;
 use base::{Db, PerDb, Slot, Swaps};
 
 use crate::ShardState;
+use crate::indexes::{GraphCursor, Indexes};
 use crate::memory::size_class;
 use crate::moves::Record;
 use crate::scripts::Text;
 use crate::snapshot::encoding::{
-    COLD, END, HISTORY, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, REPLIES, SET_BACK, SETTINGS, SHARE,
-    SLICE_BYTES, STAGED, SliceHeader, StreamHeader, TEXT, VERSION, VERSIONS, WALK, encode_entry,
-    encode_head,
+    COLD, END, GRAPH, HISTORY, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, REPLIES, SET_BACK, SETTINGS,
+    SHARE, SLICE_BYTES, STAGED, SliceHeader, StreamHeader, TEXT, VERSION, VERSIONS, WALK,
+    encode_entry, encode_head,
 };
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
@@ -52,6 +53,7 @@ pub(crate) struct Snapshot {
     /// Those that are not written yet.
     texts: std::vec::IntoIter<Text>,
     staged: std::vec::IntoIter<Record>,
+    graphs: GraphCursor,
     crc: u32,
     entries: u64,
     /// The databases that held something at the beginning.
@@ -241,6 +243,7 @@ impl Snapshot {
     fn step(
         &mut self,
         databases: &PerDb<Database>,
+        indexes: &Indexes,
         hasher: Hasher,
         budget: usize,
         out: &mut Vec<u8>,
@@ -288,6 +291,13 @@ impl Snapshot {
                 passed += self.walk(databases, hasher, room, out);
             }
         }
+        // One chunk in a step, because each record hashes a vector that is many times its size.
+        let slice = Slice::open(GRAPH, Db::default(), 0, out);
+        if indexes.save_graph(&mut self.graphs, slice.body_start() + SLICE_BYTES, out) {
+            slice.finish(&mut self.crc, out);
+            return false;
+        }
+        out.truncate(slice.start);
         write_end(self.entries, &mut self.crc, out);
         true
     }
@@ -449,6 +459,7 @@ impl ShardState {
         }
         self.epoch = self.epoch.wrapping_add(1);
         self.stale_epochs += 1;
+        self.indexes.unsaved_steps = 0;
         let mut versions = Vec::new();
         self.versions.encode(&mut versions);
         let mut parts = vec![
@@ -486,6 +497,7 @@ impl ShardState {
                 hash_seed: self.hasher.seed,
                 stamp: self.stamp,
             }),
+            graphs: GraphCursor::default(),
             crc: 0,
             entries: 0,
             dbs: self.dbs().filter(|&db| self.len(db) > 0).collect(),
@@ -513,7 +525,13 @@ impl ShardState {
             // A suspended script may hold entries that the snapshot lacks.
             return false;
         }
-        let complete = snapshot.step(&keyspace.databases, keyspace.hasher, budget_bytes, out);
+        let complete = snapshot.step(
+            &keyspace.databases,
+            &self.indexes,
+            keyspace.hasher,
+            budget_bytes,
+            out,
+        );
         keyspace.discarded.append(&mut snapshot.written);
         if !complete {
             return false;

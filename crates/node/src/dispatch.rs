@@ -166,7 +166,7 @@ pub fn outputs(driver: &mut impl Driver, shard: ShardId, out: &mut Outputs, last
     for (ticket, outcome) in out.changes.drain(..) {
         driver.control(ControlInput::ChangeDone { ticket, outcome });
     }
-    if out.wants_snapshot && !last.wants_snapshot {
+    if std::mem::take(&mut out.saves_graphs) || out.wants_snapshot && !last.wants_snapshot {
         driver.want_snapshot(shard);
     }
     if out.fetch != last.fetch {

@@ -4,6 +4,7 @@
 //! commands, so its size says little about the second: a script or a SUNIONSTORE of a few bytes can run for seconds.
 //! Replay repeats the work of apply, so the time that apply took, which the driver measures, is the cost of any command.
 //! With tiering there is a third: the last snapshot keeps value segments that the state no longer needs.
+//! With vector indexes there is a fourth: a restart links all vectors again that the last snapshot's graphs lack.
 //!
 //! Snapshots are local to a replica and change no state, so replicas need not agree on any of this.
 
@@ -74,9 +75,23 @@ pub struct ReplayCost {
 
 impl ReplayCost {
     fn pays_for_snapshot(&self) -> bool {
-        let nanos = self.memory_bytes.saturating_mul(SNAPSHOT_NANOS_PER_BYTE);
-        self.replay >= PAYOFF * (SNAPSHOT_BASE_COST + Duration::from_nanos(nanos))
+        self.replay >= PAYOFF * snapshot_cost(self.memory_bytes)
     }
+}
+
+fn snapshot_cost(memory_bytes: u64) -> Duration {
+    SNAPSHOT_BASE_COST + Duration::from_nanos(memory_bytes.saturating_mul(SNAPSHOT_NANOS_PER_BYTE))
+}
+
+/// Whether a snapshot is worth it for the links of search graphs that took `unsaved` to find. Less is, once linking has paused.
+pub(crate) fn is_due_by_graphs(unsaved: Duration, paused: Duration, memory_bytes: u64) -> bool {
+    let cost = snapshot_cost(memory_bytes).max(REPLAY_BUDGET / PAYOFF);
+    unsaved
+        >= if paused >= QUIET_AFTER {
+            cost
+        } else {
+            PAYOFF * cost
+        }
 }
 
 impl SnapshotPolicy {

@@ -31,6 +31,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use base::Timestamp;
+pub use vectors::SavedGraph;
+use vectors::Vectors;
 
 use self::lexicon::Dictionary;
 use self::lifetimes::Lifetimes;
@@ -322,20 +324,34 @@ impl Index {
         each.map(|id| work.spend(4).map(|()| id)).collect()
     }
 
-    /// Links vectors for about that many steps. Returns whether some still wait.
-    pub fn link(&mut self, steps: u64) -> bool {
-        let (mut left, mut is_waiting) = (steps, false);
+    /// Links vectors, and takes that work from the steps that are `left`. Returns whether some still wait.
+    pub fn link(&mut self, left: &mut u64) -> bool {
+        let mut is_waiting = false;
         for (field, column) in self.store.schema.fields.iter().zip(&mut self.store.columns) {
             if let (FieldKind::Vector(field), Some(vectors)) = (&field.kind, &mut column.vectors) {
                 let each = plan::distance_steps(field.dimensions) + nearest::WALK_STEPS;
-                if left > 0 {
+                if *left > 0 {
                     let distances = vectors.link(left.div_ceil(each) as usize) as u64;
-                    left = left.saturating_sub(distances.saturating_mul(each));
+                    *left = left.saturating_sub(distances.saturating_mul(each));
                 }
                 is_waiting |= vectors.backlog() > 0;
             }
         }
         is_waiting
+    }
+
+    /// The vectors of each field that has some.
+    pub fn vectors(&self) -> impl Iterator<Item = (FieldId, &Vectors)> {
+        let columns = (0..).zip(&self.store.columns);
+        columns.filter_map(|(field, column)| Some((field, column.vectors.as_ref()?)))
+    }
+
+    /// Has a field [adopt](Vectors::adopt) a graph, if it has vectors.
+    pub fn adopt(&mut self, field: FieldId, saved: SavedGraph) {
+        let column = self.store.columns.get_mut(usize::from(field));
+        if let Some(vectors) = column.and_then(|it| it.vectors.as_mut()) {
+            vectors.adopt(saved);
+        }
     }
 
     /// This shard's part of the statistics for a query.

@@ -12,6 +12,7 @@
 mod adoption;
 mod linking;
 mod links;
+mod saved;
 mod state;
 mod sweep;
 #[cfg(test)]
@@ -27,6 +28,8 @@ use crate::tree::{Map, Set};
 use crate::{EF_CONSTRUCTION_MAX, Graph, LINKS_MAX};
 pub use adoption::{Adoption, Link};
 use links::Links;
+pub(crate) use saved::Reload;
+pub use saved::SavedGraph;
 pub use state::Usage;
 use sweep::Sweep;
 
@@ -176,8 +179,12 @@ impl Hnsw {
     }
 
     fn hash(&self, store: &Store, id: u32) -> u64 {
+        Hnsw::hash_with(self.seed, store, id)
+    }
+
+    fn hash_with(seed: u64, store: &Store, id: u32) -> u64 {
         let bytes: Vec<_> = store.vector(id).iter().map(|x| x.to_le_bytes()).collect();
-        xxh3_64_with_seed(bytes.as_flattened(), self.seed)
+        xxh3_64_with_seed(bytes.as_flattened(), seed)
     }
 
     fn is_node(&self, id: u32) -> bool {
@@ -190,6 +197,11 @@ impl Hnsw {
 
     fn slot_mut(&mut self, id: u32) -> &mut Slot {
         &mut self.slots.get_mut(id)[0]
+    }
+
+    fn enter_ring(&mut self, node: u32, after: u32) {
+        self.join_ring(node, self.slot(after).next);
+        self.join_ring(after, node);
     }
 
     fn join_ring(&mut self, previous: u32, next: u32) {

@@ -17,8 +17,8 @@ mod store;
 mod tree;
 
 pub use element::Element;
-use hnsw::Hnsw;
-pub use hnsw::{Adoption, Link, Usage};
+pub use hnsw::{Adoption, Link, SavedGraph, Usage};
+use hnsw::{Hnsw, Reload};
 pub use linked::{Linked, Shape};
 pub use metric::Metric;
 pub use quantization::Quantization;
@@ -59,6 +59,7 @@ pub struct Vectors {
     graph: Option<Hnsw>,
     /// The distances that a sweep may compute before the next insertion: as many as the last one did.
     sweep_credit: usize,
+    adoption: Option<Box<Reload>>,
 }
 
 base::defrag_fields!(Vectors: store, unlinked, graph);
@@ -71,6 +72,7 @@ impl Vectors {
             unlinked: Set::default(),
             graph: graph.map(|parameters| Hnsw::new(parameters, seed)),
             sweep_credit: 0,
+            adoption: None,
         }
     }
 
@@ -117,6 +119,12 @@ impl Vectors {
         };
         let mut spent = 0;
         while spent < distances {
+            if let Some(adoption) = &mut self.adoption {
+                let cost = adoption.step(graph, &self.store, &mut self.unlinked);
+                self.adoption.take_if(|_| cost.is_none());
+                spent += cost.unwrap_or(1);
+                continue;
+            }
             let may_sweep = graph.backlog() > 0;
             // Insertions and a sweep take turns, so that neither starves.
             let must_sweep = may_sweep && (self.sweep_credit > 0 || graph.is_mostly_removed());
@@ -138,9 +146,8 @@ impl Vectors {
     /// The vectors that [`Vectors::link`] has yet to link or to remove; 0 exactly if it has nothing to do.
     /// Removed vectors wait uncounted until they are a tenth of the graph.
     pub fn backlog(&self) -> usize {
-        self.graph
-            .as_ref()
-            .map_or(0, |graph| self.unlinked.len() + graph.backlog())
+        let waiting = |graph: &Hnsw| self.unlinked.len() + graph.backlog();
+        (self.graph.as_ref().map_or(0, waiting)).max(self.is_adopting().into())
     }
 
     /// Prepares a query.
@@ -158,7 +165,7 @@ impl Vectors {
 
     /// Visits the owner and distance of candidates for the nearest vectors of `accepted` owners: the `ef` best that a walk of the graph
     /// finds, and all unlinked ones. Without a graph, those are all. Returns the distances computed, or `None` beyond `limit` of them.
-    /// In that case it has visited nothing.
+    /// In that case it has visited nothing. It is `None` during an [adoption](Vectors::adopt) too.
     pub fn candidates(
         &self,
         probe: &Probe,
@@ -168,6 +175,7 @@ impl Vectors {
         visit: &mut dyn FnMut(u32, f32),
     ) -> Option<usize> {
         let (linked, mut spent) = match &self.graph {
+            Some(_) if self.is_adopting() => return None,
             Some(graph) => graph.nearest(&self.store, &probe.0, ef, (limit, usize::MAX), accepted),
             None => (Vec::new(), 0),
         };
@@ -192,5 +200,28 @@ impl Vectors {
         self.store.memory_bytes()
             + self.unlinked.memory_bytes()
             + self.graph.as_ref().map_or(0, Hnsw::memory_bytes)
+            + self.adoption.as_deref().map_or(0, Reload::memory_bytes)
+    }
+
+    /// Appends a chunk of a [`SavedGraph`], which ends soon after `out` has `until` bytes. Returns where the next one starts; the first
+    /// does at 0. Changes between two calls cost only some links.
+    pub fn save(&self, from: usize, until: usize, out: &mut Vec<u8>) -> Option<usize> {
+        self.graph.as_ref()?.save(&self.store, from, until, out)
+    }
+
+    /// Has [`Vectors::link`] begin by taking the links of a saved graph, for the vectors that are inserted by then. Call it before that.
+    pub fn adopt(&mut self, saved: SavedGraph) {
+        if self.graph.is_some() {
+            self.adoption = Some(Box::new(Reload::new(saved)));
+        }
+    }
+
+    /// The graph that it has yet to finish adopting.
+    pub fn adopted(&self) -> Option<&SavedGraph> {
+        Some(&self.adoption.as_ref()?.saved)
+    }
+
+    fn is_adopting(&self) -> bool {
+        self.adoption.is_some()
     }
 }

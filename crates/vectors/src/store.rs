@@ -46,6 +46,10 @@ impl Store {
         self.free.len()
     }
 
+    pub(crate) fn metric(&self) -> Metric {
+        self.metric
+    }
+
     pub(crate) fn prepare(&self, vector: &[f32]) -> Vec<f32> {
         self.metric.prepare(vector, self.dimensions)
     }

@@ -107,6 +107,53 @@ fn an_expired_key_is_hidden_before_it_is_swept() {
 }
 
 #[test]
+fn a_snapshot_has_the_graphs_also_before_they_are_adopted() {
+    let mut state = ShardState::new(1);
+    let field = "VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
+    define(
+        &mut state,
+        "i",
+        &format!("SCHEMA t TAG v {field} w {field}"),
+    );
+    define(&mut state, "j", &format!("SCHEMA w {field}"));
+    let mut rng = base::Rng::new(1);
+    for key in 0..2000 {
+        let [v, w] = [(); 2].map(|()| [(); 2].map(|()| (rng.below(99_999) as f32).to_le_bytes()));
+        let set = |hash: &mut crate::HashMut<'_>| {
+            hash.set(b"v", v.as_flattened());
+            hash.set(b"w", w.as_flattened());
+        };
+        (state.change_hash(DB, format!("{key}").as_bytes(), Absent::Make, set)).unwrap();
+    }
+    let steps = |state: &mut ShardState| {
+        settle(state);
+        let counts = ["i", "j"].map(|it| state.indexes.get(it).unwrap().index.counts());
+        assert_eq!(counts.map(|it| (it.documents, it.unlinked)), [(2000, 0); 2]);
+        state.indexes.unsaved_steps
+    };
+    let built = steps(&mut state);
+    // Each restart comes a slice later, and its snapshot takes a slice for each step.
+    for slices in 0..12 {
+        let (mut loader, mut is_complete) = (crate::SnapshotLoader::new(), false);
+        state.begin_snapshot();
+        while !is_complete {
+            let mut bytes = Vec::new();
+            is_complete = state.snapshot_step(usize::MAX, &mut bytes);
+            loader.feed(&bytes).unwrap();
+            if slices % 3 == 0 {
+                upkeep(&mut state, || 7);
+            }
+        }
+        state = loader.finish().unwrap();
+        for _ in 0..slices % 11 {
+            upkeep(&mut state, || 7);
+        }
+    }
+    let adopted = steps(&mut state);
+    assert!(adopted > 0 && adopted < built / 20, "{adopted} of {built}");
+}
+
+#[test]
 fn a_flush_or_a_swap_has_it_built_again() {
     let (mut state, other) = (indexed(), Db::new(1));
     tag(&mut state, "d:1", "a");

@@ -22,6 +22,8 @@ const FREE_BYTES_MIN: usize = 16 << 20;
 pub struct Upkeep {
     /// Another slice is due soon.
     pub has_more: bool,
+    /// It has changed a graph.
+    pub has_linked: bool,
     /// These are to be run.
     pub fetches: Vec<Fetch>,
     /// Indexes that were dropped.
@@ -33,8 +35,12 @@ impl Indexes {
     #[inline]
     pub fn is_due(state: &ShardState) -> bool {
         let indexes = &state.indexes;
-        indexes.version != state.settings.data_version()
-            || indexes.is_on() && !indexes.is_current(state)
+        indexes.is_outdated(state) || indexes.is_on() && !indexes.is_current(state)
+    }
+
+    #[inline]
+    fn is_outdated(&self, state: &ShardState) -> bool {
+        self.version != state.settings.data_version() || !self.loaded_graphs.is_empty()
     }
 
     /// Whether the node has too little memory to fill an index.
@@ -66,6 +72,11 @@ impl Indexes {
                 Some(Maintained::new(definition, schema, draw()))
             });
             self.all.extend(index.map(|it| (name.to_owned(), it)));
+        }
+        for ((name, field), saved) in std::mem::take(&mut self.loaded_graphs) {
+            if let Some(it) = self.all.get_mut(&name) {
+                it.index.adopt(field, saved);
+            }
         }
         let schemas = self.all.values().map(|it| &it.schema);
         let mut prefixes = Vec::from_iter(schemas.flat_map(|it| it.prefixes.iter().cloned()));
@@ -139,7 +150,7 @@ pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
     }
     let mut indexes = std::mem::take(&mut state.indexes);
     indexes.is_lost |= indexes.is_on() && state.database(DB).changed.is_none();
-    if indexes.is_lost || indexes.version != state.settings.data_version() {
+    if indexes.is_lost || indexes.is_outdated(state) {
         result.discarded = indexes.define(state, draw);
     }
     let (mut steps, mut fetches) = (SLICE_STEPS, Fetches::default());
@@ -162,7 +173,11 @@ pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
         result.has_more |= unfilled(&indexes.all).is_some();
     }
     if !result.has_more && !Indexes::lacks_memory(state) {
-        result.has_more = (indexes.all.values_mut()).any(|it| it.index.link(steps));
+        let before = steps;
+        let mut filled = indexes.all.values_mut().filter(|it| it.is_filled());
+        result.has_more = filled.any(|it| it.index.link(&mut steps));
+        result.has_linked = steps < before;
+        indexes.unsaved_steps += before - steps;
     }
     let new = fetches.iter().filter(|it| indexes.fetches.insert(it));
     result.fetches = new.cloned().collect();

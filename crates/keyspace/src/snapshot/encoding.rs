@@ -72,6 +72,8 @@ pub(crate) const OPTIONAL: u8 = 64;
 pub(crate) const REPLIES: u8 = 80;
 /// The [history](crate::ShardState::history), unless it is 0. Only optional slices may precede it.
 pub(crate) const HISTORY: u8 = 81;
+/// A chunk of the graph of a search index ([`crate::indexes`]). These can differ between replicas.
+pub(crate) const GRAPH: u8 = 82;
 
 pub(crate) const MAGIC: [u8; 8] = *b"PICCOLOK";
 pub(crate) const VERSION: (u16, u16) = (1, 0);

@@ -12,7 +12,7 @@ use crate::moves::Record;
 use crate::ownership::SlotOwnership;
 use crate::settings::Settings;
 use crate::snapshot::encoding::{
-    COLD, COLD_STAGED, CRC_BYTES, END, HISTORY, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES,
+    COLD, COLD_STAGED, CRC_BYTES, END, GRAPH, HISTORY, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES,
     MIN_ENTRY_BYTES, OPTIONAL, PIECE, REPLIES, SET_BACK, SETTINGS, SHARE, STAGED, SliceHeader,
     StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry, decode_head,
 };
@@ -278,6 +278,7 @@ impl SnapshotLoader {
                 loaded.map_err(|what| self.malformed(what))?;
                 self.first += usize::from(is_first);
             }
+            GRAPH => self.state().indexes.load_graph(body),
             OPTIONAL.. => {}
             _ => self.load(header, body, self.offset + body_at as u64)?,
         }

@@ -8,6 +8,7 @@ use keyspace::indexes::{self, Indexes, definitions};
 
 use super::outside::TurnClock;
 use super::{Outputs, Outside, Turn, Worker};
+use crate::snapshot_policy::is_due_by_graphs;
 
 /// The pause between two slices.
 const PAUSE: Duration = Duration::from_millis(1);
@@ -19,6 +20,7 @@ pub(super) struct Indexing {
     /// When the next slice may begin, if one is due.
     pub(super) due_at: Option<Duration>,
     forgets_at: Duration,
+    linked_at: Duration,
 }
 
 impl Turn {
@@ -55,7 +57,17 @@ impl Turn {
                 if forgets {
                     state.indexes.forget_changes();
                 }
-                indexes::upkeep(state, || rng.draw())
+                let upkeep = indexes::upkeep(state, || rng.draw());
+                if upkeep.has_linked {
+                    indexing.linked_at = now.monotonic;
+                }
+                let paused = now.monotonic - indexing.linked_at;
+                if state.indexes.is_on() && !state.snapshot_running() {
+                    let memory_bytes = state.memory_used() as u64;
+                    let is_due = |unsaved| is_due_by_graphs(unsaved, paused, memory_bytes);
+                    out.saves_graphs |= state.indexes.take_unsaved_if(is_due);
+                }
+                upkeep
             });
             if forgets {
                 indexing.forgets_at = now.monotonic + REMEMBERED;

@@ -48,6 +48,8 @@ pub struct Outputs {
     /// Whether a follower needs a snapshot and none that is there will do: one is to be made. Set anew
     /// by each turn.
     pub wants_snapshot: bool,
+    /// A snapshot is to be made, because a restart would have to link too many vectors again.
+    pub saves_graphs: bool,
     /// The snapshot that the replica needs to go on. Set anew by each turn.
     pub fetch: Option<Wanted>,
     /// The result of [`Order::Unload`](crate::Order::Unload). The state is in [`Outputs::replaced`].

@@ -78,6 +78,7 @@ impl Store {
             Some(FieldKind::Vector(field)) if !knn.is_exact => field.graph,
             _ => None,
         };
+        let graph = graph.filter(|_| target.vectors.adopted().is_none());
         let (Some(graph), count @ 1..) = (graph, matches.len()) else {
             return Ok(None);
         };

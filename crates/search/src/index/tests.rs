@@ -522,7 +522,7 @@ fn knn_walks_the_graph_unless_a_scan_is_cheaper_and_keeps_unchanged_vectors() {
         );
     }
     assert_eq!(index.counts().unlinked, 600);
-    while index.link(10_000) {}
+    while index.link(&mut 10_000) {}
     index.put(&key(251), record("other", 251));
     index.put(&key(250), None);
     let nearest = |index: &Index, root, is_exact| {

@@ -19,7 +19,17 @@ impl Hnsw {
             self.entry = Some(node);
             return 0;
         };
-        let shared_top = top.min(self.slot(entry).level);
+        let (spent, nearest) = self.connect(store, node, entry);
+        self.enter_ring(node, nearest);
+        if top > self.slot(entry).level {
+            self.entry = Some(node);
+        }
+        spent
+    }
+
+    /// Links a node with its neighbours on each level, both ways. Returns the distances computed, and the nearest node.
+    pub(super) fn connect(&mut self, store: &Store, node: u32, entry: u32) -> (usize, u32) {
+        let shared_top = self.slot(node).level.min(self.slot(entry).level);
         let mut walk = Walk::new(self, store, store.vector(node), self.walk_limit());
         let mut nearest = walk.descend(entry, shared_top);
         let mut levels = Vec::new();
@@ -29,19 +39,14 @@ impl Hnsw {
             levels.push((level, candidates));
         }
         let mut spent = walk.spent;
-        for (level, candidates) in levels {
-            let targets = select(store, &candidates, &[], self.parameters.links, &mut spent);
-            self.links.set(node, level, &targets);
-            for target in targets {
+        for (level, mut candidates) in levels {
+            candidates.retain(|it| it.node != node);
+            for target in select(store, &candidates, &[], self.parameters.links, &mut spent) {
+                spent += self.add_link(store, node, target, level);
                 spent += self.add_link(store, target, node, level);
             }
         }
-        self.join_ring(node, self.slot(nearest.node).next);
-        self.join_ring(nearest.node, node);
-        if top > shared_top {
-            self.entry = Some(node);
-        }
-        spent
+        (spent, nearest.node)
     }
 
     /// Adds a node without links, in a ring of its own.

@@ -196,6 +196,79 @@ fn recall_holds_through_churn() {
     assert_eq!(fixture.vectors.memory_bytes(), 0);
 }
 
+fn saved(vectors: &Vectors, damage: impl Fn(&mut Vec<u8>)) -> SavedGraph {
+    let (mut saved, mut next) = (SavedGraph::default(), Some(0));
+    while let Some(from) = next {
+        let mut chunk = Vec::new();
+        next = vectors.save(from, 1000, &mut chunk);
+        damage(&mut chunk);
+        saved.push(&chunk);
+    }
+    saved
+}
+
+#[test]
+fn a_saved_graph_is_adopted_whatever_has_changed_since() {
+    let mut fixture = Fixture::new(Metric::L2, DEFAULT, 6);
+    let points = Vec::from_iter((0..1500).map(|_| fixture.point()));
+    for point in &points {
+        fixture.insert(point);
+    }
+    let built = fixture.vectors.link(usize::MAX);
+    for (gone, new, most) in [
+        (0, 0, 0.03),
+        (150, 150, 0.3),
+        (700, 0, 1.0),
+        (1200, 1200, 1.1),
+    ] {
+        let mut restarted = Fixture::new(Metric::L2, DEFAULT, 7);
+        restarted.vectors.adopt(saved(&fixture.vectors, |_| {}));
+        restarted.add(new);
+        for point in points[gone..].iter().rev().chain(&points[1490..]) {
+            restarted.insert(point);
+        }
+        let mut spent = 0;
+        while restarted.vectors.adopted().is_some() {
+            let probe = restarted.vectors.probe(&points[0]);
+            let found =
+                (restarted.vectors).candidates(&probe, 9, usize::MAX, &|_| true, &mut |_, _| {});
+            assert_eq!(found, None);
+            spent += restarted.vectors.link(2000);
+            restarted.remove(usize::from(gone == 150));
+        }
+        spent += restarted.vectors.link(usize::MAX);
+        assert!(
+            spent as f64 <= most * built as f64,
+            "{gone}: {spent} of {built}"
+        );
+        restarted.settle();
+        restarted.assert_recall(|_| true, 250);
+    }
+}
+
+#[test]
+fn a_damaged_graph_leads_to_a_valid_one() {
+    let mut fixture = Fixture::new(Metric::L2, SPARSE, 8);
+    let points = Vec::from_iter((0..60).map(|_| fixture.point()));
+    for point in &points {
+        fixture.insert(point);
+    }
+    fixture.settle();
+    for seed in 0..2000 {
+        let damage = |chunk: &mut Vec<u8>| {
+            let mut rng = Rng::new(seed);
+            let at = rng.index(chunk.len());
+            chunk[at] = rng.below(if seed % 2 == 0 { 256 } else { 9 }) as u8;
+        };
+        let mut restarted = Fixture::new(Metric::L2, SPARSE, seed);
+        restarted.vectors.adopt(saved(&fixture.vectors, damage));
+        for point in &points {
+            restarted.insert(point);
+        }
+        restarted.settle();
+    }
+}
+
 #[test]
 fn duplicates_neither_trap_a_walk_nor_get_lost() {
     let mut fixture = Fixture::new(Metric::Cosine, DEFAULT, 3);
