@@ -1,9 +1,10 @@
 """The FT commands on real nodes. The engine's own tests, in `crates/search`, cover what queries mean."""
 
+import itertools
 import random
 import struct
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from threading import Event
 
 import pytest
@@ -341,6 +342,67 @@ def test_an_index_is_built_again_from_values_on_disk(make_node):
     assert list(pipelined(node.start(**COLD), calls)) == before
 
 
+def test_a_node_saves_its_graph_without_a_write(make_node):
+    node, rng = make_node().start(), random.Random(62)
+    points = [vector(*(rng.random() for _ in range(16))) for _ in range(4000)]
+    field = ["v", "VECTOR", "HNSW", 6, "TYPE", "FLOAT32", "DIM", 16, "DISTANCE_METRIC", "L2"]
+    calls = [("FT.CREATE", "i", "SCHEMA", *field), *(("HSET", at, "v", it) for at, it in enumerate(points))]
+    assert set(pipelined(node, calls)) == {"OK", 1}
+
+    def is_linked():
+        info = node.client(protocol=2).ft("i").info()
+        return (int(info["num_docs"]), int(info["unlinked_vectors"])) == (len(points), 0)
+
+    def has_graph():
+        # A key takes under 25 bytes beside its vector, and its links over 40.
+        with suppress(FileNotFoundError):
+            return any(it.stat().st_size > len(points) * (len(points[0]) + 45) for it in node.folder.rglob("*.snap"))
+
+    wait_until(is_linked, "all vectors are linked", 120)
+    wait_until(has_graph, "the node saves the graph by itself", 120)
+    node.kill()
+    node.start()
+    wait_until(is_linked, "all vectors are linked again", 120)
+    query = "FT.SEARCH", "i", "*=>[KNN 1 @v $p]", "NOCONTENT", "DIALECT", 2, "PARAMS", 2, "p"
+    assert list(pipelined(node, [(*query, it) for it in points[:20]])) == [[1, b"%d" % it] for it in range(20)]
+
+
+@pytest.mark.parametrize(("shards", "options"), [(1, {}), (4, {}), (4, COLD)], ids=["one", "four", "cold"])
+def test_searches_run_at_their_place_in_a_transaction(make_node, shards, options):
+    node = make_node(cluster__shards=shards).start(**options)
+    tagged, count = ("FT.SEARCH", "i", "@tag:{x}", "RETURN", 1, "n"), ("FT.AGGREGATE", "i", "*", "GROUPBY", 0, "REDUCE", "COUNT", 0, "AS", "c")
+
+    def transaction(*calls):
+        return list(pipelined(node, [("MULTI",), *calls, ("EXEC",)]))[-1]
+
+    both = [2, b"d:1", [b"n", b"1"], b"d:2", [b"n", b"2"]]
+    writes = [("HSET", f"d:{it}", "tag", "x", "n", it) for it in [1, 2]]
+    assert transaction(("FT.CREATE", "i", *SCHEMA), tagged, *writes, tagged) == ["OK", [0], 2, 2, both]
+    if options:
+        wait_until(lambda: node.client().info("tiering")["tiering_cold_keys"] == 2, "all values are cold")
+    script = "EVAL", "return redis.call('hincrby', KEYS[1], 'n', 5)", 1, "d:3"
+    assert transaction(tagged, ("PUBLISH", "c", "m"), ("RENAME", "d:1", "d:3"), ("PING",), script, tagged, ("DEL", "d:2"), count, ("FT.TAGVALS", "i", "tag"), ("FT._LIST",)) == [
+        *[both, 0, "OK", "PONG", 6, [2, b"d:2", [b"n", b"2"], b"d:3", [b"n", b"6"]]],
+        *[1, [1, [b"c", b"1"]], [b"x"], [b"i"]],
+    ]
+    unknown, found, dropped = transaction(("FT.SEARCH", "j", "*"), tagged, ("FT.DROPINDEX", "i"))
+    assert (str(unknown), found, dropped) == ("Unknown index name", [1, b"d:3", [b"n", b"6"]], "OK")
+
+
+def test_a_transaction_that_does_not_run_changes_no_index(node):
+    create, search = ("FT.CREATE", "i", *SCHEMA), ("FT.SEARCH", "i", "*")
+    for calls, last in [
+        ([("WATCH", "k"), ("SET", "k", 1), ("MULTI",), create], None),
+        ([("MULTI",), create, search, ("SET", "k")], "EXECABORT"),
+        ([("WATCH", "k"), ("MULTI",), create, search], "EXECABORT"),
+        ([("MULTI",), create, ("FT.DEL", "i", "d:1")], "EXECABORT"),
+        ([("MULTI",), search, create, search], "EXECABORT"),
+        ([("MULTI",), create, ("FT.DROPINDEX", "i", "DD")], "EXECABORT"),
+    ]:
+        *_, reply, indexes = pipelined(node, [*calls, ("EXEC",), ("FT._LIST",)])
+        assert (reply and str(reply).split()[0], indexes) == (last, []), calls
+
+
 @contextmanager
 def repeating(*steps):
     """Repeats each (node, step) on a connection of its own. Yields a function that waits for so many further steps of each."""
@@ -379,6 +441,7 @@ def test_searches_see_every_write_and_whole_transactions_through_a_resize_and_a_
     calls = [("HSET", it, "n", 100, "tag", "token" if it == "d:0" else "idle") for it in accounts]
     assert list(pipelined(one, [("FT.CREATE", "i", *SCHEMA), *calls])) == ["OK"] + [2] * 12
     rng, moves = random.Random(62), ["d:0"]
+    tickets = itertools.count()
 
     def pass_token(connection):
         source = moves[-1]
@@ -400,11 +463,18 @@ def test_searches_see_every_write_and_whole_transactions_through_a_resize_and_a_
         total, _, fields = connection.call("FT.SEARCH", "i", "@tag:{token}", "RETURN", 1, "move")
         assert total == 1 and int(fields[1] if fields else 0) >= acknowledged
 
+    def count_tickets(connection):
+        ticket = f"d:ticket:{next(tickets)}"
+        calls = [("MULTI",), ("HSET", ticket, "tag", "ticket"), ("FT.SEARCH", "i", "@tag:{ticket}", "NOCONTENT"), ("DEL", ticket), ("EXEC",)]
+        connection.send(b"".join(command(*it) for it in calls))
+        _, found, _ = [connection.reply() for _ in calls][-1]
+        assert found == [1, ticket.encode()] or "not this search" in str(found)
+
     def add_balances(connection):
         reply = connection.call("FT.AGGREGATE", "i", "*", "GROUPBY", 0, "REDUCE", "SUM", 1, "@n", "AS", "sum")
         assert reply == [1, [b"sum", b"1200"]]
 
-    with repeating((one, pass_token), (other, find_token), (other, add_balances)) as advance:
+    with repeating((one, pass_token), (other, find_token), (other, add_balances), (one, count_tickets), (other, count_tickets)) as advance:
         advance(30)
         resized = run("shard", "resize", 4, "--address", "{}:{}".format(*one.redis_address), cwd="/", timeout=180)
         assert resized.returncode == 0, resized.stderr

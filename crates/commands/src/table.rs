@@ -44,6 +44,7 @@ pub(crate) fn called_by_id(id: CommandId) -> Option<&'static Command> {
         .or_else(|| Some(&memory::USAGE).filter(|usage| usage.id == id))
         .or_else(|| Some(&datatypes::keys::keysizes::KEYSIZES).filter(|sizes| sizes.id == id))
         .or_else(|| Some(&crate::messages::QUEUED).filter(|queued| queued.id == id))
+        .or_else(|| Some(&crate::searching::SEARCH_HERE).filter(|search| search.id == id))
 }
 
 #[cfg(test)]

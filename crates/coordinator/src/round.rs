@@ -543,9 +543,11 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
                 let aborted = text("EXECABORT Transaction discarded because of previous errors.");
                 return (self.reply(aborted), None);
             }
-            Ok(commands) if transaction.messages > 0 => {
-                let messages = messages.insert(Messages::new(calls, transaction.logged()));
-                transaction.with_messages(&commands, messages.tag()).into()
+            Ok(commands) if transaction.calls.iter().any(LocalCall::has_place) => {
+                messages =
+                    (transaction.messages > 0).then(|| Messages::new(calls, transaction.logged()));
+                let tag = messages.as_ref().map_or(&[][..], |it| it.tag());
+                transaction.with_places(&commands, tag).into()
             }
             Ok(commands) => commands,
         };

@@ -5,6 +5,7 @@
 //! - `rounds` reads an index on all shards at one moment.
 //! - `aggregation` runs the steps of `FT.AGGREGATE`, and its cursors.
 //! - `documents` reads and deletes documents by key, and `profile` times a search.
+//! - `queued` runs them in `MULTI`.
 //! - `replies` and `description` give the replies their shapes.
 //!
 //! A call starts with the definitions that its node knows. Each shard confirms the one that it uses, and shard 0 has the last word.
@@ -15,6 +16,7 @@ mod definitions;
 mod description;
 mod documents;
 mod profile;
+mod queued;
 mod replies;
 mod rounds;
 
@@ -25,12 +27,14 @@ use commands::Reply;
 use commands::searching::{Call, DEFINITIONS};
 use keyspace::Settings;
 use keyspace::indexes::definitions as stored;
+use search::index::Found;
 use search::query::QueryOptions;
 use search::schema::Schema;
 use shard::Refusal;
 
 pub use defaults::Defaults;
 pub use definitions::{drop_all, has_indexes};
+pub use queued::{Prepared, Waiting, refusal_to_queue, unprepared};
 
 use crate::host::{META, call};
 use crate::{Host, refusals};
@@ -122,7 +126,7 @@ impl<H: Host> Searcher<'_, H> {
     /// Runs the call. `args[0]` is its name.
     pub async fn run(mut self, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
         // No shard confirms what these rely on.
-        let mut needs_refresh = !matches!(
+        let needs_refresh = !matches!(
             verb,
             Verb::Search
                 | Verb::Aggregate
@@ -132,20 +136,34 @@ impl<H: Host> Searcher<'_, H> {
                 | Verb::MGet
                 | Verb::Profile
         );
+        let attempt = async |it: &mut Self| it.attempt(verb, args).await;
+        let (Ok(reply) | Err(reply)) = self.with_definitions(needs_refresh, attempt).await;
+        reply
+    }
+
+    /// Repeats an attempt until it has had the current definitions.
+    async fn with_definitions<T>(
+        &mut self,
+        mut needs_refresh: bool,
+        attempt: impl AsyncFn(&mut Self) -> Outcome<T>,
+    ) -> Result<T, Reply<'static>> {
         let mut unless = None;
         for _ in 0..REDEFINITIONS_MAX {
             if needs_refresh {
                 match (self.refresh().await, unless.take()) {
-                    (Err(refusal), _) | (Ok(false), Some(refusal)) => return refusal,
+                    (Err(refusal), _) | (Ok(false), Some(refusal)) => return Err(refusal),
                     _ => {}
                 }
             }
-            match self.attempt(verb, args).await {
-                Ok(reply) | Err(Stop::Reply(reply)) => return reply,
+            match attempt(self).await {
+                Ok(result) => return Ok(result),
+                Err(Stop::Reply(reply)) => return Err(reply),
                 Err(Stop::Unless(reply)) => (unless, needs_refresh) = (Some(reply), true),
             }
         }
-        refusals::text("TRYAGAIN other clients keep changing the indexes or settings")
+        Err(refusals::text(
+            "TRYAGAIN other clients keep changing the indexes or settings",
+        ))
     }
 
     /// Takes the settings of shard 0. Returns whether they are others than the known ones.
@@ -180,19 +198,7 @@ impl<H: Host> Searcher<'_, H> {
                 let defaults = Defaults::of(&self.known);
                 let (call, args) = defaults.parse(args, &target.schema)?;
                 let found = self.find(&target, &call, &args).await?;
-                match &call {
-                    Call::Search(search) => Ok(replies::search(search, found, self.is_resp3)),
-                    Call::Aggregate(it) => {
-                        self.aggregate(&target, (it, call.steps_max()), found).await
-                    }
-                    Call::Tags(_) => Ok(Reply::Set(
-                        found
-                            .hits
-                            .into_iter()
-                            .map(|it| replies::bulk(it.key))
-                            .collect(),
-                    )),
-                }
+                self.reply(&target, &call, found).await
             }
             Verb::Explain | Verb::ExplainCli => {
                 let (target, dialect) = (self.target(args[1])?, Defaults::of(&self.known).dialect);
@@ -207,6 +213,20 @@ impl<H: Host> Searcher<'_, H> {
             Verb::MGet => Ok(Reply::Array(self.documents(args[1], &args[2..]).await?)),
             Verb::Del => self.delete_document(args).await,
             Verb::Profile => self.profile(args).await,
+        }
+    }
+
+    async fn reply(&mut self, target: &Target, call: &Call, found: Found) -> Outcome {
+        match call {
+            Call::Search(search) => Ok(replies::search(search, found, self.is_resp3)),
+            Call::Aggregate(it) => self.aggregate(target, (it, call.steps_max()), found).await,
+            Call::Tags(_) => Ok(Reply::Set(
+                found
+                    .hits
+                    .into_iter()
+                    .map(|it| replies::bulk(it.key))
+                    .collect(),
+            )),
         }
     }
 

@@ -92,16 +92,23 @@ impl Session {
         self.transaction.as_ref().map(|transaction| transaction.len)
     }
 
-    /// The number of queued messages that go into the log with the transaction.
-    #[inline]
-    pub fn queued_messages(&self) -> usize {
-        self.transaction.as_ref().map_or(0, |it| it.messages)
-    }
-
     /// The queued commands of the front end.
     #[inline]
     pub fn queued_calls(&self) -> &[crate::LocalCall] {
         self.transaction.as_ref().map_or(&[], |it| &it.calls)
+    }
+
+    /// The same, to [prepare](crate::searching::unprepared) them.
+    pub fn queued_calls_mut(&mut self) -> &mut [crate::LocalCall] {
+        self.transaction
+            .as_mut()
+            .map_or(&mut [], |it| &mut it.calls)
+    }
+
+    /// Whether neither an earlier error nor the user's permissions keep the open transaction from running.
+    pub fn may_exec(&mut self) -> bool {
+        let transaction = self.transaction.as_ref().filter(|it| !it.aborted);
+        transaction.is_some_and(|it| it.authorized(&mut self.access).is_ok())
     }
 
     /// The size of the queued commands.

@@ -11,6 +11,7 @@ mod cursors;
 pub mod definitions;
 mod graphs;
 mod maintained;
+mod queued;
 mod reading;
 mod upkeep;
 
@@ -24,6 +25,7 @@ use search::schema::FieldId;
 pub use cursors::{CursorPage, Cursors, row_bytes};
 pub(crate) use graphs::GraphCursor;
 pub use maintained::Maintained;
+pub use queued::{Answered, QueuedSearches};
 pub use reading::with_source;
 pub use upkeep::{Upkeep, upkeep};
 
@@ -105,6 +107,8 @@ pub struct Indexes {
     pub(crate) unsaved_steps: u64,
     /// The rows of aggregations that clients read page by page.
     pub cursors: Cursors,
+    /// The searches of transactions.
+    pub queued: QueuedSearches,
 }
 
 impl Indexes {
@@ -220,6 +224,13 @@ pub fn follow(state: &mut ShardState, steps: u64) -> u64 {
         return 0;
     }
     indexes.index_changed(keyspace, steps, &mut Fetches::default())
+}
+
+/// Indexes all that has changed, for a search in the midst of a transaction. A rollback changes those keys again.
+pub fn follow_in_transaction(state: &mut ShardState) {
+    if state.indexes.is_on() {
+        (state.indexes).index_changed(&mut state.keyspace, u64::MAX, &mut Fetches::default());
+    }
 }
 
 #[cfg(test)]

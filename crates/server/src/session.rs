@@ -79,6 +79,8 @@ pub(crate) enum Step {
     Publish(Publications),
     /// Send the output, await [`Session::join`] with this argument, and come again.
     Join(bool),
+    /// Send the output, await [`Session::prepare_searches`], and come again.
+    Prepare,
     /// Send the output and come again.
     Flush,
     /// Send the output and come again once a pause is over.
@@ -327,6 +329,7 @@ impl Session {
                 Step::Publish(std::mem::take(&mut self.pending.publications))
             }
             None if let Some(with_events) = self.pending.joins.take() => Step::Join(with_events),
+            None if std::mem::take(&mut self.pending.prepares) => Step::Prepare,
             None if taking.held => Step::Pause,
             None => step,
         }

@@ -177,6 +177,12 @@ pub enum Returns {
 pub enum Role {
     /// None. Across shards, its handler runs on copies of its keys.
     Plain,
+    /// It reads the documents of a search index.
+    SearchIndex,
+    /// It creates or changes a search index or an alias, or deletes an alias.
+    DefineIndex,
+    /// It drops a search index.
+    DropIndex,
     /// It moves an element from one list to another.
     MoveElement,
     /// It moves a member from one set to another.

@@ -1,7 +1,8 @@
-//! A shard's part of a search (ADR 57). These commands only read, and no result of theirs is logged.
+//! A shard's part of a search (ADR 57). These commands change no data, and no result of a search is logged.
 
 mod cursor;
 mod messages;
+mod queued;
 
 use base::layout::{Layout, Plain};
 use base::{Db, Timestamp};
@@ -21,6 +22,7 @@ use search::{Error, Work, source};
 
 pub use cursor::{CURSOR, CursorCall, Page};
 pub use messages::{Answer, Description, Question, Request, Token};
+pub use queued::{NOT_SEARCHED, SEARCH_HERE};
 pub use search::request::RESULTS_MAX;
 
 /// A short request may take this many [steps](Work). It runs in the shard's turn.
@@ -49,10 +51,12 @@ pub static SEARCH: Command = Spec {
 }
 .command(
     886,
-    Handler::Read(|state, args, _| match Plain::decode(args[1], "request") {
-        Ok(request) => answer(state, &request, &args[2..]),
-        Err(_) => SYNTAX,
-    }),
+    Handler::Read(
+        |state, args, context| match Plain::decode(args[1], "request") {
+            Ok(request) => answer(state, &request, &args[2..], context.now),
+            Err(_) => SYNTAX,
+        },
+    ),
 );
 
 /// Returns the encoded settings. Those of shard 0 are the current definitions.
@@ -159,7 +163,10 @@ pub fn digest(name: &str, definition: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64_with_seed(definition, xxhash_rust::xxh3::xxh3_64(name.as_bytes()))
 }
 
-fn answer(state: &ShardState, request: &Request, call: &[&[u8]]) -> Reply<'static> {
+fn answer(state: &ShardState, request: &Request, call: &[&[u8]], now: Timestamp) -> Reply<'static> {
+    if let Question::Collect(id) = request.question {
+        return queued::collect(state, id, now);
+    }
     let defined = definitions::resolve(state.settings(), call[1]);
     let answer = match defined.filter(|it| digest(it.0, it.1) == request.definition) {
         None => Ok(Answer::OtherDefinition),
@@ -168,6 +175,14 @@ fn answer(state: &ShardState, request: &Request, call: &[&[u8]]) -> Reply<'stati
             match index {
                 _ if request.question == Question::Describe => Ok(describe(index, state.stamp())),
                 Some(index) if index.is_filled() && state.indexes.is_current(state) => {
+                    if let Question::Queue(id, statistics) = &request.question {
+                        let request = Request {
+                            is_long: true,
+                            question: Question::Part(statistics.clone()),
+                            ..*request
+                        };
+                        return queued::add(state, (*id, now), &request, call);
+                    }
                     Part::new(state, index, request, call).and_then(|it| it.answer(request))
                 }
                 index => Ok(Answer::NotReady {
@@ -288,9 +303,12 @@ impl<'p> Part<'p> {
                 self.fill(&mut found.hits[skipped..], work)?;
                 Answer::Found(self.token(), found)
             }
-            (Question::Find(statistics), Some(it)) => {
+            (question @ (Question::Find(statistics) | Question::Part(statistics)), Some(it)) => {
                 let mut found = self.find(it, statistics, work)?;
-                if matches!(self.call, Call::Aggregate(_)) {
+                if matches!(
+                    (question, &self.call),
+                    (Question::Part(_), _) | (_, Call::Aggregate(_))
+                ) {
                     self.fill(&mut found.hits, work)?;
                 }
                 Answer::Found(self.token(), found)

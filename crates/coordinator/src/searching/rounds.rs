@@ -18,7 +18,7 @@ use commands::Reply;
 use commands::cross::mark::{MARK, Mark};
 use commands::cross::{Halt, protocol};
 use commands::searching::{
-    ANSWER_BYTES, Answer, Call, Description, Question, Request, SEARCH, digest,
+    ANSWER_BYTES, Answer, Call, Description, NOT_SEARCHED, Question, Request, SEARCH, digest,
 };
 use keyspace::TransactionId;
 use search::index::{Cutoff, Found, Statistics};
@@ -108,6 +108,47 @@ impl<H: Host> Searcher<'_, H> {
         }
     }
 
+    /// Leaves a call at the leaders under an id, with the statistics as they are now.
+    pub(super) async fn queue(
+        &self,
+        target: &Target,
+        call: &Call,
+        args: &[&[u8]],
+        id: u64,
+    ) -> Outcome<()> {
+        let mut waits = Waits::new(self.host);
+        let queue = async |attempt: Attempt<'_, H>| {
+            let statistics = attempt.statistics(call).await?;
+            attempt
+                .ask_all(|_| Question::Queue(id, statistics.clone()))
+                .await
+        };
+        while let Err(retry) = queue(self.attempt_of(target, args)).await {
+            waits.after(retry).await?;
+        }
+        Ok(())
+    }
+
+    /// The result of a call that a transaction has run on these shards.
+    pub(super) async fn collect(
+        &self,
+        target: &Target,
+        call: &Call,
+        args: &[&[u8]],
+        (id, shards): (u64, Vec<ShardId>),
+    ) -> Outcome<Found> {
+        let (attempt, mut parts) = (self.attempt_of(target, args), Vec::new());
+        let each = (shards.iter()).map(|it| attempt.ask(*it, Question::Collect(id)));
+        for outcome in join_all(each).await {
+            match outcome {
+                Ok((_, Answer::Found(_, found))) => parts.push(found),
+                Err(Retry::Stop(stop)) => return Err(stop),
+                _ => return Err(Stop::Reply(NOT_SEARCHED)),
+            }
+        }
+        Ok(merge(call, parts).0)
+    }
+
     /// The result of a call, with the fields that it wants.
     pub(super) async fn find(
         &mut self,
@@ -178,14 +219,8 @@ impl<'w, H: Host> Waits<'w, H> {
 }
 
 impl<H: Host> Attempt<'_, H> {
-    async fn find(&mut self, call: &Call) -> Result<Found, Retry> {
+    async fn statistics(&self, call: &Call) -> Result<Statistics, Retry> {
         let (selection, mut statistics) = (call.selection(Timestamp::ZERO), Statistics::default());
-        if let [_] = self.shards[..] {
-            return match self.ask_all(|_| Question::Whole).await?.pop() {
-                Some((_, Answer::Found(_, found))) => Ok(found),
-                _ => Err(Refusal::Busy.into()),
-            };
-        }
         if selection.is_some_and(|it| it.needs_statistics()) {
             for (_, answer) in self.ask_all(|_| Question::Statistics).await? {
                 if let Answer::Statistics(part) = answer {
@@ -193,6 +228,17 @@ impl<H: Host> Attempt<'_, H> {
                 }
             }
         }
+        Ok(statistics)
+    }
+
+    async fn find(&mut self, call: &Call) -> Result<Found, Retry> {
+        if let [_] = self.shards[..] {
+            return match self.ask_all(|_| Question::Whole).await?.pop() {
+                Some((_, Answer::Found(_, found))) => Ok(found),
+                _ => Err(Refusal::Busy.into()),
+            };
+        }
+        let statistics = self.statistics(call).await?;
         let (mut before, mut parts) = (Vec::new(), Vec::new());
         for answered in self.ask_all(|_| Question::Find(statistics.clone())).await? {
             let (mark, Answer::Found(token, found)) = answered else {
@@ -213,10 +259,7 @@ impl<H: Host> Attempt<'_, H> {
             };
             parts[at] = found;
         }
-        let (mut found, cutoff) = match selection {
-            Some(selection) => selection.merge(parts),
-            None => (distinct(parts), Cutoff::default()),
-        };
+        let (mut found, cutoff) = merge(call, parts);
         // For each shard, the positions of the hits whose fields it returns.
         let mut wanted = vec![Vec::new(); self.shards.len()];
         if let (Call::Search(search), Some(_)) = (call, call.projection()) {
@@ -269,7 +312,8 @@ impl<H: Host> Attempt<'_, H> {
     async fn ask(&self, shard: ShardId, question: Question) -> Result<Answered, Retry> {
         let is_last = matches!(question, Question::Whole | Question::Check { .. });
         let mut request = Request {
-            is_long: false,
+            // Its answer may be large.
+            is_long: matches!(question, Question::Collect(_)),
             definition: self.definition,
             limit_bytes: ANSWER_BYTES.min(2 * ANSWER_BYTES / self.shards.len()) as u64,
             time: self.time,
@@ -340,10 +384,12 @@ fn not_ready(shard: ShardId, permille: u16, lacks_memory: bool) -> Retry {
     }
 }
 
-/// The tags of all shards.
-fn distinct(parts: Vec<Found>) -> Found {
+fn merge(call: &Call, parts: Vec<Found>) -> (Found, Cutoff) {
+    if let Some(selection) = call.selection(Timestamp::ZERO) {
+        return selection.merge(parts);
+    }
     let mut hits = Vec::from_iter(parts.into_iter().flat_map(|it| it.hits));
     hits.sort_by(|one, other| one.key.cmp(&other.key));
     hits.dedup();
-    Found { total: 0, hits }
+    (Found { total: 0, hits }, Cutoff::default())
 }

@@ -11,6 +11,7 @@ use std::borrow::Cow;
 
 use base::{Db, ShardId, SlotMap};
 use commands::messages::{Published, QUEUED};
+use commands::searching::SEARCH_HERE;
 use commands::transaction::Watched;
 use commands::{Command, Reply, Role, Spec};
 
@@ -18,6 +19,7 @@ use crate::acl::Access;
 use crate::format1;
 use crate::refusals::text;
 use crate::round::{COMMAND_BYTES, size_bytes};
+use crate::searching::Prepared;
 
 const QUEUED_MAX: usize = 1 << 20;
 /// The initial capacity of a queue.
@@ -40,6 +42,8 @@ pub struct LocalCall {
     pub args: Vec<Vec<u8>>,
     /// It is a message that goes into the log with the transaction, and has a place among the replies of the shard.
     pub(crate) is_logged: bool,
+    /// What a command of the query engine has done before `EXEC`.
+    pub prepared: Option<Prepared>,
 }
 
 /// The commands queued since MULTI.
@@ -110,6 +114,7 @@ impl Transaction {
             spec,
             args,
             is_logged,
+            prepared: None,
         });
         Ok(())
     }
@@ -180,14 +185,14 @@ impl Transaction {
     pub(crate) fn logged(&self) -> impl Iterator<Item = (Option<usize>, Published<'_>)> {
         let mut local = 0;
         self.calls.iter().filter_map(move |call| {
-            local += usize::from(!call.is_logged);
+            local += usize::from(!call.has_place());
             call.is_logged
                 .then(|| (Some(call.position - local), call.message()))
         })
     }
 
-    /// Puts the logged messages in their places among these.
-    pub(crate) fn with_messages(&self, mut commands: &[u8], tag: &[u8]) -> Vec<u8> {
+    /// Puts the logged messages and the searches in their places among these.
+    pub(crate) fn with_places(&self, mut commands: &[u8], tag: &[u8]) -> Vec<u8> {
         let (mut all, mut position, mut args) = (Vec::new(), 0, Vec::new());
         for call in &self.calls {
             let start = commands;
@@ -199,6 +204,17 @@ impl Transaction {
             if call.is_logged {
                 let batch = call.message().alone();
                 commands::log::encode(&mut all, QUEUED.id, Db::default(), &[tag, &batch]);
+            } else if call.has_place() {
+                let id = match &call.prepared {
+                    Some(Prepared::Waiting(waiting)) => waiting.id,
+                    _ => 0,
+                };
+                commands::log::encode(
+                    &mut all,
+                    SEARCH_HERE.id,
+                    Db::default(),
+                    &[&id.to_le_bytes()],
+                );
             }
         }
         all.extend_from_slice(commands);
@@ -207,6 +223,11 @@ impl Transaction {
 }
 
 impl LocalCall {
+    /// Whether the replies of the shard have one for it.
+    pub fn has_place(&self) -> bool {
+        self.is_logged || self.spec.role == Role::SearchIndex
+    }
+
     /// The message of a call that [is logged](LocalCall::is_logged).
     fn message(&self) -> Published<'_> {
         // A shard channel is declared like a key.

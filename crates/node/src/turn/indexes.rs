@@ -43,6 +43,7 @@ impl Turn {
             || tick
                 && outside.read_keyspace(|state| {
                     state.indexes.cursors.expire(now.wall);
+                    state.indexes.queued.expire(now.wall);
                     state.indexes.is_on() || Indexes::is_due(state)
                 });
         if is_due {

@@ -58,6 +58,10 @@ impl Serving<'_, '_, '_> {
                     Step::Join(with_events) => {
                         Box::pin(self.join(with_events, session, output)).await?;
                     }
+                    Step::Prepare => {
+                        self.flush(output).await?;
+                        Box::pin(session.prepare_searches(self.server)).await;
+                    }
                     Step::Pause => {
                         self.flush(output).await?;
                         self.pause()

@@ -223,6 +223,8 @@ pub(crate) struct Pending {
     pub(super) joins: Option<bool>,
     /// Set by that step, with whether the node has caught up. It lasts for one round.
     pub(super) joined: Option<(Joining, bool)>,
+    /// Set for [`Step::Prepare`](super::Step::Prepare).
+    pub(super) prepares: bool,
     /// The room for the calls of PUBLISH in the batch that is in flight.
     pub(super) room: Option<OwnedSemaphorePermit>,
     /// The messages of the last commands. They join the batch, or are published before anything else is done.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use commands::{DB_OUT_OF_RANGE, Flags, Reply, Role, Spec, Traits};
+use coordinator::searching::{self, Prepared};
 use coordinator::{LocalCall, Taken};
 use platform::Stopwatch;
 
@@ -95,6 +96,18 @@ impl Session {
             {
                 all.push(reply);
             }
+            let place = call.has_place().then(|| replies.next()).flatten();
+            let waiting = match call.prepared {
+                Some(Prepared::Answered(reply)) => {
+                    if place.is_none() {
+                        self.calls.count_queued(spec, &reply, Stopwatch::start());
+                    }
+                    all.push(reply);
+                    continue;
+                }
+                Some(Prepared::Waiting(waiting)) => Some(waiting),
+                None => None,
+            };
             unsent.extend((spec.role == Role::Publish).then_some(all.len()));
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             let since = Stopwatch::start();
@@ -102,6 +115,10 @@ impl Session {
             let mut reply = command.map_or(Reply::Null, |command| (command.run)(self, &args));
             match self.pending.asked.take() {
                 Some(Asked::Configure(change)) => changes.push(change),
+                Some(Asked::Search(mut search)) => {
+                    search.queued = waiting.zip(place);
+                    asks.push((all.len(), Asked::Search(search)));
+                }
                 Some(Asked::Purge) => server.core.store().begin_memory_purge(),
                 Some(
                     asked @ (Asked::Client(..)
@@ -136,7 +153,10 @@ impl Session {
                     Asked::Events(awaited, Box::new(Ok(reply.clone()))),
                 ));
             }
-            self.calls.count_queued(spec, &reply, since);
+            // A search is counted with the replies of the shard.
+            if spec.role != Role::SearchIndex {
+                self.calls.count_queued(spec, &reply, since);
+            }
             all.push(reply);
         }
         Configure::begin_all(changes, Arc::clone(&self.shared), &server.core);
@@ -166,7 +186,8 @@ impl Taking<'_> {
                 Reply::error("ERR Command not allowed inside a transaction"),
             );
         }
-        if let Some(refusal) = session.refusal_to_queue(spec, args) {
+        let of_indexes = || searching::refusal_to_queue(&session.state, spec, args);
+        if let Some(refusal) = session.refusal_to_queue(spec, args).or_else(of_indexes) {
             return self.refuse(session, refusal);
         }
         let selects = (spec.role == Role::Select).then(|| selected(session, args[1]));
@@ -176,11 +197,12 @@ impl Taking<'_> {
             _ => args,
         };
         let selects = selects.and_then(Result::ok);
-        let messages = session.state.queued_messages();
+        let calls = session.state.queued_calls().len();
         let taken = self
             .round
             .queue_local(&mut session.state, spec, args, selects);
-        if session.state.queued_messages() > messages {
+        let queued = session.state.queued_calls().get(calls);
+        if queued.is_some_and(LocalCall::has_place) {
             session.uses_cluster = true;
             session.calls.queued.push(Some(Counted::of(spec)), false);
         }
@@ -192,6 +214,12 @@ impl Taking<'_> {
         if let Some(with_events) = calls.filter_map(|it| subscribes(it.spec, &it.args)).max()
             && (!self.round.settle() || session.must_join(with_events))
         {
+            return Outcome::Later;
+        }
+        if !searching::unprepared(session.state.queued_calls()).is_empty()
+            && session.state.may_exec()
+        {
+            session.pending.prepares = self.round.settle();
             return Outcome::Later;
         }
         let endpoint = Some(&self.server.core.store().calls);

@@ -30,8 +30,8 @@ pub(super) fn check(history: &History, executed: &[Executed]) -> Result<(), Viol
         // The multi-key workload is checked by its replies alone.
         let has_prefix =
             |arg: &Vec<u8>| arg.windows(PREFIX.len()).any(|at| at == PREFIX.as_bytes());
-        let is_multi_key =
-            args.iter().any(has_prefix) || matches!(&args[0][..], b"swapdb" | b"flushdb");
+        let is_multi_key = args.iter().any(has_prefix)
+            || matches!(&args[0][..], b"swapdb" | b"flushdb" | b"search-here");
         if !is_pipelined && !is_multi_key {
             *counts.entry(args.clone()).or_default() += 1;
         }

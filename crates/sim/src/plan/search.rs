@@ -92,7 +92,12 @@ fn write(index: Index, values: &mut u64, rng: &mut Rng) -> SearchWork {
         is_renamed: rng.per_mille(300),
         exit: *rng.pick(&exits),
     });
-    SearchWork::Move(moves.collect())
+    match Vec::from_iter(moves)[..] {
+        [first, second] if rng.per_mille(300) => {
+            SearchWork::Between(first, query(index, rng), second)
+        }
+        ref moves => SearchWork::Move(moves.to_vec()),
+    }
 }
 
 fn query(index: Index, rng: &mut Rng) -> Query {

@@ -12,10 +12,12 @@ use base::Db;
 use commands::messages::Published;
 use commands::{Reply, Role, Spec};
 use coordinator::acl::{Catalog, Users};
-use coordinator::{Batch, Hold, Pool, Round, Session, Taken};
+use coordinator::searching::{Prepared, unprepared};
+use coordinator::{Batch, Hold, LocalCall, Pool, Round, Session, Taken};
 
 use super::host::Port;
 use super::reads::Local;
+use super::searching;
 use crate::op::Words;
 use crate::planted::Planted;
 
@@ -31,6 +33,10 @@ pub(super) type Task<T> = Pin<Box<dyn Future<Output = T>>>;
 
 pub(super) fn poll<T>(task: &mut Task<T>) -> Poll<T> {
     task.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+}
+
+fn must_prepare(session: &mut Session) -> bool {
+    !unprepared(session.queued_calls()).is_empty() && session.may_exec()
 }
 
 pub(super) struct Connection {
@@ -49,6 +55,9 @@ pub(super) struct Connection {
     in_flight: Option<Task<Box<Batch>>>,
     /// The `FT` command in flight. Clients send these alone.
     search: Option<Task<Reply<'static>>>,
+    /// The search of the open transaction while it is prepared, and of the one in flight.
+    preparing: Option<Task<Prepared>>,
+    queued_search: Option<LocalCall>,
     /// The batch in flight waits for read indexes.
     pub(super) is_reading: bool,
     /// For planted bugs: where the replicas stood when it began to.
@@ -75,6 +84,8 @@ impl Connection {
             is_closed: false,
             in_flight: None,
             search: None,
+            preparing: None,
+            queued_search: None,
             is_reading: false,
             read_from: Vec::new(),
             blocked_until: None,
@@ -96,6 +107,13 @@ impl Connection {
                 self.output.push(reply);
                 self.search = None;
             }
+            if let Some(task) = &mut self.preparing {
+                let Poll::Ready(prepared) = poll(task) else {
+                    return None;
+                };
+                self.session.queued_calls_mut()[0].prepared = Some(prepared);
+                self.preparing = None;
+            }
             if let Some(task) = &mut self.in_flight {
                 let Poll::Ready(batch) = poll(task) else {
                     return None;
@@ -114,6 +132,13 @@ impl Connection {
                     self.submit(rest, local, now);
                     continue;
                 }
+                if let Some(call) = self.queued_search.take()
+                    && let Some(Reply::Array(replies)) =
+                        self.output.pop_if(|it| matches!(it, Reply::Array(_)))
+                {
+                    self.search = Some(searching::finish(call, replies, &self.port, local));
+                    continue;
+                }
             }
             let is_silent = self.taken == self.input.len();
             if local.scene.has(Planted::PipelineHole)
@@ -130,9 +155,15 @@ impl Connection {
                 return Some(hold);
             }
             self.taken_at = now;
-            self.search = super::searching::begin(&self.input[self.taken], &self.port, local);
+            let words = &self.input[self.taken];
+            if self.session.queued().is_none() {
+                self.search = searching::begin(words, &self.port, local);
+            }
             if self.search.is_some() {
                 self.taken += 1;
+            } else if words[0] == b"exec" && must_prepare(&mut self.session) {
+                let words = &self.session.queued_calls()[0].args;
+                self.preparing = Some(searching::prepare(words, &self.port, local));
             } else if let Some(batch) = self.round(local, pool) {
                 self.submit(batch, local, now);
             }
@@ -173,7 +204,15 @@ impl Connection {
                         Taken::Later
                     }
                     b"multi" => round.multi(session),
-                    b"exec" => round.exec(session, calls).0,
+                    b"exec" if must_prepare(session) => Taken::Later,
+                    b"exec" => {
+                        let (taken, calls) = round.exec(session, calls);
+                        let is_batched = matches!(taken, Taken::Batched);
+                        self.queued_search = (calls.into_iter().flatten())
+                            .find(|it| is_batched && it.prepared.is_some());
+                        taken
+                    }
+                    b"ft.search" => round.queue_local(session, &searching::QUEUED, &args, None),
                     b"publish" if session.queued().is_some() => {
                         round.queue_local(session, &PUBLISH, &args, None)
                     }

@@ -1,11 +1,13 @@
 //! The `FT` commands of a connection, and their rounds as they pass between the coordinator and its host.
 
+use std::convert::identity;
+
 use base::layout::{Layout, Plain};
 use base::{Feature, Rng};
-use commands::Reply;
 use commands::searching::{Answer, Question, Request, SEARCH};
-use coordinator::searching::{Searcher, Verb};
-use coordinator::{Replicas, refusals};
+use commands::{Reply, Role, Spec};
+use coordinator::searching::{Prepared, Searcher, Verb};
+use coordinator::{LocalCall, Replicas, refusals};
 use shard::{Commands, Refusal, Response};
 
 use super::connection::Task;
@@ -14,21 +16,69 @@ use super::reads::Local;
 use crate::invariants::indexes::SearchCounts;
 use crate::op::Words;
 
-/// The task of a command, if it is one of these.
-pub(super) fn begin(words: &Words, port: &Port, local: &Local<'_>) -> Option<Task<Reply<'static>>> {
-    let verb = match &words[0][..] {
+/// The record of a search in MULTI.
+pub(super) static QUEUED: Spec = Spec {
+    role: Role::SearchIndex,
+    ..Spec::EMPTY
+};
+
+fn verb(words: &Words) -> Option<Verb> {
+    Some(match &words[0][..] {
         b"ft.create" => Verb::Create,
         b"ft.alter" => Verb::Alter,
         b"ft.dropindex" => Verb::DropIndex,
         b"ft.search" => Verb::Search,
         b"ft.aggregate" => Verb::Aggregate,
         _ => return None,
+    })
+}
+
+/// The task of a command, if it is one of these.
+pub(super) fn begin(words: &Words, port: &Port, local: &Local<'_>) -> Option<Task<Reply<'static>>> {
+    let verb = verb(words)?;
+    let run = async move |it: Searcher<'_, Port>, args: &[&[u8]]| it.run(verb, args).await;
+    Some(task((words, port, local), identity, run))
+}
+
+/// The task that prepares a queued search.
+pub(super) fn prepare(words: &Words, port: &Port, local: &Local<'_>) -> Task<Prepared> {
+    let verb = verb(words).expect("it was queued as a search");
+    let run = async move |it: Searcher<'_, Port>, args: &[&[u8]]| it.prepare(verb, args).await;
+    task((words, port, local), Prepared::Answered, run)
+}
+
+/// The task that completes the replies of a transaction with that of its only search.
+pub(super) fn finish(
+    call: LocalCall,
+    mut replies: Vec<Reply<'static>>,
+    port: &Port,
+    local: &Local<'_>,
+) -> Task<Reply<'static>> {
+    let (position, place) = (call.position, replies[call.position].clone());
+    let run = async move |it: Searcher<'_, Port>, args: &[&[u8]]| match call
+        .prepared
+        .expect("EXEC has waited for that")
+    {
+        Prepared::Answered(reply) => reply,
+        Prepared::Waiting(waiting) => it.finish(&waiting, place, args).await,
     };
+    let search = task((&call.args, port, local), identity, run);
+    Box::pin(async move {
+        replies[position] = search.await;
+        Reply::Array(replies)
+    })
+}
+
+fn task<T: 'static>(
+    (words, port, local): (&Words, &Port, &Local<'_>),
+    refused: fn(Reply<'static>) -> T,
+    run: impl AsyncFnOnce(Searcher<'_, Port>, &[&[u8]]) -> T + 'static,
+) -> Task<T> {
     let is_formed = local.shards() > 0 && port.known.format().has(Feature::Search);
     let (words, port, rng) = (words.clone(), port.clone(), Rng::new(local.random()));
-    Some(Box::pin(async move {
+    Box::pin(async move {
         if !is_formed {
-            return refusals::reply(Refusal::Unreachable);
+            return refused(refusals::reply(Refusal::Unreachable));
         }
         let searcher = Searcher {
             host: &port,
@@ -38,8 +88,8 @@ pub(super) fn begin(words: &Words, port: &Port, local: &Local<'_>) -> Option<Tas
             rng,
         };
         let args = Vec::from_iter(words.iter().map(Vec::as_slice));
-        searcher.run(verb, &args).await
-    }))
+        run(searcher, &args).await
+    })
 }
 
 /// The round that these commands belong to, if they are a search's.

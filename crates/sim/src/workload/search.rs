@@ -25,6 +25,8 @@ const RETIRED: &str = r#"{"state":"retired","text":"old copy","rank":99,"vector"
 pub enum SearchWork {
     /// Moves lists in one transaction.
     Move(Vec<Move>),
+    /// Searches the copies between two moves, all in one transaction.
+    Between(Move, Query, Move),
     /// Moves an amount from one account of [`Bank::Open`] to another.
     Transfer(u8, u8, i64),
     /// Sets the accounts of [`Bank::Expiring`] to plus and minus an amount, with a TTL of so many ms.
@@ -110,7 +112,7 @@ impl Index {
         let definition = match self {
             Index::Copies => format!(
                 "on json prefix 1 {PREFIX}copy: schema $.state as state tag $.text as text text $.rank as rank numeric sortable \
-                 $.values[*] as values numeric $.vector as vector vector flat 6 type float32 dim 2 distance_metric l2"
+                 $.values[*] as values numeric $.vector as vector vector hnsw 6 type float32 dim 2 distance_metric l2"
             ),
             Index::Accounts => {
                 format!("prefix 1 {PREFIX}account: schema bank tag balance numeric")
@@ -263,6 +265,9 @@ impl SearchWork {
             (SearchWork::Move(moves), _) => {
                 atomic(moves.iter().flat_map(|it| it.commands()).collect())
             }
+            (SearchWork::Between(first, query, second), _) => {
+                atomic([first.commands(), vec![query.command()], second.commands()].concat())
+            }
             (&SearchWork::Transfer(from, to, amount), _) => {
                 let add = |(number, amount)| {
                     let key = account(Bank::Open, number);
@@ -291,12 +296,19 @@ impl SearchWork {
             (SearchWork::Drop(_) | SearchWork::Alter(..), Some(Reply::Ok)) | (_, None) => &[][..],
             (_, Some(reply)) if *reply == UNKNOWN_INDEX => &[],
             (SearchWork::Find(query), Some(reply)) => return query.reads(reply),
-            (_, Some(Reply::Array(replies))) if !replies.iter().any(Reply::is_error) => replies,
+            (_, Some(Reply::Array(replies))) => replies,
             _ => return None,
         };
-        let SearchWork::Move(moves) = self else {
-            return Some(Vec::new());
+        let (moves, mut search) = match self {
+            SearchWork::Move(moves) => (moves.clone(), None),
+            SearchWork::Between(first, query, second) => (vec![*first, *second], Some(query)),
+            _ => (Vec::new(), None),
         };
+        // Only a search may fail by itself.
+        let search_at = search.map(|_| moves[0].commands().len());
+        if (replies.iter().enumerate()).any(|(at, it)| it.is_error() && Some(at) != search_at) {
+            return None;
+        }
         let (mut ops, mut position) = (Vec::new(), 0);
         for it in moves {
             let length = match replies.get(position + 1) {
@@ -306,6 +318,12 @@ impl SearchWork {
             let key = list(it.list);
             ops.extend(it.value.map(|value| Op::Append { key, value, length }));
             position += it.commands().len();
+            if let Some(query) = search.take() {
+                if let Some(found) = replies.get(position).filter(|it| !it.is_error()) {
+                    ops.extend(query.reads(found)?);
+                }
+                position += 1;
+            }
         }
         Some(ops)
     }

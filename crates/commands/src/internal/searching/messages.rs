@@ -54,6 +54,12 @@ pub enum Question {
         /// The wanted hits of this shard.
         keys: Vec<Vec<u8>>,
     },
+    /// Keeps the call under an id until a transaction [runs it](super::SEARCH_HERE) as [`Question::Part`].
+    Queue(u64, Statistics),
+    /// Its part of the result, with the fields of all hits.
+    Part(Statistics),
+    /// The answer that a transaction has left under that id.
+    Collect(u64),
 }
 
 tagged!(Question, "question", {
@@ -62,6 +68,9 @@ tagged!(Question, "question", {
     2 => Statistics,
     3 => Find(statistics),
     4 => Check { token, is_locked, statistics, cutoff, keys: List<OwnedBytes> },
+    5 => Queue(id, statistics),
+    6 => Part(statistics),
+    7 => Collect(id),
 });
 
 /// The state of one replica's index.
@@ -102,12 +111,14 @@ pub enum Answer {
     Description(Description),
     /// For [`Question::Statistics`].
     Statistics(Statistics),
-    /// For [`Question::Whole`] and [`Question::Find`].
+    /// For [`Question::Whole`], [`Question::Find`] and [`Question::Part`].
     Found(Token, Found),
     /// For [`Question::Check`]: the result may have differed since.
     Changed,
     /// For [`Question::Check`]: the fields of each key, or none if the call wants none.
     Contents(Vec<Fields>),
+    /// For [`Question::Queue`].
+    Queued,
 }
 
 tagged!(Answer, "answer", {
@@ -119,6 +130,7 @@ tagged!(Answer, "answer", {
     5 => Found(token, found),
     6 => Changed,
     7 => Contents(fields: List<NamedValues>),
+    8 => Queued,
 });
 
 /// One shard's part of `FT.INFO`.

@@ -5,9 +5,9 @@ mod config;
 use std::sync::Arc;
 
 use base::{Feature, Rng, ShardId};
-use commands::{Categories, Flags, Reply, Spec};
+use commands::{Categories, Flags, Reply, Role, Spec};
 use coordinator::acl::User;
-use coordinator::searching::{self, Searcher, Verb};
+use coordinator::searching::{self, Prepared, Searcher, Verb, Waiting};
 use coordinator::{Replicas, refusals};
 use resp::Protocol;
 
@@ -21,10 +21,7 @@ const READING: Categories = Categories::SEARCH.with(Categories::READ);
 const SLOW_AND_DANGEROUS: Categories = Categories::SLOW.with(Categories::DANGEROUS);
 
 const READ: Spec = Spec {
-    flags: Flags::READONLY
-        .with(Flags::MODULE)
-        .with(Flags::NOSCRIPT)
-        .with(Flags::NO_MULTI),
+    flags: Flags::READONLY.with(Flags::MODULE).with(Flags::NOSCRIPT),
     categories: Categories::SEARCH,
     group: "search",
     since: "8.0.0",
@@ -33,10 +30,8 @@ const READ: Spec = Spec {
 };
 
 const WRITE: Spec = Spec {
-    flags: Flags::WRITE
-        .with(Flags::MODULE)
-        .with(Flags::NOSCRIPT)
-        .with(Flags::NO_MULTI),
+    flags: Flags::WRITE.with(Flags::MODULE).with(Flags::NOSCRIPT),
+    role: Role::DefineIndex,
     ..READ
 };
 
@@ -75,6 +70,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         DropIndex,
         WRITE {
             name: "ft.dropindex",
+            role: Role::DropIndex,
             arity: -2,
             categories: Categories::SEARCH
                 .with(Categories::WRITE)
@@ -137,6 +133,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         READ {
             name: "ft.search",
             categories: READING,
+            role: Role::SearchIndex,
             arity: -3,
             summary: "Returns the documents that match a query.",
             complexity: "O(N) for N matches",
@@ -148,6 +145,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         READ {
             name: "ft.aggregate",
             categories: READING,
+            role: Role::SearchIndex,
             arity: -3,
             summary: "Groups, transforms and sorts the documents that match a query.",
             complexity: "O(N*log(N)) for N matches",
@@ -159,6 +157,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         READ {
             name: "ft.tagvals",
             categories: READING.with(SLOW_AND_DANGEROUS),
+            role: Role::SearchIndex,
             arity: 3,
             summary: "Returns the distinct tags of a field.",
             complexity: "O(N) for N tags",
@@ -187,6 +186,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         Profile,
         READ {
             name: "ft.profile",
+            flags: READ.flags.with(Flags::NO_MULTI),
             arity: -5,
             categories: READING,
             summary: "Runs a search or an aggregation, and also returns the times of its phases.",
@@ -198,6 +198,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         Get,
         READ {
             name: "ft.get",
+            flags: READ.flags.with(Flags::NO_MULTI),
             arity: 3,
             categories: READING.with(Categories::ADMIN),
             summary: "Returns a document if the index has it.",
@@ -208,6 +209,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         MGet,
         READ {
             name: "ft.mget",
+            flags: READ.flags.with(Flags::NO_MULTI),
             arity: -3,
             categories: READING.with(Categories::ADMIN),
             summary: "Returns those of the documents that the index has.",
@@ -219,6 +221,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         Del,
         WRITE {
             name: "ft.del",
+            flags: WRITE.flags.with(Flags::NO_MULTI),
+            role: Role::Plain,
             arity: -3,
             categories: Categories::SEARCH
                 .with(Categories::WRITE)
@@ -273,6 +277,8 @@ pub(crate) struct Searching {
     args: Vec<Vec<u8>>,
     user: Arc<User>,
     is_resp3: bool,
+    /// For a search whose transaction has run: where it waits, and the reply in its place.
+    pub(crate) queued: Option<(Box<Waiting>, Reply<'static>)>,
 }
 
 fn ask(session: &mut Session, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
@@ -300,14 +306,36 @@ fn ask(session: &mut Session, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
         args: args.iter().map(|it| it.to_vec()).collect(),
         user: session.state.access.shared_user(),
         is_resp3: session.replies.protocol == Protocol::Resp3,
+        queued: None,
     })))
 }
 
 impl Searching {
-    pub(crate) async fn carry_out(self, server: &CoreServer) -> Reply<'static> {
+    pub(crate) async fn carry_out(mut self, server: &CoreServer) -> Reply<'static> {
+        let queued = self.queued.take();
+        let run = async |searcher: Searcher<'_, _>, args: &[&[u8]]| match queued {
+            Some((waiting, place)) => searcher.finish(&waiting, place, args).await,
+            None => searcher.run(self.verb, args).await,
+        };
+        let (Ok(reply) | Err(reply)) = self.with_searcher(server, run).await;
+        reply
+    }
+
+    async fn prepare(self, server: &CoreServer) -> Prepared {
+        let prepare = async |searcher: Searcher<'_, _>, args: &[&[u8]]| {
+            searcher.prepare(self.verb, args).await
+        };
+        (self.with_searcher(server, prepare).await).unwrap_or_else(Prepared::Answered)
+    }
+
+    async fn with_searcher<T>(
+        &self,
+        server: &CoreServer,
+        run: impl AsyncFnOnce(Searcher<'_, runtime::Core>, &[&[u8]]) -> T,
+    ) -> Result<T, Reply<'static>> {
         let core = &*server.core;
         if core.shards() == 0 {
-            return refusals::no_shards(&core.unavailable());
+            return Err(refusals::no_shards(&core.unavailable()));
         }
         let args = Vec::from_iter(self.args.iter().map(Vec::as_slice));
         let searcher = Searcher {
@@ -320,7 +348,25 @@ impl Searching {
             is_resp3: self.is_resp3,
             rng: Rng::new(core.random()),
         };
-        searcher.run(self.verb, &args).await
+        Ok(run(searcher, &args).await)
+    }
+}
+
+impl Session {
+    /// [`Step::Prepare`](crate::session::Step::Prepare).
+    pub(crate) async fn prepare_searches(&mut self, server: &CoreServer) {
+        for at in searching::unprepared(self.state.queued_calls()) {
+            let args = self.state.queued_calls()[at].args.clone();
+            let args = Vec::from_iter(args.iter().map(Vec::as_slice));
+            let command = super::by_name(args[0]).expect("it was queued");
+            let reply = (command.run)(self, &args);
+            let prepared = match self.pending.asked.take() {
+                Some(Asked::Search(call)) => call.prepare(server).await,
+                Some(asked) => Prepared::Answered(asked.carry_out(server).await),
+                None => Prepared::Answered(reply),
+            };
+            self.state.queued_calls_mut()[at].prepared = Some(prepared);
+        }
     }
 }
 
