@@ -76,8 +76,9 @@ fn ours(session: &mut InProcess, args: &[Vec<u8>]) -> Vec<String> {
     let notices = notices.filter(|notice| notice.event != "expired");
     // Bloom filters and vector sets have no events in Redis. Client-side caching needs them here.
     let notices = notices.filter(|notice| !notice.event.starts_with("bf."));
-    let of_vector_sets = ["vadd", "vrem", "vsetattr", "vloadchunk"];
-    let notices = notices.filter(|notice| !of_vector_sets.contains(&notice.event));
+    let notices = notices.filter(|notice| !["vadd", "vsetattr"].contains(&notice.event));
+    // Nor does Redis report that the last element of a vector set takes its key.
+    let notices = notices.take_while(|notice| notice.event != "vrem");
     let line = |notice: keyspace::Notice| {
         let key = String::from_utf8_lossy(&notice.key).into_owned();
         format!("{}__:{} {key}", notice.db.number(), notice.event)
