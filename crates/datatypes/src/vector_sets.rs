@@ -9,9 +9,10 @@ use std::ops::Bound;
 use base::Rng;
 use command::argument::{NO_SUCH_KEY, Outcome, is, owned, parse_integer, wrong_arity};
 use command::estimate::{reach, transient, work};
+use command::reply::NO_MEMORY;
 use command::{
     Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec,
-    WriteContext, estimates, reads, writes,
+    Traits, WriteContext, estimates, reads, writes,
 };
 use keyspace::{Class, Keyspace};
 use values::vector_set::filter::WORK_MAX;
@@ -177,6 +178,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key record [record ...]",
         cost: Cost::Of(estimates!(load_cost)),
         growth: Growth::Adds(estimates::load_growth),
+        traits: Traits::UNRESERVED,
         ..WRITE
     }
     .command(913, writes!(load_chunk)),
@@ -315,6 +317,10 @@ fn load_chunk(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
         Reply::refusal("ERR a record is malformed, or its element is already in the set");
     let set = set_at(keyspace, args, context.for_read())?;
     let mut loaded = set.ok_or(NO_SUCH_KEY)?.clone();
+    // Across shards, the prediction has not seen a set that the same transaction creates.
+    if !transient::fits(keyspace, estimates::load_growth(args, keyspace, context.db)) {
+        return Err(NO_MEMORY);
+    }
     work::add(load_cost(args, keyspace, context.db) / STEP_COST, 1);
     for record in &args[2..] {
         loaded.load(record).ok_or(BAD_RECORD)?;

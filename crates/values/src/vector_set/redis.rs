@@ -105,7 +105,12 @@ struct Node<'b> {
 }
 
 impl<'b> Node<'b> {
-    fn read(reader: &mut Reader<'b>, shape: Shape, flags: u64) -> Result<Node<'b>, Corrupt> {
+    fn read(
+        reader: &mut Reader<'b>,
+        shape: Shape,
+        flags: u64,
+        limit_bytes: usize,
+    ) -> Result<Node<'b>, Corrupt> {
         let name = reader.field(Field::String)?.string()?;
         let attribute = match flags & HAS_ATTRIBUTES {
             0 => Cow::default(),
@@ -113,6 +118,9 @@ impl<'b> Node<'b> {
         };
         let elements = reader.field(Field::String)?.string()?;
         let count: u32 = integer(reader)?;
+        if count as usize * size_of::<u64>() > limit_bytes.max(1 << 20) {
+            return Err(rdb::TOO_LARGE);
+        }
         let mut left = 0..count;
         let mut next = || {
             left.next()
@@ -128,6 +136,9 @@ impl<'b> Node<'b> {
         let mut levels = Vec::new();
         for _ in 0..=top {
             let (links, _capacity) = (next()?, next()?);
+            if links > 4 * vectors::LINKS_MAX as u64 {
+                return Err(MALFORMED);
+            }
             levels.push((0..links).map(|_| next()).collect::<Result<_, _>>()?);
             if version == 1 {
                 next()?;
@@ -178,7 +189,7 @@ pub(super) fn read(
         }
         projection = floats(&bytes).collect();
     }
-    let mut nodes = (0..count).map(|_| Node::read(reader, shape, flags));
+    let mut nodes = (0..count).map(|_| Node::read(reader, shape, flags, limit_bytes));
     let mut first = nodes.next().ok_or(MALFORMED)??;
     let surplus = std::mem::take(&mut first.surplus);
     let nodes = std::iter::once(Ok(first)).chain(nodes);

@@ -6,6 +6,8 @@ use crate::store::Store;
 
 /// The highest level. With the fewest links, one node in 2^24 reaches it.
 pub(super) const LEVEL_MAX: u8 = 24;
+/// After this many distances for the neighbours of one node, the others keep their nearest links. Otherwise the cost could be cubic in the links.
+const PRUNING_DISTANCES: usize = 1 << 18;
 
 impl Hnsw {
     /// Algorithm 1 of the paper. Returns the distances computed.
@@ -38,12 +40,12 @@ impl Hnsw {
             nearest = candidates[0];
             levels.push((level, candidates));
         }
-        let mut spent = walk.spent;
+        let (mut spent, mut pruned) = (walk.spent, 0);
         for (level, mut candidates) in levels {
             candidates.retain(|it| it.node != node);
             for target in select(store, &candidates, &[], self.parameters.links, &mut spent) {
-                spent += self.add_link(store, node, target, level);
-                spent += self.add_link(store, target, node, level);
+                spent += self.add_link(store, (node, target), level, &mut pruned);
+                spent += self.add_link(store, (target, node), level, &mut pruned);
             }
         }
         (spent, nearest.node)
@@ -95,14 +97,21 @@ impl Hnsw {
             &mut spent,
         );
         self.links.set(node, level, &targets);
+        let mut pruned = 0;
         for target in targets.into_iter().filter(|target| !kept.contains(target)) {
-            spent += self.add_link(store, target, node, level);
+            spent += self.add_link(store, (target, node), level, &mut pruned);
         }
         spent
     }
 
-    /// Adds a link, and prunes if there are too many. Returns the distances computed.
-    fn add_link(&mut self, store: &Store, from: u32, to: u32, level: u8) -> usize {
+    /// Adds a link, and prunes if there are too many. Returns the distances computed, and adds them to `pruned`.
+    fn add_link(
+        &mut self,
+        store: &Store,
+        (from, to): (u32, u32),
+        level: u8,
+        pruned: &mut usize,
+    ) -> usize {
         let targets = self.links.get(from, level);
         if targets.contains(&to) {
             return 0;
@@ -112,7 +121,11 @@ impl Hnsw {
         let capacity = self.links.capacity(level);
         if targets.len() > capacity {
             let candidates = rank(store, from, &targets, &mut spent);
-            targets = select(store, &candidates, &[], capacity, &mut spent);
+            targets = match *pruned < PRUNING_DISTANCES {
+                true => select(store, &candidates, &[], capacity, &mut spent),
+                false => candidates[..capacity].iter().map(|it| it.node).collect(),
+            };
+            *pruned += spent;
         }
         self.links.set(from, level, &targets);
         spent

@@ -270,6 +270,20 @@ fn a_damaged_graph_leads_to_a_valid_one() {
 }
 
 #[test]
+fn equidistant_vectors_take_a_bounded_number_of_distances() {
+    let graph = Graph {
+        links: 80,
+        ef_construction: 80,
+    };
+    let mut vectors = Vectors::new(170, Metric::L2, Some(graph), 1);
+    for owner in 0..170 {
+        let vector = Vec::from_iter((0..170).map(|at| f32::from(at == owner)));
+        vectors.insert(owner, &vector);
+        assert!(vectors.link(usize::MAX) < 400_000);
+    }
+}
+
+#[test]
 fn duplicates_neither_trap_a_walk_nor_get_lost() {
     let mut fixture = Fixture::new(Metric::Cosine, DEFAULT, 3);
     let mut repeated = [(); 10].map(|()| fixture.point());
