@@ -258,7 +258,7 @@ def test_definitions_and_aliases(make_cluster):
         assert "TEMPORARY" in error(writer, "FT.CREATE", "x", "TEMPORARY", 5, *SCHEMA)
         assert error(reader, "FT.SEARCH", "i", "@color:{red").startswith("Syntax error")
         writer.call("MULTI")
-        assert error(writer, "FT.SEARCH", "i", "*") == "ERR Command not allowed inside a transaction"
+        assert error(writer, "FT.GET", "i", "d:1") == "ERR Command not allowed inside a transaction"
         writer.call("DISCARD")
         writer.call("SELECT", 1)
         writer.call("FLUSHDB")
@@ -385,6 +385,9 @@ def test_searches_run_at_their_place_in_a_transaction(make_node, shards, options
         *[both, 0, "OK", "PONG", 6, [2, b"d:2", [b"n", b"2"], b"d:3", [b"n", b"6"]]],
         *[1, [1, [b"c", b"1"]], [b"x"], [b"i"]],
     ]
+    texts = [("HSET", "t:1", "body", "red green blue"), ("HSET", "t:2", "body", "red red")]
+    create = "FT.CREATE", "texts", "PREFIX", 1, "t:", "SCHEMA", "body", "TEXT"
+    assert transaction(create, *texts, ("FT.SEARCH", "texts", "red", "NOCONTENT"))[-1] == [2, b"t:2", b"t:1"]
     unknown, found, dropped = transaction(("FT.SEARCH", "j", "*"), tagged, ("FT.DROPINDEX", "i"))
     assert (str(unknown), found, dropped) == ("Unknown index name", [1, b"d:3", [b"n", b"6"]], "OK")
 

@@ -294,6 +294,18 @@ def test_lrm_eviction_waits_for_format_3(make_cluster, released):
     assert client.config_set("maxmemory-policy", "allkeys-lrm")
 
 
+def test_a_search_in_a_transaction_waits_for_format_4(make_cluster, released):
+    cluster = start(make_cluster, released(3))
+    first = cluster.nodes[0]
+    switch(cluster, first, NEW)
+    with first.connect() as connection:
+        connection.call("MULTI")
+        with pytest.raises(ReplyError, match="uses format 3"):
+            connection.call("FT.SEARCH", "i", "*")
+        with pytest.raises(ReplyError, match="EXECABORT"):
+            connection.call("EXEC")
+
+
 def test_more_databases_wait_for_format_3(make_cluster, released):
     cluster = start(make_cluster, released(2))
     first, *others = cluster.nodes

@@ -6,5 +6,4 @@ pub(crate) mod import;
 pub mod libraries;
 pub(crate) mod put;
 pub mod resize;
-pub mod searching;
 pub mod settings;

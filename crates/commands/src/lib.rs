@@ -25,6 +25,7 @@
 //! | `wire` | the encoding of replies between nodes |
 //! | `table` | the commands that clients may call |
 //! | `scripts` | scripts and functions |
+//! | `searching` | a shard's part of a search |
 //! | `cold` | the values on disk that logged commands need |
 //! | `cold_reads` | reads of values that may be on disk |
 //! | `locks` | the check for locked keys |
@@ -45,6 +46,7 @@ pub mod messages;
 pub mod no_op;
 pub mod permission;
 mod scripts;
+pub mod searching;
 pub mod split;
 mod table;
 pub mod transaction;
@@ -78,7 +80,7 @@ pub use cross::reconcile;
 pub use datatypes::dump::file::{ExportedConfig, RdbFile};
 pub use datatypes::geo::with_one_destination;
 pub use datatypes::keys::{DB_OUT_OF_RANGE, keysizes, memory};
-pub use internal::{eviction, libraries, resize, searching, settings};
+pub use internal::{eviction, libraries, resize, settings};
 pub use local_reads::hangs_on_clock;
 pub use script::redis_version;
 pub use scripts::attempt::{SuspendedScript, attempt_script};

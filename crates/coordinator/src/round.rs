@@ -503,6 +503,11 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         args: &[&[u8]],
         selects: Option<Db>,
     ) -> Taken<'static> {
+        // Its place in the transaction is logged even if it fails.
+        if spec.role == Role::SearchIndex && self.replicas.format().lacks(Feature::Search) {
+            let refusal = refusals::needs_upgrade(spec, self.replicas.format());
+            return self.queued(session, Err(refusal));
+        }
         let transaction = session.transaction.as_mut().expect("MULTI is open");
         transaction.db = selects.unwrap_or(transaction.db);
         let queued = transaction.queue_local(spec, args, self.logs_messages());

@@ -1,5 +1,5 @@
 //! The search indexes of a replica (ADR 57). They are derived from the keys of database 0, and are in no digest. Snapshots
-//! hold only their [graphs].
+//! hold only their graphs.
 //!
 //! Database 0 notes the keys that change under a prefix of an index. [`follow`] indexes them after each command of an entry, so an
 //! index passes through the same states as the keyspace. [`upkeep`] does the rest between entries, in slices: it creates and fills

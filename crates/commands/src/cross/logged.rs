@@ -5,8 +5,9 @@ use command::codec::{LogError, decode_with};
 use command::{Command, CommandId};
 
 use crate::blocking;
-use crate::internal::{eviction, import, libraries, resize, searching, settings};
+use crate::internal::{eviction, import, libraries, resize, settings};
 use crate::scripts::watch;
+use crate::searching;
 use crate::table::{by_id, called_by_id};
 use crate::transaction;
 

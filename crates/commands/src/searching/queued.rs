@@ -2,7 +2,7 @@
 //! and its answer stays out of the transaction's replies. So the log's effect does not depend on any index.
 
 use base::layout::{Layout, Plain};
-use base::{Db, ShardId, Timestamp};
+use base::{ShardId, Timestamp};
 use command::argument::owned;
 use command::split::{Gather, Split};
 use command::{Command, Cost, Flags, Handler, Loads, Reply, Spec};
@@ -53,7 +53,7 @@ fn run(state: &mut ShardState, args: &[&[u8]]) -> Reply<'static> {
     }
     // The coordinator has not asked a shard without slots.
     let shard = state.slots.shard();
-    let counts = shard == ShardId(0) || state.len(Db::default()) > 0;
+    let counts = shard == ShardId(0) || state.slots.map().owners().contains(&shard);
     Reply::Array(Vec::from_iter(
         counts.then_some(Reply::Integer(shard.0.into())),
     ))

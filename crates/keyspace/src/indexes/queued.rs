@@ -43,8 +43,11 @@ impl All {
 
     fn insert(&mut self, id: u64, queued: Queued) -> bool {
         let bytes = queued.size_bytes();
-        if self.bytes + bytes > QueuedSearches::BYTES_MAX / 16 {
-            self.retain(|it| !it.is_collected);
+        if self.bytes + bytes > QueuedSearches::BYTES_MAX {
+            // The transactions of most old ones have failed.
+            let is_recent =
+                |it: &Queued| queued.used_at.since(it.used_at) <= QueuedSearches::COLLECTED;
+            self.retain(|it| !it.is_collected && is_recent(it));
         }
         let fits = self.bytes + bytes <= QueuedSearches::BYTES_MAX;
         self.bytes += bytes * usize::from(fits);

@@ -142,7 +142,11 @@ impl<'a> Scoring<'a> {
             scorer: query.scorer,
             basis: Basis::of(query),
             payload: &query.payload,
-            average_length: length / statistics.documents as f64,
+            // The statistics may be from before the first document.
+            average_length: match statistics.documents {
+                0 => 1.0,
+                documents => length / documents as f64,
+            },
         }
     }
 

@@ -60,7 +60,9 @@ impl Serving<'_, '_, '_> {
                     }
                     Step::Prepare => {
                         self.flush(output).await?;
-                        Box::pin(session.prepare_searches(self.server)).await;
+                        if refusal.is_some() || !Box::pin(self.prepare_searches(session)).await {
+                            session.state.abort();
+                        }
                     }
                     Step::Pause => {
                         self.flush(output).await?;

@@ -128,6 +128,16 @@ impl Serving<'_, '_, '_> {
         }
     }
 
+    /// As [`Session::prepare_searches`]. Returns false if the client has hung up, and may have sent its writes again.
+    pub(super) async fn prepare_searches(&mut self, session: &mut Session) -> bool {
+        let server = self.server;
+        tokio::select! {
+            biased;
+            () = session.prepare_searches(server) => true,
+            () = self.given_up() => false,
+        }
+    }
+
     /// As [`Serving::hung_up`], but not within a heartbeat: a client may send its commands and close at once.
     async fn given_up(&mut self) {
         tokio::time::sleep(self.server.shared.store().config().heartbeat).await;

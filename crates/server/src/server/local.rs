@@ -373,7 +373,10 @@ async fn run(
                 let joined = link.unless_closed(session.join(with_events, core)).await?;
                 session.note_joined(joined);
             }
-            Step::Prepare => Box::pin(session.prepare_searches(core)).await,
+            Step::Prepare => {
+                link.unless_closed(Box::pin(session.prepare_searches(core)))
+                    .await?;
+            }
             Step::Flush => {}
             Step::Pause => {
                 let shared = &core.shared;

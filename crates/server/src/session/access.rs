@@ -45,6 +45,7 @@ impl Session {
                 Step::Ask(Asked::FanOut(_)) => !self.state.stale,
                 Step::Wait { .. }
                 | Step::Publish(_)
+                | Step::Prepare
                 | Step::Ask(
                     Asked::Configure(_) | Asked::Exec(_) | Asked::Export(_) | Asked::Search(_),
                 ) => true,

@@ -169,7 +169,9 @@ impl Talk {
                 // Whoever paused the clients has to end that first.
                 Step::Pause => break,
                 Step::Close(why) => self.closed = Some(why),
-                Step::Submit(_) | Step::Wait { .. } | Step::Join(_) => panic!("there is no shard"),
+                Step::Submit(_) | Step::Wait { .. } | Step::Join(_) | Step::Prepare => {
+                    panic!("there is no shard")
+                }
                 // Here no other node is asked, and the answer is there at once.
                 Step::Ask(asked) => {
                     let reply = at_once(asked.carry_out(&self.core));

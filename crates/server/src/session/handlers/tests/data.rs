@@ -118,6 +118,7 @@ impl DataNode {
                         let joined = talk.session.join(with_events, &talk.core).await;
                         talk.session.note_joined(joined);
                     }
+                    Step::Prepare => talk.session.prepare_searches(&talk.core).await,
                     Step::Flush => {}
                     Step::Pause => {
                         let shared = &talk.core.shared;
