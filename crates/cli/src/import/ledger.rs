@@ -21,7 +21,7 @@ use crate::progress::{PLAIN_INTERVAL, Status};
 use crate::tally::Tally;
 
 /// A larger ledger goes to a temporary file, if one can be created.
-const MEMORY_BYTES: usize = 8 << 20;
+const MEMORY_BYTES: usize = 256 << 10;
 /// The limits of one pipeline of the check.
 const PAGE_KEYS: usize = 10_000;
 const PAGE_BYTES: usize = 1 << 20;
