@@ -4,6 +4,7 @@ import hashlib
 import re
 import shlex
 import shutil
+import signal
 import socket
 import stat
 import subprocess
@@ -161,8 +162,11 @@ def test_directives_hold_at_every_start_and_end_when_they_are_removed(serve):
     assert client(port).config_get("timeout") == {"timeout": "0"}
 
 
-def test_a_start_without_any_directive_ends_the_last_ones(serve, make_node, tmp_path):
-    serve("--port", free_port(), "--dir", "data", "--maxmemory-policy", "allkeys-lru").stop()
+@pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL])
+def test_a_start_without_any_directive_ends_the_last_ones(end, serve, make_node, tmp_path):
+    first = serve("--port", free_port(), "--dir", "data", "--maxmemory-policy", "allkeys-lru").process
+    first.send_signal(end)
+    assert first.wait(30) == (0 if end == signal.SIGTERM else -end)
     node = make_node(node__data_dir=str(tmp_path / "data"))
     (tmp_path / "data/node-19919").rename(tmp_path / f"data/node-{node.settings['discovery.bind_port']}")
     plain = node.start().client()

@@ -175,6 +175,7 @@ fn start_tasks(server: &Rc<CoreServer>) {
             &shared.config.initial_settings,
             core,
             &shared.links,
+            &shared.confirmations,
             &shared.settings,
             &shared.users,
         )

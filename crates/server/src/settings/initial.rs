@@ -20,6 +20,7 @@ use tracing::warn;
 
 use super::form::Form;
 use super::table::{self, SETTINGS, Setting};
+use crate::clients::logins::Confirmations;
 use crate::format1;
 use crate::node::Links;
 
@@ -258,10 +259,13 @@ pub(crate) async fn initialize(
     initial: &InitialSettings,
     core: &Core,
     links: &Links,
+    confirmations: &Confirmations,
     settings: &super::Settings,
     users: &Users,
 ) {
-    while (links.cluster)().readiness.is_err() {
+    // After a restart, the node may be ready before it has the last settings, which would hide the former directives.
+    while (links.cluster)().readiness.is_err() || !confirmations.confirm(core.store(), links).await
+    {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     if let Some(password) = &initial.password {
