@@ -129,17 +129,17 @@ fn portable_differing_bits(a: &[f32], b: &[f32]) -> u32 {
     pairs.map(|(a, b)| (wide(a) ^ wide(b)).count_ones()).sum()
 }
 
-/// Begins to load the first 128 bytes into the cache, on x86-64. The processor continues by itself.
+/// Begins to load about the first `bytes` into the second-level cache, on x86-64.
 #[inline]
-pub(crate) fn prefetch(vector: &[f32]) {
+pub(crate) fn prefetch(vector: &[f32], bytes: usize) {
     #[cfg(target_arch = "x86_64")]
-    for line in vector.chunks(16).take(2) {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+    for line in vector.chunks(16).take(bytes / 64) {
+        use std::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
         // SAFETY: Every x86-64 processor has SSE, and a prefetch has no effect on the program.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast()) };
+        unsafe { _mm_prefetch::<_MM_HINT_T1>(line.as_ptr().cast()) };
     }
     #[cfg(not(target_arch = "x86_64"))]
-    let _ = vector;
+    let _ = (vector, bytes);
 }
 
 #[cfg(test)]

@@ -10,6 +10,11 @@ use super::Hnsw;
 use crate::kernel;
 use crate::store::Store;
 
+/// A walk mostly waits for memory. So it prefetches this much of each vector of a batch,
+const FIRST_BYTES: usize = 128;
+/// and this much of the one that it compares next.
+const NEXT_BYTES: usize = 2048;
+
 /// A node and its distance from some vector. They are ordered by distance, then by node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Neighbour {
@@ -126,7 +131,10 @@ impl<'a> Walk<'a> {
             }
             self.batch_unseen(nearest.node, level);
             self.spent += self.batch.len();
-            for &node in &self.batch {
+            for (at, &node) in self.batch.iter().enumerate() {
+                if let Some(&next) = self.batch.get(at + 1) {
+                    kernel::prefetch(self.store.vector(next), NEXT_BYTES);
+                }
                 let neighbour = Neighbour::of(self.store, self.vector, node);
                 if is_beyond(&best, neighbour) {
                     continue;
@@ -150,7 +158,7 @@ impl<'a> Walk<'a> {
         self.batch.clear();
         for target in graph.links.get(node, level).iter().copied().chain(ring) {
             if self.see(target) {
-                kernel::prefetch(self.store.vector(target));
+                kernel::prefetch(self.store.vector(target), FIRST_BYTES);
                 self.batch.push(target);
             }
         }
