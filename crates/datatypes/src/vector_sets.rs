@@ -288,9 +288,10 @@ fn add(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcom
 fn remove(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let is_present = element_at(keyspace, args, context.for_read())?.is_some();
     if is_present {
+        let spare_bytes = transient::limit(keyspace);
         keyspace.change_value(context.db, args[1], |set: &mut VectorSet| {
             work::add(estimates::compaction_cost(set) / STEP_COST, 1);
-            charge(set.shape(), set.remove(args[2]));
+            charge(set.shape(), set.remove(args[2], spare_bytes));
         })?;
         keyspace.notify_change(Class::Module, "vrem", context.db, args[1]);
     }

@@ -248,9 +248,10 @@ impl VectorSet {
         attribute
     }
 
-    /// Removes an element, if it is there. A [sparse](Linked::is_sparse) set is compacted first. Returns the distances computed.
-    pub fn remove(&mut self, name: &[u8]) -> usize {
-        if self.linked.is_sparse() {
+    /// Removes an element, if it is there. A [sparse](Linked::is_sparse) set is compacted first, if half of its size fits in
+    /// `spare_bytes`. Returns the distances computed.
+    pub fn remove(&mut self, name: &[u8], spare_bytes: usize) -> usize {
+        if self.linked.is_sparse() && crate::Value::data_bytes(self) / 2 <= spare_bytes {
             self.compact();
         }
         if let Some(id) = self.id(name) {

@@ -41,7 +41,7 @@ fn change(set: &mut VectorSet, step: u64) -> usize {
             .next()
             .unwrap()
             .to_vec();
-        return set.remove(&name);
+        return set.remove(&name, usize::MAX);
     }
     let seed = if rng.per_mille(250) {
         rng.below(4)
@@ -225,7 +225,7 @@ fn recall_holds_after_replacing_half_and_in_each_copy() {
         assert_recall(&set);
         fill(&mut set, 0..200, rng);
         for name in 200..400 {
-            set.remove(name.to_string().as_bytes());
+            set.remove(name.to_string().as_bytes(), usize::MAX);
             fill(&mut set, name + 1000..name + 1001, rng);
         }
         assert!(set.linked.ids() < 1000, "the sweep keeps up");
@@ -252,8 +252,13 @@ fn memory_is_close_to_the_raw_size_and_follows_removals() {
             (set.data_bytes()..256 * most_bytes).contains(&full),
             "{full}"
         );
-        (0..250).for_each(|name| _ = set.remove(format!("element:{name}").as_bytes()));
-        assert!(set.memory_bytes() < full / 2);
+        for (spare_bytes, shrinks) in [(0, false), (full, true)] {
+            let mut set = set.clone();
+            for name in 0..250 {
+                set.remove(format!("element:{name}").as_bytes(), spare_bytes);
+            }
+            assert_eq!(set.memory_bytes() < full / 2, shrinks);
+        }
     }
 }
 
