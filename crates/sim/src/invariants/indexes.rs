@@ -105,3 +105,32 @@ fn answer(index: &Index, schema: &Schema, probe: &str, time: Timestamp) -> Found
         .and_then(|statistics| index.search(selection, &statistics, &mut |_, _| None, work));
     selection.merge(vec![found.expect("work is unlimited")]).0
 }
+
+#[cfg(test)]
+mod tests {
+    use keyspace::indexes::upkeep;
+    use keyspace::{Absent, HashMut};
+
+    use super::*;
+
+    fn indexed(balance: &str) -> ShardState {
+        let mut state = ShardState::new(1);
+        let args = ["schema", "bank", "tag", "balance", "numeric"].map(str::as_bytes);
+        let name = definitions::setting_of_index("Accounts");
+        let defined = state.change_settings(&[(&name, Some(&definitions::encode(&args)))]);
+        defined.unwrap();
+        let set = |hash: &mut HashMut<'_>| hash.set(b"balance", balance.as_bytes());
+        (state.change_hash(Db::default(), b"account", Absent::Make, set)).unwrap();
+        assert!((0..1000).any(|_| !upkeep(&mut state, || 1).has_more));
+        state
+    }
+
+    #[test]
+    fn an_index_that_has_missed_a_write_is_noticed() {
+        let mut state = indexed("2");
+        assert_eq!(check(ShardId(0), &state).ok(), Some(1));
+        state.indexes = indexed("1").indexes;
+        let violation = check(ShardId(0), &state).unwrap_err();
+        assert_eq!(violation.invariant, Invariant::Indexes);
+    }
+}
