@@ -4,7 +4,7 @@
 //! - The *ring* is a cycle through all nodes, which walks of the lowest level follow like a link. Pruning
 //!   can take the last link to a node, but every node stays reachable from every other.
 //! - A vector that equals a node becomes its *twin*, and has no links. Equal nodes would link only to
-//!   each other, and trap walks.
+//!   each other, and trap walks. The node has the highest level that they would have had, so it is as easy to find.
 //! - A node with neither an owner nor twins is *vacant*. It is a node like any other until a
 //!   [sweep] *condemns* it. From then on it only routes: it gains no links, and is neither in the ring
 //!   nor the entry.
@@ -103,8 +103,10 @@ impl Hnsw {
     /// Adds a live vector as a node or a twin. Returns the distances computed, and at least 1.
     pub(crate) fn insert(&mut self, store: &Store, id: u32) -> usize {
         match self.join_equal(store, id) {
-            true => 1,
-            false => 1 + self.insert_node(store, id),
+            // It takes the place of a removed vector.
+            Some(node) if self.slot(node).twins == 1 && store.owner(node).is_none() => 1,
+            Some(node) => 1 + self.raise(store, node),
+            None => 1 + self.insert_node(store, id),
         }
     }
 
@@ -117,20 +119,20 @@ impl Hnsw {
         spent
     }
 
-    /// Makes a new vector the twin of an equal node, if there is one. Otherwise the caller must make it a node.
-    fn join_equal(&mut self, store: &Store, id: u32) -> bool {
+    /// Makes a new vector the twin of an equal node, and returns that. If there is none, the caller must make it a node.
+    fn join_equal(&mut self, store: &Store, id: u32) -> Option<u32> {
         self.slots.extend_to(id);
         let hash = self.hash(store, id);
         self.by_content.insert(hash, id);
         let node = self.by_content.get(&hash).map_or(id, |&node| node);
         if node == id || !store.holds(node, store.vector(id)) {
-            return false;
+            return None;
         }
         self.slot_mut(id).role = Role::TwinOf(node);
         self.slot_mut(node).twins += 1;
         self.twins.insert((node, id));
         self.vacant.remove(&node);
-        true
+        Some(node)
     }
 
     /// Removes an inserted vector that has lost its owner. A twin is released at once, a node by a sweep.

@@ -30,7 +30,7 @@ pub struct Adoption {
 impl Hnsw {
     /// Adds a live vector as a node or a twin. The links of a twin go to its node. The graph is valid whatever they are.
     pub(crate) fn adopt(&mut self, store: &Store, id: u32, level: u8, links: &[Link]) {
-        if !self.join_equal(store, id) {
+        if self.join_equal(store, id).is_none() {
             let level = level.min(LEVEL_MAX);
             let is_first = |link: &&Link| link.level == 0 && !link.is_incoming;
             let near = links

@@ -12,10 +12,7 @@ const PRUNING_DISTANCES: usize = 1 << 18;
 impl Hnsw {
     /// Algorithm 1 of the paper. Returns the distances computed.
     pub(super) fn insert_node(&mut self, store: &Store, node: u32) -> usize {
-        let mut top = 0;
-        while top < LEVEL_MAX && self.rng.index(self.parameters.links) == 0 {
-            top += 1;
-        }
+        let top = self.draw_level();
         self.add_node(node, top);
         let Some(entry) = self.entry else {
             self.entry = Some(node);
@@ -27,6 +24,29 @@ impl Hnsw {
             self.entry = Some(node);
         }
         spent
+    }
+
+    /// Draws the level of a new twin, and raises its node to that. Returns the distances computed.
+    pub(super) fn raise(&mut self, store: &Store, node: u32) -> usize {
+        let (level, top) = (self.slot(node).level, self.draw_level());
+        let Some(entry) = self.entry.filter(|_| top > level) else {
+            return 0;
+        };
+        self.links.add_levels(node, level + 1..=top);
+        self.slot_mut(node).level = top;
+        let (spent, _) = self.connect(store, node, entry);
+        if top > self.slot(entry).level {
+            self.entry = Some(node);
+        }
+        spent
+    }
+
+    fn draw_level(&mut self) -> u8 {
+        let mut top = 0;
+        while top < LEVEL_MAX && self.rng.index(self.parameters.links) == 0 {
+            top += 1;
+        }
+        top
     }
 
     /// Links a node with its neighbours on each level, both ways. Returns the distances computed, and the nearest node.

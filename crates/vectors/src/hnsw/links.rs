@@ -1,5 +1,6 @@
 //! The directed links of each node on each of its levels.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::rows::Rows;
@@ -36,7 +37,11 @@ impl Links {
 
     pub(super) fn add_node(&mut self, node: u32, top: u8) {
         self.lowest.extend_to(node);
-        for level in 1..=top {
+        self.add_levels(node, 1..=top);
+    }
+
+    pub(super) fn add_levels(&mut self, node: u32, levels: RangeInclusive<u8>) {
+        for level in levels {
             self.upper
                 .insert((level, node), vec![0; 1 + self.degree].into());
         }

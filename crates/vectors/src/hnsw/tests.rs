@@ -305,6 +305,18 @@ fn duplicates_neither_trap_a_walk_nor_get_lost() {
 }
 
 #[test]
+fn a_node_rises_with_its_twins() {
+    let mut fixture = Fixture::new(Metric::L2, DEFAULT, 4);
+    fixture.add(20);
+    let point = fixture.point();
+    let node = fixture.insert(&point).0;
+    (0..2000).for_each(|_| _ = fixture.insert(&point));
+    fixture.settle();
+    let graph = fixture.vectors.graph.as_ref().unwrap();
+    assert!(graph.top_level() >= 2 && graph.entry == Some(node));
+}
+
+#[test]
 fn a_vector_that_returns_takes_its_vacant_node() {
     let mut fixture = Fixture::new(Metric::L2, DEFAULT, 4);
     fixture.add(100);
