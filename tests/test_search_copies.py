@@ -9,6 +9,7 @@ from support.archive import Archive, wait_for_point
 from support.importing import imports
 from support.node import run
 from support.resp import command
+from support.search_files import CHANGES, RECORDED, SUPPORTED, play
 
 HASHES = shlex.split(
     "PREFIX 2 d: e: LANGUAGE german SCORE 0.5 NOFREQS STOPWORDS 2 x y FILTER '@n > 0' "
@@ -153,6 +154,59 @@ def test_what_does_not_travel_between_piccolo_and_redis_is_listed(node, tmp_path
     record = b"\xf7\x81" + bytes.fromhex("7edfe29dd7b1d017") + b"\x02\x01" + b"\x02\x01\x05\x02i\x00" + b"\x00"
     file.write_bytes(b"REDIS0011" + record + b"\xff" + bytes(8))
     assert "search indexes in a file of Redis" in imports(file, node, code=3)
-    file.write_bytes(command("FT.CREATE", "i", "SCHEMA", "t", "TEXT") + command("SET", "k", "v"))
-    assert "search commands (repeat them on the target): 1 (FT.CREATE i)" in imports(file, node, code=3)
+    file.write_bytes(command("FT.SYNUPDATE", "i", "group", "big", "large") + command("SET", "k", "v"))
+    assert "search commands (repeat them on the target): 1 (FT.SYNUPDATE i)" in imports(file, node, code=3)
     assert call(node, "GET", "k") == b"v"
+
+
+@pytest.mark.parametrize(
+    ("name", "script"), [("dump.rdb", SUPPORTED), ("appendonlydir", SUPPORTED + CHANGES.lstrip())], ids=["rdb", "aof"]
+)
+def test_a_file_of_redis_has_the_effect_of_its_commands(node, name, script):
+    def state():
+        found = call(node, "FT.SEARCH", "current", "apple|plum", "NOCONTENT")
+        return definitions(node), found, sorted(call(node, "KEYS", "*"))
+
+    with node.connect() as connection:
+        play(connection, script)
+    expected = state()
+    call(node, "FLUSHALL")
+    assert counts(report(RECORDED / name, node)) == (2, 1)
+    assert state() == expected
+    assert counts(report(RECORDED / name, node)) == (0, 0)
+
+
+def test_what_piccolo_lacks_in_a_file_of_redis_is_listed_by_name(node, tmp_path):
+    assert not_taken(report(RECORDED / "unsupported.rdb", node, code=3)) == {
+        "shapes": "search indexes, refused with GEOSHAPE is not supported",
+        "temporary": "search indexes, refused with TEMPORARY is not supported",
+        "unscanned": "search indexes, refused with SKIPINITIALSCAN is not supported",
+        "similar": "synonyms of search indexes",
+        "map": f"{ALIASES} that were not imported",
+        "scdtype00": "what modules keep beside the keys",
+    }
+    assert set(definitions(node)) == {b"plain", b"similar"}
+    assert call(node, "GET", "k") == b"v"
+
+    call(node, "FLUSHALL")
+    known = (RECORDED / "dump.rdb").read_bytes()
+    (tmp_path / "file").write_bytes(known.replace(b"\xb1\xd0\x17", b"\xb1\xd0\x1c")[:-8] + bytes(8))
+    assert "encoding version 28" in not_taken(report(tmp_path / "file", node, code=3))["all"]
+    assert call(node, "KEYS", "*") == [b"d:1"]
+
+
+def test_an_aof_keeps_only_the_indexes_that_are_left_at_its_end(node, tmp_path):
+    lines = [
+        "FT.CREATE flushed SCHEMA t TEXT",
+        "SELECT 1",
+        "FLUSHDB",
+        "SELECT 0",
+        "_FT._CREATEIFNX kept SCHEMA t TEXT",
+        "_FT._CREATEIFNX kept SCHEMA other TAG",
+        "FT.DROPINDEX kept DD",
+        "_FT._ALTERIFNX unknown SCHEMA ADD t TEXT",
+    ]
+    (tmp_path / "file").write_bytes(b"".join(command(*line.split()) for line in lines))
+    assert set(not_taken(report(tmp_path / "file", node, code=3))) == {"FT.DROPINDEX kept", "unknown"}
+    assert list(definitions(node)) == [b"kept"]
+    assert call(node, "FT.INFO", "kept")[7][0][1] == b"t"

@@ -1,4 +1,5 @@
-//! The commands of an AOF or a replication stream decode alike however they arrive.
+//! The commands of an AOF or a replication stream decode alike however they arrive. The same bytes are also decoded as
+//! the search indexes of an AOF.
 
 #![no_main]
 #![allow(dead_code, reason = "the shared files serve several targets")]
@@ -7,6 +8,8 @@ use libfuzzer_sys::fuzz_target;
 
 #[path = "../../crates/cli/src/import/parser_checks.rs"]
 mod checks;
+#[path = "../../crates/cli/src/import/index_commands.rs"]
+mod index_commands;
 #[path = "../../crates/cli/src/import/manifest.rs"]
 mod manifest;
 #[path = "../../crates/cli/src/import/psync.rs"]
@@ -16,4 +19,5 @@ mod writes;
 
 fuzz_target!(|input: &[u8]| {
     checks::writes(input, input.len() % 23);
+    checks::indexes(input);
 });

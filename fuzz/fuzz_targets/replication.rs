@@ -7,6 +7,8 @@ use libfuzzer_sys::fuzz_target;
 
 #[path = "../../crates/cli/src/import/parser_checks.rs"]
 mod checks;
+#[path = "../../crates/cli/src/import/index_commands.rs"]
+mod index_commands;
 #[path = "../../crates/cli/src/import/manifest.rs"]
 mod manifest;
 #[path = "../../crates/cli/src/import/psync.rs"]

@@ -7,7 +7,7 @@
 //! `batches`, which store a `position` in the target together with the writes.
 //!
 //! - `files`, `manifest`, `directories`, `redis_cluster`: the parts of a source. `config`: users and settings.
-//! - `indexes`, `description`: search indexes and their aliases.
+//! - `indexes`, `description`, `index_commands`: search indexes and their aliases.
 //! - `replica`, `psync`, `spool`: a replication connection. `writes`: the commands in it or in an AOF.
 //! - `window`: how much is in flight. `ledger`, `clocks`, `memory`: keys that the target accepts and then loses.
 //! - `split`, `staging`, `dumps`: values that are too large for one `RESTORE` or `DUMP`. `types`: those that the target lacks.
@@ -24,6 +24,7 @@ mod directories;
 mod dumps;
 mod files;
 mod follow;
+mod index_commands;
 pub(crate) mod indexes;
 mod ledger;
 mod manifest;

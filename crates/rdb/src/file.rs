@@ -20,6 +20,7 @@ use crate::dialect::{CANDIDATE_HASH_HEADER, Dialect};
 use crate::foreign::{ARRAY, Foreign, MODULE_VALUE, letters, module_name};
 use crate::form::Form;
 use crate::reader::{COMPRESSED, NUMBER_8, NUMBER_16, NUMBER_32, Reader, WIDE_32, WIDE_64};
+use crate::search_indexes::{RECORD_BYTES_MAX, SearchIndexes};
 use crate::{Corrupt, Medium, Overflow, STRING_BYTES_MAX, TypeTag, auxiliary};
 
 /// What is read at once at most, so that a length that lies takes no memory.
@@ -28,8 +29,9 @@ const PIECE_BYTES: u64 = 64 << 10;
 /// Once a value has an [`Overflow`], its nodes go there in batches of this size.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// The module type under which Redis's query engine saves its indexes.
+/// The module types under which Redis's query engine saves its indexes, and its dictionaries for spell checks.
 const SEARCH_MODULE: &str = "ft_index0";
+const SPELLING_MODULE: &str = "scdtype00";
 
 /// Creates a temporary file, if that is possible.
 type Create = fn() -> Option<Box<dyn Medium>>;
@@ -93,8 +95,8 @@ pub enum Part {
     Functions(Vec<u8>),
     /// The module of that name keeps something beside the keys.
     Module(String),
-    /// Redis's query engine has indexes. Their definitions and aliases are not decoded.
-    SearchIndexes,
+    /// The indexes of Redis's query engine.
+    SearchIndexes(SearchIndexes),
     /// KeyDB has expiry times for members of the preceding entry, whose database and key these are. Its value lacks them.
     MemberTtls(u64, Vec<u8>),
 }
@@ -265,14 +267,9 @@ impl<R: Read> File<R> {
                 KEY_METADATA => metadata = self.key_metadata()?,
                 FUNCTIONS => return Ok(Some(Part::Functions(self.read_string()?))),
                 MODULE => {
-                    self.is_too_long = true;
-                    let name = module_name(self.length()?);
-                    self.lengths(2)?;
-                    // The engine also writes its record to state that there are 0 indexes.
-                    return Ok(Some(match self.module_parts()? && name == SEARCH_MODULE {
-                        true => Part::SearchIndexes,
-                        false => Part::Module(name),
-                    }));
+                    if let Some(part) = self.module_record()? {
+                        return Ok(Some(part));
+                    }
                 }
                 kind => {
                     let form = self.form(kind)?;
@@ -630,6 +627,26 @@ impl<R: Read> File<R> {
             file.module_parts().map(drop)
         })?;
         Ok(required)
+    }
+
+    /// A module's data outside keys; none if the query engine only states that it has nothing.
+    fn module_record(&mut self) -> Result<Option<Part>, FileError> {
+        let id = self.length()?;
+        self.lengths(2)?;
+        self.begin();
+        let bytes_max = std::mem::replace(&mut self.value_bytes_max, RECORD_BYTES_MAX);
+        let has_string = self.module_parts()?;
+        self.value_bytes_max = bytes_max;
+        let name = module_name(id);
+        Ok(match &name[..] {
+            SEARCH_MODULE | SPELLING_MODULE if !has_string => None,
+            SEARCH_MODULE => {
+                let body = (!self.is_too_long).then_some(&self.found[..]);
+                let indexes = SearchIndexes::decode(id as u16 % 1024, body);
+                Some(Part::SearchIndexes(indexes))
+            }
+            _ => Some(Part::Module(name)),
+        })
     }
 
     /// What a module has written: numbers and strings, each with its kind before it. Returns whether there is a string.

@@ -25,6 +25,7 @@ mod overflow;
 mod pack;
 mod payload;
 mod reader;
+mod search_indexes;
 mod stream;
 mod stream_state;
 mod tagged;
@@ -42,6 +43,7 @@ pub use payload::{
     FOOTER_BYTES, NotAPayload, VERSION_READ, VERSION_WRITTEN, open, open_strict, seal, seal_oldest,
 };
 pub use reader::{Reader, STRING_BYTES_MAX, TOO_LARGE};
+pub use search_indexes::SearchIndexes;
 pub use stream::{EntriesRead, Id, Idempotence, Producer, Stream, StreamPart};
 pub use stream_state::{Consumer, Group, Pending, StreamState, StreamType};
 pub use tagged::{Field, Tagged, TypeTag};

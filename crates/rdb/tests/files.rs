@@ -92,7 +92,7 @@ fn what_cannot_be_taken_is_passed_over_and_told() {
         .map(|part| match part {
             Part::Functions(text) | Part::MemberTtls(_, text) => String::from_utf8(text).unwrap(),
             Part::Module(name) => name,
-            Part::SearchIndexes => "search indexes".into(),
+            Part::SearchIndexes(_) => "search indexes".into(),
             Part::Entry(entry) => {
                 let key = String::from_utf8(entry.key).unwrap();
                 match entry.value {

@@ -4,4 +4,5 @@
 
 mod files;
 mod samples;
+mod search_indexes;
 mod values;

@@ -219,7 +219,7 @@ fn read_file(
                 }
             }
             Some(Part::Module(name)) => bail!("unexpected data of module {name}"),
-            Some(Part::SearchIndexes) => bail!("unexpected data of Redis's query engine"),
+            Some(Part::SearchIndexes(_)) => bail!("unexpected data of Redis's query engine"),
             Some(Part::MemberTtls(..)) => bail!("unexpected data of KeyDB"),
         }
         progress.read(exported.tally.keys);

@@ -12,9 +12,11 @@ use anyhow::{Context, Result, bail, ensure};
 use base::{Db, DbSet};
 use flate2::Crc;
 use flate2::read::MultiGzDecoder;
+use rdb::SearchIndexes;
 use rdb::auxiliary::{self, Definitions};
 
 use super::config::Fields;
+use super::index_commands::Change;
 use super::manifest;
 use super::writes::{Decoder, Write};
 
@@ -32,7 +34,8 @@ pub(crate) struct Files {
     pub(super) name: String,
     pub(super) parts: Vec<Part>,
     pub(super) fields: Fields,
-    pub(super) definitions: Definitions,
+    /// As they are after the last command.
+    pub(super) indexes: SearchIndexes,
     /// Whether there are commands to replay.
     pub(super) has_commands: bool,
     /// The databases that are used.
@@ -207,12 +210,16 @@ impl Files {
                 _ => {}
             };
             while let Some(part) = rdb.next_part_with(&mut note)? {
-                if let rdb::Part::Entry(entry) = part {
-                    self.databases.extend(Db::among(Db::COUNT_MAX, entry.db));
+                match part {
+                    rdb::Part::Entry(entry) => {
+                        self.databases.extend(Db::among(Db::COUNT_MAX, entry.db));
+                    }
+                    rdb::Part::SearchIndexes(indexes) => self.indexes.join(indexes),
+                    _ => {}
                 }
             }
             if let Some(bytes) = definitions {
-                self.definitions =
+                self.indexes.definitions =
                     Definitions::decode(&bytes).context("its search indexes are malformed")?;
             }
             rdb_bytes = rdb.offset();
@@ -234,6 +241,9 @@ impl Files {
         while let Some(unit) = next_unit(&mut input, &mut decoder)? {
             for (db, words) in unit {
                 self.has_commands = true;
+                if let Some(change) = Change::of(&words) {
+                    change.apply(&mut self.indexes);
+                }
                 let is = |name: &&str| words[0].eq_ignore_ascii_case(name.as_bytes());
                 // These name a second database among their last two arguments.
                 let named = ["move", "copy", "swapdb"]

@@ -1,8 +1,8 @@
 //! Search indexes and their aliases: reads their definitions from a source, and creates them on the target.
 //!
 //! A file of Piccolo has the exact arguments of `FT.CREATE`, and a running Piccolo sends them to a user who may run `SYNC`.
-//! Otherwise `FT.INFO` describes each index, without its aliases and some options. An index of the target is never dropped:
-//! the new definition might then be refused.
+//! Redis's files are decoded into such arguments. Otherwise `FT.INFO` describes each index, without its aliases and some
+//! options. An index of the target is never dropped: the new definition might then be refused.
 
 use std::sync::atomic::AtomicBool;
 
@@ -18,10 +18,7 @@ use crate::export::snapshot::Download;
 use crate::link::{Link, Patience, may_pass};
 use crate::tally::Tally;
 
-/// The reason under which [`rdb::Part::SearchIndexes`] is listed.
-pub(super) const IN_REDIS_FILE: &str =
-    "search indexes in a file of Redis (run FT.CREATE, or import from the running server)";
-/// The same for the FT commands of an AOF or a replication stream.
+/// The reason under which FT commands of an AOF or a replication stream are listed, unless they are applied.
 pub(super) const COMMANDS: &str = "search commands (repeat them on the target)";
 /// The same for indexes that are known to exist, and cannot be listed.
 pub(super) const DENIED: &str = "search indexes, because the source's user may not run FT._LIST";
@@ -188,8 +185,18 @@ pub(super) fn read_all<'t>(
 impl Listing {
     pub(super) fn of_files(files: &Files) -> Listing {
         let mut listing = Listing::default();
-        if files.only_db.unwrap_or(0) == 0 {
-            listing.definitions = files.definitions.clone();
+        if files.only_db.unwrap_or(0) != 0 {
+            return listing;
+        }
+        listing.definitions = files.indexes.definitions.clone();
+        for (name, reason) in &files.indexes.omitted {
+            listing.unread.refuse(reason, name);
+        }
+        if let Some(why) = &files.indexes.failure {
+            let reason = format!(
+                "search indexes in a file of Redis ({why}; run FT.CREATE, or import from the running server)"
+            );
+            listing.unread.refuse(&reason, b"all");
         }
         listing
     }

@@ -1,5 +1,8 @@
 //! What must hold for any input of the import's parsers. The fuzz targets include this file.
 
+use rdb::{File, Part, SearchIndexes};
+
+use super::index_commands::Change;
 use super::writes::Decoder;
 use super::{manifest, psync};
 
@@ -37,6 +40,32 @@ pub(crate) fn writes(input: &[u8], piece_bytes: usize) {
             decode(*position, usize::MAX).0,
             units[units.len() / 2 + 1..]
         );
+    }
+}
+
+/// A record of search indexes yields complete definitions or none, in every version. Any commands can be applied to them.
+pub(crate) fn indexes(input: &[u8]) {
+    let mut all = SearchIndexes::default();
+    for version in 22..=28 {
+        // The id of `ft_index0` ends with the version.
+        let head = b"REDIS0011\xf7\x81\x7e\xdf\xe2\x9d\xd7\xb1\xd0";
+        let bytes = [head, &[version, 2, 1][..], input].concat();
+        let part = File::open(&bytes[..]).and_then(|mut file| file.next_part());
+        if let Ok(Some(Part::SearchIndexes(found))) = part {
+            let (indexes, aliases) = (&found.definitions.indexes, &found.definitions.aliases);
+            assert!(found.failure.is_none() || indexes.is_empty() && aliases.is_empty());
+            assert!(indexes.values().all(|it| it.contains(&b"SCHEMA".into())));
+            let is_listed = |name| indexes.contains_key(name) || found.omitted.contains_key(name);
+            assert!(aliases.values().all(is_listed));
+            all.join(found);
+        }
+    }
+    let mut decoder = Decoder::new(0, 0);
+    decoder.feed(input);
+    while let Ok(Some(unit)) = decoder.next_unit() {
+        for change in unit.iter().filter_map(|(_, words)| Change::of(words)) {
+            change.apply(&mut all);
+        }
     }
 }
 

@@ -31,6 +31,16 @@ fn transfers() -> [Vec<u8>; 2] {
     ]
 }
 
+/// A file of Redis from the body of its search indexes on, and the commands that follow it.
+fn search_samples() -> [Vec<u8>; 2] {
+    let file = include_bytes!("../../../../tests/fixtures/search/dump.rdb");
+    let changes =
+        include_bytes!("../../../../tests/fixtures/search/appendonlydir/appendonly.aof.2.incr.aof");
+    let end_of_head = b"\xb1\xd0\x17\x02\x01";
+    let at = file.windows(5).position(|it| it == end_of_head).unwrap();
+    [file[at + 5..].to_vec(), changes.to_vec()]
+}
+
 #[test]
 fn transactions_are_units_with_a_database_for_each_command() {
     let (mut decoder, mut units) = (Decoder::new(100, 0), Vec::new());
@@ -81,7 +91,8 @@ fn a_snapshot_is_accepted_only_whole() {
 fn damaged_input_is_handled() {
     let [sized, marked] = transfers();
     let mut rng = Rng::new(19);
-    for sample in [aof(), MANIFEST.to_vec(), sized, marked] {
+    let [record, changes] = search_samples();
+    for sample in [aof(), MANIFEST.to_vec(), sized, marked, record, changes] {
         for _ in 0..2000 {
             let mut input = sample.clone();
             let mut below = |limit: usize| rng.draw() as usize % limit;
@@ -92,6 +103,7 @@ fn damaged_input_is_handled() {
                 _ => input[at] = byte,
             }
             parser_checks::writes(&input, below(20));
+            parser_checks::indexes(&input);
             parser_checks::manifest(&input);
             parser_checks::psync(&input);
         }

@@ -9,6 +9,7 @@ use rdb::{File, Foreign, Overflow, Part, TypeTag};
 
 use super::batches::Batches;
 use super::clocks::{self, EARLY_FIELDS, EARLY_KEYS};
+use super::index_commands::{self, Change};
 use super::memory::{Evictions, UNSETTLED};
 use super::position::Position;
 use super::source::{MEMBER_TTLS, library_name};
@@ -27,7 +28,7 @@ pub(super) struct Replay<'s> {
     /// As of the commands pushed so far.
     pub(super) position: Position,
     pub(super) tally: Tally,
-    /// A snapshot or a command has shown that the followed source has search indexes.
+    /// A snapshot or a command has shown that the source has search indexes.
     pub(super) has_indexes: bool,
     /// The only database to import.
     db: Option<u64>,
@@ -200,9 +201,8 @@ impl<'s> Replay<'s> {
         {
             match part {
                 Part::Functions(code) => self.load_library(&code),
-                // `--follow` asks the server for them.
-                Part::SearchIndexes if self.args.follow => self.has_indexes = true,
-                Part::SearchIndexes => self.batches.refuse(indexes::IN_REDIS_FILE, b"all"),
+                // `--follow` asks the server for them, and those of an AOF were read when it was validated.
+                Part::SearchIndexes(_) => self.has_indexes = true,
                 Part::Module(name) => self
                     .batches
                     .refuse("what modules keep beside the keys", name.as_bytes()),
@@ -339,14 +339,16 @@ impl<'s> Replay<'s> {
             (b"function", ..) => self.function(words),
             (b"script", ..) => self.batches.push(0, words),
             (_, false, false) | (b"copy", true, false) => return Ok(()),
-            (b"ft.create" | b"ft._createifnx", ..) if self.args.follow => {
-                self.has_indexes = true;
-                return Ok(());
-            }
-            // A batch holds only commands of shards.
-            _ if name.starts_with(b"ft.") => {
-                let call = [word(0), b" ", word(1)].concat();
-                self.batches.refuse(indexes::COMMANDS, &call);
+            // A batch holds only commands of shards. Indexes are created later, and `--follow` never changes one.
+            _ if index_commands::verb(&name).is_some() => {
+                match Change::of(words) {
+                    Some(Change::Create(..)) => self.has_indexes = true,
+                    Some(_) if !self.args.follow => {}
+                    _ => {
+                        let call = [word(0), b" ", word(1)].concat();
+                        self.batches.refuse(indexes::COMMANDS, &call);
+                    }
+                }
                 return Ok(());
             }
             (b"move", true, false) => self.batches.push(from as u8, &[b"DEL", word(1)]),

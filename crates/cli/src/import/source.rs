@@ -394,10 +394,8 @@ pub(super) fn read_entries(
                 take(Piece::Skipped(MEMBER_TTLS, &key), 0)?;
                 continue;
             }
-            Part::SearchIndexes => {
-                take(Piece::Skipped(indexes::IN_REDIS_FILE, b"all"), 0)?;
-                continue;
-            }
+            // `files` has them.
+            Part::SearchIndexes(_) => continue,
             Part::Module(name) => {
                 take(
                     Piece::Skipped("what modules keep beside the keys", name.as_bytes()),
