@@ -172,6 +172,17 @@ impl Hnsw {
             + self.condemned.memory_bytes()
     }
 
+    /// What it will take beyond [`Hnsw::memory_bytes`] for the lowest level, once so many ids are linked.
+    pub(crate) fn growth_bytes(&self, ids: usize) -> usize {
+        let each = size_of::<Slot>() + (1 + self.links.capacity(0)) * size_of::<u32>();
+        ids.saturating_sub(self.slots.len()) * each
+    }
+
+    /// The nodes whose vectors a sweep will release.
+    pub(crate) fn removed(&self) -> usize {
+        self.vacant.len() + self.condemned.len()
+    }
+
     /// The owners of a node and of its twins. The first is `None` if the node itself was removed.
     fn owners(&self, store: &Store, node: u32) -> impl Iterator<Item = Option<u32>> {
         let count = self.slot(node).twins as usize;

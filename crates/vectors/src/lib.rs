@@ -195,12 +195,18 @@ impl Vectors {
         Some(spent)
     }
 
-    /// The memory that it takes, in constant time.
+    /// The memory that it takes once its vectors are linked, in constant time.
     pub fn memory_bytes(&self) -> usize {
+        let linked = |graph: &Hnsw| graph.memory_bytes() + graph.growth_bytes(self.store.len());
         self.store.memory_bytes()
             + self.unlinked.memory_bytes()
-            + self.graph.as_ref().map_or(0, Hnsw::memory_bytes)
+            + self.graph.as_ref().map_or(0, linked)
             + self.adoption.as_deref().map_or(0, Reload::memory_bytes)
+    }
+
+    /// The part of that which removed vectors take until [`Vectors::link`] has swept them.
+    pub fn removed_bytes(&self) -> usize {
+        self.graph.as_ref().map_or(0, Hnsw::removed) * self.store.row_bytes()
     }
 
     /// Appends a chunk of a [`SavedGraph`], which ends soon after `out` has `until` bytes. Returns where the next one starts; the first

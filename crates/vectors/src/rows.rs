@@ -50,6 +50,19 @@ impl<T: Clone + Default> Rows<T> {
         }
     }
 
+    /// Removes the last row, which must exist, and frees its chunk if that is empty then.
+    pub(crate) fn pop(&mut self) {
+        self.len -= 1;
+        match self.locate(self.len as u32) {
+            (group, 0, 0) => self.groups = self.groups[..group].into(),
+            (group, chunk, 0) => {
+                let group = &mut Arc::make_mut(&mut self.groups)[group];
+                *group = group[..chunk].into();
+            }
+            _ => self.get_mut(self.len as u32).fill(T::default()),
+        }
+    }
+
     /// The rows that are allocated.
     fn capacity(&self) -> usize {
         match self.len {
@@ -132,5 +145,21 @@ mod tests {
         assert!((0..20_000).all(|row| shared.get(row) == [row; 3]));
         let copied = (0..20_000).filter(|&row| !std::ptr::eq(rows.get(row), shared.get(row)));
         assert_eq!(copied.count(), CHUNK_ROWS);
+    }
+
+    #[test]
+    fn popped_rows_are_freed_and_come_back_empty() {
+        let mut rows = Rows::new(3);
+        for len in [9000, 8192, 8191, 65, 64, 3, 0] {
+            for row in rows.len() as u32..9001 {
+                rows.extend_to(row);
+                assert_eq!(rows.get(row), [0; 3]);
+                rows.get_mut(row).fill(row);
+            }
+            (len..9001).for_each(|_| rows.pop());
+            assert!((0..len).all(|row| rows.get(row) == [row; 3]));
+            let chunks: usize = rows.groups.iter().map(|it| it.len()).sum();
+            assert_eq!(chunks, rows.len().div_ceil(CHUNK_ROWS));
+        }
     }
 }

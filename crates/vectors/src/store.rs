@@ -13,8 +13,43 @@ pub(crate) struct Store {
     quantization: Option<Quantization>,
     dimensions: usize,
     elements: Rows<f32>,
+    /// Without it, an id is the number of its row, which stays while the id is free.
+    packing: Option<Packing>,
     owners: Rows<Option<u32>>,
     free: Set<u32>,
+}
+
+/// Keeps the rows without gaps, so that a released vector frees its memory.
+#[derive(Clone)]
+struct Packing {
+    rows_by_id: Rows<u32>,
+    ids_by_row: Rows<u32>,
+}
+
+impl Packing {
+    fn place(&mut self, id: u32, row: u32) {
+        self.rows_by_id.extend_to(id);
+        self.rows_by_id.get_mut(id)[0] = row;
+        self.ids_by_row.extend_to(row);
+        self.ids_by_row.get_mut(row)[0] = id;
+    }
+
+    /// Moves the last row to the place of that id's.
+    fn remove(&mut self, id: u32, elements: &mut Rows<f32>) {
+        let (row, last) = (self.rows_by_id.get(id)[0], elements.len() as u32 - 1);
+        let moved = elements.get(last).to_vec();
+        elements.get_mut(row).copy_from_slice(&moved);
+        self.place(self.ids_by_row.get(last)[0], row);
+        elements.pop();
+        self.ids_by_row.pop();
+        if last == 0 {
+            self.rows_by_id.clear();
+        }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.rows_by_id.memory_bytes() + self.ids_by_row.memory_bytes()
+    }
 }
 
 impl Store {
@@ -24,6 +59,10 @@ impl Store {
             quantization: None,
             dimensions,
             elements: Rows::new(dimensions),
+            packing: Some(Packing {
+                rows_by_id: Rows::new(1),
+                ids_by_row: Rows::new(1),
+            }),
             owners: Rows::new(1),
             free: Set::default(),
         }
@@ -33,6 +72,7 @@ impl Store {
         Store {
             quantization: Some(quantization),
             elements: Rows::new(quantization.words(dimensions)),
+            packing: None,
             ..Store::new(dimensions, Metric::Cosine)
         }
     }
@@ -74,8 +114,12 @@ impl Store {
     }
 
     fn put(&mut self, id: u32, owner: Option<u32>, prepared: &[f32]) {
-        self.elements.extend_to(id);
-        self.elements.get_mut(id).copy_from_slice(prepared);
+        if let Some(packing) = &mut self.packing {
+            packing.place(id, self.elements.len() as u32);
+        }
+        let row = self.row(id);
+        self.elements.extend_to(row);
+        self.elements.get_mut(row).copy_from_slice(prepared);
         self.owners.extend_to(id);
         self.set_owner(id, owner);
     }
@@ -89,6 +133,9 @@ impl Store {
     /// Frees the id of a removed vector, and all memory if that was the last.
     pub(crate) fn release(&mut self, id: u32) {
         assert!(self.free.insert(id), "an id is released once");
+        if let Some(packing) = &mut self.packing {
+            packing.remove(id, &mut self.elements);
+        }
         if self.free.len() == self.owners.len() {
             self.elements.clear();
             self.owners.clear();
@@ -97,7 +144,16 @@ impl Store {
     }
 
     pub(crate) fn vector(&self, id: u32) -> &[f32] {
-        self.elements.get(id)
+        self.elements.get(self.row(id))
+    }
+
+    fn row(&self, id: u32) -> u32 {
+        (self.packing.as_ref()).map_or(id, |it| it.rows_by_id.get(id)[0])
+    }
+
+    /// The size of a vector that is not quantized.
+    pub(crate) fn row_bytes(&self) -> usize {
+        self.dimensions * size_of::<f32>()
     }
 
     /// `None` for every id but that of a live vector.
@@ -121,8 +177,12 @@ impl Store {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.elements.memory_bytes() + self.owners.memory_bytes() + self.free.memory_bytes()
+        self.packing.as_ref().map_or(0, Packing::memory_bytes)
+            + self.elements.memory_bytes()
+            + self.owners.memory_bytes()
+            + self.free.memory_bytes()
     }
 }
 
-base::defrag_fields!(Store: elements, owners, free);
+base::defrag_fields!(Packing: rows_by_id, ids_by_row);
+base::defrag_fields!(Store: elements, packing, owners, free);

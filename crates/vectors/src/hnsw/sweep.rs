@@ -31,7 +31,7 @@ impl Hnsw {
 
     /// Whether most nodes are removed. New nodes would then get few links that last.
     pub(crate) fn is_mostly_removed(&self) -> bool {
-        self.vacant.len() + self.condemned.len() > self.nodes - self.vacant.len()
+        self.removed() > self.nodes - self.vacant.len()
     }
 
     /// Takes one step, given a backlog. Returns its cost in distances, which is at least 1.

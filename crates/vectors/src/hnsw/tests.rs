@@ -422,6 +422,24 @@ fn memory_is_close_to_the_raw_size() {
 }
 
 #[test]
+fn memory_is_counted_before_linking_and_follows_removals() {
+    for graph in [None, SPARSE] {
+        let mut vectors = Vectors::new(384, Metric::L2, graph, 7);
+        let ids = Vec::from_iter((0..640).map(|at| vectors.insert(at, &[at as f32; 384])));
+        let full = vectors.memory_bytes();
+        vectors.link(usize::MAX);
+        assert!(vectors.memory_bytes() < full + full / 20);
+        let (kept, removed): (Vec<_>, Vec<_>) = ids.iter().partition(|id| id.0 % 20 == 0);
+        removed.into_iter().for_each(|id| vectors.remove(id));
+        assert!(vectors.memory_bytes() - vectors.removed_bytes() < full / 5);
+        vectors.link(usize::MAX);
+        assert!(vectors.memory_bytes() < full / 5);
+        let is_whole = |id: VectorId| vectors.equals(id, &[id.0 as f32; 384]);
+        assert!(kept.into_iter().all(is_whole));
+    }
+}
+
+#[test]
 fn a_clone_is_not_affected_by_later_changes() {
     let mut fixture = Fixture::new(Metric::L2, SPARSE, 8);
     fixture.add(300);
