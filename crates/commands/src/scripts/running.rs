@@ -650,6 +650,10 @@ impl<'k> Running<'k> {
 
     /// Runs a command of the connection.
     fn run_own(&mut self, args: &[&[u8]], steps: &mut u64) -> Result<(), String> {
+        let is_search = args[0].get(..3).is_some_and(|it| is(it, "ft."));
+        if is_search && self.state().format().has(Feature::Search) {
+            return Err(NOT_ALLOWED.into());
+        }
         let spec = of_connection(args[0]).ok_or(UNKNOWN)?;
         if !spec.arity_matches(args.len()) {
             return Err(WRONG_NUMBER.into());

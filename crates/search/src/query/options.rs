@@ -116,7 +116,7 @@ impl<'a> QueryOptions<'a> {
     /// It is invalid, or too large.
     pub fn parse(&self, text: &[u8], schema: &Schema) -> Result<Query, Error> {
         let mut parser = Parser::new(text, schema, self)?;
-        let (root, knn) = parser.query()?;
+        let (root, knn) = (parser.query()).map_err(|error| self.with_hint(error, text, schema))?;
         let keys = self.keys.as_ref();
         Ok(Query {
             root,
@@ -127,6 +127,20 @@ impl<'a> QueryOptions<'a> {
             payload: self.payload.to_vec(),
             yields_payloads: false,
         })
+    }
+
+    /// Names the remedy if the query fails only because dialect 1 lacks vector searches.
+    fn with_hint(&self, error: Error, text: &[u8], schema: &Schema) -> Error {
+        let has = |word: &[u8]| (text.windows(word.len())).any(|it| it.eq_ignore_ascii_case(word));
+        let later = QueryOptions {
+            dialect: 2,
+            ..self.clone()
+        };
+        let is_vector_search = self.is_dialect_1() && (has(b"KNN") || has(b"VECTOR_RANGE"));
+        match is_vector_search && later.parse(text, schema).is_ok() {
+            true => invalid(format!("{error}; a vector search needs DIALECT 2")),
+            false => error,
+        }
     }
 
     pub(super) fn is_dialect_1(&self) -> bool {

@@ -73,7 +73,7 @@ fn dialect_1_has_its_precedences() {
         @t:"b The c" ==> Syntax error at offset 6 near The
         $w ==> Syntax error at offset 0 near w
         @n:[1] ==> Syntax error at offset 5 near 1
-        b=>[KNN 1 @v $b] ==> Syntax error at offset 1 near b
+        b=>[KNN 1 @v $b] ==> Syntax error at offset 1 near b; a vector search needs DIALECT 2
     "#,
     );
     assert_eq!(
