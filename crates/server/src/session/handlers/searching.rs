@@ -50,6 +50,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         Create,
         WRITE {
             name: "ft.create",
+            flags: WRITE.flags.with(Flags::DENYOOM),
             arity: -5,
             summary: "Creates an index of hashes or JSON documents.",
             complexity: "O(1), and O(N) in the background for N existing keys",
@@ -60,6 +61,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         Alter,
         WRITE {
             name: "ft.alter",
+            flags: WRITE.flags.with(Flags::DENYOOM),
             arity: -6,
             summary: "Adds fields to an index, which is then built again.",
             complexity: "O(1), and O(N) in the background for N existing keys",
@@ -289,6 +291,9 @@ fn ask(session: &mut Session, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
     }
     if store.shards() > 0 && store.format().lacks(Feature::Search) {
         return refusals::needs_upgrade(spec, store.format());
+    }
+    if spec.flags.contains(Flags::DENYOOM) && session.shared.is_over_maxmemory() {
+        return commands::eviction::OOM;
     }
     if verb == Verb::Create && session.state.db.number() != 0 {
         return refusal("Cannot create index on db != 0");
