@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::{Db, Timestamp};
-use search::index::SavedGraph;
+use search::index::{RETIRED_BYTES_MAX, SavedGraph};
 use search::schema::FieldId;
 
 pub use cursors::{CursorPage, Cursors, row_bytes};
@@ -136,7 +136,7 @@ impl Indexes {
         self.gaps
     }
 
-    /// Their memory.
+    /// Their memory, without what they free by themselves. Otherwise evictions would seem to free nothing, and go on.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.bytes
@@ -206,8 +206,15 @@ impl Indexes {
         Ok(steps)
     }
 
+    /// Also keeps the replaced documents of all indexes together near the limit of one.
     fn measure(&mut self) {
-        let indexes = self.all.values().map(Maintained::memory_bytes);
+        let retired = self.all.values().map(|it| it.index.retired_bytes());
+        if retired.sum::<usize>() > RETIRED_BYTES_MAX {
+            for Maintained { index, .. } in self.all.values_mut() {
+                index.forget_before(index.remembered_since().midpoint(index.sequence() + 1));
+            }
+        }
+        let indexes = self.all.values().map(|it| it.index.lasting_bytes());
         self.bytes = indexes.sum::<usize>() + self.expiries.bytes;
     }
 }

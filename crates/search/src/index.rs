@@ -440,6 +440,18 @@ impl Index {
         counts.memory_bytes += (changes_bytes + self.lifetimes.memory_bytes()) as u64;
         counts
     }
+
+    /// The memory of the replaced documents that it remembers.
+    pub fn retired_bytes(&self) -> usize {
+        self.retired_bytes
+    }
+
+    /// Its memory without what it frees by itself: the remembered changes, and removed vectors.
+    pub fn lasting_bytes(&self) -> usize {
+        let removed: usize = self.vectors().map(|it| it.1.removed_bytes()).sum();
+        let all = self.store.counts().memory_bytes as usize + self.lifetimes.memory_bytes();
+        all.saturating_sub(self.retired_bytes + removed)
+    }
 }
 
 /// Bits that sort like the number. Both zeros have the same.

@@ -65,10 +65,6 @@ impl Maintained {
         }
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.index.counts().memory_bytes as usize
-    }
-
     /// Returns the steps taken.
     pub(super) fn put(
         &mut self,

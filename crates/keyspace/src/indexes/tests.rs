@@ -243,6 +243,26 @@ fn no_index_is_filled_without_memory() {
 }
 
 #[test]
+fn replaced_documents_do_not_count_as_memory_and_are_bounded() {
+    let mut state = indexed();
+    for name in ["j", "k", "l"] {
+        define(&mut state, name, "SCHEMA t TAG");
+    }
+    settle(&mut state);
+    for round in 0..40 {
+        tag(&mut state, "d:1", &format!("{round}{}", "x".repeat(60_000)));
+        follow(&mut state, u64::MAX);
+        assert!(state.indexes.memory_bytes() < 4 * 80_000);
+        let retired = state
+            .indexes
+            .all
+            .values()
+            .map(|it| it.index.retired_bytes());
+        assert!(retired.sum::<usize>() <= RETIRED_BYTES_MAX);
+    }
+}
+
+#[test]
 fn a_cursor_repeats_a_page_only_for_the_same_request() {
     let (cursors, id, now) = (Cursors::default(), (9, "i"), Timestamp::from_millis(1000));
     let row = |it: u8| vec![(vec![it], search::Value::Null)];

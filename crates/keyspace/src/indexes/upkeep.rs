@@ -22,6 +22,8 @@ const FREE_BYTES_MIN: usize = 16 << 20;
 pub struct Upkeep {
     /// Another slice is due soon.
     pub has_more: bool,
+    /// An index is not filled yet, and there is memory to go on.
+    pub is_filling: bool,
     /// It has changed a graph.
     pub has_linked: bool,
     /// These are to be run.
@@ -163,7 +165,8 @@ pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
         Some(name.clone())
     };
     // The ticks try again.
-    if !Indexes::lacks_memory(state) && !tier::is_overloaded(state) {
+    let has_memory = !Indexes::lacks_memory(state);
+    if has_memory && !tier::is_overloaded(state) {
         while steps > 0
             && fetches.size_bytes() == 0
             && let Some(name) = unfilled(&indexes.all)
@@ -172,7 +175,9 @@ pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
         }
         result.has_more |= unfilled(&indexes.all).is_some();
     }
-    if !result.has_more && !Indexes::lacks_memory(state) {
+    result.is_filling = has_memory && unfilled(&indexes.all).is_some();
+    // The memory of links is counted already, and a sweep frees some.
+    if !result.has_more {
         let before = steps;
         let mut filled = indexes.all.values_mut().filter(|it| it.is_filled());
         result.has_more = filled.any(|it| it.index.link(&mut steps));

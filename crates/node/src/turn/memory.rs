@@ -606,7 +606,13 @@ impl Turn {
         let (excess, is_full) = outside.read_keyspace(|keyspace| {
             let excess = match &memory.tiered {
                 Some(tiered) => tiered.room(&memory.node, keyspace, 0).excess,
-                None => (memory.excess(keyspace, writes, has_budgets), Measure::Whole),
+                None => match memory.excess(keyspace, writes, has_budgets) {
+                    0 => (0, Measure::Whole),
+                    excess => (
+                        (excess as f64 / freed_per_byte(keyspace)).ceil() as usize,
+                        Measure::Whole,
+                    ),
+                },
             };
             (excess, keyspace.is_full())
         });
@@ -630,13 +636,20 @@ impl Turn {
             Relief::Evict(keys) if memory.node.shards() > 1 && memory.tiered.is_none() => outside
                 .read_keyspace(|keyspace| {
                     let entries = keys.iter().filter_map(|(db, key)| keyspace.entry(*db, key));
-                    entries.map(|entry| entry.memory_bytes()).sum()
+                    let bytes: usize = entries.map(|entry| entry.memory_bytes()).sum();
+                    (bytes as f64 * freed_per_byte(keyspace)) as usize
                 }),
             _ => 0,
         };
         shard.propose_own(now, random, &commands(relief), &mut self.effects);
         memory.eviction = (shard.term(), shard.last_index());
     }
+}
+
+/// The memory that evicting one byte of keys frees on average, with their part of the search indexes.
+fn freed_per_byte(state: &ShardState) -> f64 {
+    let indexes = state.indexes.memory_bytes();
+    1.0 + indexes as f64 / state.live_bytes().saturating_sub(indexes).max(1) as f64
 }
 
 fn commands(relief: Relief) -> Commands {
