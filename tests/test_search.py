@@ -17,6 +17,7 @@ from support.node import run
 from support.resp import ReplyError, command
 from support.tiering import COLD, pipelined
 from support.waiting import wait_until
+from support.web import wait_for_probe
 
 SCHEMA = ["PREFIX", "1", "d:", "SCHEMA", "body", "TEXT", "tag", "TAG", "n", "NUMERIC", "v", "VECTOR", "FLAT", "6", "TYPE", "FLOAT32", "DIM", "2", "DISTANCE_METRIC", "L2"]
 WORDS = ["red", "green", "blue", "running", "runs", "apple", "apples", "pear", "stone", "river"]
@@ -340,6 +341,62 @@ def test_an_index_is_built_again_from_values_on_disk(make_node):
     assert before[0][0] > 50 and len(before[1]) == 501
     node.kill()
     assert list(pipelined(node.start(**COLD), calls)) == before
+
+
+def test_a_restarted_node_is_ready_once_it_has_built_its_indexes(make_cluster):
+    cluster, body = make_cluster(3), " ".join(f"word{at}" for at in range(200))
+    cluster.start()
+    cluster.wait_until_balanced()
+    leader = cluster.leader()
+    calls = [("FT.CREATE", "i", *SCHEMA), *(("HSET", f"d:{at}", "body", body) for at in range(4000))]
+    assert set(pipelined(leader, calls)) == {"OK", 1}
+    node = cluster.others(leader)[0]
+    cluster.wait_until_caught_up()
+    node.client().save()
+    built = node.client().info("search")["search_used_memory_indexes"]
+    cluster.stop(node)
+    wait_for_probe(node.start())
+    assert node.client().info("search")["search_used_memory_indexes"] > 0.9 * built
+
+
+def limited(make_node, policy):
+    """A node with that eviction policy, its client, and the memory that it uses."""
+    node = make_node().start()
+    client = node.client()
+    client.config_set("maxmemory-policy", policy)
+    return node, client, client.info("memory")["used_memory"]
+
+
+@pytest.mark.parametrize("algorithm", ["FLAT", "HNSW"])
+def test_eviction_takes_only_the_documents_that_it_must(make_node, algorithm):
+    (node, client, empty), rng = limited(make_node, "allkeys-lru"), random.Random(62)
+    field = ["v", "VECTOR", algorithm, 6, "TYPE", "FLOAT32", "DIM", 384, "DISTANCE_METRIC", "L2"]
+    calls = [("HSET", at, "t", f"common own{at}", "v", vector(rng.random(), *[0] * 383)) for at in range(2000)]
+    assert set(pipelined(node, [("FT.CREATE", "i", "SCHEMA", "t", "TEXT", *field), *calls])) == {"OK", 2}
+    limit = (empty + client.info("memory")["used_memory"]) // 2
+    client.config_set("maxmemory", limit)
+    wait_until(lambda: client.info("memory")["used_memory"] <= limit, "the node is within its limit")
+    assert client.dbsize() > 800
+
+
+def test_updates_of_a_document_take_no_memory_and_a_full_node_refuses_an_index(make_node):
+    node, client, empty = limited(make_node, "noeviction")
+    client.config_set("maxmemory", empty + (2 << 20))
+    client.execute_command("FT.CREATE", "i", *SCHEMA)
+    client.hset("d:1", "body", " ".join(f"word{at}" for at in range(300)))
+    assert list(pipelined(node, [("HINCRBY", "d:1", "n", 1)] * 2000)) == list(range(1, 2001))
+    client.config_set("maxmemory", 1)
+    with pytest.raises(redis.OutOfMemoryError):
+        client.execute_command("FT.CREATE", "j", *SCHEMA)
+    assert client.execute_command("FT.DROPINDEX", "i")
+
+
+def test_errors_name_the_dialect_and_the_script(node):
+    with node.connect() as connection:
+        connection.call("FT.CREATE", "i", *SCHEMA)
+        for query in "*=>[KNN 1 @v $p]", "@v:[VECTOR_RANGE 1 $p]":
+            assert "needs DIALECT 2" in error(connection, "FT.SEARCH", "i", query, "PARAMS", 2, "p", vector(1, 2))
+        assert "not allowed from script" in error(connection, "EVAL", "return redis.call('ft.search', 'i', '*')", 0)
 
 
 def test_a_node_saves_its_graph_without_a_write(make_node):

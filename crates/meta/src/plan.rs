@@ -68,6 +68,8 @@ pub struct Observed {
     pub quarantined: BTreeSet<ReplicaId>,
     /// The replicas that have damaged values and a sound log, quarantined or not.
     pub damaged: BTreeSet<ReplicaId>,
+    /// The replicas that are building a search index.
+    pub indexing: BTreeSet<ReplicaId>,
     /// The size of each shard's data; a shard that is not here counts as empty.
     pub shard_bytes: BTreeMap<ShardId, u64>,
     /// The bytes of memory that each node's process may hold, where known.

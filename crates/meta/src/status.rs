@@ -127,6 +127,8 @@ pub struct ReplicaStatus {
     pub end: Option<LogEnd>,
     /// Present once it has found a value on disk that it cannot read; format 4.
     pub damage: Option<DamageReport>,
+    /// Whether it is building a search index, so that searches would wait if it led; format 4.
+    pub indexing: bool,
 }
 
 /// The damaged values of a replica.
@@ -347,13 +349,15 @@ impl Layout<'_, ReplicaStatus> for Plain {
         <List>::put(&status.progress, out);
         <Optional>::put(&status.digest, out);
         Plain::put(&status.data_bytes, out);
-        let end = status.end.or(status.damage.as_ref().map(|_| NO_END));
+        let indexing = (status.indexing || status.damage.is_some()).then_some(status.indexing);
+        let end = status.end.or(indexing.map(|_| NO_END));
         if end.is_none() && status.term_starts == TermStarts::default() {
             return <Omitted<List>>::put(&status.keys_in_doubt, out);
         }
         <List>::put(&status.keys_in_doubt, out);
         Plain::put(&status.term_starts, out);
         <Optional>::put(&end, out);
+        <Optional>::put(&indexing, out);
         <Optional>::put(&status.damage, out);
     }
 
@@ -381,6 +385,7 @@ impl Layout<'_, ReplicaStatus> for Plain {
             end: Option::filter(<Optional>::read(fields, "end of the log")?, |it| {
                 *it != NO_END
             }),
+            indexing: <Appended>::read(fields, "whether it is indexing")?,
             damage: <Optional>::read(fields, "damage")?,
             leads: has(LEADS),
             change_pending: has(CHANGE_PENDING),

@@ -147,6 +147,7 @@ fn replica_status() -> impl Strategy<Value = ReplicaStatus> {
             stale_learners: indices.2,
             sound_index: indices.1,
         }),
+        indexing: flags.0,
         forked: !flags.1,
         busy: flags.1,
         data_bytes: !indices.0,

@@ -179,6 +179,7 @@ fn statuses() {
             }),
             quarantined: has(6),
             damage: None,
+            indexing: false,
             forked: has(7),
             busy: has(0),
             data_bytes: 0x2f,

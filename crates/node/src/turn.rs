@@ -348,6 +348,7 @@ impl Turn {
             },
             end: self.log_end,
             damage: shard.damage().cloned(),
+            indexing: self.indexing.is_filling,
         })
     }
 

@@ -60,16 +60,19 @@ impl Leaders {
             view.state(seen.leader_node),
             None | Some(NodeState::Leaving)
         );
+        let is_urgent = view.refuses_writes(seen.leader_node);
         let to = seen
             .membership
             .voters()
             .filter(|voter| voter.node != seen.leader_node && view.is_healthy(seen, voter))
             .filter(|voter| !view.refuses_writes(voter.node))
             .filter(|voter| !view.is_too_slow(voter.node, seen))
+            .filter(|voter| is_urgent || !view.lacks_indexes(voter.replica, seen))
             .filter(|voter| view.serves(voter.node) || (may_drain && drains(voter.node)))
             .min_by_key(|voter| {
                 (
                     view.is_damaged(voter.replica),
+                    view.lacks_indexes(voter.replica, seen),
                     drains(voter.node),
                     !nodes.contains(&voter.node),
                     self.of(voter.node),
@@ -181,7 +184,7 @@ fn edges_of(view: &View<'_>, shard: ShardId) -> Vec<Edge> {
         .voters()
         .filter(|voter| voter.node != from && view.serves(voter.node))
         .filter(|voter| !view.refuses_writes(voter.node) && !view.is_too_slow(voter.node, seen))
-        .filter(|voter| !view.is_damaged(voter.replica))
+        .filter(|voter| !view.is_damaged(voter.replica) && !view.lacks_indexes(voter.replica, seen))
         .map(edge)
         .collect()
 }

@@ -139,6 +139,12 @@ impl<'a> View<'a> {
             && (!self.is_quarantined(member) || self.is_damaged(member.replica))
     }
 
+    /// Whether searches that the leader can answer would have to wait if this replica led.
+    pub(super) fn lacks_indexes(&self, replica: ReplicaId, seen: &ObservedShard) -> bool {
+        let indexing = &self.observed.indexing;
+        indexing.contains(&replica) && !indexing.contains(&seen.leader)
+    }
+
     pub(super) fn is_damaged(&self, replica: ReplicaId) -> bool {
         self.observed.damaged.contains(&replica)
     }

@@ -35,6 +35,7 @@ pub(crate) struct Model {
     pub(crate) refusing: BTreeSet<NodeId>,
     /// Replicas that are quarantined for damage.
     pub(crate) damaged: BTreeSet<ReplicaId>,
+    pub(crate) indexing: BTreeSet<ReplicaId>,
     pub(crate) slow: meta::SlowNodes,
     pub(crate) shard_bytes: BTreeMap<ShardId, u64>,
     pub(crate) memory_limits: BTreeMap<NodeId, u64>,
@@ -100,6 +101,7 @@ impl Model {
             nearly_full: BTreeSet::new(),
             refusing: BTreeSet::new(),
             damaged: BTreeSet::new(),
+            indexing: BTreeSet::new(),
             slow: meta::SlowNodes::new(),
             shard_bytes: BTreeMap::new(),
             memory_limits: BTreeMap::new(),
@@ -167,6 +169,7 @@ impl Model {
         Observed {
             quarantined: self.damaged.clone(),
             damaged: self.damaged.clone(),
+            indexing: self.indexing.clone(),
             alive: alive.collect(),
             shards: self.observed.clone(),
             nearly_full: self.nearly_full.clone(),

@@ -502,6 +502,7 @@ fn what_a_leader_says_of_itself_is_what_the_balancer_looks_at() {
         digest: None,
         quarantined: false,
         damage: None,
+        indexing: false,
         forked: false,
         busy: false,
         data_bytes: 0,
@@ -640,4 +641,23 @@ fn two_damaged_replicas_of_three_are_replaced_one_after_the_other() {
         assert!(voters(&model).len() >= 2);
     }
     assert_eq!(voters(&model).difference(&model.damaged).count(), 3);
+}
+
+#[test]
+fn a_restarted_node_leads_again_only_once_it_has_built_its_indexes() {
+    let mut model = Model::founded(3, 6, 3, 0);
+    model.is_rough = false;
+    model.settle();
+    let (node, leads) = (NodeId(2), |model: &Model| model.spread()[&NodeId(2)].1);
+    model.kill(node.0);
+    model.pass(10);
+    let members = (model.shards.values()).flat_map(|it| it.membership.members());
+    let own = members.filter(|it| it.node == node);
+    model.indexing = own.map(|it| it.replica).collect();
+    model.revive(node.0);
+    model.pass(60);
+    assert_eq!(leads(&model), 0);
+    model.indexing.clear();
+    model.pass(60);
+    assert_eq!(leads(&model), 2);
 }

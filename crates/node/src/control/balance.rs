@@ -180,6 +180,9 @@ impl Control {
                 .filter(|(_, status)| status.damage.is_some() && !status.forked)
                 .map(|(_, status)| status.replica)
                 .collect(),
+            indexing: (self.replicas())
+                .filter_map(|(_, status)| status.indexing.then_some(status.replica))
+                .collect(),
             quarantined: self
                 .replicas()
                 .filter_map(|(_, status)| status.quarantined.then_some(status.replica))

@@ -38,7 +38,8 @@ impl Readiness {
 }
 
 impl Control {
-    /// Whether this node is ready, and its voters have applied what they missed while it was down or cut off.
+    /// Whether this node is ready, and its voters have applied what they missed while it was down or cut off, and have built the
+    /// search indexes that their leaders have.
     pub fn is_caught_up(&self) -> bool {
         self.readiness.is_ready && self.readiness.is_caught_up
     }
@@ -66,8 +67,11 @@ impl Control {
             let Some((replica, _)) = placed.filter(|(_, placed)| placed.role == Role::Voter) else {
                 continue;
             };
-            let applied = self.replica_on(node, shard, replica).map(|own| own.applied);
-            let commit = self.leading(shard).map(|(_, leading)| leading.commit);
+            let own = self.replica_on(node, shard, replica);
+            let leading = self.leading(shard).map(|(_, leading)| leading);
+            let (applied, commit) = (own.map(|it| it.applied), leading.map(|it| it.commit));
+            is_caught_up &=
+                own.is_none_or(|it| !it.indexing) || leading.is_some_and(|it| it.indexing);
             let target = self.readiness.targets.get(&shard).copied().or(commit);
             self.readiness.targets.extend(target.map(|it| (shard, it)));
             is_caught_up &= target.is_some() && applied >= target;

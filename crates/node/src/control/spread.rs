@@ -641,6 +641,7 @@ fn has_only_advanced(before: &NodeStatus, now: &NodeStatus) -> bool {
             it.quarantined,
             it.forked,
             it.damage.is_some(),
+            it.indexing,
             it.busy,
         );
         let members = (it.membership.as_ref(), it.caught_up_learners());

@@ -19,6 +19,8 @@ const REMEMBERED: Duration = Duration::from_secs(5);
 pub(super) struct Indexing {
     /// When the next slice may begin, if one is due.
     pub(super) due_at: Option<Duration>,
+    /// As of the last slice.
+    pub(super) is_filling: bool,
     forgets_at: Duration,
     linked_at: Duration,
 }
@@ -73,6 +75,7 @@ impl Turn {
             if forgets {
                 indexing.forgets_at = now.monotonic + REMEMBERED;
             }
+            indexing.is_filling = upkeep.is_filling;
             indexing.due_at = (upkeep.has_more).then(|| outside.now().monotonic + PAUSE);
             out.fetches.extend(upkeep.fetches);
             out.discarded.extend(upkeep.discarded);

@@ -44,6 +44,7 @@ pub(super) fn status(replicas: &[(u32, u64)]) -> NodeStatus {
                 digest: None,
                 quarantined: false,
                 damage: None,
+                indexing: false,
                 forked: false,
                 busy: false,
                 data_bytes: 0,

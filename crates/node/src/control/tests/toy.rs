@@ -172,6 +172,7 @@ impl Toy {
             digest: None,
             quarantined: false,
             damage: None,
+            indexing: false,
             forked: false,
             busy: false,
             data_bytes: 0,
