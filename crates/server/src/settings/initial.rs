@@ -263,9 +263,10 @@ pub(crate) async fn initialize(
     settings: &super::Settings,
     users: &Users,
 ) {
-    // After a restart, the node may be ready before it has the last settings, which would hide the former directives.
-    while (links.cluster)().readiness.is_err() || !confirmations.confirm(core.store(), links).await
-    {
+    // A node that stood alone may be ready before it has the last settings, which would hide its former directives.
+    let is_current =
+        async || (links.cluster)().members > 1 || confirmations.confirm(core.store(), links).await;
+    while (links.cluster)().readiness.is_err() || !is_current().await {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     if let Some(password) = &initial.password {
