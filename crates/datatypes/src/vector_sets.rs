@@ -290,7 +290,7 @@ fn remove(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     if is_present {
         let spare_bytes = transient::limit(keyspace);
         keyspace.change_value(context.db, args[1], |set: &mut VectorSet| {
-            work::add(estimates::compaction_cost(set) / STEP_COST, 1);
+            work::add(estimates::compaction_cost(set, spare_bytes) / STEP_COST, 1);
             charge(set.shape(), set.remove(args[2], spare_bytes));
         })?;
         keyspace.notify_change(Class::Module, "vrem", context.db, args[1]);

@@ -248,10 +248,9 @@ impl VectorSet {
         attribute
     }
 
-    /// Removes an element, if it is there. A [sparse](Linked::is_sparse) set is compacted first, if half of its size fits in
-    /// `spare_bytes`. Returns the distances computed.
+    /// Removes an element, if it is there. It [may compact](VectorSet::compacts) the set first. Returns the distances computed.
     pub fn remove(&mut self, name: &[u8], spare_bytes: usize) -> usize {
-        if self.linked.is_sparse() && crate::Value::data_bytes(self) / 2 <= spare_bytes {
+        if self.compacts(spare_bytes) {
             self.compact();
         }
         if let Some(id) = self.id(name) {
@@ -261,6 +260,11 @@ impl VectorSet {
             0 => 0,
             _ => self.linked.repair(),
         }
+    }
+
+    /// Whether it is [sparse](Linked::is_sparse), and the copy of a compaction fits in that memory.
+    pub fn compacts(&self, spare_bytes: usize) -> bool {
+        self.linked.is_sparse() && crate::Value::data_bytes(self) / 2 <= spare_bytes
     }
 
     /// Renumbers the elements, which frees the memory of unused ids.

@@ -72,13 +72,13 @@ pub(super) fn projects(args: &[&[u8]]) -> bool {
 pub(super) fn remove_cost(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
     stored(keyspace, db, args[1]).map_or(0, |set| {
         let distances = repair_distances(set.shape(), set.linked().ids()) / 2;
-        distances * distance_cost(set.shape()) + compaction_cost(set)
+        distances * distance_cost(set.shape()) + compaction_cost(set, usize::MAX)
     })
 }
 
 /// The cost of the compaction that the next removal begins with, if any.
-pub(super) fn compaction_cost(set: &VectorSet) -> usize {
-    usize::from(set.linked().is_sparse()) * 4 * set.data_bytes()
+pub(super) fn compaction_cost(set: &VectorSet, spare_bytes: usize) -> usize {
+    usize::from(set.compacts(spare_bytes)) * 4 * set.data_bytes()
 }
 
 pub(super) fn load_growth(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
