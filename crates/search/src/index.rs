@@ -299,9 +299,11 @@ impl Index {
     /// Frees the documents that were replaced until that sequence. Searches that began earlier [may differ](Index::may_differ) then.
     /// Returns the steps taken, which are fewer than those of the puts.
     pub fn forget_before(&mut self, sequence: u64) -> u64 {
-        (self.remembered_since()..sequence.min(self.sequence))
+        let steps = (self.remembered_since()..sequence.min(self.sequence))
             .map(|_| self.forget_oldest())
-            .sum()
+            .sum();
+        self.changes.shrink_to(2 * self.changes.len());
+        steps
     }
 
     /// The number of changes so far.
