@@ -43,7 +43,7 @@ use std::time::Duration;
 
 use base::{NodeId, ReplicaId, ShardId};
 
-use crate::{Change, ClusterMap, Membership, NodeState, ReplicaStatus};
+use crate::{Change, ClusterMap, Indexing, Membership, NodeState, ReplicaStatus};
 use leaders::Leaders;
 pub use readiness::shards_awaiting;
 use targets::Targets;
@@ -68,8 +68,8 @@ pub struct Observed {
     pub quarantined: BTreeSet<ReplicaId>,
     /// The replicas that have damaged values and a sound log, quarantined or not.
     pub damaged: BTreeSet<ReplicaId>,
-    /// The replicas that are building a search index.
-    pub indexing: BTreeSet<ReplicaId>,
+    /// The replicas that lack a search index.
+    pub indexing: BTreeMap<ReplicaId, Indexing>,
     /// The size of each shard's data; a shard that is not here counts as empty.
     pub shard_bytes: BTreeMap<ShardId, u64>,
     /// The bytes of memory that each node's process may hold, where known.

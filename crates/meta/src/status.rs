@@ -5,7 +5,7 @@ use base::layout::{
     Appended, Decoded, Layout, List, MayBeZero, Omitted, Optional, OrZero, Plain, Record,
     Versioned, WithVersion,
 };
-use base::{Incarnation, ReplicaId, ShardId, Timestamp, layout};
+use base::{Incarnation, ReplicaId, ShardId, Timestamp, layout, tagged};
 
 use crate::{Membership, ObservedShard, Role, TermStarts};
 
@@ -127,9 +127,23 @@ pub struct ReplicaStatus {
     pub end: Option<LogEnd>,
     /// Present once it has found a value on disk that it cannot read; format 4.
     pub damage: Option<DamageReport>,
-    /// Whether it is building a search index, so that searches would wait if it led; format 4.
-    pub indexing: bool,
+    /// Format 4.
+    pub indexing: Indexing,
 }
+
+/// Whether a replica could answer searches if it led.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Indexing {
+    /// It has all its indexes, if there are any.
+    #[default]
+    Done,
+    /// It is building one.
+    Building,
+    /// It has no memory to go on, so nothing may wait for it.
+    Paused,
+}
+
+tagged!(Indexing, "state of the indexes", { 1 => Done, 2 => Building, 3 => Paused });
 
 /// The damaged values of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -349,7 +363,8 @@ impl Layout<'_, ReplicaStatus> for Plain {
         <List>::put(&status.progress, out);
         <Optional>::put(&status.digest, out);
         Plain::put(&status.data_bytes, out);
-        let indexing = (status.indexing || status.damage.is_some()).then_some(status.indexing);
+        let indexing =
+            Some(status.indexing).filter(|it| *it != Indexing::Done || status.damage.is_some());
         let end = status.end.or(indexing.map(|_| NO_END));
         if end.is_none() && status.term_starts == TermStarts::default() {
             return <Omitted<List>>::put(&status.keys_in_doubt, out);
@@ -385,7 +400,7 @@ impl Layout<'_, ReplicaStatus> for Plain {
             end: Option::filter(<Optional>::read(fields, "end of the log")?, |it| {
                 *it != NO_END
             }),
-            indexing: <Appended>::read(fields, "whether it is indexing")?,
+            indexing: <Appended>::read(fields, "state of the indexes")?,
             damage: <Optional>::read(fields, "damage")?,
             leads: has(LEADS),
             change_pending: has(CHANGE_PENDING),

@@ -147,7 +147,11 @@ fn replica_status() -> impl Strategy<Value = ReplicaStatus> {
             stale_learners: indices.2,
             sound_index: indices.1,
         }),
-        indexing: flags.0,
+        indexing: [
+            meta::Indexing::Done,
+            meta::Indexing::Building,
+            meta::Indexing::Paused,
+        ][(indices.0 % 3) as usize],
         forked: !flags.1,
         busy: flags.1,
         data_bytes: !indices.0,

@@ -179,7 +179,7 @@ fn statuses() {
             }),
             quarantined: has(6),
             damage: None,
-            indexing: false,
+            indexing: meta::Indexing::Done,
             forked: has(7),
             busy: has(0),
             data_bytes: 0x2f,

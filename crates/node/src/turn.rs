@@ -348,7 +348,7 @@ impl Turn {
             },
             end: self.log_end,
             damage: shard.damage().cloned(),
-            indexing: self.indexing.is_filling,
+            indexing: self.indexing.status,
         })
     }
 

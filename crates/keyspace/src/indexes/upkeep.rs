@@ -22,8 +22,8 @@ const FREE_BYTES_MIN: usize = 16 << 20;
 pub struct Upkeep {
     /// Another slice is due soon.
     pub has_more: bool,
-    /// An index is not filled yet, and there is memory to go on.
-    pub is_filling: bool,
+    /// An index is not filled yet, or has yet to adopt a graph.
+    pub is_building: bool,
     /// It has changed a graph.
     pub has_linked: bool,
     /// These are to be run.
@@ -165,8 +165,7 @@ pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
         Some(name.clone())
     };
     // The ticks try again.
-    let has_memory = !Indexes::lacks_memory(state);
-    if has_memory && !tier::is_overloaded(state) {
+    if !Indexes::lacks_memory(state) && !tier::is_overloaded(state) {
         while steps > 0
             && fetches.size_bytes() == 0
             && let Some(name) = unfilled(&indexes.all)
@@ -175,7 +174,6 @@ pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
         }
         result.has_more |= unfilled(&indexes.all).is_some();
     }
-    result.is_filling = has_memory && unfilled(&indexes.all).is_some();
     // The memory of links is counted already, and a sweep frees some.
     if !result.has_more {
         let before = steps;
@@ -184,6 +182,9 @@ pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
         result.has_linked = steps < before;
         indexes.unsaved_steps += before - steps;
     }
+    result.is_building = indexes.all.values().any(|it| {
+        !it.is_filled() || (it.index.vectors()).any(|(_, vectors)| vectors.adopted().is_some())
+    });
     let new = fetches.iter().filter(|it| indexes.fetches.insert(it));
     result.fetches = new.cloned().collect();
     indexes.fetches = fetches;

@@ -8,7 +8,7 @@ use base::{NodeId, ReplicaId, ShardId};
 use super::targets::Targets;
 use super::view::View;
 use super::{ObservedShard, Step};
-use crate::{Member, NodeState};
+use crate::{Indexing, Member, NodeState};
 
 /// How many shards each node leads, or will once the steps of this plan are done.
 pub(super) struct Leaders {
@@ -67,12 +67,14 @@ impl Leaders {
             .filter(|voter| voter.node != seen.leader_node && view.is_healthy(seen, voter))
             .filter(|voter| !view.refuses_writes(voter.node))
             .filter(|voter| !view.is_too_slow(voter.node, seen))
-            .filter(|voter| is_urgent || !view.lacks_indexes(voter.replica, seen))
+            .filter(|voter| {
+                is_urgent || view.indexing(voter.replica, seen) != Some(Indexing::Building)
+            })
             .filter(|voter| view.serves(voter.node) || (may_drain && drains(voter.node)))
             .min_by_key(|voter| {
                 (
                     view.is_damaged(voter.replica),
-                    view.lacks_indexes(voter.replica, seen),
+                    view.indexing(voter.replica, seen).is_some(),
                     drains(voter.node),
                     !nodes.contains(&voter.node),
                     self.of(voter.node),
@@ -184,7 +186,9 @@ fn edges_of(view: &View<'_>, shard: ShardId) -> Vec<Edge> {
         .voters()
         .filter(|voter| voter.node != from && view.serves(voter.node))
         .filter(|voter| !view.refuses_writes(voter.node) && !view.is_too_slow(voter.node, seen))
-        .filter(|voter| !view.is_damaged(voter.replica) && !view.lacks_indexes(voter.replica, seen))
+        .filter(|voter| {
+            !view.is_damaged(voter.replica) && view.indexing(voter.replica, seen).is_none()
+        })
         .map(edge)
         .collect()
 }

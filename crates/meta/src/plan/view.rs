@@ -6,7 +6,7 @@ use std::time::Duration;
 use base::{NodeId, ReplicaId, ShardId};
 
 use super::{Move, Observed, ObservedShard, PlanConfig};
-use crate::{ClusterMap, Member, NodeEntry, NodeState, Placement, Role};
+use crate::{ClusterMap, Indexing, Member, NodeEntry, NodeState, Placement, Role};
 
 /// The map, the observation and the configuration together.
 pub(super) struct View<'a> {
@@ -139,10 +139,12 @@ impl<'a> View<'a> {
             && (!self.is_quarantined(member) || self.is_damaged(member.replica))
     }
 
-    /// Whether searches that the leader can answer would have to wait if this replica led.
-    pub(super) fn lacks_indexes(&self, replica: ReplicaId, seen: &ObservedShard) -> bool {
-        let indexing = &self.observed.indexing;
-        indexing.contains(&replica) && !indexing.contains(&seen.leader)
+    /// Why this replica could not answer the searches that the leader can, if so.
+    pub(super) fn indexing(&self, replica: ReplicaId, seen: &ObservedShard) -> Option<Indexing> {
+        let all = &self.observed.indexing;
+        all.get(&replica)
+            .copied()
+            .filter(|_| !all.contains_key(&seen.leader))
     }
 
     pub(super) fn is_damaged(&self, replica: ReplicaId) -> bool {

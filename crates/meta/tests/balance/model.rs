@@ -35,7 +35,7 @@ pub(crate) struct Model {
     pub(crate) refusing: BTreeSet<NodeId>,
     /// Replicas that are quarantined for damage.
     pub(crate) damaged: BTreeSet<ReplicaId>,
-    pub(crate) indexing: BTreeSet<ReplicaId>,
+    pub(crate) indexing: BTreeMap<ReplicaId, meta::Indexing>,
     pub(crate) slow: meta::SlowNodes,
     pub(crate) shard_bytes: BTreeMap<ShardId, u64>,
     pub(crate) memory_limits: BTreeMap<NodeId, u64>,
@@ -101,7 +101,7 @@ impl Model {
             nearly_full: BTreeSet::new(),
             refusing: BTreeSet::new(),
             damaged: BTreeSet::new(),
-            indexing: BTreeSet::new(),
+            indexing: BTreeMap::new(),
             slow: meta::SlowNodes::new(),
             shard_bytes: BTreeMap::new(),
             memory_limits: BTreeMap::new(),

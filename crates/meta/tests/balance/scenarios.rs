@@ -502,7 +502,7 @@ fn what_a_leader_says_of_itself_is_what_the_balancer_looks_at() {
         digest: None,
         quarantined: false,
         damage: None,
-        indexing: false,
+        indexing: meta::Indexing::Done,
         forked: false,
         busy: false,
         data_bytes: 0,
@@ -653,7 +653,10 @@ fn a_restarted_node_leads_again_only_once_it_has_built_its_indexes() {
     model.pass(10);
     let members = (model.shards.values()).flat_map(|it| it.membership.members());
     let own = members.filter(|it| it.node == node);
-    model.indexing = own.map(|it| it.replica).collect();
+    let states = [meta::Indexing::Building, meta::Indexing::Paused]
+        .into_iter()
+        .cycle();
+    model.indexing = own.map(|it| it.replica).zip(states).collect();
     model.revive(node.0);
     model.pass(60);
     assert_eq!(leads(&model), 0);

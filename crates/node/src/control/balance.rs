@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use base::{Incarnation, NodeId, ReplicaId, ShardId};
 use meta::{
-    Change, Move, NodeState, NodeStatus, Observed, ObservedShard, Outcome, PlanConfig, Rejected,
-    ReplicaStatus, Role, Step, plan,
+    Change, Indexing, Move, NodeState, NodeStatus, Observed, ObservedShard, Outcome, PlanConfig,
+    Rejected, ReplicaStatus, Role, Step, plan,
 };
 use shard::{Refusal, Ticket};
 
@@ -181,7 +181,8 @@ impl Control {
                 .map(|(_, status)| status.replica)
                 .collect(),
             indexing: (self.replicas())
-                .filter_map(|(_, status)| status.indexing.then_some(status.replica))
+                .filter(|(_, status)| status.indexing != Indexing::Done)
+                .map(|(_, status)| (status.replica, status.indexing))
                 .collect(),
             quarantined: self
                 .replicas()

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use base::ShardId;
-use meta::{PlanConfig, Role, shards_awaiting};
+use meta::{Indexing, PlanConfig, Role, shards_awaiting};
 
 use super::Control;
 use super::action::{Action, ClusterState};
@@ -70,8 +70,8 @@ impl Control {
             let own = self.replica_on(node, shard, replica);
             let leading = self.leading(shard).map(|(_, leading)| leading);
             let (applied, commit) = (own.map(|it| it.applied), leading.map(|it| it.commit));
-            is_caught_up &=
-                own.is_none_or(|it| !it.indexing) || leading.is_some_and(|it| it.indexing);
+            is_caught_up &= own.is_none_or(|it| it.indexing != Indexing::Building)
+                || leading.is_some_and(|it| it.indexing != Indexing::Done);
             let target = self.readiness.targets.get(&shard).copied().or(commit);
             self.readiness.targets.extend(target.map(|it| (shard, it)));
             is_caught_up &= target.is_some() && applied >= target;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::Rng;
+use base::{Feature, Rng};
 use keyspace::ShardState;
 use keyspace::indexes::{self, Indexes, definitions};
 
@@ -20,7 +20,7 @@ pub(super) struct Indexing {
     /// When the next slice may begin, if one is due.
     pub(super) due_at: Option<Duration>,
     /// As of the last slice.
-    pub(super) is_filling: bool,
+    pub(super) status: meta::Indexing,
     forgets_at: Duration,
     linked_at: Duration,
 }
@@ -38,6 +38,11 @@ impl Turn {
         let is_idle = matches!(self.worker, Worker::Idle | Worker::CaughtUp);
         let is_free = |it: &shard::Shard| it.has_state() && !it.is_applying();
         if !is_idle || !self.shard.as_ref().is_some_and(is_free) {
+            // A replay can put off the first slice.
+            let is_first = self.effects.has_index_work && self.indexing.forgets_at.is_zero();
+            if is_first && self.config.format.has(Feature::Search) {
+                self.indexing.status = meta::Indexing::Building;
+            }
             return;
         }
         let (now, indexing) = (clock.now(outside), &mut self.indexing);
@@ -64,6 +69,11 @@ impl Turn {
                 if upkeep.has_linked {
                     indexing.linked_at = now.monotonic;
                 }
+                indexing.status = match upkeep.is_building {
+                    false => meta::Indexing::Done,
+                    true if Indexes::lacks_memory(state) => meta::Indexing::Paused,
+                    true => meta::Indexing::Building,
+                };
                 let paused = now.monotonic - indexing.linked_at;
                 if state.indexes.is_on() && !state.snapshot_running() {
                     let memory_bytes = state.memory_used() as u64;
@@ -75,7 +85,6 @@ impl Turn {
             if forgets {
                 indexing.forgets_at = now.monotonic + REMEMBERED;
             }
-            indexing.is_filling = upkeep.is_filling;
             indexing.due_at = (upkeep.has_more).then(|| outside.now().monotonic + PAUSE);
             out.fetches.extend(upkeep.fetches);
             out.discarded.extend(upkeep.discarded);

@@ -44,7 +44,7 @@ pub(super) fn status(replicas: &[(u32, u64)]) -> NodeStatus {
                 digest: None,
                 quarantined: false,
                 damage: None,
-                indexing: false,
+                indexing: meta::Indexing::Done,
                 forked: false,
                 busy: false,
                 data_bytes: 0,

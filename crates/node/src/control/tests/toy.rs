@@ -172,7 +172,7 @@ impl Toy {
             digest: None,
             quarantined: false,
             damage: None,
-            indexing: false,
+            indexing: meta::Indexing::Done,
             forked: false,
             busy: false,
             data_bytes: 0,
