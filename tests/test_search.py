@@ -103,6 +103,18 @@ def test_the_earlier_scorers_count_tags_and_ranges_as_redis_does(make_node):
             assert [float(it) for it in reply[2::2]] == expected, query
 
 
+def test_normalized_scores_are_fractions_of_the_best_one_on_any_page(make_node):
+    node = make_node(cluster__shards=4).start()
+    fill(node, 50)
+    with node.connect() as connection:
+        connection.call("FT.CREATE", "i", *SCHEMA)
+        search = "FT.SEARCH", "i", "apple|river", "WITHSCORES", "NOCONTENT", "SCORER"
+        best, *others = map(float, connection.call(*search, "BM25STD")[2::2])
+        scores = connection.call(*search, "BM25STD.NORM", "LIMIT", 1, 9)[2::2]
+        assert best != 1 and list(map(float, scores)) == pytest.approx([it / best for it in others])
+        assert "without SORTBY" in error(connection, *search, "BM25STD.NORM", "SORTBY", "n")
+
+
 def test_payloads_are_returned_and_compared(make_node):
     with make_node(cluster__shards=4).start().connect() as connection:
         connection.call("FT.CREATE", "i", "PAYLOAD_FIELD", "p", "SCHEMA", "a", "TEXT")

@@ -77,6 +77,7 @@ impl Aggregation {
         let arguments = Arguments::parse(args, default_dialect)?;
         let query = arguments.options.parse(arguments.query, schema)?;
         let (with_scores, cursor) = (arguments.with_scores, arguments.cursor);
+        arguments.options.normalizes(!with_scores)?;
         let timeout_ms = arguments.options.timeout_ms;
         let (plan, projection) = Plan::new(arguments, schema, &query)?;
         Ok(Aggregation {

@@ -41,6 +41,8 @@ pub struct Search {
     pub distances: Vec<(usize, Vec<u8>)>,
     /// `WITHSCORES`.
     pub with_scores: bool,
+    /// The scores are divided by that of the first hit.
+    pub is_normalized: bool,
     /// `WITHSORTKEYS`.
     pub with_sort_keys: bool,
     /// `TIMEOUT`; 0 for none.
@@ -85,6 +87,7 @@ impl Search {
         }
         let order = given.order(&query, schema)?;
         let (offset, count) = given.limit.unwrap_or((0, 10));
+        let is_best_first = order == Order::Relevance && query.knn.is_none();
         let mut search = Search {
             query,
             // Counting needs no scores.
@@ -94,6 +97,7 @@ impl Search {
             projection: None,
             distances: Vec::new(),
             with_scores: given.with_scores,
+            is_normalized: given.with_scores && options.normalizes(is_best_first)?,
             with_sort_keys: given.with_sort_keys,
             timeout_ms: options.timeout_ms,
         };

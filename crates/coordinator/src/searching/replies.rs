@@ -77,6 +77,10 @@ fn push_result(
 
 pub(super) fn search(search: &Search, found: Found, is_resp3: bool) -> Reply<'static> {
     let mut elements = Vec::new();
+    let best = found.hits.first().map(|it| it.score);
+    let unit = best
+        .filter(|it| search.is_normalized && *it > 0.0)
+        .unwrap_or(1.0);
     for hit in found
         .hits
         .into_iter()
@@ -96,7 +100,7 @@ pub(super) fn search(search: &Search, found: Found, is_resp3: bool) -> Reply<'st
         parts.extend(
             search
                 .with_scores
-                .then_some(("score", Reply::Double(score))),
+                .then_some(("score", Reply::Double(score / unit))),
         );
         if search.query.yields_payloads {
             let payload = Some(payload).filter(|it| !it.is_empty());

@@ -11,6 +11,7 @@ use crate::text::Language;
 
 /// The most arguments of `PARAMS`, `INKEYS` or `INFIELDS`.
 pub const LIST_ARGUMENTS_MAX: usize = 100_000;
+const NORMALIZED: &str = "BM25STD.NORM";
 
 /// The arguments that `FT.SEARCH`, `FT.AGGREGATE` and `FT.EXPLAIN` share: `PARAMS`, `DIALECT`, `VERBATIM`, `NOSTOPWORDS`, `INFIELDS`,
 /// `INKEYS`, `SLOP`, `INORDER`, `LANGUAGE`, `SCORER`, `PAYLOAD` and `TIMEOUT`.
@@ -30,6 +31,8 @@ pub struct QueryOptions<'a> {
     pub(super) is_in_order: bool,
     keys: Option<Vec<&'a [u8]>>,
     scorer: Scorer,
+    /// `SCORER BM25STD.NORM`.
+    is_normalized: bool,
     payload: &'a [u8],
 }
 
@@ -86,6 +89,7 @@ impl<'a> QueryOptions<'a> {
             "SCORER" => {
                 let [name] = take_values(values, "SCORER")?;
                 self.scorer = scorer(name)?;
+                self.is_normalized = keyword(name) == NORMALIZED;
             }
             _ => return Ok(false),
         }
@@ -143,6 +147,19 @@ impl<'a> QueryOptions<'a> {
         }
     }
 
+    /// Whether scores are to be divided by the highest one.
+    ///
+    /// # Errors
+    /// They are, and the first hit need not have it.
+    pub(crate) fn normalizes(&self, is_best_first: bool) -> Result<bool, Error> {
+        match self.is_normalized && !is_best_first {
+            true => Err(invalid(format!(
+                "{NORMALIZED} needs FT.SEARCH without SORTBY or KNN; use BM25STD"
+            ))),
+            false => Ok(self.is_normalized),
+        }
+    }
+
     pub(super) fn is_dialect_1(&self) -> bool {
         self.dialect < 2
     }
@@ -150,7 +167,7 @@ impl<'a> QueryOptions<'a> {
 
 fn scorer(name: &[u8]) -> Result<Scorer, Error> {
     Ok(match keyword(name).as_str() {
-        "BM25STD" => Scorer::Bm25,
+        "BM25STD" | NORMALIZED => Scorer::Bm25,
         "BM25" => Scorer::LegacyBm25,
         "TFIDF" => Scorer::TfIdf,
         "TFIDF.DOCNORM" => Scorer::TfIdfByLength,
@@ -159,7 +176,7 @@ fn scorer(name: &[u8]) -> Result<Scorer, Error> {
         "HAMMING" => Scorer::Hamming,
         _ => {
             return Err(invalid(format!(
-                "No such scorer {}; use BM25STD, BM25, TFIDF, TFIDF.DOCNORM, DISMAX, DOCSCORE or HAMMING",
+                "No such scorer {}; use BM25STD, BM25STD.NORM, BM25, TFIDF, TFIDF.DOCNORM, DISMAX, DOCSCORE or HAMMING",
                 shown(name)
             )));
         }

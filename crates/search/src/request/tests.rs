@@ -82,7 +82,7 @@ fn bad_options_are_refused_by_name() {
         ("FORMAT expand", "FORMAT EXPAND is not supported"),
         (
             "SCORER BEST",
-            "No such scorer BEST; use BM25STD, BM25, TFIDF, TFIDF.DOCNORM, DISMAX, DOCSCORE or HAMMING",
+            "No such scorer BEST; use BM25STD, BM25STD.NORM, BM25, TFIDF, TFIDF.DOCNORM, DISMAX, DOCSCORE or HAMMING",
         ),
         ("foo", "Unknown argument `foo` at position 5 for <main>"),
         ("LIMIT 1 1000000", "LIMIT exceeds maximum of 1000000"),
