@@ -32,6 +32,13 @@ int epoll_wait(int epoll, struct epoll_event *events, int capacity, int timeout_
     return ready;
 }
 
+// A thread that sleeps between periodic work, such as the dashboard's sampler, does not wake again.
+int clock_nanosleep(clockid_t clock, int flags, const struct timespec *time, struct timespec *left) {
+    int error = syscall(SYS_clock_nanosleep, clock, flags, time, left) ? errno : 0;
+    while (is_frozen) pause();
+    return error;
+}
+
 static void freeze(int number) {
     (void)number;
     clock_gettime(CLOCK_MONOTONIC, &frozen_at);
