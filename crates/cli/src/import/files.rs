@@ -35,7 +35,7 @@ pub(crate) struct Files {
     pub(super) parts: Vec<Part>,
     pub(super) fields: Fields,
     /// As they are after the last command.
-    pub(super) indexes: SearchIndexes,
+    pub(super) indexes: Box<SearchIndexes>,
     /// Whether there are commands to replay.
     pub(super) has_commands: bool,
     /// The databases that are used.
