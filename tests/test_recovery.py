@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
+from redis.crc import key_slot
 
 from support.cluster import shard_of, voters
 from support.keys import assert_same, fill
@@ -102,7 +103,9 @@ def test_the_survivors_of_a_lost_majority_give_all_that_they_have(make_cluster, 
     cluster.nodes[0].client().mset({f"key:{number}": number for number in range(600)})
     status = cluster.wait_until_caught_up()
     leader = cluster.leader(1)
-    leader.client().set("{last}", "synced")
+    [(first, last)] = shard_of(status, 1)["slots"]
+    assert first <= key_slot(b"{b}last") <= last
+    leader.client().set("{b}last", "synced")
     gone = [cluster.named(name) for name in voters(shard_of(status, 1), status) if cluster.named(name) is not leader]
     for node in cluster.nodes:
         node.kill()
