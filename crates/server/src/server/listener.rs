@@ -175,7 +175,7 @@ fn start_tasks(server: &Rc<CoreServer>) {
             &shared.config.initial_settings,
             core,
             &shared.links,
-            &shared.confirmations,
+            async || (shared.confirmations.confirm(core.store(), &shared.links)).await,
             &shared.settings,
             &shared.users,
         )

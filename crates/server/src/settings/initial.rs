@@ -20,7 +20,6 @@ use tracing::warn;
 
 use super::form::Form;
 use super::table::{self, SETTINGS, Setting};
-use crate::clients::logins::Confirmations;
 use crate::format1;
 use crate::node::Links;
 
@@ -259,13 +258,12 @@ pub(crate) async fn initialize(
     initial: &InitialSettings,
     core: &Core,
     links: &Links,
-    confirmations: &Confirmations,
+    confirm_settings: impl AsyncFn() -> bool,
     settings: &super::Settings,
     users: &Users,
 ) {
     // A node that stood alone may be ready before it has the last settings, which would hide its former directives.
-    let is_current =
-        async || (links.cluster)().members > 1 || confirmations.confirm(core.store(), links).await;
+    let is_current = async || (links.cluster)().members > 1 || confirm_settings().await;
     while (links.cluster)().readiness.is_err() || !is_current().await {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
