@@ -35,7 +35,7 @@ impl Plan {
 /// Bursts of writes and searches on one index. Some last long enough for a search to meet one conflict after another.
 fn work(plan: &Plan) -> Vec<PlannedWork> {
     let (mut rng, mut planned) = (Rng::of(plan.seed, 191), Vec::new());
-    let (mut at, mut values) = (Duration::from_secs(1), 0);
+    let (mut at, mut values, mut field) = (Duration::from_secs(1), 0, None);
     while at < plan.quiet_end() {
         let index = *rng.pick(&[Index::Copies, Index::Copies, Index::Accounts]);
         let (mut burst, length) = (Vec::new(), *rng.pick(&[1, 1, 2, 6]));
@@ -49,7 +49,9 @@ fn work(plan: &Plan) -> Vec<PlannedWork> {
         }
         // A client may begin its work a second late.
         if at + Duration::from_secs(1) < plan.turmoil.1 && rng.per_mille(150) {
-            let changes = [SearchWork::Drop(index), SearchWork::Alter(index, values)];
+            // A field can be added once, and a burst may have no new value.
+            let number = *field.insert(field.map_or(values, |last: u64| values.max(last + 1)));
+            let changes = [SearchWork::Drop(index), SearchWork::Alter(index, number)];
             burst.push((OPERATOR, rng.pick(&changes).clone()));
         }
         planned.extend(burst.into_iter().map(|(client, work)| PlannedWork {
