@@ -604,17 +604,14 @@ impl Turn {
         let most = EVICTED + 2 * std::mem::take(&mut memory.writes);
         let has_budgets = self.config.format.has(Feature::MemoryBudgets);
         let (excess, is_full) = outside.read_keyspace(|keyspace| {
-            let excess = match &memory.tiered {
+            let (mut bytes, measure) = match &memory.tiered {
                 Some(tiered) => tiered.room(&memory.node, keyspace, 0).excess,
-                None => match memory.excess(keyspace, writes, has_budgets) {
-                    0 => (0, Measure::Whole),
-                    excess => (
-                        (excess as f64 / freed_per_byte(keyspace)).ceil() as usize,
-                        Measure::Whole,
-                    ),
-                },
+                None => (memory.excess(keyspace, writes, has_budgets), Measure::Whole),
             };
-            (excess, keyspace.is_full())
+            if bytes > 0 {
+                bytes = (bytes as f64 / freed_per_byte(keyspace, measure)).ceil() as usize;
+            }
+            ((bytes, measure), keyspace.is_full())
         });
         if (excess.0 == 0 && !is_full)
             || !self.log_state.admits(0, Priority::Freeing, shard, outside)
@@ -637,7 +634,7 @@ impl Turn {
                 .read_keyspace(|keyspace| {
                     let entries = keys.iter().filter_map(|(db, key)| keyspace.entry(*db, key));
                     let bytes: usize = entries.map(|entry| entry.memory_bytes()).sum();
-                    (bytes as f64 * freed_per_byte(keyspace)) as usize
+                    (bytes as f64 * freed_per_byte(keyspace, Measure::Whole)) as usize
                 }),
             _ => 0,
         };
@@ -646,10 +643,13 @@ impl Turn {
     }
 }
 
-/// The memory that evicting one byte of keys frees on average, with their part of the search indexes.
-fn freed_per_byte(state: &ShardState) -> f64 {
-    let indexes = state.indexes.memory_bytes();
-    1.0 + indexes as f64 / state.live_bytes().saturating_sub(indexes).max(1) as f64
+/// What evicting one byte of keys frees on average, with their part of the search indexes.
+fn freed_per_byte(state: &ShardState, measure: Measure) -> f64 {
+    let keys = match measure {
+        Measure::Pinned => state.data_bytes() - state.tier_sizes().spillable,
+        Measure::Whole | Measure::Stored => state.data_bytes(),
+    };
+    1.0 + state.indexes.memory_bytes() as f64 / keys.max(1) as f64
 }
 
 fn commands(relief: Relief) -> Commands {
