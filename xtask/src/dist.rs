@@ -125,6 +125,7 @@ fn stage(source: &Path, binary: &Path, tree: &Path) -> Result<()> {
         "deploy/kubernetes.yaml",
         "deploy/monitoring",
         "deploy/piccolo.service",
+        "examples",
         "tests/programs/failover_client.go",
     ] {
         copy(&source.join(name), &tree.join(DOC).join(name))?;
