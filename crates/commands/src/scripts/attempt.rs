@@ -1,8 +1,9 @@
 //! Runs a script within a small allowance, and continues it on another thread if that is not enough.
 //!
-//! An interpreter cannot move between threads, but a script is a function of the replies to its calls. So the first
-//! attempt records those replies. When the allowance runs out, the interpreter's state is dropped. The second attempt
-//! starts the script again, answers the recorded calls from the record, and executes only the later ones.
+//! The allowance can run out at any step, and an interpreter can be resumed only from a call to its host. But a
+//! script is a function of the replies to its calls, so the first attempt records those replies. When the allowance
+//! runs out, the interpreter's state is dropped. The second attempt starts the script again, answers the recorded
+//! calls from the record, and executes only the later ones.
 //!
 //! Invariant: reply, writes, notifications and step counts equal those of an uninterrupted run. Replicas may therefore
 //! suspend at different points, or not at all.
