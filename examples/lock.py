@@ -19,12 +19,13 @@ if redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then
     return redis.call('INCR', KEYS[2])
 end
 """
+RELEASE = "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1])"
 
 
 class FencedLock:
     def __init__(self, client: redis.Redis, name: str) -> None:
-        self._client = client
-        self._script = client.register_script(ACQUIRE)
+        self._acquire = client.register_script(ACQUIRE)
+        self._release = client.register_script(RELEASE)
         self._owner = uuid.uuid4().hex
         # The hash tag keeps both keys on one shard.
         self._key = f"{{{name}}}:lock"
@@ -32,13 +33,13 @@ class FencedLock:
 
     def acquire(self, lease_ms: int) -> int:
         """Waits for the lock, and returns its fencing token."""
-        while (token := self._script(keys=[self._key, self._counter], args=[self._owner, lease_ms])) is None:
+        while (token := self._acquire(keys=[self._key, self._counter], args=[self._owner, lease_ms])) is None:
             time.sleep(0.05)
         return int(token)
 
     def release(self) -> bool:
         """Returns False if the lease has expired. The lock of a later holder stays."""
-        return self._client.delex(self._key, ifeq=self._owner) == 1
+        return bool(self._release(keys=[self._key], args=[self._owner]))
 
 
 class Resource:

@@ -2,9 +2,9 @@
 
 import re
 import shlex
-import subprocess
 import sys
 from contextlib import ExitStack
+from subprocess import PIPE, STDOUT, Popen
 
 import pytest
 
@@ -27,7 +27,7 @@ def start():
         def start(node, *arguments):
             env = environment(REDIS_URL="redis://{}:{}".format(*node.redis_address))
             command = [sys.executable, *arguments]
-            process = subprocess.Popen(command, cwd=ROOT, env=env, stdout=subprocess.PIPE, text=True)
+            process = Popen(command, cwd=ROOT, env=env, stdout=PIPE, stderr=STDOUT, text=True)
             stack.enter_context(process)
             stack.callback(process.kill)
             return process
@@ -37,7 +37,7 @@ def start():
 
 def lines(process):
     output, _ = process.communicate(timeout=SECONDS)
-    assert process.returncode == 0
+    assert process.returncode == 0, output
     return output.splitlines()
 
 
