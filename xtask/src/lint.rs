@@ -18,11 +18,13 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report) {
 }
 
 fn python(workspace: &Workspace, report: &mut Report) {
-    report.check("ruff", || {
-        let mut ruff = program(Tools::python(workspace)?);
-        ruff.current_dir(&workspace.root);
-        succeeds(ruff.args(["-m", "ruff", "check", "--no-cache"]))
-    });
+    for (module, args) in [("ruff", &["check", "--no-cache"][..]), ("mypy", &[])] {
+        report.check(module, || {
+            let mut python = program(Tools::python(workspace)?);
+            python.current_dir(&workspace.root);
+            succeeds(python.args(["-m", module]).args(args))
+        });
+    }
 }
 
 fn javascript(workspace: &Workspace, report: &mut Report) {

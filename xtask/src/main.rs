@@ -34,7 +34,7 @@ cargo xtask COMMAND
                               its tools to target/ and the releases to ~/.cache/piccolo
              --full           all tests at full size, on the dist profile, with all releases
   verify   test, then test --rest, as in CI; changes no files
-  lint     formatting, clippy, tidy, docs, ruff, eslint, tsc
+  lint     formatting, clippy, tidy, docs, ruff, mypy, eslint, tsc
   tidy     project rules: crate dependencies in ARCHITECTURE.md, file lengths, vocabulary, links
   fix      applies formatting and clippy's automatic fixes
   dist     build a tarball and, with dpkg-dev, a Debian package, with profile-guided optimization
