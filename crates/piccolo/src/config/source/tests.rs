@@ -63,6 +63,26 @@ fn the_reference_names_every_key() {
 }
 
 #[test]
+fn the_tables_of_the_reference_show_the_defaults() {
+    let reference = include_str!("../../../../../docs/configuration.md");
+    let mut checked = 0;
+    for key in keys::names() {
+        // A literal default is a cell with one code span. Other cells are prose, such as "none".
+        let start = format!("| `{key}` | `");
+        let span = reference
+            .split_once(start.as_str())
+            .and_then(|(_, rest)| rest.split_once('`'))
+            .filter(|(_, rest)| rest.starts_with(" |"));
+        if let Some((value, _)) = span {
+            let line = format!("{key} = {value}");
+            assert_eq!(read(&line, &[]), Ok(Config::default()), "{line}");
+            checked += 1;
+        }
+    }
+    assert!(checked >= 40, "the tables show only {checked} defaults");
+}
+
+#[test]
 fn the_example_of_the_reference_is_the_defaults() {
     let reference = include_str!("../../../../../docs/configuration.md");
     let example = reference
