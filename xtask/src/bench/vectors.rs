@@ -14,7 +14,7 @@ use super::comparison::order;
 use super::sides::TIMEOUT;
 use super::table::{Target, spread, thousands};
 use super::{Bench, load};
-use crate::ask::{Answer, Connection};
+use crate::ask::Connection;
 use crate::servers::{Fsync, Recipe, Server, Stop};
 
 const VECTORS: u64 = 100_000;
@@ -126,15 +126,10 @@ fn compare(bench: &Bench<'_>, indexed: &Server, corpus: &Corpus) -> Result<()> {
     let redis = Recipe::redis(bench.redis()?, path("redis"), Fsync::Never).start(0)?;
     let fill = |node, set| grown(node, corpus, || store(node, Some(set), corpus.numbered()));
     let mut engines = vec![("FT.SEARCH", Engine::Index(indexed), None)];
-    if let Answer::Error(reason) = Connection::open(node.port, TIMEOUT)?.ask("VSIM")?
-        && reason.starts_with("ERR unknown command")
-    {
-        eprintln!("SKIPPED vectors, Piccolo's VSIM: {reason}");
-        println!("| vector set | skipped: this build lacks `VSIM` | | |");
-    } else {
-        let cells = MEMORY.cells(&[fill(&node, "NOQUANT")?]);
-        println!("| memory per raw size: vector set | {cells} |");
-        engines.push(("VSIM", Engine::Set(&node, "NOQUANT"), None));
+    for (name, set) in [("VSIM, NOQUANT", "NOQUANT"), ("VSIM, Q8", "Q8")] {
+        let cells = MEMORY.cells(&[fill(&node, set)?]);
+        println!("| memory per raw size: {name} | {cells} |");
+        engines.push((name, Engine::Set(&node, set), None));
     }
     for (name, set) in [("Redis, NOQUANT", "NOQUANT"), ("Redis, Q8", "Q8")] {
         let memory = fill(&redis, set)?;
