@@ -143,11 +143,20 @@ impl Store {
         }
     }
 
+    #[inline]
     pub(crate) fn vector(&self, id: u32) -> &[f32] {
-        self.elements.get(self.row(id))
+        self.vector_in(self.row(id))
     }
 
-    fn row(&self, id: u32) -> u32 {
+    /// The vector in a [row](Store::row).
+    #[inline]
+    pub(crate) fn vector_in(&self, row: u32) -> &[f32] {
+        self.elements.get(row)
+    }
+
+    /// Where the vector of an id is, until the next release.
+    #[inline]
+    pub(crate) fn row(&self, id: u32) -> u32 {
         (self.packing.as_ref()).map_or(id, |it| it.rows_by_id.get(id)[0])
     }
 
@@ -170,9 +179,15 @@ impl Store {
     }
 
     pub(crate) fn distance(&self, prepared: &[f32], id: u32) -> f32 {
+        self.between(prepared, self.vector(id))
+    }
+
+    /// The distance between two prepared vectors.
+    #[inline]
+    pub(crate) fn between(&self, a: &[f32], b: &[f32]) -> f32 {
         match self.quantization {
-            Some(form) => form.distance(self.dimensions, prepared, self.vector(id)),
-            None => self.metric.distance(prepared, self.vector(id)),
+            Some(form) => form.distance(self.dimensions, a, b),
+            None => self.metric.distance(a, b),
         }
     }
 

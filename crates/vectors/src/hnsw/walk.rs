@@ -53,6 +53,13 @@ impl PartialEq for Neighbour {
 
 impl Eq for Neighbour {}
 
+/// A node that a walk is about to compare.
+struct Unseen<'a> {
+    node: u32,
+    row: u32,
+    vector: &'a [f32],
+}
+
 pub(super) struct Walk<'a> {
     graph: &'a Hnsw,
     store: &'a Store,
@@ -64,7 +71,7 @@ pub(super) struct Walk<'a> {
     expansions: usize,
     seen: HashTable<u32>,
     frontier: BinaryHeap<Reverse<Neighbour>>,
-    batch: Vec<u32>,
+    batch: Vec<Unseen<'a>>,
 }
 
 impl<'a> Walk<'a> {
@@ -76,7 +83,7 @@ impl<'a> Walk<'a> {
             spent: 0,
             limit,
             expansions: usize::MAX,
-            seen: HashTable::with_capacity(graph.nodes.min(1024)),
+            seen: HashTable::with_capacity(graph.nodes.min(3072)),
             frontier: BinaryHeap::with_capacity(128),
             batch: Vec::with_capacity(graph.links.capacity(0) + 1),
         }
@@ -131,11 +138,12 @@ impl<'a> Walk<'a> {
             }
             self.batch_unseen(nearest.node, level);
             self.spent += self.batch.len();
-            for (at, &node) in self.batch.iter().enumerate() {
-                if let Some(&next) = self.batch.get(at + 1) {
-                    kernel::prefetch(self.store.vector(next), NEXT_BYTES);
+            for (at, &Unseen { node, vector, .. }) in self.batch.iter().enumerate() {
+                if let Some(next) = self.batch.get(at + 1) {
+                    kernel::prefetch(next.vector, NEXT_BYTES);
                 }
-                let neighbour = Neighbour::of(self.store, self.vector, node);
+                let distance = self.store.between(self.vector, vector);
+                let neighbour = Neighbour { distance, node };
                 if is_beyond(&best, neighbour) {
                     continue;
                 }
@@ -151,16 +159,25 @@ impl<'a> Walk<'a> {
         best.into_sorted_vec()
     }
 
-    /// Collects the next nodes before any is compared, so that their cache misses overlap.
+    /// Collects the next nodes before any is compared. Each step to their vectors is a loop of its own, so that its cache misses overlap.
     fn batch_unseen(&mut self, node: u32, level: u8) {
         let graph = self.graph;
         let ring = (level == 0).then(|| graph.slot(node).next);
         self.batch.clear();
-        for target in graph.links.get(node, level).iter().copied().chain(ring) {
-            if self.see(target) {
-                kernel::prefetch(self.store.vector(target), FIRST_BYTES);
-                self.batch.push(target);
+        for node in graph.links.get(node, level).iter().copied().chain(ring) {
+            if self.see(node) {
+                let (row, vector) = (0, &[]);
+                self.batch.push(Unseen { node, row, vector });
             }
+        }
+        for it in &mut self.batch {
+            it.row = self.store.row(it.node);
+        }
+        for it in &mut self.batch {
+            it.vector = self.store.vector_in(it.row);
+        }
+        for it in &self.batch {
+            kernel::prefetch(it.vector, FIRST_BYTES);
         }
     }
 
