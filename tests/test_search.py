@@ -391,18 +391,21 @@ def test_eviction_takes_only_the_documents_that_it_must(make_node, algorithm):
     assert client.dbsize() > 800
 
 
-def test_eviction_with_tiering_takes_only_the_documents_that_it_must(make_node):
+@pytest.mark.parametrize("others", [0, 20_000])
+def test_eviction_with_tiering_takes_only_the_documents_that_it_must(make_node, others):
     node, rng = make_node().start(**COLD), random.Random(62)
     client = node.client()
-    client.config_set("maxmemory-policy", "allkeys-lru")
+    client.config_set("maxmemory-policy", "volatile-lru")
     field = ["v", "VECTOR", "FLAT", 6, "TYPE", "FLOAT32", "DIM", 1536, "DISTANCE_METRIC", "L2"]
-    calls = [("HSET", at, "v", vector(rng.random(), *[0] * 1535)) for at in range(1000)]
+    calls = [("SET", f"other:{at}", "x") for at in range(others)]
+    calls += [("HSET", at, "v", vector(rng.random(), *[0] * 1535)) for at in range(1000)]
+    calls += [("EXPIRE", at, 3600) for at in range(1000)]
     assert set(pipelined(node, [("FT.CREATE", "i", "SCHEMA", *field), *calls])) == {"OK", 1}
-    wait_until(lambda: client.info("tiering")["tiering_cold_keys"] == 1000, "all values are cold")
-    limit = client.info("tiering")["tiering_pinned_bytes"] * 3 // 4
+    wait_until(lambda: client.info("tiering")["tiering_cold_keys"] == 1000 + others, "all values are cold")
+    limit = client.info("tiering")["tiering_pinned_bytes"] - client.info("search")["search_used_memory_indexes"] // 4
     client.config_set("maxmemory", limit)
     wait_until(lambda: client.info("tiering")["tiering_pinned_bytes"] <= limit, "the node is within its limit")
-    assert client.dbsize() > 600
+    assert client.dbsize() - others > 600
 
 
 def test_updates_of_a_document_take_no_memory_and_a_full_node_refuses_an_index(make_node):

@@ -142,6 +142,12 @@ impl Indexes {
         self.bytes
     }
 
+    /// An estimate of the part of that which deleting a key frees.
+    pub fn share_bytes(&self, db: Db, key: &[u8]) -> usize {
+        let indexes = self.all.values().filter(|_| db == DB);
+        indexes.map(|it| it.index.share_bytes(key)).sum()
+    }
+
     /// Indexes changed keys, and those with expired fields, for about that many steps. Those with cold values are left, and `fetches` gets these.
     fn index_changed(&mut self, keyspace: &mut Keyspace, steps: u64, fetches: &mut Fetches) -> u64 {
         if self.is_current(keyspace) {

@@ -454,6 +454,14 @@ impl Index {
         let all = self.store.counts().memory_bytes as usize + self.lifetimes.memory_bytes();
         all.saturating_sub(self.retired_bytes + removed)
     }
+
+    /// The average part of that for a key that has a document, or else 0.
+    pub fn share_bytes(&self, key: &[u8]) -> usize {
+        match self.store.keys.contains_key(key) {
+            true => self.lasting_bytes() / self.store.keys.len(),
+            false => 0,
+        }
+    }
 }
 
 /// Bits that sort like the number. Both zeros have the same.

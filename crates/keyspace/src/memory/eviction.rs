@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use base::{Db, Timestamp};
 
+use crate::indexes::Indexes;
 use crate::keyspace::{Keyspace, mixed};
 use crate::memory::access::Access;
 use crate::memory::tiers::Measure;
@@ -196,13 +197,14 @@ impl Keyspace {
     pub fn relief(
         &self,
         (excess, measure): (usize, Measure),
+        indexes: &Indexes,
         most: usize,
         now: Timestamp,
         random: u64,
     ) -> Option<Relief> {
         let victims = match excess {
             0 => Vec::new(),
-            _ => self.victims((excess, measure), most, now, random),
+            _ => self.victims((excess, measure), indexes, most, now, random),
         };
         if !victims.is_empty() {
             return Some(Relief::Evict(victims));
@@ -211,10 +213,11 @@ impl Keyspace {
         (full != self.full).then_some(Relief::Full(full))
     }
 
-    /// Keys that take so much together, as far as there are any that may go.
+    /// Keys that take so much together with their shares of the indexes, as far as there are any that may go.
     fn victims(
         &self,
         (bytes, measure): (usize, Measure),
+        indexes: &Indexes,
         most: usize,
         now: Timestamp,
         random: u64,
@@ -253,7 +256,7 @@ impl Keyspace {
                 continue;
             }
             let Candidate { db, entry, .. } = pool.remove(0);
-            freed += measure.of_entry(entry);
+            freed += measure.of_entry(entry) + indexes.share_bytes(db, entry.key());
             picked.insert((db, entry.key()));
         }
         let picked = picked.into_iter();
@@ -369,6 +372,10 @@ mod tests {
         }
     }
 
+    fn relief(state: &ShardState, excess: usize, now: Timestamp) -> Option<Relief> {
+        state.relief((excess, Measure::Whole), &state.indexes, 1000, now, 7)
+    }
+
     /// The numbers of the keys that go, after `used` were used at the end.
     fn gone(policy: &str, used: impl Fn(u64) -> bool) -> Vec<u64> {
         let mut keyspace = filled(policy, -30_000);
@@ -381,9 +388,7 @@ mod tests {
                 }
             });
         }
-        let Some(Relief::Evict(victims)) =
-            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7)
-        else {
+        let Some(Relief::Evict(victims)) = relief(&keyspace, excess(&keyspace), now) else {
             panic!("{policy}: some must go");
         };
         let numbers = victims.iter().map(|(db, key)| {
@@ -393,7 +398,7 @@ mod tests {
         });
         let numbers: Vec<u64> = numbers.collect();
         assert_eq!(
-            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7),
+            relief(&keyspace, excess(&keyspace), now),
             None,
             "{policy}: it fits now"
         );
@@ -458,7 +463,13 @@ mod tests {
             for number in 0..KEYS {
                 keyspace.set(Db::default(), &key(number), b"value", Expiry::Clear);
             }
-            let victims = keyspace.victims((usize::MAX, Measure::Whole), 200, at(0), 7);
+            let victims = keyspace.victims(
+                (usize::MAX, Measure::Whole),
+                &keyspace.indexes,
+                200,
+                at(0),
+                7,
+            );
             assert_eq!(victims.len(), 200);
             let newest = (KEYS * 3 / 4..KEYS).map(|number| (Db::default(), key(number)));
             let gone = newest.filter(|key| victims.contains(key)).count();
@@ -471,28 +482,19 @@ mod tests {
         let mut keyspace = filled("noeviction", -1);
         let now = at(KEYS);
         assert_eq!(
-            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7),
+            relief(&keyspace, excess(&keyspace), now),
             Some(Relief::Full(true))
         );
         keyspace.set_full(true);
-        assert_eq!(
-            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7),
-            None
-        );
+        assert_eq!(relief(&keyspace, excess(&keyspace), now), None);
         drop(keyspace.flush_all());
         assert_eq!(
-            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7),
+            relief(&keyspace, excess(&keyspace), now),
             Some(Relief::Full(false))
         );
         keyspace.set_full(false);
-        assert_eq!(
-            keyspace.relief((excess(&keyspace), Measure::Whole), 1000, now, 7),
-            None
-        );
-        assert_eq!(
-            keyspace.relief((1 << 40, Measure::Whole), 1000, now, 7),
-            Some(Relief::Full(true))
-        );
+        assert_eq!(relief(&keyspace, excess(&keyspace), now), None);
+        assert_eq!(relief(&keyspace, 1 << 40, now), Some(Relief::Full(true)));
     }
 
     #[test]

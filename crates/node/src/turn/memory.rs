@@ -604,14 +604,11 @@ impl Turn {
         let most = EVICTED + 2 * std::mem::take(&mut memory.writes);
         let has_budgets = self.config.format.has(Feature::MemoryBudgets);
         let (excess, is_full) = outside.read_keyspace(|keyspace| {
-            let (mut bytes, measure) = match &memory.tiered {
+            let excess = match &memory.tiered {
                 Some(tiered) => tiered.room(&memory.node, keyspace, 0).excess,
                 None => (memory.excess(keyspace, writes, has_budgets), Measure::Whole),
             };
-            if bytes > 0 {
-                bytes = (bytes as f64 / freed_per_byte(keyspace, measure)).ceil() as usize;
-            }
-            ((bytes, measure), keyspace.is_full())
+            (excess, keyspace.is_full())
         });
         if (excess.0 == 0 && !is_full)
             || !self.log_state.admits(0, Priority::Freeing, shard, outside)
@@ -622,7 +619,7 @@ impl Turn {
         let relief = match has_budgets && is_full {
             true => Some(Relief::Full(false)),
             false => {
-                outside.read_keyspace(|keyspace| keyspace.relief(excess, most, now.wall, random))
+                outside.read_keyspace(|it| it.relief(excess, &it.indexes, most, now.wall, random))
             }
         };
         let Some(relief) = relief.filter(|relief| !has_budgets || *relief != Relief::Full(true))
@@ -632,24 +629,17 @@ impl Turn {
         memory.eviction_bytes = match &relief {
             Relief::Evict(keys) if memory.node.shards() > 1 && memory.tiered.is_none() => outside
                 .read_keyspace(|keyspace| {
-                    let entries = keys.iter().filter_map(|(db, key)| keyspace.entry(*db, key));
-                    let bytes: usize = entries.map(|entry| entry.memory_bytes()).sum();
-                    (bytes as f64 * freed_per_byte(keyspace, Measure::Whole)) as usize
+                    let freed = keys.iter().filter_map(|(db, key)| {
+                        let indexed = keyspace.indexes.share_bytes(*db, key);
+                        Some(keyspace.entry(*db, key)?.memory_bytes() + indexed)
+                    });
+                    freed.sum()
                 }),
             _ => 0,
         };
         shard.propose_own(now, random, &commands(relief), &mut self.effects);
         memory.eviction = (shard.term(), shard.last_index());
     }
-}
-
-/// What evicting one byte of keys frees on average, with their part of the search indexes.
-fn freed_per_byte(state: &ShardState, measure: Measure) -> f64 {
-    let keys = match measure {
-        Measure::Pinned => state.data_bytes() - state.tier_sizes().spillable,
-        Measure::Whole | Measure::Stored => state.data_bytes(),
-    };
-    1.0 + state.indexes.memory_bytes() as f64 / keys.max(1) as f64
 }
 
 fn commands(relief: Relief) -> Commands {
