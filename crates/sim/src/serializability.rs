@@ -97,6 +97,13 @@ pub enum Op {
         /// In any order.
         tokens: Vec<u64>,
     },
+    /// Searches for the copies of a list. Each write leaves exactly one.
+    Copies {
+        /// The list.
+        key: String,
+        /// How many were found.
+        count: usize,
+    },
     /// Reads `latest` and then that job, which a pipeline `SET job:n 1; SET latest n` wrote.
     Job {
         /// The value of `latest`.
@@ -113,7 +120,7 @@ pub enum Kind {
     ReusedValue,
     /// A read returned a value that nobody wrote.
     Garbage,
-    /// A write took effect twice, or a token is in two places.
+    /// A write took effect twice, or a token or a list is in two places.
     Duplicate,
     /// Two observations of a list disagree about its order.
     IncompatibleOrder,

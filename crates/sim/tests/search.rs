@@ -4,6 +4,13 @@ use sim::invariants::indexes::SearchCounts;
 use sim::plan::Plan;
 use sim::run::run;
 
+/// A sole voter without fsync loses its half of a move, so a search finds a list twice.
+#[test]
+fn a_run_that_loses_writes_may_keep_half_of_a_transaction() {
+    let result = run(&Plan::with_search(2917), None, false).result;
+    assert!(result.expect("the run holds").lost_writes);
+}
+
 #[test]
 fn searches_are_serializable_with_and_without_locks() {
     let mut total = SearchCounts::default();

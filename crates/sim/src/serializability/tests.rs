@@ -158,7 +158,13 @@ fn totals_floors_and_jobs_are_checked() {
         floor,
     };
     let job = |exists| Op::Job { number: 1, exists };
+    let copies = |count| Op::Copies {
+        key: "x".into(),
+        count,
+    };
     for (op, expected) in [
+        (copies(1), None),
+        (copies(2), Some(Kind::Duplicate)),
         (audit([-5, 5], None), None),
         (audit([-5, 5], Some(-5)), None),
         (audit([-5, 0], None), Some(Kind::Balance)),

@@ -29,6 +29,7 @@ pub(super) fn check(history: &[Transaction]) -> Result<(), Anomaly> {
                     let is_covered = balances.iter().all(|balance| Some(*balance) >= *floor);
                     require(total == 0 && is_covered, Kind::Balance, shown)?;
                 }
+                Op::Copies { count, .. } => require(*count <= 1, Kind::Duplicate, shown)?,
                 Op::Job { exists, .. } => require(*exists, Kind::PipelineHole, shown)?,
                 Op::Mint { pool, token } => {
                     let minted = Token {

@@ -231,14 +231,21 @@ impl Query {
                     && documents.iter().all(|it| wanted.contains(&it.rank))
             }
         };
-        let mut lists = BTreeMap::new();
-        let mut current = documents.into_iter().filter(|it| it.state == "current");
-        let are_distinct = current.all(|it| lists.insert(it.rank, it.values).is_none());
-        let read = |number| Op::Read {
+        let mut lists: BTreeMap<u8, Vec<Vec<u64>>> = BTreeMap::new();
+        for it in documents.into_iter().filter(|it| it.state == "current") {
+            lists.entry(it.rank).or_default().push(it.values);
+        }
+        // The history's check judges these, because a run that loses writes can keep half of a move.
+        let repeated = lists.iter().filter(|it| it.1.len() > 1);
+        let mut ops = Vec::from_iter(repeated.map(|(number, copies)| Op::Copies {
+            key: list(*number),
+            count: copies.len(),
+        }));
+        ops.extend(wanted.map(|number| Op::Read {
             key: list(number),
-            values: lists.remove(&number).unwrap_or_default(),
-        };
-        (is_plausible && are_distinct).then(|| wanted.map(read).collect())
+            values: (lists.get_mut(&number).and_then(Vec::pop)).unwrap_or_default(),
+        }));
+        is_plausible.then_some(ops)
     }
 }
 
