@@ -521,7 +521,7 @@ impl Shard {
             self.hold(held);
             self.note_role(effects);
         }
-        self.queue_ahead();
+        self.queue_ahead(effects);
         self.purge(effects);
         self.send(effects);
     }

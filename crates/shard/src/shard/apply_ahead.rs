@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft::eraftpb::Entry;
 
 use super::Shard;
-use crate::effects::Mark;
+use crate::effects::{Effects, Mark};
 use crate::entry;
 
 /// After a sync has outlasted a tick, the disk counts as lagging for this long.
@@ -54,14 +54,17 @@ impl Shard {
     }
 
     /// Queues further committed entries. Those that are synced in every mode wait: a restart must not forget them.
-    pub(super) fn queue_ahead(&mut self) {
+    ///
+    /// Only the sync is skipped: all wait until the driver has taken the records in `effects`. A log that has refused them gets
+    /// them again only at the next tick, even if the disk has space before.
+    pub(super) fn queue_ahead(&mut self, effects: &Effects) {
         if self.is_installing() {
             return;
         }
         if self.applied_and_persisted() < self.applied.min(self.ahead.released) {
             self.report_applied();
         }
-        if self.now < self.ahead.lags_until && !self.disks.is_full {
+        if self.now < self.ahead.lags_until && !self.disks.is_full && effects.records.is_empty() {
             let (log, has_map) = (self.raft.store(), self.config.shard.0 == 0);
             let entries =
                 (self.ahead.queued + 1..=self.committed()).map_while(|index| log.get(index));

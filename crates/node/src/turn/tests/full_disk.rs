@@ -27,6 +27,24 @@ fn what_a_full_disk_cannot_take_does_not_gather_in_memory() {
 }
 
 #[test]
+fn entries_that_the_log_has_refused_are_not_applied_ahead() {
+    let (mut world, leader) = World::led(3, 3);
+    let follower = world.follower();
+    world.pass(HEARTBEAT);
+    let before = last_index(&world, follower);
+    world.nodes[follower].outside.refuses_appends = true;
+    for _ in 0..5 {
+        world.ask(leader, &[&["incr", "n"]]);
+        world.pass(HEARTBEAT);
+    }
+    let shard = world.nodes[follower].turn.shard().unwrap();
+    assert!(shard.committed() > before, "it knows of a commit");
+    assert_eq!(world.number(follower, "n"), 0);
+    world.nodes[follower].outside.refuses_appends = false;
+    world.until("it has caught up", |world| world.number(follower, "n") == 5);
+}
+
+#[test]
 fn what_a_majority_has_no_room_for_is_refused_and_what_frees_is_done() {
     let (mut world, leader) = World::led(3, 3);
     let before = world.ask(leader, &[&["set", "k", "v"]]);

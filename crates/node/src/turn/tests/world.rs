@@ -61,6 +61,8 @@ pub(super) struct FakeOutside {
     /// The log does not get durable by itself.
     pub(super) is_held: bool,
     pub(super) has_no_room: bool,
+    /// Appends find no room, although the disk does not count as full.
+    pub(super) refuses_appends: bool,
     /// The disk is full but for so many bytes of the log.
     pub(super) room: Option<usize>,
     /// The lowest priority that may use them.
@@ -101,7 +103,7 @@ impl Outside for FakeOutside {
     }
 
     fn append(&mut self, records: &mut wal::Records) -> Result<(LogNumber, bool), WalError> {
-        if self.has_no_room {
+        if self.has_no_room || self.refuses_appends {
             return Err(WalError::NoRoom {
                 path: "log".into(),
                 bytes: 1,
@@ -255,6 +257,7 @@ impl World {
                     durable: 0,
                     is_held: false,
                     has_no_room: false,
+                    refuses_appends: false,
                     room: None,
                     lowest_priority: Priority::Data,
                     waiting_elsewhere: 0,
