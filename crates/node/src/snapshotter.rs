@@ -22,8 +22,10 @@ use crate::{Order, SnapshotPolicy};
 
 /// How often the policy is consulted.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// After a failure, so long nothing is tried.
+/// After a failure, so long nothing is tried, unless the log is full.
 const PAUSE: Duration = Duration::from_secs(10);
+/// A full log may take no votes until a snapshot frees it, so the pause is then only this many times as long as the failed attempts.
+const FULL_LOG_SPACING: u32 = 4;
 /// After a snapshot that was due for the sake of the log.
 const NEXT_LOOK: Duration = Duration::from_millis(10);
 /// A snapshot that waited for the keyspace takes one more step for each such time that it waited. With a single step between two
@@ -98,6 +100,8 @@ pub struct Snapshotter<D: Disk> {
     /// When the last round ended.
     ended: Duration,
     failed: BTreeSet<ShardId>,
+    /// When the last attempt failed, and how long the failed attempts of its round have taken.
+    last_failure: (Duration, Duration),
     /// The shard that the policy named for this round.
     due: Option<ShardId>,
 }
@@ -117,6 +121,7 @@ impl<D: Disk> Snapshotter<D> {
             began: Duration::ZERO,
             ended: Duration::ZERO,
             failed: BTreeSet::new(),
+            last_failure: (Duration::ZERO, Duration::ZERO),
             due: None,
         }
     }
@@ -128,6 +133,12 @@ impl<D: Disk> Snapshotter<D> {
         saved: impl IntoIterator<Item = ShardId>,
         driver: &mut impl Storage,
     ) {
+        for shard in saved {
+            self.round.insert(shard, Stage::Planned { reuse: true });
+        }
+        if wanted.is_empty() && self.round.is_empty() && self.is_paused(driver) {
+            return;
+        }
         self.forget_removed(driver);
         let before = self.due.take();
         if wanted.is_empty() {
@@ -136,13 +147,24 @@ impl<D: Disk> Snapshotter<D> {
                 .due_by_policy(driver)
                 .filter(|due| Some(*due) != before);
         }
-        for shard in saved {
-            self.round.insert(shard, Stage::Planned { reuse: true });
-        }
         let failed = std::mem::take(&mut self.failed);
         for shard in wanted.into_iter().chain(failed).chain(self.due) {
             self.round.insert(shard, Stage::Planned { reuse: false });
         }
+    }
+
+    /// Whether it is too early to try again after a failure. The log may fill during the pause, so each look asks anew.
+    fn is_paused(&self, driver: &impl Storage) -> bool {
+        if self.failed.is_empty() {
+            return false;
+        }
+        let (failed_at, took) = self.last_failure;
+        let pause = match driver.is_disk_full() {
+            true => PAUSE.min(took * FULL_LOG_SPACING),
+            false => PAUSE,
+        };
+        // This look comes that long after the last round.
+        self.ended + LOOK_EVERY < failed_at + pause
     }
 
     /// Whether writes are about to outrun the snapshots of a node with cold values. The driver then pauses less between steps.
@@ -240,7 +262,7 @@ impl<D: Disk> Snapshotter<D> {
         let Some((shard, stage)) = self.round.pop_first() else {
             self.ended = now;
             return SnapshotStep::Idle(match self.due {
-                _ if !self.failed.is_empty() => PAUSE,
+                _ if !self.failed.is_empty() => LOOK_EVERY,
                 // Another shard may pin the log now.
                 Some(_) => NEXT_LOOK,
                 None if self.is_pressing() => LOOK_EVERY / 20,
@@ -284,7 +306,13 @@ impl<D: Disk> Snapshotter<D> {
                 self.round.insert(shard, stage);
                 SnapshotStep::Working
             }
-            Err(failure) => SnapshotStep::Done(shard, Err(self.handle(shard, failure, driver))),
+            Err(failure) => {
+                if matches!(failure, Failure::Snapshot(_)) {
+                    let earlier = self.last_failure.1 * u32::from(!self.failed.is_empty());
+                    self.last_failure = (now, earlier + now.saturating_sub(self.began));
+                }
+                SnapshotStep::Done(shard, Err(self.handle(shard, failure, driver)))
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! A follower drops its state before it loads a snapshot, with its real transfer task on a disk in memory.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::startup::write_snapshot;
 use crate::tiering::{self, Tiering};
 use crate::transfer::{Input, Making, Sender, Settings, Step, Transfers};
 use crate::wire::{Item, Parcel, items};
-use crate::{ControlInput, FromPeer, Order, ReplayCost};
+use crate::{ControlInput, FromPeer, Order, ReplayCost, SnapshotPolicy, SnapshotStep, Snapshotter};
 
 /// The follower's driver.
 struct Host<'n> {
@@ -96,7 +97,7 @@ impl Storage for Host<'_> {
         Ok(())
     }
     fn is_disk_full(&self) -> bool {
-        false
+        self.node.outside.has_no_room
     }
     fn fail(&mut self, failure: &WalError) {
         panic!("{failure}");
@@ -376,4 +377,38 @@ fn a_replica_that_can_load_neither_state_is_quarantined() {
     it.until("a quarantine", |it| it.shard().is_quarantined());
     assert!(!it.shard().has_state());
     it.until("the next snapshot", |it| it.number() == 20);
+}
+
+#[test]
+fn a_full_log_ends_the_pause_after_a_failed_snapshot() {
+    let (mut world, leader) = World::led(3, 3);
+    world.ask(leader, &[&["incr", "n"]]);
+    world.settle();
+    let disk = Arc::new(MemDisk::new());
+    let policy = SnapshotPolicy::new(None, 1 << 20);
+    let mut snapshotter = Snapshotter::new(open(&disk), untiered(), policy);
+    disk.set_free_bytes(Some(0));
+    let mut host = Host {
+        node: &mut world.nodes[leader],
+        inputs: Vec::new(),
+        sent: Vec::new(),
+    };
+    let shard = host.node.turn.shard().unwrap().id();
+    snapshotter.plan(BTreeSet::from([shard]), None, &mut host);
+    let (mut now, mut attempts) = (Duration::ZERO, Vec::new());
+    while now.as_secs() < 15 {
+        match snapshotter.step(now, &mut host) {
+            SnapshotStep::Working => {}
+            SnapshotStep::Done(_, outcome) => {
+                assert!(outcome.is_err());
+                attempts.push(now.as_secs());
+            }
+            SnapshotStep::Idle(wait) => {
+                now += wait;
+                host.node.outside.has_no_room = now.as_secs() >= 13;
+                snapshotter.plan(BTreeSet::new(), None, &mut host);
+            }
+        }
+    }
+    assert_eq!(attempts, [0, 10, 13, 14]);
 }
