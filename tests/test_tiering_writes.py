@@ -39,6 +39,8 @@ def spill(nodes):
     for node in nodes:
         wait_until(lambda node=node: all(copies(node, value(key)) for key in KEYS), "the values are on disk")
         wait_until(lambda node=node: node.client().info("tiering")["tiering_cold_keys"] >= len(KEYS), "they are cold")
+    # The first SAVE takes the snapshots of all nodes, and those would hold any value that is still in memory.
+    for node in nodes:
         call(node, "SAVE")
 
 
