@@ -142,7 +142,7 @@ impl Indexes {
         self.bytes
     }
 
-    /// An estimate of the part of that which deleting a key frees.
+    /// Estimates the memory that deleting a key frees in all indexes.
     pub fn share_bytes(&self, db: Db, key: &[u8]) -> usize {
         let indexes = self.all.values().filter(|_| db == DB);
         indexes.map(|it| it.index.share_bytes(key)).sum()

@@ -22,7 +22,7 @@ use crate::{Order, SnapshotPolicy};
 
 /// How often the policy is consulted.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// After a failure, so long nothing is tried, unless the log is full.
+/// The pause after a failed snapshot, unless the log is full.
 const PAUSE: Duration = Duration::from_secs(10);
 /// A full log may take no votes until a snapshot frees it, so the pause is then only this many times as long as the failed attempts.
 const FULL_LOG_SPACING: u32 = 4;
@@ -153,7 +153,7 @@ impl<D: Disk> Snapshotter<D> {
         }
     }
 
-    /// Whether it is too early to try again after a failure. The log may fill during the pause, so each look asks anew.
+    /// Whether it is too early to try again after a failure. It is checked each second, because the log may fill during the pause.
     fn is_paused(&self, driver: &impl Storage) -> bool {
         if self.failed.is_empty() {
             return false;
@@ -163,7 +163,7 @@ impl<D: Disk> Snapshotter<D> {
             true => PAUSE.min(took * FULL_LOG_SPACING),
             false => PAUSE,
         };
-        // This look comes that long after the last round.
+        // The driver has slept for `LOOK_EVERY` since `ended`, so their sum is the current time.
         self.ended + LOOK_EVERY < failed_at + pause
     }
 

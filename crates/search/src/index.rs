@@ -455,7 +455,7 @@ impl Index {
         all.saturating_sub(self.retired_bytes + removed)
     }
 
-    /// The average part of that for a key that has a document, or else 0.
+    /// The average of [`Index::lasting_bytes`] per document, or 0 if the key has no document.
     pub fn share_bytes(&self, key: &[u8]) -> usize {
         match self.store.keys.contains_key(key) {
             true => self.lasting_bytes() / self.store.keys.len(),
