@@ -7,6 +7,7 @@ mod bloom;
 mod budgets;
 mod codecs;
 mod cold;
+mod corrections;
 mod cost;
 mod defrag;
 mod determinism;

@@ -180,6 +180,8 @@ pub struct Vote {
     pub shards: Vec<ShardId>,
     /// Recovery has begun, so the coordinator can no longer decide here.
     pub is_sealed: bool,
+    /// The latest time that the shard was [set back](crate::ShardState::correct_time) from since it voted; else zero.
+    pub set_back_from: Timestamp,
     /// For a batch: which of its units each staged command belongs to, and its receipts.
     pub units: Vec<u8>,
     /// For a batch: its locks.
@@ -492,9 +494,14 @@ impl Locks {
     }
 
     /// The shard's time falls to `now`. The times of the holders that are not sealed must stay in ascending order.
-    pub(crate) fn set_back(&mut self, now: Timestamp) {
-        for holder in self.holders.values_mut().filter(|it| !it.is_sealed()) {
-            holder.since = holder.since.min(now);
+    pub(crate) fn set_back(&mut self, from: Timestamp, now: Timestamp) {
+        for holder in self.holders.values_mut() {
+            if !holder.is_sealed() {
+                holder.since = holder.since.min(now);
+            }
+            if let Some(vote) = holder.vote.as_mut().filter(|vote| vote.is_cast()) {
+                vote.set_back_from = vote.set_back_from.max(from);
+            }
         }
     }
 
@@ -558,6 +565,7 @@ mod tests {
         let vote = Vote {
             shards: vec![ShardId(0), ShardId(1)],
             is_sealed: false,
+            set_back_from: Timestamp::from_millis(900),
             units: vec![0, 6],
             marks: marks.collect(),
         };

@@ -171,7 +171,7 @@ impl ShardState {
         self.sweep(CORRECTION_SWEEP);
         if self.next_expiry().is_none_or(|at| at > self.stamp) {
             self.set_back_ms += self.stamp.millis() - now.millis();
-            self.locks.set_back(now);
+            self.locks.set_back(self.stamp, now);
             self.versions.times.set_back(now);
             (self.stamp, self.loaded_at) = (now, self.loaded_at.min(now));
         }

@@ -481,7 +481,8 @@ impl Witness {
                     + Duration::from_secs(4)
             }
         };
-        executed.retain(|write| write.words[0] != replay::DECISION.as_bytes());
+        let markers = [replay::DECISION, replay::OVERDUE].map(str::as_bytes);
+        executed.retain(|write| !markers.contains(&&write.words[0][..]));
         executed.retain(|write| !pubsub::covers(write));
         acknowledged::check(history, &executed)?;
         pipelines::check(plan, records, &executed, &self.killed)?;

@@ -501,9 +501,9 @@ fn stage(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
     receipts::stage(bytes, state.locks.epoch, &mut units, &mut refused);
     let vote = Vote {
         shards,
-        is_sealed: false,
         units,
         marks,
+        ..Vote::default()
     };
     state.lock(Holder {
         id,

@@ -338,6 +338,8 @@ pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Appl
         unread.as_ref(),
         Reply::Array,
     );
+    // A participant that ran before its correction has swept such keys.
+    protocol::remove_expiring(state, &ops, &holder.claim, vote.set_back_from);
     keep_replies(state, run.id, &applied.reply);
     if !receipts.is_empty() {
         receipts::record(state, receipts, vote, &run, &applied.reply);

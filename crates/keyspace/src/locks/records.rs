@@ -7,6 +7,10 @@ use super::{
     number, shard,
 };
 
+/// The flags of a [`Vote`]. The second needs format 4.
+const IS_SEALED: u8 = 1;
+const WAS_SET_BACK: u8 = 2;
+
 impl Locks {
     /// The state in records for a snapshot or digest; none if it was never used. All numbers are varints.
     ///
@@ -16,7 +20,7 @@ impl Locks {
     /// | 1 | a holder: id, `since`, timeout, renewals, reserved bytes, claim, staged commands |
     /// | 2 | decisions to the end: id, time, the number of shards, the shards |
     /// | 8 | the limit: number, shards |
-    /// | 9 | a holder with a vote: the number of shards, the shards, sealed, the units behind their length, the number of marks, the marks; then as 1 |
+    /// | 9 | a holder with a vote: the number of shards, the shards, flags, `set_back_from` if flagged, the units behind their length, the number of marks, the marks; then as 1 |
     /// | 10 | a decision after a vote: as one of 2, then the bounds of the skipped ranges |
     /// | 11 | the number of swept decisions |
     pub(crate) fn records(&self) -> Vec<Vec<u8>> {
@@ -142,16 +146,25 @@ fn shards(bytes: &mut &[u8]) -> Option<Vec<ShardId>> {
 impl Vote {
     fn encode(&self, out: &mut Vec<u8>) {
         put_shards(out, &self.shards);
-        out.push(self.is_sealed.into());
+        let was_set_back = self.set_back_from != Timestamp::ZERO;
+        out.push((u8::from(self.is_sealed) * IS_SEALED) | (u8::from(was_set_back) * WAS_SET_BACK));
+        if was_set_back {
+            varint::put(out, self.set_back_from.millis());
+        }
         varint::put_bytes(out, &self.units);
         varint::put(out, self.marks.len() as u64);
         self.marks.iter().for_each(|mark| varint::put(out, mark.0));
     }
 
     fn decode(bytes: &mut &[u8]) -> Option<Vote> {
+        let (shards, flags) = (shards(bytes)?, *bytes.split_off_first()?);
         Some(Vote {
-            shards: shards(bytes)?,
-            is_sealed: number(bytes)? != 0,
+            shards,
+            is_sealed: flags & IS_SEALED != 0,
+            set_back_from: match flags & WAS_SET_BACK {
+                0 => Timestamp::ZERO,
+                _ => Timestamp::from_millis(number(bytes)?),
+            },
             units: varint::take_bytes(bytes).ok()?.to_vec(),
             marks: (0..number(bytes)?)
                 .map(|_| number(bytes).map(KeyMark))

@@ -26,7 +26,7 @@ use self::corrected::Corrected;
 pub(crate) use self::model::Model;
 use self::model::{Content, Key, KeyState};
 pub use self::order::Proposals;
-use self::order::Step;
+use self::order::{Step, Swept};
 use self::replies::{Time, Value};
 use super::replay::Replayed;
 use super::{Invariant, Violation, violated};
@@ -89,7 +89,7 @@ pub(super) fn check(
     let steps = order::steps(&records, observed.proposals, &replayed.executed);
     let steps = steps.or_else(|text| violated(Invariant::Acknowledged, text))?;
     let mut cursors: Vec<Cursor<'_>> = records.into_iter().map(Cursor::new).collect();
-    for step in &steps {
+    for step in steps.iter().filter(|step| step.corrected.is_none()) {
         cursors[step.session].steps[step.request].0 += 1;
     }
     let steps = order::with_corrections(steps, &replayed.corrections);
@@ -109,7 +109,8 @@ pub(super) fn check(
             oracle.explain_reads(session, cursor)?;
         }
         match step.map(|step| (step, &step.corrected)) {
-            Some((step, Some(slots))) => oracle.correct_time(slots, step.time),
+            Some((step, Some(Swept::Shard(slots)))) => oracle.correct_time(slots, step.time),
+            Some((step, Some(Swept::Keys(names)))) => oracle.expire(names, step.time),
             Some((step, None)) => oracle.run(step, &mut cursors[step.session])?,
             None => {}
         }
@@ -213,6 +214,14 @@ impl Oracle<'_> {
             self.model.sweep(key, from);
         }
         self.changed_at.retain(|key, _| !slots.is_for(&key.1));
+        self.states.push(self.model.keys());
+    }
+
+    /// The keys of these names are removed if they expire by that time.
+    fn expire(&mut self, names: &[Vec<u8>], time: Timestamp) {
+        for key in self.model.keys().keys().filter(|it| names.contains(&it.1)) {
+            self.model.remove_expired(key, time);
+        }
         self.states.push(self.model.keys());
     }
 

@@ -44,6 +44,8 @@ const REUSE_GAP: u64 = 1 << 20;
 
 /// The name of an [`Executed`] that stands for the decision to commit a transaction.
 pub(super) const DECISION: &str = "decision";
+/// The name of one that follows a transaction which ran after a [`Correction`]. It has that one's time, and the keys as arguments.
+pub(super) const OVERDUE: &str = "overdue";
 
 /// A write that ran.
 pub(super) struct Executed {
@@ -187,12 +189,13 @@ fn apply_batch(
         let run = (command.id == RUN.id)
             .then(|| Run::decode(&mut { args[1] }))
             .flatten();
-        let staged = id
-            .and_then(|id| keyspace.locks.holder(id))
-            .map(|holder| match &run {
-                Some((run, _)) => commit::ops_of(holder, run).into(),
-                None => holder.staged.clone(),
-            });
+        let holder = id.and_then(|id| keyspace.locks.holder(id));
+        let staged = holder.map(|holder| match &run {
+            Some((run, _)) => commit::ops_of(holder, run).into(),
+            None => holder.staged.clone(),
+        });
+        let vote = holder.and_then(|holder| holder.vote.as_ref());
+        let set_back_from = vote.map_or(Timestamp::ZERO, |vote| vote.set_back_from);
         let (stamp, seed) = (keyspace.stamp(), header.seed_at(position));
         let (context, slice) = (WriteContext { db, stamp, seed }, header.slice_steps);
         let reply = if command.id == EXEC.id {
@@ -227,12 +230,16 @@ fn apply_batch(
                 continue;
             }
         };
-        let mut args = Vec::new();
+        let (mut args, mut overdue) = (Vec::new(), vec![OVERDUE.as_bytes()]);
         for reply in replies {
             let (command, db) = cross::decode(&mut ops, &mut args)?;
+            overdue.extend(command.spec.key_positions(&args).map(|at| args[at]));
             if command.handler.is_write() && command.spec.name != "cache" {
                 note(db, &args, reply, id, stamp);
             }
+        }
+        if set_back_from != Timestamp::ZERO {
+            note(db, &overdue, Reply::Ok, id, set_back_from);
         }
     }
     keyspace.sweep(usize::MAX);

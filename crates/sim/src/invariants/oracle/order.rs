@@ -7,7 +7,7 @@ use commands::blocking::Wait;
 use commands::{Reply, by_name, log};
 use keyspace::{SlotOwnership, TransactionId};
 
-use super::super::replay::{Correction, DECISION, Executed};
+use super::super::replay::{Correction, DECISION, Executed, OVERDUE};
 use crate::op::Words;
 use crate::table::{Record, Request};
 
@@ -24,8 +24,16 @@ pub(super) struct Step {
     pub(super) time: Timestamp,
     /// The form in which a blocked command is served.
     pub(super) take: Option<Words>,
-    /// The keys of that shard. There is no session then, and `time` is the shard's before the correction.
-    pub(super) corrected: Option<SlotOwnership>,
+    /// There is no session then, and `time` is the shard's before the correction.
+    pub(super) corrected: Option<Swept>,
+}
+
+/// The keys that expire by the time that a shard is set back from.
+pub(super) enum Swept {
+    /// All of that shard.
+    Shard(SlotOwnership),
+    /// Those of a transaction that was prepared there, once it has run.
+    Keys(Words),
 }
 
 /// Adds the corrections to the steps, each before the writes of its entry.
@@ -36,7 +44,7 @@ pub(super) fn with_corrections(steps: Vec<Step>, corrections: &[Correction]) -> 
         progress: it.progress,
         time: it.from,
         take: None,
-        corrected: Some(it.slots.clone()),
+        corrected: Some(Swept::Shard(it.slots.clone())),
     };
     let mut all = Vec::from_iter(corrections.iter().map(step).chain(steps));
     all.sort_by_key(|step| step.progress);
@@ -78,6 +86,10 @@ pub(super) fn steps(
                     steps.extend(requests.map(|request| step(session, request)));
                 }
             }
+            (OVERDUE, Some(_)) => steps.push(Step {
+                corrected: Some(Swept::Keys(words.split_off(1))),
+                ..step(0, 0)
+            }),
             (_, Some(_)) | ("script" | "function", _) => {}
             ("exec", _) if write.reply == Reply::NullArray => {}
             // The probe of a client that waits for several shards.
@@ -112,7 +124,7 @@ fn proposed(
     let session = records.iter().position(|record| record.number == number);
     let session = session.expect("all sessions have ended");
     let requests = &records[session].session.requests;
-    let last = earlier.iter().rfind(|step| step.session == session);
+    let last = (earlier.iter()).rfind(|step| step.corrected.is_none() && step.session == session);
     let next = last.map_or(0, |step| step.request + 1);
     for first in (next..requests.len()).chain(0..next) {
         let mut sent = Vec::new();
