@@ -59,7 +59,7 @@ impl Options {
 /// # Errors
 /// Python or the binary is not to be had.
 pub(crate) fn run(workspace: &Workspace, report: &mut Report, options: &Options) -> Result<()> {
-    let Some(tests) = Tests::prepare(workspace, report, Suite::Full) else {
+    let Some(tests) = Tests::prepare(workspace, report, Suite::Full, true) else {
         bail!("there is no binary to test, or no Python to test it with");
     };
     let mut arguments = vec!["-s", CHAOS];

@@ -33,6 +33,8 @@ cargo xtask COMMAND
              --rest           the other tests and the lints; needs root and git history, and fetches
                               its tools to target/ and the releases to ~/.cache/piccolo
              --full           all tests at full size, on the dist profile, with all releases
+             --full STAGE...  only these of its stages: end-to-end, heavy, chaos, rust, seeds,
+                              simulations, tools
   verify   test, then test --rest, as in CI; changes no files
   lint     formatting, clippy, tidy, docs, ruff, mypy, eslint, tsc
   tidy     project rules: crate dependencies in ARCHITECTURE.md, file lengths, vocabulary, links
@@ -98,14 +100,16 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let result = match arguments[..] {
-        ["verify"] => tested(&[Suite::Quick, Suite::Rest]),
+        ["verify"] => tested(&[Suite::Quick, Suite::Rest], &[]),
         ["lint"] => checked(|workspace, report| {
             lint::run(workspace, report);
             Ok(())
         }),
-        ["test"] => tested(&[Suite::Quick]),
-        ["test", "--rest"] => tested(&[Suite::Rest]),
-        ["test", "--full"] => tested(&[Suite::Full]),
+        ["test"] => tested(&[Suite::Quick], &[]),
+        ["test", "--rest"] => tested(&[Suite::Rest], &[]),
+        ["test", "--full", ref stages @ ..] if stages.iter().all(|it| test::is_stage(it)) => {
+            tested(&[Suite::Full], stages)
+        }
         ["tidy"] => checked(|workspace, report| {
             tidy::run(workspace, report);
             Ok(())
@@ -172,10 +176,10 @@ fn checked(checks: impl FnOnce(&Workspace, &mut Report) -> Result<()>) -> Result
     Ok(report.failed() == 0)
 }
 
-fn tested(suites: &[Suite]) -> Result<bool> {
+fn tested(suites: &[Suite], stages: &[&str]) -> Result<bool> {
     checked(|workspace, report| {
         for &suite in suites {
-            test::run(workspace, report, suite);
+            test::run(workspace, report, suite, stages);
         }
         Ok(())
     })

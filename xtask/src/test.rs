@@ -37,14 +37,34 @@ pub(crate) enum Suite {
     Full,
 }
 
-/// Builds and fetches what the suite needs, and runs it.
-pub(crate) fn run(workspace: &Workspace, report: &mut Report, suite: Suite) {
-    let Some(mut tests) = Tests::prepare(workspace, report, suite) else {
+/// The stages of [`Suite::Full`] that run the `dist` binary and the releases.
+const PYTEST_STAGES: [&str; 3] = ["end-to-end", "heavy", "chaos"];
+/// Its other stages.
+const RUST_STAGES: [(&str, Part); 4] = [
+    ("rust", Part::Plain),
+    ("seeds", Part::Seeds),
+    ("simulations", Part::Simulations),
+    ("tools", Part::WithTools),
+];
+
+/// Whether [`Suite::Full`] has a stage of that name.
+pub(crate) fn is_stage(name: &str) -> bool {
+    PYTEST_STAGES.contains(&name) || RUST_STAGES.iter().any(|it| it.0 == name)
+}
+
+/// Builds and fetches what the suite needs, and runs it. Unless `stages` is empty, [`Suite::Full`] runs only those.
+pub(crate) fn run(workspace: &Workspace, report: &mut Report, suite: Suite, stages: &[&str]) {
+    let wants = |stage: &str| stages.is_empty() || stages.contains(&stage);
+    let has_pytest = PYTEST_STAGES.into_iter().any(wants);
+    let Some(mut tests) = Tests::prepare(workspace, report, suite, has_pytest) else {
         return;
     };
     if suite != Suite::Quick {
         let (releases, tools) = report.overlap(
-            |report| bring_releases(workspace, report, suite),
+            |report| match has_pytest {
+                true => bring_releases(workspace, report, suite),
+                false => Variables::new(),
+            },
             |report| report.time("tools", || Tools::bring(workspace, suite == Suite::Full)),
         );
         tests.variables.extend(releases.into_iter().chain(tools));
@@ -94,17 +114,25 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report, suite: Suite) {
             );
         }
         Suite::Full => {
-            end_to_end(report, &["-m", "not heavy", "--ignore", CHAOS]);
-            report.count("heavy tests", || {
-                tests.pytest(&["tests", "-m", "heavy", "--durations=10"], &[])
-            });
-            let seconds = [(CHAOS_SECONDS, "60".to_owned())];
-            report.count("chaos", || {
-                tests.pytest(&[CHAOS, "--numprocesses", "3"], &seconds)
-            });
-            plain(report);
-            for part in [Part::Seeds, Part::Simulations, Part::WithTools] {
-                rust(report, part);
+            if wants("end-to-end") {
+                end_to_end(report, &["-m", "not heavy", "--ignore", CHAOS]);
+            }
+            if wants("heavy") {
+                report.count("heavy tests", || {
+                    tests.pytest(&["tests", "-m", "heavy", "--durations=10"], &[])
+                });
+            }
+            if wants("chaos") {
+                let seconds = [(CHAOS_SECONDS, "60".to_owned())];
+                report.count("chaos", || {
+                    tests.pytest(&[CHAOS, "--numprocesses", "3"], &seconds)
+                });
+            }
+            for (_, part) in RUST_STAGES.into_iter().filter(|it| wants(it.0)) {
+                match part {
+                    Part::Plain => plain(report),
+                    _ => rust(report, part),
+                }
             }
         }
     }
@@ -140,10 +168,12 @@ pub(crate) struct Tests<'w> {
 
 impl<'w> Tests<'w> {
     /// Builds them, and installs the Python packages meanwhile. `None` after a failure, which is in the report.
+    /// Only the end-to-end tests need the `dist` build.
     pub(crate) fn prepare(
         workspace: &'w Workspace,
         report: &mut Report,
         suite: Suite,
+        has_pytest: bool,
     ) -> Option<Tests<'w>> {
         let (executables, python) = report.overlap(
             |report| report.step("build", || Executables::build(workspace)),
@@ -151,13 +181,11 @@ impl<'w> Tests<'w> {
         );
         let (executables, python) = (executables?, python?);
         let built = |name| workspace.target.join("debug").join(name);
-        let (binary, full) = match suite {
-            Suite::Full => (
-                report.step("dist build", || Cargo::new(workspace).piccolo("dist"))?,
-                "1",
-            ),
-            _ => (built("piccolo"), ""),
+        let binary = match suite == Suite::Full && has_pytest {
+            true => report.step("dist build", || Cargo::new(workspace).piccolo("dist"))?,
+            false => built("piccolo"),
         };
+        let full = if suite == Suite::Full { "1" } else { "" };
         let variables = vec![
             ("PICCOLO_FULL", full.into()),
             ("PICCOLO_BIN", built("piccolo").into()),
