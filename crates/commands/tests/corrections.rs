@@ -18,42 +18,61 @@ fn begin(state: &mut ShardState, millis: u64, corrects_time: bool) {
     header.begin(state);
 }
 
-fn call(state: &mut ShardState, command: &'static Command, argument: &[u8]) -> Reply<'static> {
+fn call(state: &mut ShardState, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
     let context = WriteContext {
         db: Db::default(),
         stamp: state.stamp(),
         seed: 0,
     };
-    let args = [command.spec.name.as_bytes(), argument];
-    apply(state, command, &args, context).reply
+    apply(state, command, args, context).reply
 }
 
-/// Which of two keys, with TTLs of 50 and 500 ms, exist after a correction that came 100 ms after their transaction's time.
-fn survivors(runs_first: bool) -> [bool; 2] {
+fn words(line: &str) -> (&'static Command, Vec<&[u8]>) {
+    let args = Vec::from_iter(line.split(' ').map(str::as_bytes));
+    (by_name(args[0]).unwrap(), args)
+}
+
+/// The replies to the reads after the writes' transaction, and a correction that came 100 ms after its time.
+fn replies(writes: [&str; 2], reads: [&str; 2], runs_first: bool) -> [Reply<'static>; 2] {
     let (state, mut units) = (&mut ShardState::new(1), Units::default());
-    let ttls = [&b"50"[..], b"500"];
-    for key in ttls {
-        let args = [b"set", key, b"value", b"px", key];
-        units.push(0, by_name(b"set").unwrap(), Db::default(), &args);
+    for (command, args) in writes.map(words) {
+        units.push(0, command, Db::default(), &args);
     }
     let (home, time) = (ShardId(0), Timestamp::from_millis(WRONG));
     let (nonce, epoch, skipped) = (1, 0, Vec::new());
     let id = TransactionId { nonce, home, epoch };
     begin(state, WRONG, false);
     let staged = units.stage_argument(id, (1000, time), &[home]);
-    call(state, &STAGE, &staged);
+    call(state, &STAGE, &[b"batch-stage", &staged]);
     let run = Run { id, time, skipped }.encode(true, &[]);
     begin(state, WRONG + 100, false);
     if !runs_first {
         begin(state, RIGHT, true);
     }
-    assert_eq!(call(state, &RUN, &run), Reply::Array(vec![Reply::Ok; 2]));
+    call(state, &RUN, &[b"run", &run]);
     begin(state, RIGHT, true);
     assert_eq!(state.stamp().millis(), RIGHT);
-    ttls.map(|key| state.entry(Db::default(), key).is_some())
+    reads.map(words).map(|it| call(state, it.0, &it.1))
 }
 
 #[test]
 fn the_same_keys_expire_whether_it_runs_before_or_after_the_correction() {
-    assert_eq!([true, false].map(survivors), [[false, true]; 2]);
+    let writes = ["set short 1 px 50", "set long 1 px 500"];
+    for runs_first in [true, false] {
+        let found = replies(writes, ["exists short", "exists long"], runs_first);
+        assert_eq!(found, [Reply::ZERO, Reply::ONE]);
+    }
+}
+
+#[test]
+fn so_do_the_same_hash_fields() {
+    let writes = [
+        "hsetex key px 50 fields 1 short 1",
+        "hsetex key px 500 fields 1 long 1",
+    ];
+    let reads = ["hexists key short", "hexists key long"];
+    for runs_first in [true, false] {
+        let found = replies(writes, reads, runs_first);
+        assert_eq!(found, [Reply::ZERO, Reply::ONE]);
+    }
 }

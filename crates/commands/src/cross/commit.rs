@@ -16,7 +16,7 @@ use base::{Feature, ShardId, Timestamp, varint};
 use command::argument::owned;
 use command::spec::spans_keyspace;
 use command::{Applied, Command, Handler, Loads, Reply, internal};
-use keyspace::{Decision, Holder, ShardState, TransactionId, Vote};
+use keyspace::{Decision, Holder, Keyspace, ShardState, TransactionId, Vote};
 
 use super::batch::{self, Verdict};
 use super::protocol::{self, MALFORMED, number, time};
@@ -338,8 +338,9 @@ pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Appl
         unread.as_ref(),
         Reply::Array,
     );
-    // A participant that ran before its correction has swept such keys.
-    protocol::remove_expiring(state, &ops, &holder.claim, vote.set_back_from);
+    // A participant that ran before its correction has swept such keys and fields.
+    let keys = (&ops[..], &holder.claim);
+    protocol::for_expiring(state, keys, vote.set_back_from, Keyspace::sweep_key);
     keep_replies(state, run.id, &applied.reply);
     if !receipts.is_empty() {
         receipts::record(state, receipts, vote, &run, &applied.reply);

@@ -22,7 +22,8 @@ use command::{
     Applied, Command, Flags, Growth, Handler, Loads, ReadContext, Reply, apply, internal,
 };
 use keyspace::{
-    Claim, Decision, Holder, Locks, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Vote,
+    Claim, Decision, Holder, Keyspace, Locks, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId,
+    Vote,
 };
 
 use super::commit::{self, Ballot, RUN};
@@ -575,6 +576,16 @@ fn commit(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Applied {
 /// In format 2, and after a correction, the shard's time may be behind. The keys that a transaction sees expired must not come back, and it holds them
 /// exclusively.
 pub(super) fn remove_expiring(state: &mut ShardState, ops: &[u8], claim: &Claim, time: Timestamp) {
+    for_expiring(state, (ops, claim), time, Keyspace::remove_expired);
+}
+
+/// Calls `act` at that time for each of a transaction's keys that expires by then, or has a field that does.
+pub(super) fn for_expiring(
+    state: &mut ShardState,
+    (ops, claim): (&[u8], &Claim),
+    time: Timestamp,
+    act: fn(&mut Keyspace, Db, &[u8]),
+) {
     if time <= state.stamp() {
         return;
     }
@@ -582,7 +593,7 @@ pub(super) fn remove_expiring(state: &mut ShardState, ops: &[u8], claim: &Claim,
     let mut remove = |db, key: &[u8]| {
         // Keys that have expired by the shard's own time stay for the readers with an earlier one.
         if state.expires_by(db, key, time) {
-            state.at_time(time, |state| state.remove_expired(db, key));
+            state.at_time(time, |state| act(state, db, key));
         }
     };
     work::for_each(ops, |command, db, args| {

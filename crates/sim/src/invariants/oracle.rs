@@ -217,10 +217,10 @@ impl Oracle<'_> {
         self.states.push(self.model.keys());
     }
 
-    /// The keys of these names are removed if they expire by that time.
+    /// The keys of these names, and their fields, are removed if they expire by that time.
     fn expire(&mut self, names: &[Vec<u8>], time: Timestamp) {
         for key in self.model.keys().keys().filter(|it| names.contains(&it.1)) {
-            self.model.remove_expired(key, time);
+            self.model.sweep(key, time);
         }
         self.states.push(self.model.keys());
     }

@@ -125,6 +125,17 @@ impl Keyspace {
         removed
     }
 
+    /// Removes a key if it has expired, and otherwise its expired fields.
+    pub fn sweep_key(&mut self, db: Db, key: &[u8]) {
+        let place = self.hasher.locate(key);
+        if let Some(spot) = self.find_live(db, place, key) {
+            let entry = self.databases[db].item(place, spot).occupied();
+            if (entry.first_field_expiry()).is_some_and(|at| at <= self.stamp) {
+                self.sweep_hash(db, place, spot, usize::MAX);
+            }
+        }
+    }
+
     /// Removes at most `limit` expired fields of a hash that has a live one; how many.
     pub(crate) fn sweep_hash(&mut self, db: Db, place: Place, spot: Spot, limit: usize) -> usize {
         let version = Some(self.versions.draw(db));

@@ -158,11 +158,6 @@ impl Model {
         }
     }
 
-    /// Removes the key if it has expired by that time, but no single field.
-    pub(super) fn remove_expired(&mut self, (db, key): &Key, time: Timestamp) {
-        self.0.at_time(time, |state| state.remove_expired(*db, key));
-    }
-
     pub(crate) fn content(&self, now: Timestamp) -> Content {
         content(&self.0, now)
     }
