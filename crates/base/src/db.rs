@@ -183,7 +183,7 @@ impl<T: Default> PerDb<T> {
 
     /// Resets a value to the default, and returns it.
     pub fn take(&mut self, db: Db) -> T {
-        (self.position(db)).map_or_else(|_| T::default(), |at| self.stored.remove(at).1)
+        (self.search(db)).map_or_else(|_| T::default(), |at| self.stored.remove(at).1)
     }
 
     /// Exchanges two values.
@@ -193,13 +193,10 @@ impl<T: Default> PerDb<T> {
         }
     }
 
+    /// Most clusters use one database.
     #[inline(always)]
-    fn position(&self, db: Db) -> Result<usize, usize> {
-        match self.stored.first() {
-            // Most clusters use one database.
-            Some((first, _)) if *first == db => Ok(0),
-            _ => self.search(db),
-        }
+    fn is_first(&self, db: Db) -> bool {
+        self.stored.first().is_some_and(|(first, _)| *first == db)
     }
 
     #[inline(never)]
@@ -219,14 +216,20 @@ impl<T: Default> Index<Db> for PerDb<T> {
 
     #[inline(always)]
     fn index(&self, db: Db) -> &T {
-        (self.position(db)).map_or(&self.default, |at| &self.stored[at].1)
+        if self.is_first(db) {
+            return &self.stored[0].1;
+        }
+        (self.search(db)).map_or(&self.default, |at| &self.stored[at].1)
     }
 }
 
 impl<T: Default> IndexMut<Db> for PerDb<T> {
     #[inline(always)]
     fn index_mut(&mut self, db: Db) -> &mut T {
-        let at = self.position(db).unwrap_or_else(|at| self.insert(at, db));
+        if self.is_first(db) {
+            return &mut self.stored[0].1;
+        }
+        let at = self.search(db).unwrap_or_else(|at| self.insert(at, db));
         &mut self.stored[at].1
     }
 }

@@ -57,9 +57,16 @@ impl From<VarintError> for LogError {
     }
 }
 
+/// The length of all arguments. A plain sum is vectorized, which costs more than it saves for a few.
+#[inline]
+pub(crate) fn total_bytes(args: &[&[u8]]) -> usize {
+    args.iter()
+        .fold(0, |sum, arg| sum.saturating_add(arg.len()))
+}
+
 /// Appends a command; `args` are those after the name.
 pub fn encode(out: &mut Vec<u8>, id: CommandId, db: Db, args: &[&[u8]]) {
-    out.reserve(16 + args.iter().map(|arg| arg.len() + 5).sum::<usize>());
+    out.reserve(16 + 5 * args.len() + total_bytes(args));
     if let (Ok(id @ ..0x80), Ok(count @ ..0x80)) = (u8::try_from(id.0), u8::try_from(args.len())) {
         out.extend_from_slice(&[id, db.number(), count]);
     } else {

@@ -173,7 +173,14 @@ impl Batch {
     /// Whether a command may write, so that its reply cannot be asked for again.
     #[inline]
     pub fn may_write(&self) -> bool {
-        self.pipeline.has_writes || self.kind != Kind::Plain || self.written().next().is_some()
+        match &self.part {
+            Some(part) if part.commands.has_writes() => true,
+            _ => {
+                self.pipeline.has_writes
+                    || self.kind != Kind::Plain
+                    || self.written().next().is_some()
+            }
+        }
     }
 
     /// Gives that reply to all commands of a batch that [`Replies::for_each`](crate::Replies::for_each) has returned, in place of
@@ -206,8 +213,11 @@ impl Batch {
     #[inline]
     pub fn reply_bytes(&self) -> usize {
         let sum = |replies: &[Reply<'_>]| replies.iter().map(Reply::size_bytes).sum::<usize>();
-        let parts = self.parts().iter().flat_map(|part| &part.outcome);
-        parts.map(|replies| sum(replies)).sum::<usize>() + sum(&self.pipeline.replies)
+        let of_part = |part: &Part| part.outcome.as_deref().map_or(0, sum);
+        match &self.part {
+            Some(part) => of_part(part),
+            None => self.parts().iter().map(of_part).sum::<usize>() + sum(&self.pipeline.replies),
+        }
     }
 
     /// The number of replies to come.
@@ -243,8 +253,13 @@ impl Batch {
     }
 
     /// Whether a read got `OOM`. If so, the commands that wait in a pause are refused.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn stop_at_lost_read(&mut self) -> bool {
+        let replies = self.part.as_ref().and_then(|it| it.outcome.as_ref().ok());
+        replies.is_none_or(|it| it.iter().any(Reply::is_error)) && self.find_lost_read()
+    }
+
+    fn find_lost_read(&mut self) -> bool {
         let has_lost = |part: &Part| {
             let replies = part.outcome.as_deref().unwrap_or_default();
             replies.iter().any(refusals::is_oom)
@@ -621,10 +636,6 @@ impl Batch {
         pool: &Pool,
         mut show: impl FnMut(Option<&mut Reply<'static>>),
     ) {
-        if let Some(part) = &mut self.part {
-            part.commands.clear();
-            Pool::give(&pool.commands, std::mem::take(&mut part.commands));
-        }
         let len = std::mem::take(&mut self.len);
         (self.size_bytes, self.reader) = (0, None);
         // Local reads may have served the rest.
@@ -640,7 +651,7 @@ impl Batch {
             (self.known.drain(..)).for_each(|(_, mut known)| show(Some(&mut known)));
         }
         if self.known.is_empty() && self.messages.is_empty() {
-            return self.take_shard_replies(len, show);
+            return self.take_shard_replies(pool, len, show);
         }
         let mut known = std::mem::take(&mut self.known).into_iter().peekable();
         let (mut messages, mut shown) = (std::mem::take(&mut self.messages), 0);
@@ -660,7 +671,7 @@ impl Batch {
                 show(Some(&mut known));
             }
         };
-        self.take_shard_replies(len, show);
+        self.take_shard_replies(pool, len, show);
         if self.pipeline.is_paused {
             self.known = known.map(|(after, reply)| (after - shown, reply)).collect();
             messages.iter_mut().for_each(|it| it.command -= shown);
@@ -670,6 +681,7 @@ impl Batch {
 
     fn take_shard_replies(
         &mut self,
+        pool: &Pool,
         len: usize,
         mut show: impl FnMut(Option<&mut Reply<'static>>),
     ) {
@@ -677,7 +689,9 @@ impl Batch {
             self.pipeline.take_replies(show);
         } else if let Some(scatter) = self.scatter.take() {
             scatter.take_replies(&self.slots, show);
-        } else if let Some(part) = self.part.take() {
+        } else if let Some(mut part) = self.part.take() {
+            part.commands.clear();
+            Pool::give(&pool.commands, part.commands);
             match part.outcome {
                 Ok(replies) => {
                     let is_short = replies.len() < len;

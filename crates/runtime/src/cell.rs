@@ -536,7 +536,10 @@ impl Cell {
         inputs.tick = self.ticked.swap(false, Ordering::Relaxed);
         let mut inbox = self.inbox();
         let came = &mut inbox.inputs;
+        // The vector goes on with its log entry, and the next turn will likely get as many requests.
+        let expected = came.requests.len().min(EXPECTED_REQUESTS_MAX);
         take(&mut came.requests, &mut inputs.requests);
+        came.requests.reserve(expected);
         take(&mut came.leaves, &mut inputs.leaves);
         take(&mut came.from_peers, &mut inputs.from_peers);
         take(&mut came.orders, &mut inputs.orders);
@@ -610,6 +613,9 @@ impl Cell {
         self.inbox.lock().expect("no holder of this lock panics")
     }
 }
+
+/// An idle inbox has room for at most this many requests.
+const EXPECTED_REQUESTS_MAX: usize = 64;
 
 /// Moves all of `from` to the end of `to`.
 fn take<T>(from: &mut Vec<T>, to: &mut Vec<T>) {

@@ -26,14 +26,19 @@ impl SystemClock {
             high: HIGH.load(Relaxed),
             ..ClockLimits::NONE
         };
-        if limits == ClockLimits::NONE {
-            return time;
+        match limits == ClockLimits::NONE {
+            true => time,
+            false => within(limits, time),
         }
-        let (wall, monotonic) = (timestamp(time), platform::monotonic());
-        match limits.correct(Moment { wall, monotonic }).wall {
-            corrected if corrected == wall => time,
-            corrected => Duration::from_millis(corrected.millis()),
-        }
+    }
+}
+
+#[inline(never)]
+fn within(limits: ClockLimits, time: Duration) -> Duration {
+    let (wall, monotonic) = (timestamp(time), platform::monotonic());
+    match limits.correct(Moment { wall, monotonic }).wall {
+        corrected if corrected == wall => time,
+        corrected => Duration::from_millis(corrected.millis()),
     }
 }
 

@@ -374,6 +374,15 @@ impl Waiters {
 
     #[inline(always)]
     fn leave(&mut self, slot: usize) {
+        if let done @ Waiter::Done = &mut self.slots[slot] {
+            *done = Waiter::Free;
+            return self.free.push(slot);
+        }
+        self.leave_early(slot);
+    }
+
+    #[cold]
+    fn leave_early(&mut self, slot: usize) {
         match std::mem::replace(&mut self.slots[slot], Waiter::Free) {
             Waiter::Waiting(_) => self.slots[slot] = Waiter::Gone,
             Waiter::Answered(_) | Waiter::Done => self.free.push(slot),

@@ -359,7 +359,6 @@ impl Session {
         server: &CoreServer,
     ) -> Option<Box<Batch>> {
         let mut left_out = std::mem::take(&mut self.replies.left_out);
-        let mut calls = std::mem::take(&mut self.pending.calls);
         let kept = self.replies.are_kept;
         self.replies.are_kept |= batch.may_write();
         let bytes = batch.reply_bytes();
@@ -385,11 +384,11 @@ impl Session {
                 self.pending.drops_indexes = *reply == Reply::Ok;
             }
             let is_closing = self.replies.closing.is_some();
-            if !calls.is_empty()
+            if !self.pending.calls.is_empty()
                 && let Reply::Array(replies) = reply
             {
-                let replies = std::mem::take(replies);
-                let mut exec = self.run_calls(std::mem::take(&mut calls), replies, server);
+                let calls = std::mem::take(&mut self.pending.calls);
+                let mut exec = self.run_calls(calls, std::mem::take(replies), server);
                 if exec.asks_others() {
                     exec.is_silent = left_out > 0 || is_closing;
                     self.pending.exec = Some(Box::new(exec));
@@ -416,8 +415,11 @@ impl Session {
         });
         self.replies.are_kept = kept;
         if rest.is_some() && self.replies.closing.is_none() {
-            (self.replies.left_out, self.pending.calls) = (left_out, calls);
+            self.replies.left_out = left_out;
             return rest;
+        }
+        if !self.pending.calls.is_empty() {
+            self.pending.calls = Vec::new();
         }
         self.calls.count_answered(taken);
         (self.pending.joined, self.pending.room) = (None, None);
@@ -426,6 +428,12 @@ impl Session {
             output.append(&mut self.replies.pushes_after);
         }
         None
+    }
+
+    /// Whether [`Session::finish`] has anything to do.
+    #[inline]
+    pub(crate) fn must_finish(&self) -> bool {
+        self.pending.awaits_freeing || self.pending.drops_indexes || self.pending.exec.is_some()
     }
 
     /// To be awaited after [`Session::answer`] for [`Step::Submit`], before the output is sent.

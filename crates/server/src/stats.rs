@@ -69,9 +69,11 @@ impl Stats {
         add(&self.batched_writes, count as u64);
     }
 
-    /// Those calls were answered, and each took `nanos`.
-    pub(crate) fn note_calls(&self, calls: &Calls, nanos: u64) {
-        add(&self.commands, self.calls.note_calls(calls, nanos));
+    /// Those calls were answered, and each took `nanos`. Returns how many count as commands, with those that an EXEC runs.
+    pub(crate) fn note_calls(&self, calls: &Calls, nanos: u64) -> usize {
+        let counted = self.calls.note_calls(calls, nanos);
+        add(&self.commands, counted);
+        counted as usize
     }
 
     /// One call was answered.

@@ -378,7 +378,8 @@ impl Batch {
         for (done, access) in commands.order.iter().enumerate().skip(answer.done) {
             let full = answer.reply_bytes > Response::LIMIT_BYTES;
             // A read that is sent again would see the writes that follow it.
-            let is_pinned = Some(done) < last_write && !self.halts_writes();
+            let is_pinned =
+                *access == Access::Read && Some(done) < last_write && !self.halts_writes();
             let reply = match access {
                 Access::Write => {
                     let reads = Some(&mut answer.reads);

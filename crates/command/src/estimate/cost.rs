@@ -38,7 +38,7 @@ pub fn is_script(command: &Command) -> bool {
 /// The cost of a call of valid arity on the keyspace as it is now, without the run of a script. `args[0]` is the name.
 #[inline]
 pub fn of(command: &Command, args: &[&[u8]], state: &ShardState, db: Db) -> usize {
-    let bytes: usize = args.iter().map(|arg| arg.len()).sum();
+    let bytes = crate::codec::total_bytes(args);
     let data = match command.spec.cost {
         Cost::Digesting
             if !args[3..]

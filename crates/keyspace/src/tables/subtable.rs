@@ -57,6 +57,13 @@ fn limit(total: usize) -> usize {
     }
 }
 
+/// Whether `found` comes after `key`, which has the same tag. If this is inlined, every search begins with the set-up of the hash function.
+#[cold]
+#[inline(never)]
+fn follows(hasher: Hasher, found: &[u8], hash: u64, key: &[u8]) -> bool {
+    (hasher.hash(found), found) > (hash, key)
+}
+
 /// The next larger number of places whose memory the allocator has a size class for.
 fn next_total(total: usize) -> usize {
     size_class(total * PLACE_BYTES + 1) / PLACE_BYTES
@@ -160,7 +167,7 @@ impl<P: Places> Subtable<P> {
                     if found == key {
                         return Ok(from + offset);
                     }
-                    if (hasher.hash(found), found) > (hash, key) {
+                    if follows(hasher, found, hash, key) {
                         return Err(from + offset);
                     }
                 }

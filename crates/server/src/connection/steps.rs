@@ -132,7 +132,9 @@ impl Serving<'_, '_, '_> {
             batch = rest;
             Box::pin(self.resume(&mut batch, request, session, output)).await?;
         }
-        session.finish(output, server).await;
+        if session.must_finish() {
+            session.finish(output, server).await;
+        }
         if let Some(why) = session.replies.closing {
             return Err(self.close_after(output, why).await);
         }

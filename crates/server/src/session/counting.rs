@@ -139,8 +139,8 @@ impl CallStats {
     #[inline(always)]
     pub(super) fn count_answered(&mut self, taken: &[u8]) {
         let took = self.began.nanos();
-        self.stats.note_calls(&self.unanswered, took);
-        self.client.counters.commands.add(self.unanswered.counted());
+        let counted = self.stats.note_calls(&self.unanswered, took);
+        self.client.counters.commands.add(counted);
         self.unanswered.clear();
         self.seen = Seen::default();
         if self.is_slow(took) {

@@ -114,6 +114,24 @@ impl Taking<'_> {
         }
     }
 
+    /// Prefetches the keys of the commands from `at` on. If this is inlined, lone commands pay for its set-up.
+    #[inline(never)]
+    fn prefetch<'i>(
+        &self,
+        session: &Session,
+        window: &Window<'i>,
+        at: usize,
+        located: &mut Option<[Located<'i>; COMMANDS]>,
+    ) {
+        self.round.peek(&session.state, |keyspace| {
+            let located = &mut located.insert([Located::NONE; COMMANDS])[at..window.len];
+            keyspace.prefetch(located, |next| window.sought(at + next, session.state.db));
+            if keyspace.tier.loaded_bytes() > 0 {
+                keyspace.prefetch_copies(session.state.db, located);
+            }
+        });
+    }
+
     /// Returns `None` if all commands were taken and more may follow.
     #[inline(never)]
     fn take_window(
@@ -133,13 +151,7 @@ impl Taking<'_> {
                 && !session.in_transaction()
             {
                 may_prefetch = false;
-                self.round.peek(&session.state, |keyspace| {
-                    let located = &mut located.insert([Located::NONE; COMMANDS])[at..window.len];
-                    keyspace.prefetch(located, |next| window.sought(at + next, session.state.db));
-                    if keyspace.tier.loaded_bytes() > 0 {
-                        keyspace.prefetch_copies(session.state.db, located);
-                    }
-                });
+                self.prefetch(session, window, at, &mut located);
             }
             let _reuse = located.as_ref().map(|located| located[at].reuse());
             let replied_bytes = self.output.len();

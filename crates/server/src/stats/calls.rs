@@ -189,14 +189,6 @@ impl Calls {
         }
     }
 
-    /// How many count as commands, with those that an EXEC runs.
-    pub(crate) fn counted(&self) -> usize {
-        let counted = self.0.iter().filter(|run| run.command.is_some());
-        counted
-            .map(|run| run.calls as usize + run.inner.as_deref().map_or(0, Calls::counted))
-            .sum()
-    }
-
     /// How many they are.
     pub(crate) fn len(&self) -> u32 {
         self.0.iter().map(|run| run.calls).sum()
