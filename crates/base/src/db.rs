@@ -193,7 +193,7 @@ impl<T: Default> PerDb<T> {
         }
     }
 
-    /// Most clusters use one database.
+    /// The fast path: most clusters use one database.
     #[inline(always)]
     fn is_first(&self, db: Db) -> bool {
         self.stored.first().is_some_and(|(first, _)| *first == db)

@@ -57,7 +57,7 @@ impl From<VarintError> for LogError {
     }
 }
 
-/// The length of all arguments. A plain sum is vectorized, which costs more than it saves for a few.
+/// The total length of the arguments. It saturates so that it is not vectorized, which costs more than it saves for a few.
 #[inline]
 pub(crate) fn total_bytes(args: &[&[u8]]) -> usize {
     args.iter()

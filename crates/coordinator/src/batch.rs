@@ -214,6 +214,7 @@ impl Batch {
     pub fn reply_bytes(&self) -> usize {
         let sum = |replies: &[Reply<'_>]| replies.iter().map(Reply::size_bytes).sum::<usize>();
         let of_part = |part: &Part| part.outcome.as_deref().map_or(0, sum);
+        debug_assert!(self.part.is_none() || self.scatter.is_none() && self.pipeline.is_empty());
         match &self.part {
             Some(part) => of_part(part),
             None => self.parts().iter().map(of_part).sum::<usize>() + sum(&self.pipeline.replies),

@@ -614,7 +614,7 @@ impl Cell {
     }
 }
 
-/// An idle inbox has room for at most this many requests.
+/// The most requests that a turn reserves capacity for.
 const EXPECTED_REQUESTS_MAX: usize = 64;
 
 /// Moves all of `from` to the end of `to`.

@@ -418,7 +418,7 @@ impl Session {
             self.replies.left_out = left_out;
             return rest;
         }
-        if !self.pending.calls.is_empty() {
+        if self.pending.calls.capacity() > 0 {
             self.pending.calls = Vec::new();
         }
         self.calls.count_answered(taken);
