@@ -132,6 +132,31 @@ def test_the_standby_keeps_and_reports_writes_that_the_voter_lost(make_cluster, 
     cluster.wait_until_caught_up()
 
 
+def test_the_advice_for_a_voter_on_an_older_copy_loses_no_write(make_cluster, tmp_path):
+    cluster = make_cluster(2, founders=1)
+    first, second = map(start, cluster.nodes)
+    cluster.stop(first)
+    shutil.copytree(first.data, tmp_path / "copy")
+    start(first).client().set("before", "1")
+    standby = second.connect()
+    standby.call("READONLY")
+    wait_until(lambda: standby.call("GET", "before") == b"1", "the standby has the write")
+    cluster.wait_for(lambda status: any(it["incarnation"] == 2 for it in status["nodes"]), "it is noted", node=second)
+    cluster.stop(first)
+    shutil.rmtree(first.data)
+    (tmp_path / "copy").rename(first.data)
+    start(first).client().set("after", "2")
+    advice = "Keep the directory: `piccolo import` reads"
+    first.wait_for_text(advice)
+    cluster.wait_for(lambda status: advice in str(status["warnings"]), "the standby warns", node=second)
+    cluster.stop(first)
+    first.data.rename(tmp_path / "aside")
+    for words in (["recover", "--yes"], ["import", tmp_path / "aside"]):
+        done = run(*words, "--address", address(second), cwd=tmp_path)
+        assert done.returncode == 0, done.stderr
+    assert content(second) == {"before": "1", "after": "2"}
+
+
 def test_a_new_peer_port_is_refused_with_remedies_that_work(node, tmp_path):
     fill(node)
     old, old_port, port = node.data, node.peer_address[1], free_port()

@@ -11,6 +11,10 @@ use crate::frame::FrameError;
 use crate::greeting::{GreetingError, VERSION, Version};
 use crate::message::{Goodbye, Refused};
 
+/// A refused sole voter goes on accepting writes, which no other node has.
+const OLD_COPY_ADVICE: &str = "move that directory aside, and start the node without it. Keep the directory: `piccolo import` reads any \
+                               writes that it accepted meanwhile";
+
 /// The code of [`Refusal::Stranger`].
 const STRANGER: u16 = 2;
 /// That of [`Refusal::NodeIdInUse`].
@@ -52,7 +56,7 @@ pub enum Refusal {
     /// The other starts from a state of its data folder that it has left behind already.
     #[error(
         "node id {node_id} was seen with incarnation {}, this process has incarnation {}: was an old copy of its \
-         data directory restored? It lacks later votes and writes; start it with an empty data directory",
+         data directory restored? It lacks later votes and writes; {OLD_COPY_ADVICE}",
         seen.0, theirs.0
     )]
     OldIncarnation {
@@ -66,7 +70,7 @@ pub enum Refusal {
     /// The other starts from a copy of its data folder that was made before the cluster noted a later state of it.
     #[error(
         "node id {node_id} was seen with newer data than this process started from: was an old copy of its data \
-         directory restored? It lacks later votes and writes; start it with an empty data directory"
+         directory restored? It lacks later votes and writes; {OLD_COPY_ADVICE}"
     )]
     OldCopy {
         /// The id.

@@ -355,6 +355,7 @@ async fn what_the_map_says_is_dialled_known_and_forgotten() {
     let refused = |peers: &peer::Peers| match &peers.hosts()[0].state {
         HostState::Failed { why } => {
             why.contains("was an old copy of its data directory restored?")
+                && why.contains("move that directory aside")
         }
         _ => false,
     };

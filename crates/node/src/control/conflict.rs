@@ -168,7 +168,8 @@ impl Control {
             let name = &self.map.as_ref()?.nodes.get(node)?.name;
             Some(format!(
                 "{name} runs on an older copy of its data directory, and is refused: stop it, move that directory aside, and start it \
-                 again. If that leaves no quorum, run `piccolo recover`"
+                 again. If that leaves no quorum, run `piccolo recover`. Keep the directory: `piccolo import` reads any writes \
+                 that it accepted meanwhile"
             ))
         })
     }
