@@ -103,6 +103,8 @@ pub struct Shard {
     persisted: Mark,
     /// Whether the commit index moved since a hard state was last recorded.
     commit_unrecorded: bool,
+    /// As of the last applied entry. A change records the commit index at once, because a start checks the data against it.
+    maxmemory: usize,
     /// With it durable, so is that the last change of members was committed.
     members_recorded: Mark,
     /// Messages that must not leave before what they speak of is durable.
@@ -234,6 +236,7 @@ impl Shard {
             handed_out: Mark(0),
             persisted: Mark(0),
             commit_unrecorded: false,
+            maxmemory: 0,
             members_recorded: Mark(0),
             held: VecDeque::new(),
             outgoing: Vec::new(),
@@ -694,7 +697,11 @@ impl Shard {
         keyspace: &mut ShardState,
         effects: &mut Effects,
     ) {
-        if self.commit_unrecorded && keyspace.data_bytes() + FREED_BYTES < data_bytes {
+        let maxmemory = keyspace.eviction().limit_bytes;
+        let has_new_limit = std::mem::replace(&mut self.maxmemory, maxmemory) != maxmemory;
+        if self.commit_unrecorded
+            && (has_new_limit || keyspace.data_bytes() + FREED_BYTES < data_bytes)
+        {
             self.record_hard_state(effects);
             effects.mark = Some(self.handed_out);
         }
