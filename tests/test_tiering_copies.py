@@ -162,6 +162,7 @@ def test_a_damaged_value_stops_an_export_a_resize_and_a_rescue(make_node, node, 
 
 
 @capped
+@pytest.mark.heavy
 def test_a_backlog_is_restored_and_rescued_through_temporary_files(make_node, tmp_path):
     archive, scratch = Archive(tmp_path / "archive"), tmp_path / "scratch"
     source, target = make_node(**ROOMY, **archive.settings, **EACH_SECOND).start(), make_node(**ROOMY).start()
