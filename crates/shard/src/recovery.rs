@@ -272,6 +272,7 @@ impl Recovery {
         let stamp = tail.fold(self.keyspace.stamp(), Timestamp::max);
         let untold = self.untold();
         let mut shard = Shard::start(self.config, self.log, self.applied, stamp, self.map, now);
+        shard.maxmemory = self.keyspace.eviction().limit_bytes;
         shard.note_untold(untold);
         shard.restore_terms(self.term_starts);
         shard.note_replayed_damage(&mut self.keyspace, self.sound_index);

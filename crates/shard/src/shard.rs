@@ -104,7 +104,7 @@ pub struct Shard {
     /// Whether the commit index moved since a hard state was last recorded.
     commit_unrecorded: bool,
     /// As of the last applied entry. A change records the commit index at once, because a start checks the data against it.
-    maxmemory: usize,
+    pub(crate) maxmemory: usize,
     /// With it durable, so is that the last change of members was committed.
     members_recorded: Mark,
     /// Messages that must not leave before what they speak of is durable.

@@ -164,3 +164,19 @@ fn lost_appends_are_sent_again_after_the_log_has_left_memory() {
     world.run(Duration::from_millis(300));
     world.assert_equal();
 }
+
+/// A node that starts without tiering checks its data against the limit that it recovers.
+#[test]
+fn a_restart_recovers_a_new_maxmemory_without_a_later_entry() {
+    let (mut world, leader) = World::led(3);
+    let follower = *world.replicas.keys().find(|id| **id != leader).unwrap();
+    for limit in [4_000_000, 0, 8_000_000] {
+        let text = format!("={limit}");
+        world.write(leader, 1, &["configure", "maxmemory", &text]);
+        world.run(Duration::from_millis(500));
+        let gone = world.kill(follower);
+        world.restart(follower, gone);
+        let recovered = world.replica(follower).keyspace.eviction();
+        assert_eq!(recovered.limit_bytes, limit);
+    }
+}

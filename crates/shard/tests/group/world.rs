@@ -436,7 +436,10 @@ fn record(id: u64, body: Body<'_>) -> Record<'_> {
 
 pub(crate) fn request(ticket: u64, call: &[&str]) -> Request {
     let args: Vec<&[u8]> = call.iter().map(|arg| arg.as_bytes()).collect();
-    let command = commands::by_name(args[0]).expect("tests use commands that exist");
+    let command = match call[0] {
+        "configure" => &commands::settings::CONFIGURE,
+        _ => commands::by_name(args[0]).expect("tests use commands that exist"),
+    };
     let mut commands = Commands::default();
     commands.push(command, Db::default(), &args);
     Request {

@@ -3,14 +3,11 @@
 use std::sync::Arc;
 
 use base::{Db, Format, Incarnation, ShardId};
-use commands::settings::CONFIGURE;
 use keyspace::ShardState;
 use keyspace::tier::testing::MemoryStore;
 use meta::{NodeStatus, ShardTiers, TierDisk};
-use shard::Commands;
-use wal::{Body, Record};
 
-use super::world::{At, ELECTION, HEARTBEAT, World, node_id};
+use super::world::{At, ELECTION, World, node_id};
 use crate::NodeMemory;
 use crate::wire::Outcome;
 
@@ -355,37 +352,4 @@ fn resident_memory_delays_writes_while_values_can_spill() {
     cluster.spills = [true; 3];
     assert!(cluster.fill(1, false).unwrap().contains("OOM"));
     assert_eq!(cluster.state(0).tier_sizes().hot, 0);
-}
-
-/// A node that restarts without tiering checks its data against the limit that its log shows as committed.
-#[test]
-fn a_new_maxmemory_is_recorded_as_committed_without_a_later_entry() {
-    let mut world = World::in_format(Format::LATEST, 3, 3);
-    let leader = world.elect();
-    let shows_all_committed = |world: &World, at: At| {
-        let mut records = world.nodes[at].outside.records.as_slice();
-        let (mut last, mut committed) = (0, 0);
-        while !records.is_empty() {
-            match Record::decode(&mut records).unwrap().body {
-                Body::Entry { index, .. } => last = index,
-                Body::HardState { commit, .. } => committed = commit,
-                _ => {}
-            }
-        }
-        committed == last
-    };
-    for (name, text, is_recorded) in [
-        ("maxmemory", "=4000000", true),
-        ("timeout", "=60", false),
-        ("maxmemory", "=0", true),
-    ] {
-        let mut commands = Commands::default();
-        let args = ["configure", name, text].map(str::as_bytes);
-        commands.push(&CONFIGURE, Db::default(), &args);
-        world.submit(leader, commands);
-        world.settle();
-        world.pass(2 * HEARTBEAT);
-        let recorded = [0, 1, 2].map(|at| shows_all_committed(&world, at));
-        assert_eq!(recorded, [is_recorded; 3], "{name}{text}");
-    }
 }
