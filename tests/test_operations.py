@@ -132,7 +132,7 @@ def test_the_standby_keeps_and_reports_writes_that_the_voter_lost(make_cluster, 
     cluster.wait_until_caught_up()
 
 
-def test_the_advice_for_a_voter_on_an_older_copy_loses_no_write(make_cluster, tmp_path):
+def test_the_advice_for_a_voter_on_an_older_copy_keeps_the_keys_of_both_nodes(make_cluster, tmp_path):
     cluster = make_cluster(2, founders=1)
     first, second = map(start, cluster.nodes)
     cluster.stop(first)

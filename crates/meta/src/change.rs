@@ -133,7 +133,7 @@ pub enum Rejected {
     /// The node has started again since with another copy of its disk.
     #[error(
         "node {node} has incarnation {}, but it was already seen with incarnation {}: its data directory is an \
-         old copy; start it with an empty data directory",
+         old copy; move it aside, and start the node with an empty data directory",
         found.0, known.0
     )]
     OldIncarnation {
@@ -146,8 +146,8 @@ pub enum Rejected {
     },
     /// The node has started from a copy of its disk that was made before the map noted a later state of it.
     #[error(
-        "node {0} lacks state that the cluster recorded for it: its data directory is an old copy; start it with \
-         an empty data directory"
+        "node {0} lacks state that the cluster recorded for it: its data directory is an old copy; move it aside, \
+         and start the node with an empty data directory"
     )]
     OldCopy(NodeId),
     /// The node does not understand what the others write.

@@ -184,7 +184,7 @@ fn an_old_copy_of_a_disk_does_not_join() {
     let words = [
         "incarnation 2",
         "incarnation 3",
-        "old copy",
+        "old copy; move it aside",
         "empty data directory",
     ];
     is_rejected(&mut map, &Change::Join(old), &words);
@@ -207,7 +207,8 @@ fn a_copy_that_does_not_know_what_was_noted_does_not_join() {
     assert_eq!(map.nodes[&NodeId(20)].mark, 71);
     for incarnation in [4, 5] {
         let copy = Change::Join(with(incarnation, 72, 70));
-        is_rejected(&mut map, &copy, &["old copy", "empty data directory"]);
+        let words = ["old copy; move it aside", "empty data directory"];
+        is_rejected(&mut map, &copy, &words);
     }
 }
 

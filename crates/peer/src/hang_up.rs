@@ -12,8 +12,8 @@ use crate::greeting::{GreetingError, VERSION, Version};
 use crate::message::{Goodbye, Refused};
 
 /// A refused sole voter goes on accepting writes, which no other node has.
-const OLD_COPY_ADVICE: &str = "move that directory aside, and start the node without it. Keep the directory: `piccolo import` reads any \
-                               writes that it accepted meanwhile";
+const OLD_COPY_ADVICE: &str = "stop the node, move that directory aside, and start it again. If that leaves no quorum, run `piccolo \
+                               recover`. Keep the directory: `piccolo import` reads any writes that it accepted meanwhile";
 
 /// The code of [`Refusal::Stranger`].
 const STRANGER: u16 = 2;

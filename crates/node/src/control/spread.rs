@@ -64,7 +64,7 @@ impl Control {
         {
             let why = format!(
                 "this node has incarnation {}, but the cluster has seen incarnation {}: its data directory is an \
-                 old copy; start it with an empty data directory",
+                 old copy; move it aside, and start the node with an empty data directory",
                 local.incarnation.0, entry.incarnation.0
             );
             return self.stop(why, actions);
