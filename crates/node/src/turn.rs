@@ -750,6 +750,9 @@ impl Turn {
         if self.seen != seen {
             self.seen = seen;
             self.routes.believe(leader);
+            if shard.is_leader() {
+                self.routes.recall_reads(self.config.node);
+            }
         }
     }
 

@@ -322,13 +322,15 @@ impl Routes {
         self.leader = leader;
         if let Some(leader) = leader {
             (self.is_due, self.is_inquiry_due) = (true, true);
-            let left_behind = |_: &u64, outstanding: &mut Outstanding| {
-                outstanding.to != leader && !outstanding.may_write
-            };
-            let reads = self.outstanding.extract_if(.., left_behind);
-            for (_, read) in reads {
-                give_back(&mut self.waiting, read.waiting);
-            }
+            self.recall_reads(leader);
+        }
+    }
+
+    /// Takes back the reads that were sent to other nodes than the leader. A former leader may be stalled.
+    pub(super) fn recall_reads(&mut self, leader: NodeId) {
+        let left_behind = |_: &u64, it: &mut Outstanding| it.to != leader && !it.may_write;
+        for (_, read) in self.outstanding.extract_if(.., left_behind) {
+            give_back(&mut self.waiting, read.waiting);
         }
     }
 

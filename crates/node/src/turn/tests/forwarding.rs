@@ -235,6 +235,21 @@ fn a_read_that_gets_no_answer_is_sent_again_and_unreachable_in_the_end() {
 }
 
 #[test]
+fn reads_at_a_silent_leader_go_to_its_successor_at_once_also_on_the_successor() {
+    let (mut world, leader) = World::led(3, 3);
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    world.swallowed.extend(followers.map(|at| (leader, at)));
+    let reads = followers.map(|at| world.ask(at, &[&["get", "n"]]));
+    world.until("a successor", |world| {
+        world.leaders().iter().any(|at| *at != leader)
+    });
+    world.tick();
+    for read in reads {
+        assert_eq!(world.replies(read), [Reply::Null]);
+    }
+}
+
+#[test]
 fn an_answer_that_comes_too_late_changes_nothing() {
     let (mut world, leader, _) = three();
     let write = world.ask(2, &[&["incr", "n"]]);
