@@ -9,6 +9,7 @@ import pytest
 
 from support.importing import command, imports, url
 from support.keys import fill
+from support.memory_cap import peak_of_run
 from support.node import environment, free_port
 from support.redis_server import REFERENCE_SERVERS
 from support.sizes import FULL
@@ -155,22 +156,8 @@ def test_addresses(make_redis, node, ca):
 
 
 def peak_memory(source, node):
-    """Of an import, in bytes. `getrusage` would count the memory of this process before the fork."""
-    peak = 0
-
-    def has_ended():
-        nonlocal peak
-        status = Path(f"/proc/{importer.pid}/status").read_text()
-        peak = max([peak, *(int(line.split()[1]) * 1024 for line in status.splitlines() if line.startswith("VmHWM"))])
-        return importer.poll() is not None
-
     with subprocess.Popen(command(source, [node]), env=environment()) as importer:
-        try:
-            wait_until(has_ended, "the import ends", 200)
-        finally:
-            importer.kill()
-    assert importer.returncode == 0
-    return peak
+        return peak_of_run(importer, 200)
 
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="there is no /proc")

@@ -12,7 +12,7 @@ from threading import Event
 import pytest
 
 from support.archive import Archive, wait_for_point
-from support.memory_cap import MemoryCap
+from support.memory_cap import MemoryCap, peak_of_run
 from support.node import binary, environment, run
 from support.programs import PROGRAMS
 from support.resp import command
@@ -234,12 +234,9 @@ def back_up_and_restore(loaded, capped, new_cap, tmp_path):
         timed("restore"),
         subprocess.Popen(words, env=environment(TMPDIR=str(tmp_path)), stdin=subprocess.DEVNULL) as restore,
     ):
-        try:
-            _, status, usage = os.wait4(restore.pid, 0)
-        finally:
-            restore.kill()
-    print(f"peak memory of the restore: at most {usage.ru_maxrss >> 10} MiB")
-    assert status == 0 and usage.ru_maxrss << 10 < CAP
+        most = peak_of_run(restore, SECONDS)
+    print(f"peak memory of the restore: {most // MIB} MiB")
+    assert 0 < most < CAP
     verify(target.nodes[0])
     kill(*target.nodes)
 

@@ -1,4 +1,4 @@
-"""A memory limit for a process."""
+"""A memory limit for a process, and its peak."""
 
 import os
 import tempfile
@@ -7,6 +7,25 @@ from pathlib import Path
 import pytest
 
 from . import disk
+from .waiting import wait_until
+
+
+def peak_of_run(process, seconds):
+    """Waits until the process succeeds, and returns its peak in bytes. `getrusage` would count this process before the fork."""
+    peak = 0
+
+    def has_ended():
+        nonlocal peak
+        status = Path(f"/proc/{process.pid}/status").read_text()
+        peak = max([peak, *(int(line.split()[1]) * 1024 for line in status.splitlines() if line.startswith("VmHWM"))])
+        return process.poll() is not None
+
+    try:
+        wait_until(has_ended, "the process ends", seconds)
+    finally:
+        process.kill()
+    assert process.returncode == 0
+    return peak
 
 
 def shown_limit(limit):
