@@ -6,6 +6,7 @@ import struct
 import pytest
 
 from support.importing import imports, url
+from support.preload import build_library
 from support.value_types import connect
 from test_families import succeed
 
@@ -69,7 +70,9 @@ def test_approximate_answers_are_the_same_in_scripts_and_after_a_failover(make_c
 
 
 @pytest.mark.parametrize("form", ["Q8", "BIN", "NOQUANT"])
-def test_sets_move_from_redis_and_back_with_their_graphs(form, make_redis, node, tmp_path):
+def test_sets_move_from_redis_and_back_with_their_graphs(form, make_redis, node, tmp_path, monkeypatch):
+    # Redis draws the levels of its graph at random, and one in ten of its own BIN graphs falls short of the recall.
+    monkeypatch.setenv("LD_PRELOAD", str(build_library("fixed_seed", tmp_path)))
     source = make_redis("--repl-diskless-sync-delay", "0", version="redis-8.8")
     theirs, ours = connect(source).call, connect(node).call
     churn(theirs, 0, form)
