@@ -175,7 +175,7 @@ def test_commands_of_a_connection_keep_their_order(make_cluster):
 
 
 def test_a_long_read_costs_a_node_nothing_that_it_leads(make_cluster):
-    cluster = make_cluster(3).start()
+    cluster = make_cluster(3).without_syncs().start()
     leader = cluster.leader()
     follower = cluster.others(leader)[0]
     term = lambda: shard_of(cluster.status(follower), 0)["term"]

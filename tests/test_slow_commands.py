@@ -1,7 +1,7 @@
 """A slow command causes no election: other clients of its shard wait, and everything else goes on.
 
 The load of the machine must not decide the default tests. So they count the CPU time of the thread that sends
-heartbeats, or use a script that never ends.
+heartbeats, or use a script that never ends, and their nodes do not sync.
 """
 
 import select
@@ -27,9 +27,11 @@ SPIN = "redis.call('incr', KEYS[1]) for i = 1, tonumber(ARGV[1]) do end return r
 FILL = "for i = ARGV[1] + 1, tonumber(ARGV[2]) do redis.call('sadd', KEYS[1], 'member:' .. i) end"
 
 
-def start(make_cluster, **settings):
+def start(make_cluster, syncs=False, **settings):
     """Three nodes with one core thread each, whose clients wait for a script however long it runs."""
     cluster = make_cluster(3, **settings)
+    if not syncs:
+        cluster.without_syncs()
     for node in cluster.nodes:
         node.spawn("--threads", "1")
     cluster.wait_until_ok().wait_until_balanced()
@@ -197,7 +199,7 @@ def test_many_patterns_only_delay_their_publishers(make_cluster):
 @pytest.mark.heavy
 def test_commands_on_millions_of_members_only_delay_other_clients(make_cluster):
     # Snapshots of this much data take many short steps on the core, so its CPU time proves nothing.
-    cluster, members = start(make_cluster), 3_000_000
+    cluster, members = start(make_cluster, syncs=True), 3_000_000
     for first in range(0, members, 100_000):
         call(cluster.nodes[0], "EVAL", FILL, 1, "set", first, first + 100_000)
     for words in "SUNIONSTORE a set", "SORT set ALPHA STORE b", "ZUNIONSTORE c 1 set":
@@ -210,7 +212,7 @@ def test_commands_on_millions_of_members_only_delay_other_clients(make_cluster):
 @pytest.mark.parametrize("fsync", ["always", "everysec"])
 @pytest.mark.heavy
 def test_a_value_of_100_mb_only_delays_other_clients(make_cluster, fsync):
-    cluster = start(make_cluster, storage__fsync=fsync)
+    cluster = start(make_cluster, syncs=True, storage__fsync=fsync)
     for _ in range(6):
         assert run_beside_clients(cluster, [("SET", "large", b"x" * (100 << 20))]) == "OK"
 

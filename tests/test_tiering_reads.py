@@ -15,7 +15,7 @@ HOT = [f"hot:{number}" for number in range(8)]
 
 def start(make_cluster, nodes, delay_ms, **settings):
     """A cluster with most of `KEYS` on disk. The values of `HOT` are too small to spill."""
-    cluster = make_cluster(nodes, **tiered(4), **settings)
+    cluster = make_cluster(nodes, **tiered(4), **settings).without_syncs()
     for node in cluster.nodes:
         node.spawn(PICCOLO_TEST_READ_DELAY_MS=str(delay_ms))
     cluster.wait_until_ok()

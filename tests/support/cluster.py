@@ -6,6 +6,7 @@ import time
 
 from .history import Load
 from .node import free_port
+from .preload import build_library
 from .resp import Closed, ReplyError
 from .waiting import wait_until
 
@@ -65,6 +66,13 @@ class Cluster:
         return [self.client_address(node) for node in self.nodes]
 
     # What it is told.
+
+    def without_syncs(self):
+        """For tests that allow no election. Parallel tests can stall one node's sync for a second, and it then hands over as designed."""
+        library = build_library("no_sync", self.nodes[0].folder)
+        for node in self.nodes:
+            node.enter = ["env", f"LD_PRELOAD={library}", *node.enter]
+        return self
 
     def start(self):
         for node in self.nodes:
