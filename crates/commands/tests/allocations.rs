@@ -242,6 +242,14 @@ fn commands_stay_within_the_budget() {
         );
     }
 
+    let mut keyspace = filled(Format::LATEST, "");
+    let before = ALLOCATOR.current_usage();
+    ALLOCATOR.reset_peak_usage();
+    let set = by_name(b"set").unwrap();
+    let reply = run(&mut keyspace, set, &[b"set", b"string", b"x", b"get"]);
+    assert!(matches!(reply, Reply::Bulk(old) if old.len() == MIB));
+    assert!(ALLOCATOR.peak_usage() - before < 2 * MIB, "one copy");
+
     for payload in inflating_payloads() {
         let (mut keyspace, restore) = (filled(Format::LATEST, ""), by_name(b"restore").unwrap());
         let before = ALLOCATOR.current_usage();

@@ -199,24 +199,22 @@ fn set(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcom
     }
     let options = SetOptions::parse(&args[3..], keyspace.format())?;
     let expiry = options.expiry(context.stamp, "set")?;
-    let (reply, otherwise) = if options.get {
-        let before = current(keyspace, key, context)?.unwrap_or(Reply::Null);
-        (before.clone(), before)
-    } else {
-        (Reply::Ok, Reply::Null)
+    let before = match options.get {
+        true => current(keyspace, key, context)?.unwrap_or(Reply::Null),
+        false => Reply::Null,
     };
     if !options.allows(|| keyspace.entry(context.db, key).is_some()) {
-        return Ok(otherwise);
+        return Ok(before);
     }
     if let Some((comparison, argument)) = options.comparison {
         let entry = keyspace.entry(context.db, key);
         let string = entry.as_ref().map(string_of).transpose()?;
         if !comparison.passes(string, argument)? {
-            return Ok(otherwise);
+            return Ok(before);
         }
     }
     put(keyspace, key, value, expiry, context);
-    Ok(reply)
+    Ok(if options.get { before } else { Reply::Ok })
 }
 
 fn setnx(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
