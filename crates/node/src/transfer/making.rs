@@ -9,6 +9,8 @@ use wal::{Disk, SegmentRef, SnapshotError, SnapshotId, SnapshotWriter, Snapshots
 const STEP_BYTES: usize = 64 << 10;
 /// So many bytes are written to the file in one go.
 const WRITE_BYTES: usize = 1 << 20;
+/// A larger buffer is freed after each write.
+const KEPT_BYTES: usize = 16 << 20;
 
 /// A snapshot in the making. What touches the keyspace and what touches the disk are apart, so that no lock is
 /// held while the disk works:
@@ -109,6 +111,10 @@ impl<D: Disk> Making<D> {
         };
         writer.write(&self.buffer)?;
         self.buffer.clear();
+        // The copy of a large string would stay resident until the snapshot is complete.
+        if self.buffer.capacity() > KEPT_BYTES {
+            self.buffer = Vec::with_capacity(WRITE_BYTES + STEP_BYTES);
+        }
         let sealed = self
             .segments
             .iter()
@@ -155,5 +161,42 @@ impl<D: Disk> Making<D> {
             keyspace.abandon_snapshot();
         }
         self.writer.map_or(Ok(()), SnapshotWriter::abandon)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use base::{Db, ReplicaId, ShardId};
+    use keyspace::Expiry;
+    use wal::testing::MemDisk;
+
+    use super::*;
+
+    #[test]
+    fn the_copy_of_a_large_string_is_freed_once_it_is_written() {
+        let snapshots = Snapshots::open(Arc::new(MemDisk::new()), "snapshots".as_ref()).unwrap();
+        let mut keyspace = ShardState::new(1);
+        keyspace.set(Db::default(), b"key", &vec![1; KEPT_BYTES], Expiry::Clear);
+        keyspace.begin_snapshot();
+        let mut making = Making {
+            id: SnapshotId {
+                shard: ShardId(0),
+                replica: ReplicaId(1),
+                term: 1,
+                index: 1,
+            },
+            meta: SnapshotMeta::founding(meta::Membership::default(), None),
+            buffer: Vec::new(),
+            writer: None,
+            complete: false,
+            segments: Segments::new(),
+        };
+        while making.buffered_bytes() < KEPT_BYTES {
+            assert_eq!(making.step(&mut keyspace), Step::More);
+        }
+        making.write(&snapshots).unwrap();
+        assert!(making.buffer.capacity() < 2 * WRITE_BYTES);
     }
 }
