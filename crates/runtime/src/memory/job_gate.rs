@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 
 use base::lock;
 
-use super::{JOB_BYTES, Usage};
+use super::{JOB_BYTES, SURGE_BYTES, Usage};
 
 /// The memory of an older job counts as measured, so that an endless script does not stop the jobs of other shards.
 const MEASURED_AFTER: Duration = Duration::from_secs(1);
-/// A job waits for the end of a surge for at most this long.
+/// But a job that might not fit beside what an older one has taken waits this long for its end.
+const JOB_WAIT: Duration = Duration::from_secs(15);
+/// A job waits for the end of a surge for at most this long. The requests that cause it may be waiting for the job.
 const SURGE_WAIT: Duration = Duration::from_secs(1);
 const MEASURE_EVERY: Duration = Duration::from_millis(20);
 
@@ -25,8 +27,8 @@ pub(crate) struct JobGate {
 
 #[derive(Default)]
 struct State {
-    /// When each running job began.
-    running: Vec<Instant>,
+    /// When each running job began, and the overhead at that time.
+    running: Vec<(Instant, u64)>,
     /// When each waiting job arrived. They start in this order.
     waiting: VecDeque<Instant>,
 }
@@ -34,10 +36,13 @@ struct State {
 impl State {
     /// Whether a job that arrived at `since` may start.
     fn admits(&self, usage: Usage, since: Instant, now: Instant) -> bool {
-        let is_new = |began: &&Instant| now.duration_since(**began) < MEASURED_AFTER;
+        let is_new = |(began, _): &&(Instant, u64)| now.duration_since(*began) < MEASURED_AFTER;
         let new = self.running.iter().filter(is_new).count() as u64;
+        let has_grown = |(_, before): &(Instant, u64)| before + SURGE_BYTES < usage.overhead_bytes;
+        let is_crowded = !usage.has_free(JOB_BYTES) && self.running.iter().any(has_grown);
         self.waiting.front().is_none_or(|first| *first == since)
             && (new == 0 || usage.has_free(JOB_BYTES * (new + 1)))
+            && (now >= since + JOB_WAIT || !is_crowded)
             && (now >= since + SURGE_WAIT || !usage.has_surge)
     }
 }
@@ -52,7 +57,7 @@ impl JobGate {
             let mut state = lock(&self.state);
             if state.admits(usage, since, now) {
                 state.waiting.pop_front();
-                state.running.push(now);
+                state.running.push((now, usage.overhead_bytes));
                 self.wake(&state);
                 break now;
             }
@@ -68,7 +73,7 @@ impl JobGate {
         let result = job();
 
         let mut state = lock(&self.state);
-        let own = state.running.iter().position(|other| *other == began);
+        let own = state.running.iter().position(|other| other.0 == began);
         state.running.swap_remove(own.expect("the job was added"));
         self.wake(&state);
         result
@@ -102,7 +107,7 @@ mod tests {
                 ..Usage::default()
             };
             let state = State {
-                running,
+                running: running.into_iter().map(|began| (began, 0)).collect(),
                 ..State::default()
             };
             let found = state.admits(usage, new, new);
@@ -128,5 +133,24 @@ mod tests {
         assert!(admits(usage(700, 400), Duration::ZERO), "it lasts");
         lock(&gate.state).waiting.push_back(now + SURGE_WAIT);
         assert!(!admits(usage(0, 0), SURGE_WAIT), "another is first");
+    }
+
+    #[test]
+    fn a_job_that_might_not_fit_waits_for_an_old_one_that_holds_memory() {
+        let (began, monitor) = (Instant::now(), Monitor::default());
+        let usage = |resident: u64| monitor.usage(resident << 20, 600 << 20);
+        monitor.sample(Some(1 << 30), usage(900));
+        let now = began + MEASURED_AFTER;
+        let admits = |before: u64, resident, later| {
+            let state = State {
+                running: vec![(began, usage(before).overhead_bytes)],
+                ..State::default()
+            };
+            state.admits(usage(resident), now, now + later)
+        };
+        assert!(!admits(740, 900, SURGE_WAIT));
+        assert!(admits(740, 900, JOB_WAIT));
+        assert!(admits(890, 900, Duration::ZERO), "it holds little");
+        assert!(admits(600, 760, Duration::ZERO), "both fit");
     }
 }
