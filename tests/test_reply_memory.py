@@ -197,6 +197,29 @@ def test_a_forwarded_reply_is_in_memory_once_on_each_node(make_cluster):
     assert peak(follower) - before[1] < 280 * MIB
 
 
+def test_a_follower_near_its_limit_holds_one_copy_of_a_forwarded_reply(make_cluster):
+    cluster = make_cluster(3).start().wait_until_balanced()
+    follower, client = cluster.others(cluster.leader())[0], cluster.leader().client()
+    client.config_set("maxmemory", 470 * MIB)
+    for number in range(340):
+        client.setrange(f"key{number}", MIB - 1, "x")
+    cluster.stop(follower)
+    cap(follower).spawn("--threads", "2")
+    cluster.wait_until_ok().wait_until_caught_up()
+    wait_until(lambda: follower.client().info("memory").get("process_memory_spare", 1 << 40) < 100 * MIB, "it is full")
+    before = follower.memory
+    with follower.connect(timeout=60) as connection:
+        # The script is a job, which waits on the follower while its copy of the reply raises the resident memory.
+        script = "for i = 1, 3e6 do end return redis.call('incr', KEYS[1])"
+        calls = [("SET", "first", 1), ("MGET", *(f"key{number}" for number in range(100))), ("EVAL", script, 1, "count")]
+        for count in 1, 2:
+            connection.send(b"".join(command(*call) for call in calls))
+            _, values, counted = (connection.reply() for _ in calls)
+            assert ([len(value) for value in values], counted) == ([MIB] * 100, count)
+    assert peak(follower) - before < 150 * MIB
+
+
+
 def test_a_node_near_its_limit_refuses_large_reads_and_holds_large_writes_back(make_node):
     node = cap(make_node()).start("--threads", "2")
     client = node.client()

@@ -436,9 +436,15 @@ impl Routes {
             outstanding.pieces = Pieces::default();
             return piece.is_last().then(|| Ok(std::mem::take(learnt)));
         }
-        let has_writes = outstanding.waiting.request.commands.has_writes();
-        if !has_writes && !base::spare::covers(piece.needed_bytes()) {
-            return Some(Err(Refusal::Busy));
+        if !base::spare::covers(piece.needed_bytes()) {
+            if !outstanding.waiting.request.commands.has_writes() {
+                return Some(Err(Refusal::Busy));
+            }
+            // The replica here may be computing its copy. As after a lost connection, that is then the answer.
+            if outstanding.is_told_by_log() && outstanding.learnt.is_none() {
+                outstanding.pieces = Pieces::default();
+                return Some(Err(Refusal::Uncertain));
+            }
         }
         piece.join(&mut outstanding.pieces)
     }
