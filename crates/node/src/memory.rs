@@ -17,6 +17,8 @@ use tiers::Tiers;
 
 /// The part of a process's memory that is left to buffers: a quarter, and at most this.
 const BUFFER_BYTES: usize = 512 << 20;
+/// With several replicated shards, half of a process's memory, and at most this, lies above the hard limit.
+const CLUSTER_BYTES: usize = 512 << 20;
 
 /// See the module.
 #[derive(Debug)]
@@ -189,11 +191,25 @@ impl NodeMemory {
 
 /// How much memory the data of a process may take. In the arguments, 0 stands for no limit.
 pub fn data_limit_bytes(maxmemory: usize, process_bytes: usize) -> Option<usize> {
-    replica_limit_bytes(maxmemory, process_bytes, 1, 1, Format::LATEST)
+    limit_bytes(maxmemory, process_bytes, 1, 1, Format::LATEST)
 }
 
-/// The same in a cluster.
+/// The same for a node of a cluster.
 pub(crate) fn replica_limit_bytes(
+    maxmemory: usize,
+    status: Option<&NodeStatus>,
+    shards: usize,
+    replicas: usize,
+    format: Format,
+) -> Option<usize> {
+    let process_bytes = status.map_or(0, |it| it.memory_limit_bytes) as usize;
+    // With tiering, it has the limits of a single node, and spills well below them.
+    let is_tiered = format.has(Feature::Tiering) && status.is_some_and(|it| it.tier.is_some());
+    let replicas = if is_tiered { 1 } else { replicas };
+    limit_bytes(maxmemory, process_bytes, shards, replicas, format)
+}
+
+fn limit_bytes(
     maxmemory: usize,
     process_bytes: usize,
     shards: usize,
@@ -208,6 +224,16 @@ pub(crate) fn replica_limit_bytes(
         format,
     });
     Limits::new(maxmemory, capacity).map(|limits| limits.soft_bytes)
+}
+
+impl Capacity {
+    /// A shard with tiering judges each of its nodes as a single one.
+    pub(crate) fn unreplicated(self) -> Capacity {
+        Capacity {
+            replicas: 1,
+            ..self
+        }
+    }
 }
 
 impl Limits {
@@ -247,10 +273,15 @@ impl Limits {
                 spare_bytes: usize::MAX,
             });
         }
+        // An older node that catches up by snapshot holds its old state until the new one is loaded.
+        let copies = shards.min(crate::transfer::Settings::default().receiving);
+        let older_bytes = usable / (shards + copies) * shards;
         if replicas > 1 && format.lacks(Feature::Tiering) {
-            // An older node that catches up by snapshot holds its old state until the new one is loaded.
-            let copies = shards.min(crate::transfer::Settings::default().receiving);
-            hard_bytes = hard_bytes.min(usable / (shards + copies) * shards);
+            hard_bytes = hard_bytes.min(older_bytes);
+        } else if replicas > 1 && shards > 1 {
+            // Each shard applies large entries at its own time, and values that cross shards have several copies. An upgrade must not lower the limit.
+            let kept_bytes = CLUSTER_BYTES.min(process_bytes / 2);
+            hard_bytes = hard_bytes.min(older_bytes.max(process_bytes - kept_bytes));
         }
         Some(Limits {
             soft_bytes: hard_bytes / 10 * 9,
@@ -295,6 +326,39 @@ mod tests {
         assert_eq!(limits(0, 1, &three), [604, 672, 91]);
         assert_eq!(limits_in(Format::V3, 0, 1, &three), [345, 384, 91]);
         assert_eq!(limits_in(Format::V3, 0, 16, &three), [604, 672, 91]);
+    }
+
+    #[test]
+    fn small_nodes_keep_more_free_for_several_shards_but_never_more_than_in_format_3() {
+        assert_eq!(limits(0, 4, &[(1024, 0); 3])[..2], [460, 512]);
+        assert_eq!(limits(0, 4, &[(1024, 0)])[..2], [604, 672]);
+        for (shards, mib) in (1..40).flat_map(|it| (1..40).map(move |n| (it, n * 128))) {
+            let (three, single) = ([(mib, 0); 3], limits(0, 1, &[(mib, 0)])[0]);
+            let guard = limits(0, shards, &three)[0];
+            assert!(guard >= limits_in(Format::V3, 0, shards, &three)[0]);
+            assert!(guard == single || shards > 1 && mib < 1536);
+        }
+    }
+
+    #[test]
+    fn a_node_with_tiering_is_planned_with_the_guard_of_a_single_node() {
+        let guard = |tier| {
+            let status = NodeStatus {
+                epoch: 0,
+                incarnation: base::Incarnation(1),
+                disk_free_bytes: 0,
+                disk_total_bytes: 0,
+                memory_bytes: 0,
+                memory_limit_bytes: 1 << 30,
+                refuses_writes: false,
+                replicas: Vec::new(),
+                set_aside: String::new(),
+                tier,
+            };
+            replica_limit_bytes(0, Some(&status), 4, 3, Format::LATEST).map(|it| it >> 20)
+        };
+        assert_eq!(guard(None), Some(460));
+        assert_eq!(guard(Some(meta::TierStatus::default())), Some(604));
     }
 
     #[test]

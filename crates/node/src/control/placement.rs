@@ -115,8 +115,7 @@ impl Control {
     ) -> impl Iterator<Item = (NodeId, &NodeStatus, usize)> {
         let (maxmemory, shards, format) = (maxmemory(map), map.shards as usize, map.format());
         self.statuses().filter_map(move |(node, status)| {
-            let process = status.memory_limit_bytes as usize;
-            let limit = replica_limit_bytes(maxmemory, process, shards, replicas, format)?;
+            let limit = replica_limit_bytes(maxmemory, Some(status), shards, replicas, format)?;
             Some((node, status, limit))
         })
     }

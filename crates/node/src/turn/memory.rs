@@ -455,7 +455,12 @@ impl Turn {
 
     /// The limit that applies without `maxmemory`; `None` without a replica, or while no node has reported its memory.
     pub fn memory_guard_bytes(&self) -> Option<usize> {
-        Limits::new(0, self.memory.capacity).map(|limits| limits.soft_bytes)
+        let capacity = self.memory.capacity?;
+        let capacity = match self.memory.tiered {
+            Some(_) => capacity.unreplicated(),
+            None => capacity,
+        };
+        Limits::new(0, Some(capacity)).map(|limits| limits.soft_bytes)
     }
 
     /// Whether the shard is led here, and refused writes that add data at the last tick.

@@ -180,11 +180,10 @@ impl Control {
         let (maxmemory, with_disk) = (maxmemory(map), self.with_disk(stored_limit_bytes));
         for (node, it) in &mut all {
             let status = self.status_of(*node);
-            let process = status.map_or(0, |status| status.memory_limit_bytes) as usize;
             it.limits = [map.shards, shards].map(|shards| {
                 let copies = holders[0].len();
                 let memory =
-                    replica_limit_bytes(maxmemory, process, shards as usize, copies, map.format())?;
+                    replica_limit_bytes(maxmemory, status, shards as usize, copies, map.format())?;
                 Some(status.map_or(memory as u64, |status| with_disk(status, memory)))
             });
             it.limit_allows = limit_allows(status);
@@ -202,7 +201,7 @@ impl Forecast {
         let is_worse = self.after > self.before || self.limits[1] < self.limits[0];
         if let Some(limit) = self.limits[1].filter(|limit| self.after > *limit && is_worse) {
             return Some(format!(
-                "node {name} would hold {} of data ({} now), and its {} {}; keep more shards, or \
+                "node {name} would hold {} of data ({} now), and its {} {}; keep the shards, or \
                  add memory or nodes",
                 mib(self.after),
                 mib(self.before),
