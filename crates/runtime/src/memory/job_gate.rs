@@ -13,8 +13,8 @@ use super::{JOB_BYTES, SURGE_BYTES, Usage};
 
 /// The memory of an older job counts as measured, so that an endless script does not stop the jobs of other shards.
 const MEASURED_AFTER: Duration = Duration::from_secs(1);
-/// But a job that might not fit beside what an older one has taken waits this long for its end.
-const JOB_WAIT: Duration = Duration::from_secs(15);
+/// Up to this age, a job that has taken much memory holds back those that might not fit beside it.
+const HOLDS_FOR: Duration = Duration::from_secs(15);
 /// A job waits for the end of a surge for at most this long. The requests that cause it may be waiting for the job.
 const SURGE_WAIT: Duration = Duration::from_secs(1);
 const MEASURE_EVERY: Duration = Duration::from_millis(20);
@@ -38,11 +38,12 @@ impl State {
     fn admits(&self, usage: Usage, since: Instant, now: Instant) -> bool {
         let is_new = |(began, _): &&(Instant, u64)| now.duration_since(*began) < MEASURED_AFTER;
         let new = self.running.iter().filter(is_new).count() as u64;
-        let has_grown = |(_, before): &(Instant, u64)| before + SURGE_BYTES < usage.overhead_bytes;
-        let is_crowded = !usage.has_free(JOB_BYTES) && self.running.iter().any(has_grown);
+        let holds_back = |&(began, before): &(Instant, u64)| {
+            now < began + HOLDS_FOR && before + SURGE_BYTES < usage.overhead_bytes
+        };
         self.waiting.front().is_none_or(|first| *first == since)
             && (new == 0 || usage.has_free(JOB_BYTES * (new + 1)))
-            && (now >= since + JOB_WAIT || !is_crowded)
+            && (usage.has_free(JOB_BYTES) || !self.running.iter().any(holds_back))
             && (now >= since + SURGE_WAIT || !usage.has_surge)
     }
 }
@@ -140,17 +141,16 @@ mod tests {
         let (began, monitor) = (Instant::now(), Monitor::default());
         let usage = |resident: u64| monitor.usage(resident << 20, 600 << 20);
         monitor.sample(Some(1 << 30), usage(900));
-        let now = began + MEASURED_AFTER;
-        let admits = |before: u64, resident, later| {
+        let admits = |before: u64, resident, age| {
             let state = State {
                 running: vec![(began, usage(before).overhead_bytes)],
                 ..State::default()
             };
-            state.admits(usage(resident), now, now + later)
+            state.admits(usage(resident), began + age, began + age)
         };
-        assert!(!admits(740, 900, SURGE_WAIT));
-        assert!(admits(740, 900, JOB_WAIT));
-        assert!(admits(890, 900, Duration::ZERO), "it holds little");
-        assert!(admits(600, 760, Duration::ZERO), "both fit");
+        assert!(!admits(740, 900, 2 * MEASURED_AFTER));
+        assert!(admits(740, 900, HOLDS_FOR), "it may be endless");
+        assert!(admits(890, 900, MEASURED_AFTER), "it holds little");
+        assert!(admits(600, 760, MEASURED_AFTER), "both fit");
     }
 }
