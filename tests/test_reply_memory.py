@@ -197,27 +197,33 @@ def test_a_forwarded_reply_is_in_memory_once_on_each_node(make_cluster):
     assert peak(follower) - before[1] < 280 * MIB
 
 
-def test_a_follower_near_its_limit_holds_one_copy_of_a_forwarded_reply(make_cluster):
-    cluster = make_cluster(3).start().wait_until_balanced()
-    follower, client = cluster.others(cluster.leader())[0], cluster.leader().client()
+@pytest.mark.parametrize("has_inquiries", [True, False])
+def test_a_follower_near_its_limit_delivers_a_large_reply(make_cluster, released, has_inquiries):
+    """From format 4 on, it holds only one copy."""
+    cluster = make_cluster(3)
+    if not has_inquiries:
+        cluster.nodes[0].program = released(3)
+    leader = cluster.start().wait_until_balanced().leader()
+    follower, client = cluster.others(leader)[-1], leader.client()
     client.config_set("maxmemory", 470 * MIB)
-    for number in range(340):
-        client.setrange(f"key{number}", MIB - 1, "x")
+    keys = [f"key{number}" for number in range(340)]
+    for key in keys:
+        client.setrange(key, MIB - 1, "x")
     cluster.stop(follower)
     cap(follower).spawn("--threads", "2")
     cluster.wait_until_ok().wait_until_caught_up()
-    wait_until(lambda: follower.client().info("memory").get("process_memory_spare", 1 << 40) < 100 * MIB, "it is full")
-    before = follower.memory
+    info = follower.client().info
+    wait_until(lambda: info("memory").get("process_memory_spare", PROCESS_LIMIT) < 100 * MIB, "the follower is full")
+    before = peak(follower)
+    # The script is a job, which waits on the follower while its copy of the reply raises the resident memory.
+    script = "for i = 1, 3e6 do end return redis.call('incr', KEYS[1])"
+    calls = [("SET", "first", 1), ("MGET", *keys[:100]), ("EVAL", script, 1, "count")]
     with follower.connect(timeout=60) as connection:
-        # The script is a job, which waits on the follower while its copy of the reply raises the resident memory.
-        script = "for i = 1, 3e6 do end return redis.call('incr', KEYS[1])"
-        calls = [("SET", "first", 1), ("MGET", *(f"key{number}" for number in range(100))), ("EVAL", script, 1, "count")]
         for count in 1, 2:
             connection.send(b"".join(command(*call) for call in calls))
             _, values, counted = (connection.reply() for _ in calls)
-            assert ([len(value) for value in values], counted) == ([MIB] * 100, count)
-    assert peak(follower) - before < 150 * MIB
-
+            assert (counted, [len(value) for value in values]) == (count, [MIB] * 100)
+    assert not has_inquiries or peak(follower) - before < 150 * MIB
 
 
 def test_a_node_near_its_limit_refuses_large_reads_and_holds_large_writes_back(make_node):

@@ -24,6 +24,7 @@ mod inquiries;
 mod learning;
 mod parked;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
@@ -120,6 +121,8 @@ struct Outstanding {
     /// In a later term nobody takes what it writes. None if its outcome cannot be learnt.
     last_term: Option<u64>,
     asking: Asking,
+    /// Whether the replica here has begun to apply it.
+    is_begun_here: Cell<bool>,
     /// What came of it, as the log here tells.
     learnt: Option<Vec<Reply<'static>>>,
     /// The trace of its audited scripts, from the log or an inquiry; `None` once the leader's own report has arrived.
@@ -440,8 +443,11 @@ impl Routes {
             if !outstanding.waiting.request.commands.has_writes() {
                 return Some(Err(Refusal::Busy));
             }
-            // The replica here may be computing its copy. As after a lost connection, that is then the answer.
-            if outstanding.is_told_by_log() && outstanding.learnt.is_none() {
+            // The replica here is computing its copy. As after a lost connection, an inquiry makes that the answer.
+            if outstanding.is_begun_here.get()
+                && outstanding.learnt.is_none()
+                && self.format.has(Feature::Inquiries)
+            {
                 outstanding.pieces = Pieces::default();
                 return Some(Err(Refusal::Uncertain));
             }
@@ -666,6 +672,7 @@ impl Routes {
             may_write,
             last_term,
             asking: self.asking(now),
+            is_begun_here: Cell::new(false),
             learnt: None,
             trace: Some(Vec::new()),
             is_cut_off: false,

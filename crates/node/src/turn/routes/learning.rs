@@ -14,11 +14,12 @@ use shard::{Commands, Effects, Response, Shard};
 use super::{Outstanding, Routes, answered};
 
 impl Routes {
-    /// The commands of a write that is outstanding under that id, and of which the log here may tell.
+    /// The replica here begins to apply a write. Returns its commands if it is outstanding, and the log here may tell of it.
     pub(in crate::turn) fn commands_of(&self, id: u64) -> Option<&Commands> {
         let outstanding = self.outstanding.get(&id);
         let told = outstanding.filter(|outstanding| outstanding.is_told_by_log());
-        told.map(|outstanding| &outstanding.waiting.request.commands)
+        told.inspect(|outstanding| outstanding.is_begun_here.set(true))
+            .map(|outstanding| &outstanding.waiting.request.commands)
             .or_else(|| self.unapplied.get(&id))
     }
 
