@@ -201,7 +201,7 @@ impl Forecast {
         let is_worse = self.after > self.before || self.limits[1] < self.limits[0];
         if let Some(limit) = self.limits[1].filter(|limit| self.after > *limit && is_worse) {
             return Some(format!(
-                "node {name} would hold {} of data ({} now), and its {} {}; keep the shards, or \
+                "node {name} would hold {} of data ({} now), and its {} {}; keep the number of shards, or \
                  add memory or nodes",
                 mib(self.after),
                 mib(self.before),
