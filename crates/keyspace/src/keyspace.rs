@@ -53,6 +53,8 @@ pub struct Keyspace {
     pub(crate) budget: Budget,
     /// Not part of the state. See [`Keyspace::set_free_memory`].
     pub(crate) free_memory: AtomicUsize,
+    /// Not part of the state. Data beyond this size is taken from `free_memory`.
+    pub(crate) measured_data_bytes: AtomicUsize,
     /// Not part of the state: decided before each command.
     pub(crate) is_over_budget: bool,
     /// Not part of the state: each entry takes it. See [`Keyspace::take_scheduled_fields`].
@@ -142,6 +144,7 @@ impl Keyspace {
             full: false,
             budget: Budget::UNLIMITED,
             free_memory: AtomicUsize::new(usize::MAX),
+            measured_data_bytes: AtomicUsize::new(usize::MAX),
             is_over_budget: false,
             scheduled_fields: 0,
             reserved_bytes: 0,

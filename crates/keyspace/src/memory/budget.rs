@@ -124,9 +124,16 @@ impl Keyspace {
         self.free_memory.store(bytes, Relaxed);
     }
 
-    /// What [`Keyspace::set_free_memory`] recorded last; unlimited before that.
+    /// The same for a shard whose data may grow before the next measurement. That growth is subtracted.
+    pub fn measure_free_memory(&self, bytes: usize) {
+        self.set_free_memory(bytes);
+        self.measured_data_bytes.store(self.data_bytes(), Relaxed);
+    }
+
+    /// What is left of the memory that was recorded last; unlimited before that.
     pub fn free_memory(&self) -> usize {
-        self.free_memory.load(Relaxed)
+        let grown = (self.data_bytes()).saturating_sub(self.measured_data_bytes.load(Relaxed));
+        self.free_memory.load(Relaxed).saturating_sub(grown)
     }
 
     /// The budget of the entry being applied.

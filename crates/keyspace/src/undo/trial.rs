@@ -78,6 +78,7 @@ impl ShardState {
             discarded: _,
             discarded_bytes: _,
             free_memory: _,
+            measured_data_bytes: _,
             loaded_at: _,
         } = keyspace;
         Checkpoint {

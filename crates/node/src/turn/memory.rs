@@ -545,7 +545,7 @@ impl Turn {
             }
             memory.set_target(shard, outside);
             outside.read_keyspace(|keyspace| {
-                keyspace.set_free_memory(match &memory.tiered {
+                keyspace.measure_free_memory(match &memory.tiered {
                     Some(tiered) => tiered.free_here(keyspace, held),
                     None => (memory.limits(keyspace)).map_or(usize::MAX, |it| it.free_bytes(held)),
                 });

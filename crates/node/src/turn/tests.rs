@@ -18,6 +18,7 @@ mod long_reads;
 mod notices;
 mod probes;
 mod replicas;
+mod reply_limits;
 mod serving;
 mod slow_applies;
 mod slow_nodes;
