@@ -170,6 +170,33 @@ def test_a_transaction_whose_reads_do_not_fit_deletes_nothing(make_cluster, tag)
     assert verify(node)[0] == 0
 
 
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_pipeline_drains_a_full_node_but_deletes_nothing_unread(make_cluster, nodes):
+    cluster = make_cluster(nodes)
+    for node in cluster.nodes:
+        cap(node).spawn("--threads", "2")
+    leader = cluster.wait_until_ok().leader()
+    node = [*cluster.others(leader), leader][0]
+    keys = [f"key{number}" for number in range(guard(leader) // MIB - 20)]
+    with node.connect(timeout=60) as connection:
+        for key in keys:
+            connection.call("SETRANGE", key, MIB - 1, "x")
+
+        def drain(*reads, writes=(("DEL", *keys),)):
+            # Behind a write, the reads go to the shard together with the DEL.
+            calls = ("INCR", "count"), *reads, *writes
+            connection.send(b"".join(command(*call) for call in calls))
+            replies = (connection.reply() for _ in calls)
+            return [len(each) if isinstance(each, bytes) else str(each)[:3] for each in replies]
+
+        assert drain(("MGET", *keys)) == ["1", "TRY", "TRY"]
+        assert drain(("MGET", *keys * 5)) == ["2", "ERR", "TRY"]
+        replies = drain(("MGET", *keys), writes=[("MULTI",), ("DEL", *keys), ("EXEC",)])
+        assert (replies[:2], connection.call("EXISTS", *keys)) == (["3", "TRY"], len(keys))
+        assert drain(*(("GET", key) for key in keys)) == ["4", *[MIB] * len(keys), str(len(keys))]
+    assert max(peak(node) for node in cluster.nodes) < PROCESS_LIMIT
+
+
 def test_a_script_whose_reply_is_too_large_builds_no_more_of_it(make_node):
     node = cap(make_node()).start("--threads", "2")
     guard(node)

@@ -206,6 +206,8 @@ features! {
         Tiering,
         /// The definitions of search indexes are settings of every shard, and leaders answer searches.
         Search,
+        /// A leader can have a request divided, if its reads may not fit into memory before its writes.
+        DividedRequests,
     }
 }
 

@@ -67,7 +67,7 @@ pub struct Spec {
     pub cost: Cost,
     /// How much data it adds.
     pub growth: Growth,
-    /// What its reply holds if it writes.
+    /// What its reply holds, as far as its other facts do not tell.
     pub returns: Returns,
     /// The most elements of its reply that stand for neither stored data nor an argument, such as the nulls of a range.
     pub padding: ByCall<usize>,

@@ -62,7 +62,7 @@ pub mod import {
 pub mod transient {
     pub use crate::local_reads::own_read;
     pub use command::estimate::transient::*;
-    pub use command::reply::NO_MEMORY;
+    pub use command::reply::{LEAST_BYTES, NO_MEMORY};
 }
 
 pub use command::apply::apply;

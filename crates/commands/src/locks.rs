@@ -20,6 +20,8 @@ pub enum Halt {
     Moved(SlotMap),
     /// Nothing is in its way: an earlier command of its entry has halted, or has used up the space for replies.
     Again,
+    /// Nothing of the request has run, because its reads may not fit into memory. So many of its commands are to be sent first.
+    Divide(usize),
 }
 
 impl Halt {
@@ -38,6 +40,7 @@ impl Halt {
                 vec![Reply::Null, owned(bytes)]
             }
             Halt::Again => vec![Reply::Null],
+            Halt::Divide(count) => vec![Reply::Null, Reply::Integer(*count as i64)],
         })
     }
 
@@ -58,6 +61,7 @@ impl Halt {
             [Reply::Null, Reply::Bulk(slots)] => {
                 SlotMap::decode(&mut &slots[..]).map_or(Halt::Again, Halt::Moved)
             }
+            [Reply::Null, Reply::Integer(count)] => Halt::Divide(usize::try_from(*count).ok()?),
             _ => Halt::Again,
         })
     }

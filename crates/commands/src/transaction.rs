@@ -96,6 +96,12 @@ impl ReadBudget {
         self.memory_bytes += reply.memory_bytes();
     }
 
+    /// Counts a reply that is predicted to take that many bytes.
+    pub fn expect(&mut self, bytes: usize) {
+        self.used_bytes = self.used_bytes.saturating_add(bytes);
+        self.memory_bytes = self.memory_bytes.saturating_add(bytes);
+    }
+
     /// Whether the next read must return [`NOT_RUN`]. Replicas differ in it, so no write may depend on it.
     pub fn is_spent(&mut self, keyspace: &Keyspace) -> bool {
         if self.memory_bytes > LEAST_BYTES

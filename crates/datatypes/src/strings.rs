@@ -36,6 +36,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, KeyFlags::READ)],
         summary: "Returns the string at a key.",
         syntax: "key",
+        returns: Returns::Strings,
         ..STRING
     }
     .command(1, reads!(get)),

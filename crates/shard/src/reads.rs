@@ -15,6 +15,7 @@
 
 mod attempt;
 mod cold;
+mod pinned;
 
 use std::collections::VecDeque;
 use std::time::Duration;

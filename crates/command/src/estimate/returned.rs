@@ -1,11 +1,16 @@
-//! The memory of the reply to a write, by its record's [`Returns`]. That reply cannot be dropped, so the write must wait or be refused.
+//! The memory of the reply to a write, by its record's [`Returns`], or to a read before it. That reply cannot be dropped, so the write
+//! must wait or be refused.
 
 use base::Db;
-use keyspace::{Entry, Keyspace, Kind, View};
+use keyspace::{Entry, Keyspace, Kind, ShardState, View, tier};
 
 use crate::argument::{is, parse_integer};
+use crate::estimate::reach::{SHORT_BYTES, asked, is_bounded};
 use crate::reply::ELEMENT_BYTES;
-use crate::spec::{Command, KeyFlags, Returns, runs_script};
+use crate::spec::{Command, Cost, Flags, KeyFlags, Reach, Returns, runs_script};
+
+/// A smaller reply is not worth a closer estimate.
+const SMALL_BYTES: usize = 64 << 10;
 
 /// Whether the reply to a call can hold stored data, or anything else that is far larger than its arguments.
 pub fn may_hold_data(command: &Command, args: &[&[u8]]) -> bool {
@@ -50,6 +55,65 @@ pub fn by_pop(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) ->
     let mut keys = command.spec.key_positions(args);
     let first = keys.find_map(|key| keyspace.entry(db, args[key]));
     first.map_or(0, |entry| of_elements(keyspace, entry, count))
+}
+
+/// The expected memory of the reply to a read. An absent key counts as `absent_bytes` if the read may return all of it.
+pub fn by_read(
+    state: &ShardState,
+    (command, db, args): (&Command, Db, &[&[u8]]),
+    absent_bytes: usize,
+) -> usize {
+    let spec = &command.spec;
+    if spec.returns == Returns::Strings {
+        let len = |key| {
+            state
+                .entry(db, key)
+                .map_or(Some(absent_bytes), |it| it.string_len())
+        };
+        let sizes = args[1..]
+            .iter()
+            .map(|key| len(key).unwrap_or(0) + ELEMENT_BYTES);
+        return sizes.fold(0, usize::saturating_add);
+    }
+    let Some(last_key) = (spec.key_positions(args).last()).filter(|_| !runs_script(spec)) else {
+        return 0;
+    };
+    let is_part = spec.flags.contains(Flags::FAST) || is_bounded(spec.reach, args, last_key);
+    let count = match spec.flags.contains(Flags::FAST) {
+        true => None,
+        false => (tier::peek(|| (spec.members)(args, state, db)).flatten())
+            .or_else(|| asked(spec.reach, args, last_key)),
+    };
+    let count = count.unwrap_or(if is_part { args.len() - 1 } else { usize::MAX });
+    let repeats = matches!((spec.reach, args), (Reach::Sample, [_, _, [b'-', ..], ..]));
+    let of_key = |key: usize| match state.entry(db, args[key]) {
+        None => absent_bytes * usize::from(!is_part),
+        // These do not consist of elements that a read returns.
+        Some(entry) if is_part && matches!(entry.kind(), Kind::String | Kind::Extension) => 0,
+        Some(entry) => {
+            let (count, times) = if repeats { (1, count) } else { (count, 1) };
+            let if_cold = entry.data_bytes() * usize::from(!is_part);
+            let bytes = tier::peek(|| of_elements(state, entry, count));
+            bytes.map_or(if_cold, |bytes| bytes.saturating_mul(times))
+        }
+    };
+    let bytes = (spec.key_positions(args).map(of_key)).fold(0, usize::saturating_add);
+    match spec.reach {
+        // A short effort bounds the reply. Text counts a quarter in it.
+        Reach::Of(effort) if bytes > SMALL_BYTES => {
+            let short = tier::peek(|| effort(args, state, db)).filter(|it| *it <= SHORT_BYTES);
+            short.map_or(bytes, |effort| bytes.min(4 * effort))
+        }
+        _ => bytes,
+    }
+}
+
+/// The memory of a reply with all of the value that a write gives another name; 0 for other writes.
+pub fn renamed(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -> usize {
+    let source = matches!(command.spec.cost, Cost::Renaming).then(|| keyspace.entry(db, args[1]));
+    source.flatten().map_or(0, |entry| {
+        tier::peek(|| of_elements(keyspace, entry, usize::MAX)).unwrap_or(entry.data_bytes())
+    })
 }
 
 /// The memory of a reply with up to `count` average elements of a value.

@@ -56,13 +56,16 @@ pub fn last_resort_bytes(keyspace: &Keyspace) -> usize {
     free.saturating_add(LEAST_BYTES)
 }
 
-/// Runs a read of an entry again that was refused for its memory, because a later write may remove what it reads. Its limit covers
-/// half of the node's free memory, or all data that the shard has in memory.
+/// The limit of [`read_again`]. It covers half of the node's free memory, or all data that the shard has in memory.
+pub fn limit_again(keyspace: &Keyspace, free_bytes: usize) -> usize {
+    (free_bytes / 2).max(keyspace.resident_data_bytes()) + LEAST_BYTES
+}
+
+/// Runs a read of an entry again that was refused for its memory, because a later write may remove what it reads.
 #[cold]
 pub fn read_again<R>(state: &mut ShardState, read: impl FnOnce(&mut ShardState) -> R) -> R {
-    let of_node = last_resort_bytes(state) / 2 + LEAST_BYTES / 2;
-    let of_shard = state.resident_data_bytes() + LEAST_BYTES;
-    within(state, of_node.max(of_shard), read)
+    let free_bytes = state.memory_headroom().max(state.free_memory());
+    within(state, limit_again(state, free_bytes), read)
 }
 
 /// The memory that the replies of a transaction may take, for its writes and for the reads before them.

@@ -166,6 +166,8 @@ pub enum Returns {
     String,
     /// The same if a `GET` option follows the value.
     StringIfAsked,
+    /// For a read: the strings at all of its keys.
+    Strings,
     /// As many elements as the argument after the key asks for.
     Popped,
     /// As many elements as a final `COUNT` option asks for.

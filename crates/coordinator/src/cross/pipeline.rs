@@ -656,6 +656,14 @@ impl Run<'_> {
         }
         let is_whole = replies.len() == guards + checks.len() + calls.len();
         let halt = Halt::split_off(&mut replies);
+        if let Some(Halt::Divide(count)) = halt
+            && calls.len() > 1
+        {
+            // A READONLY connection must not read older data than its write removes.
+            context.needs_leader = true;
+            let first = &calls[..count.clamp(1, calls.len() - 1)];
+            return Box::pin(self.request(context, shard, first)).await;
+        }
         let must_block = self.has_blocking && blocking::strip(&mut replies, guards, &checks, calls);
         if !checks.is_empty() && replies.is_empty() && halt == Some(Halt::Again) {
             self.pops_go_alone = true;

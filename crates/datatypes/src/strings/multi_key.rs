@@ -4,7 +4,7 @@ use command::argument::{Outcome, SYNTAX, parse_integer, string_of, wrong_arity};
 use command::estimate::transient;
 use command::split::{Gather, Split};
 use command::{
-    Categories, Command, Cost, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, Traits,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, ReadContext, Reply, Returns, Spec, Traits,
     WriteContext, reads, writes,
 };
 use keyspace::{Class, Expiry, Keyspace};
@@ -29,6 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key [key ...]",
         tips: &["request_policy:multi_shard"],
         split: Split::ByKey(Gather::InOrder),
+        returns: Returns::Strings,
         ..MANY
     }
     .command(9, reads!(mget)),

@@ -13,6 +13,7 @@
 //! If a replica has tiering, [`tiered`] decides the excess, the budget and the waits instead.
 
 mod ceilings;
+mod pinned_reads;
 mod tiered;
 
 use std::collections::BTreeMap;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use commands::cross::Halt;
+
 use super::world::{At, World, node_id};
 use crate::NodeMemory;
 
@@ -44,4 +46,76 @@ fn free_memory_falls_with_each_write_between_two_ticks() {
     assert_eq!(free_mib(&world), 167);
     add(&mut world, at, "a", 20);
     assert_eq!(free_mib(&world), 147);
+}
+
+/// How many of the calls, which end with `;`, the leader wants first; `None` if it has run them all without an error.
+fn divided(world: &mut World, at: At, calls: &str) -> Option<usize> {
+    let words = Vec::from_iter(
+        calls
+            .split_terminator(';')
+            .map(|it| Vec::from_iter(it.split(' '))),
+    );
+    let stamp = |world: &World| world.nodes[at].outside.keyspace().history;
+    let before = stamp(world);
+    let ticket = call(world, at, &Vec::from_iter(words.iter().map(Vec::as_slice)));
+    let replies = world.replies(ticket);
+    assert!(!replies.iter().any(|it| it.is_error()), "{calls:.40}");
+    let Halt::Divide(count) = Halt::of(&replies[0])? else {
+        panic!("{calls:.40} has halted");
+    };
+    assert_eq!(stamp(world), before, "it has no entry");
+    Some(count)
+}
+
+#[test]
+fn a_request_is_divided_before_a_write_whose_reads_may_not_fit() {
+    let (mut world, at) = limited();
+    add(&mut world, at, "a", 20);
+    // One read gets 64 MiB more than half of the free memory.
+    let mget = |count| format!("mget{};incr n;", " a".repeat(count));
+    assert_eq!(divided(&mut world, at, &mget(6)), None);
+    assert_eq!(divided(&mut world, at, &mget(7)), Some(1));
+    let expiring = "get a;expire a 99;".repeat(20);
+    assert_eq!(divided(&mut world, at, &expiring), Some(22));
+    for key in ["b", "c", "d", "e", "f", "g"] {
+        add(&mut world, at, key, 20);
+    }
+    // 64 MiB and the free memory, which is 28 MiB, suffice for five replies.
+    for (calls, first) in [
+        ("get a;".repeat(5) + "incr n;", None),
+        ("get a;".repeat(8) + "del a;", Some(8)),
+        ("get a;expire a 99;".repeat(8), Some(10)),
+        (
+            "incr n;".to_owned() + &"get a;".repeat(6) + "del a;",
+            Some(1),
+        ),
+        (
+            "strlen a;getbit a 1;getrange a 0 9;incr n;".repeat(20),
+            None,
+        ),
+    ] {
+        assert_eq!(divided(&mut world, at, &calls), first, "{calls:.40}");
+    }
+}
+
+#[test]
+fn only_the_reads_of_most_of_a_large_list_divide_a_request() {
+    let (mut world, at) = limited();
+    let push = [&["rpush", "l"], &["1"; 100_000][..]].concat();
+    for _ in 0..30 {
+        call(&mut world, at, &[&push]);
+    }
+    call(&mut world, at, &[&["sadd", "s", "1"]]);
+    call(&mut world, at, &[&["bf.reserve", "f", "0.01", "9000000"]]);
+    for (calls, first) in [
+        ("lrange l 0 -1;del l;".to_owned(), Some(1)),
+        ("rename l m;lrange m 0 -1;del m;".to_owned(), Some(1)),
+        ("srandmember s -4000000;del s;".to_owned(), Some(1)),
+        ("bf.exists f a;bf.add f a;".repeat(100), None),
+        ("srandmember s 4000000;incr n;".to_owned(), None),
+        ("lrange l 0 1500000;incr n;".to_owned(), None),
+        ("lindex l 0;llen l;lrange l 0 9;lpop l;".repeat(300), None),
+    ] {
+        assert_eq!(divided(&mut world, at, &calls), first, "{calls:.40}");
+    }
 }
