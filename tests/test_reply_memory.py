@@ -190,11 +190,19 @@ def test_a_pipeline_drains_a_full_node_but_deletes_nothing_unread(make_cluster, 
             return [len(each) if isinstance(each, bytes) else str(each)[:3] for each in replies]
 
         assert drain(("MGET", *keys)) == ["1", "TRY", "TRY"]
-        assert drain(("MGET", *keys * 5)) == ["2", "ERR", "TRY"]
         replies = drain(("MGET", *keys), writes=[("MULTI",), ("DEL", *keys), ("EXEC",)])
-        assert (replies[:2], connection.call("EXISTS", *keys)) == (["3", "TRY"], len(keys))
-        assert drain(*(("GET", key) for key in keys)) == ["4", *[MIB] * len(keys), str(len(keys))]
+        assert (replies[:2], connection.call("EXISTS", *keys)) == (["2", "TRY"], len(keys))
+        assert drain(*(("GET", key) for key in keys)) == ["3", *[MIB] * len(keys), str(len(keys))]
     assert max(peak(node) for node in cluster.nodes) < PROCESS_LIMIT
+
+
+def test_a_pipeline_does_not_delete_what_is_too_long_for_a_reply(make_node):
+    with make_node().start().connect() as connection:
+        connection.call("SETRANGE", "big", MIB - 1, "x")
+        calls = ("INCR", "count"), ("MGET", *["big"] * 1025), ("DEL", "big")
+        connection.send(b"".join(command(*call) for call in calls))
+        assert [str(connection.reply())[:8] for _ in calls] == ["1", "ERR the ", "TRYAGAIN"]
+        assert connection.call("EXISTS", "big") == 1
 
 
 def test_a_script_whose_reply_is_too_large_builds_no_more_of_it(make_node):

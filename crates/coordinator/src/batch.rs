@@ -263,7 +263,7 @@ impl Batch {
     fn find_lost_read(&mut self) -> bool {
         let has_lost = |part: &Part| {
             let replies = part.outcome.as_deref().unwrap_or_default();
-            replies.iter().any(refusals::is_oom)
+            replies.iter().any(refusals::is_too_large)
                 && part.has_lost_read(replies, self.needs_all_slots)
         };
         self.parts().iter().any(has_lost) || self.pipeline.stop_at_lost_read()
@@ -736,7 +736,7 @@ impl Part {
         let mut are_reads = Vec::new();
         (self.commands).for_each(|command, _, _| are_reads.push(!command.handler.is_write()));
         let mut all = are_reads.into_iter().skip(has_belief.into()).zip(replies);
-        all.any(|(is_read, reply)| is_read && refusals::is_oom(reply))
+        all.any(|(is_read, reply)| is_read && refusals::is_too_large(reply))
     }
 
     /// Puts ids in the place of each `$` of an XREAD that waits: it wants what comes after now, whoever leads later.

@@ -12,7 +12,7 @@
 
 use std::borrow::Cow;
 
-use commands::{Reply, Spec};
+use commands::{Reply, Spec, transient};
 use shard::Refusal;
 
 /// A refusal with a text that is known beforehand.
@@ -92,10 +92,10 @@ pub(crate) const fn behind(refusal: Refusal) -> Reply<'static> {
     }
 }
 
-/// Whether it is an `OOM` error.
+/// Whether it is an `OOM` error, or that for a reply of over 1 GiB.
 #[inline]
-pub fn is_oom(reply: &Reply<'_>) -> bool {
-    matches!(reply, Reply::Error(text) if text.starts_with("OOM "))
+pub fn is_too_large(reply: &Reply<'_>) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with("OOM ") || transient::is_too_large(reply))
 }
 
 /// The refusal of a command that had no effect, whatever became of the request that was refused.
@@ -118,9 +118,9 @@ pub(crate) const fn is_certain(refusal: Refusal) -> bool {
     }
 }
 
-/// The reply to the writes behind a read that got `OOM`. One of them may remove what it was to return.
+/// The reply to the writes behind a read that [is too large](is_too_large). One of them may remove what it was to return.
 pub const BEHIND_LOST_READ: Reply<'static> = text(
-    "TRYAGAIN an earlier read of the pipeline got OOM, so this command was not run; ask for less at once",
+    "TRYAGAIN an earlier read of the pipeline got OOM or was too large, so this command was not run; ask for less at once",
 );
 
 /// The reply while a script has run for longer than `busy-reply-threshold`.

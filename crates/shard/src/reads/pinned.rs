@@ -6,7 +6,7 @@
 use commands::blocking::FINDS;
 use commands::cross::{EXPECT, GUARD};
 use commands::transaction::ReadBudget;
-use commands::{returned, transient};
+use commands::{Reply, returned, transient};
 use keyspace::ShardState;
 
 use crate::request::{Access, Commands};
@@ -29,7 +29,7 @@ impl Commands {
         free_bytes: usize,
         spare_bytes: usize,
     ) -> Result<usize, usize> {
-        let read_bytes = transient::limit_again(state, free_bytes);
+        let read_bytes = transient::limit_again(state, free_bytes).min(Reply::OWNED_BYTES_MAX);
         let begun_bytes = free_bytes.saturating_add(transient::LEAST_BYTES);
         let (mut budget, mut pinned_bytes, mut renamed_bytes) = (ReadBudget::default(), 0, 0);
         let (mut position, mut written, mut exceeds, mut first) = (0, 0, false, None);
