@@ -71,7 +71,7 @@ pub const fn reply(refusal: Refusal) -> Reply<'static> {
              STATUS shows which nodes are down",
         ),
         Refusal::Busy => text(
-            "TRYAGAIN shard queue is full, a node is near its memory limit, or keys stayed locked for too long; nothing was done; retry with backoff",
+            "TRYAGAIN shard queue is full, a node is near its memory limit, or keys stayed locked for too long; nothing was done; retry with backoff, or ask for less at once",
         ),
         Refusal::ScriptBusy => text(
             "BUSY Redis is busy running a script. Wait, or end it with SCRIPT KILL or FUNCTION KILL; PICCOLO STATUS \
