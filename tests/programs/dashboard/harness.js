@@ -10,8 +10,13 @@ const exact = { exact: true };
 let page;
 const click = (name, within = page) => within.getByRole('button', { name, ...exact }).click();
 const see = (text, within = page) => within.getByText(text).first().waitFor();
-const go = (name) => page.getByRole('link', { name, ...exact }).click();
 const row = (text) => page.getByRole('row').filter({ hasText: text });
+
+// The view changes only at the `hashchange` event, after the click has returned.
+async function go(name) {
+  await page.getByRole('link', { name, ...exact }).click();
+  await page.locator('a[aria-current="page"]', { hasText: name }).waitFor({ state: 'attached' });
+}
 
 async function logIn(user, secret) {
   await page.getByLabel('User').fill(user);
