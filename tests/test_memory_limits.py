@@ -388,7 +388,7 @@ def test_reads_cannot_exhaust_the_memory(make_node):
     with node.connect() as connection:
         # In one packet: a read that arrives alone meets `redis.output_buffer_limit` instead.
         connection.send(encode("INCR", "n") + encode(*repeated) + encode("INCR", "n"))
-        assert [str(connection.reply())[:3] for _ in range(3)] == ["1", "OOM", "2"]
+        assert [str(connection.reply())[:3] for _ in range(3)] == ["1", "OOM", "TRY"]
     assert accepted(client, [("EVAL_RO", "return #redis.call(unpack(ARGV))", 0, *repeated)]) == 0
     for value in "i", "{}", "string.rep('x', 1000) .. i":
         with pytest.raises(redis.OutOfMemoryError):

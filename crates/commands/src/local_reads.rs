@@ -5,7 +5,8 @@
 //! two waits for an entry with a later stamp.
 
 use base::{Db, Timestamp};
-use command::estimate::transient::{SHORT_OF_MEMORY, limit};
+use command::estimate::transient::{SHORT_OF_MEMORY, limit, limit_again};
+use command::reply::NO_MEMORY;
 use command::{Categories, Command, Reply, Traits};
 use datatypes::sort;
 use keyspace::Keyspace;
@@ -49,7 +50,8 @@ fn looks_at_unsettled(
     may_look_at_all || keys.any(|key| !keyspace.is_key_settled(db, args[key], now))
 }
 
-/// A copy of the reply to a read, or `OOM`. If it `can_wait`, it also needs spare memory, or gets [`SHORT_OF_MEMORY`].
+/// A copy of the reply to a read, or `OOM`. If it `can_wait`, it also needs spare memory, or gets [`SHORT_OF_MEMORY`] if a
+/// retry may help.
 #[inline]
 pub fn own_read(
     keyspace: &Keyspace,
@@ -63,7 +65,14 @@ pub fn own_read(
         && !base::spare::covers(reply.memory_bytes())
         && (is_of_client() || command.id == cross::step::STEP.id)
     {
-        return SHORT_OF_MEMORY;
+        let never_fits = is_of_client()
+            && !matches!(reply, Reply::Bulk(_))
+            && reply.memory_bytes() > limit_again(keyspace, keyspace.free_memory());
+        return if never_fits {
+            NO_MEMORY
+        } else {
+            SHORT_OF_MEMORY
+        };
     }
     reply.into_owned_within(|| match is_of_client() {
         true => limit(keyspace),
