@@ -155,12 +155,12 @@ def test_the_smallest_replica_survives_and_restarts_without_maxmemory(make_clust
     small.kill()
     info = small.start("--threads", "2").client().info("memory")
     assert (info["process_memory_limit"], info["process_memory_limit_source"]) == (PROCESS_LIMIT, "rlimit")
-    assert {guard(node) // MIB for node in cluster.nodes} == {283}
+    assert {guard(node) // MIB for node in cluster.nodes} == {216}
     client = leader.client()
-    assert accepted(client, bitmaps(200)) == 48
+    assert accepted(client, bitmaps(200)) == 37
     with pytest.raises(redis.OutOfMemoryError, match="memory_guard"):
         client.set("more", 1)
-    wait_until(lambda: len(local_keys(small)) == 48, "the small replica has the data")
+    wait_until(lambda: len(local_keys(small)) == 37, "the small replica has the data")
     small.kill()
     small.start("--threads", "2")
     assert client.delete("day:0") == 1

@@ -268,13 +268,13 @@ class Stress:
             client.result()
 
 
-@pytest.mark.parametrize("limit", [confine, cap])
+@pytest.mark.parametrize(("limit", "shards"), [(confine, 1), (confine, 4), (cap, 4)])
 @pytest.mark.heavy
-def test_capped_nodes_survive_large_requests_and_stalled_clients(make_cluster, bounded, limit):
+def test_capped_nodes_survive_large_requests_and_stalled_clients(make_cluster, bounded, limit, shards):
     bounded(int(SECONDS) + 2 * RESTART_SECONDS + REPLY_SECONDS)
     seed = int(os.environ.get("PICCOLO_SEED", random.getrandbits(32)))
     print(f"PICCOLO_SEED={seed}")
-    cluster = make_cluster(3, cluster__shards=4)
+    cluster = make_cluster(3, cluster__shards=shards)
     for node in cluster.nodes:
         limit(node).spawn("--threads", "2")
     cluster.wait_until_ok()

@@ -189,8 +189,10 @@ def test_a_pipeline_drains_a_full_node_but_deletes_nothing_unread(make_cluster, 
             replies = (connection.reply() for _ in calls)
             return [len(each) if isinstance(each, bytes) else str(each)[:3] for each in replies]
 
-        assert drain(("MGET", *keys)) == ["1", "TRY", "TRY"]
-        replies = drain(("MGET", *keys), writes=[("MULTI",), ("DEL", *keys), ("EXEC",)])
+        # Its reply exceeds the spare memory, though not the limit of a read before a write.
+        mget = "MGET", *keys, *keys[:50]
+        assert drain(mget) == ["1", "TRY", "TRY"]
+        replies = drain(mget, writes=[("MULTI",), ("DEL", *keys), ("EXEC",)])
         assert (replies[:2], connection.call("EXISTS", *keys)) == (["2", "TRY"], len(keys))
         assert drain(*(("GET", key) for key in keys)) == ["3", *[MIB] * len(keys), str(len(keys))]
     assert max(peak(node) for node in cluster.nodes) < PROCESS_LIMIT

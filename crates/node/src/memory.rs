@@ -17,7 +17,7 @@ use tiers::Tiers;
 
 /// The part of a process's memory that is left to buffers: a quarter, and at most this.
 const BUFFER_BYTES: usize = 512 << 20;
-/// With several replicated shards, half of a process's memory, and at most this, lies above the hard limit.
+/// With replicas, half of a process's memory, and at most this, lies above the hard limit.
 const CLUSTER_BYTES: usize = 512 << 20;
 
 /// See the module.
@@ -278,8 +278,8 @@ impl Limits {
         let older_bytes = usable / (shards + copies) * shards;
         if replicas > 1 && format.lacks(Feature::Tiering) {
             hard_bytes = hard_bytes.min(older_bytes);
-        } else if replicas > 1 && shards > 1 {
-            // Each shard applies large entries at its own time, and values that cross shards have several copies. An upgrade must not lower the limit.
+        } else if replicas > 1 {
+            // Large entries and replies have copies on their way between nodes and shards. An upgrade must not lower the limit.
             let kept_bytes = CLUSTER_BYTES.min(process_bytes / 2);
             hard_bytes = hard_bytes.min(older_bytes.max(process_bytes - kept_bytes));
         }
@@ -323,20 +323,20 @@ mod tests {
     fn the_guard_follows_the_smallest_and_the_fullest_replica() {
         assert_eq!(limits(0, 1, &[(1024, 0)]), [604, 672, 972]);
         let three = [(4096, 3800), (1024, 0), (8192, 0)];
-        assert_eq!(limits(0, 1, &three), [604, 672, 91]);
+        assert_eq!(limits(0, 1, &three), [460, 512, 91]);
         assert_eq!(limits_in(Format::V3, 0, 1, &three), [345, 384, 91]);
         assert_eq!(limits_in(Format::V3, 0, 16, &three), [604, 672, 91]);
     }
 
     #[test]
-    fn small_nodes_keep_more_free_for_several_shards_but_never_more_than_in_format_3() {
+    fn small_nodes_keep_more_free_for_replication_but_never_more_than_in_format_3() {
         assert_eq!(limits(0, 4, &[(1024, 0); 3])[..2], [460, 512]);
         assert_eq!(limits(0, 4, &[(1024, 0)])[..2], [604, 672]);
         for (shards, mib) in (1..40).flat_map(|it| (1..40).map(move |n| (it, n * 128))) {
             let (three, single) = ([(mib, 0); 3], limits(0, 1, &[(mib, 0)])[0]);
             let guard = limits(0, shards, &three)[0];
             assert!(guard >= limits_in(Format::V3, 0, shards, &three)[0]);
-            assert!(guard == single || shards > 1 && mib < 1536);
+            assert!(guard == single || mib < 1536);
         }
     }
 

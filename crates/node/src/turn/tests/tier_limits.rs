@@ -235,17 +235,14 @@ fn pinned_data_is_refused_or_evicted_at_the_memory_limit() {
 }
 
 #[test]
-fn only_a_node_without_tiering_reports_a_lower_guard_for_several_shards() {
-    for (disk, is_lower) in [(None, true), (LARGE_DISK, false)] {
+fn only_a_node_without_tiering_reports_a_lower_guard_for_replication() {
+    let kib = [None, LARGE_DISK].map(|disk| {
         let mut cluster = Cluster::new([disk; 3], &[]);
-        let [one, several] = [1, 4].map(|shards| {
-            cluster.memory.iter().for_each(|it| it.set_shards(shards));
-            (0..4).for_each(|_| cluster.tick());
-            let turn = &cluster.world.nodes[cluster.at[0]].turn;
-            turn.memory_guard_bytes().unwrap()
-        });
-        assert_eq!(several < one, is_lower);
-    }
+        (0..4).for_each(|_| cluster.tick());
+        let turn = &cluster.world.nodes[cluster.at[0]].turn;
+        turn.memory_guard_bytes().unwrap() >> 10
+    });
+    assert_eq!(kib, [3686, 4838]);
 }
 
 #[test]
