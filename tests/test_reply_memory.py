@@ -198,6 +198,20 @@ def test_a_pipeline_drains_a_full_node_but_deletes_nothing_unread(make_cluster, 
     assert max(peak(node) for node in cluster.nodes) < PROCESS_LIMIT
 
 
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_pipeline_does_not_delete_what_a_script_could_not_read(make_node, shards):
+    with make_node(cluster__shards=shards).start().connect(timeout=60) as connection:
+        connection.call("SETRANGE", "big", MIB - 1, "x")
+        read = "local s, t = redis.call('get', KEYS[1]), {} for i = 1, 130 do t[i] = s end return t"
+        # The second is too slow to share an entry.
+        for script in read, f"for i = 1, 1e7 do end {read}":
+            calls = ("INCR", "{big}count"), ("EVAL_RO", script, 1, "big"), ("DEL", "big")
+            connection.send(b"".join(command(*call) for call in calls))
+            assert [str(connection.reply())[:8] for _ in calls][1:] == ["ERR the ", "TRYAGAIN"]
+            assert connection.call("EXISTS", "big") == 1
+        assert connection.call("GET", "{big}count") == b"2"
+
+
 def test_a_pipeline_does_not_delete_what_is_too_long_for_a_reply(make_node):
     with make_node().start().connect() as connection:
         connection.call("SETRANGE", "big", MIB - 1, "x")

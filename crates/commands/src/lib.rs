@@ -60,7 +60,7 @@ pub mod import {
 
 /// The memory limits of replies.
 pub mod transient {
-    pub use crate::local_reads::own_read;
+    pub use crate::local_reads::{is_lost, is_lost_read, own_read};
     pub use command::estimate::transient::*;
     pub use command::reply::{LEAST_BYTES, NO_MEMORY};
 }

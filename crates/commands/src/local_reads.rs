@@ -5,13 +5,15 @@
 //! two waits for an entry with a later stamp.
 
 use base::{Db, Timestamp};
-use command::estimate::transient::{SHORT_OF_MEMORY, limit, limit_again};
+use command::estimate::transient::{SHORT_OF_MEMORY, is_too_large, limit, limit_again};
 use command::reply::NO_MEMORY;
 use command::{Categories, Command, Reply, Traits};
 use datatypes::sort;
 use keyspace::Keyspace;
 
 use crate::cross;
+use crate::scripts::guarded::LOGGED_RO;
+use crate::scripts::reply::TOO_LONG;
 
 /// Whether a read at `now` would tell of a key what no stamp has said yet. `args[0]` is the name.
 #[inline]
@@ -78,6 +80,18 @@ pub fn own_read(
         true => limit(keyspace),
         false => usize::MAX,
     })
+}
+
+/// Whether a call has failed for a lack of memory, or for the size of its reply.
+#[inline]
+pub fn is_lost(reply: &Reply<'_>) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with("OOM ") || text == TOO_LONG || is_too_large(reply))
+}
+
+/// Whether a read or a read-only script [is lost](is_lost). The writes behind it must not run: they may remove what it was to return.
+#[inline]
+pub fn is_lost_read(command: &Command, reply: &Reply<'_>) -> bool {
+    is_lost(reply) && (!command.handler.is_write() || command.id == LOGGED_RO.id)
 }
 
 #[cfg(test)]

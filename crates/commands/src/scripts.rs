@@ -13,7 +13,7 @@ pub(crate) mod guarded;
 pub(crate) mod help_text;
 pub(crate) mod no_writes;
 pub(crate) mod observer;
-mod reply;
+pub(crate) mod reply;
 pub(crate) mod running;
 mod server_commands;
 pub(crate) mod speculation;

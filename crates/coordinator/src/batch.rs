@@ -17,7 +17,7 @@ use commands::returned::may_hold_data;
 use commands::split::{self, Route};
 use commands::transaction::WATCH;
 use commands::watch::Question;
-use commands::{Command, Reply};
+use commands::{Command, Reply, transient};
 use shard::{Commands, Refusal, Response};
 
 use crate::cross::{Client, Context, Pipeline, Shared, blocking};
@@ -263,7 +263,7 @@ impl Batch {
     fn find_lost_read(&mut self) -> bool {
         let has_lost = |part: &Part| {
             let replies = part.outcome.as_deref().unwrap_or_default();
-            replies.iter().any(refusals::is_too_large)
+            replies.iter().any(transient::is_lost)
                 && part.has_lost_read(replies, self.needs_all_slots)
         };
         self.parts().iter().any(has_lost) || self.pipeline.stop_at_lost_read()
@@ -733,10 +733,10 @@ impl Part {
     /// `has_belief`: its first command checks the slot map, and has no reply among these.
     #[cold]
     fn has_lost_read(&self, replies: &[Reply<'_>], has_belief: bool) -> bool {
-        let mut are_reads = Vec::new();
-        (self.commands).for_each(|command, _, _| are_reads.push(!command.handler.is_write()));
-        let mut all = are_reads.into_iter().skip(has_belief.into()).zip(replies);
-        all.any(|(is_read, reply)| is_read && refusals::is_too_large(reply))
+        let mut commands = Vec::new();
+        (self.commands).for_each(|command, _, _| commands.push(command));
+        let mut all = commands.into_iter().skip(has_belief.into()).zip(replies);
+        all.any(|(command, reply)| transient::is_lost_read(command, reply))
     }
 
     /// Puts ids in the place of each `$` of an XREAD that waits: it wants what comes after now, whoever leads later.

@@ -12,7 +12,7 @@
 
 use std::borrow::Cow;
 
-use commands::{Reply, Spec, transient};
+use commands::{Reply, Spec};
 use shard::Refusal;
 
 /// A refusal with a text that is known beforehand.
@@ -92,12 +92,6 @@ pub(crate) const fn behind(refusal: Refusal) -> Reply<'static> {
     }
 }
 
-/// Whether it is an `OOM` error, or that for a reply of over 1 GiB.
-#[inline]
-pub fn is_too_large(reply: &Reply<'_>) -> bool {
-    matches!(reply, Reply::Error(text) if text.starts_with("OOM ") || transient::is_too_large(reply))
-}
-
 /// The refusal of a command that had no effect, whatever became of the request that was refused.
 pub(crate) const fn without_effect(refusal: Refusal) -> Refusal {
     match refusal {
@@ -118,7 +112,7 @@ pub(crate) const fn is_certain(refusal: Refusal) -> bool {
     }
 }
 
-/// The reply to the writes behind a read that [is too large](is_too_large). One of them may remove what it was to return.
+/// The reply to the writes behind a [lost read](commands::transient::is_lost_read). One of them may remove what it was to return.
 pub const BEHIND_LOST_READ: Reply<'static> = text(
     "TRYAGAIN an earlier read of the pipeline got OOM or was too large, so this command was not run; ask for less at once",
 );

@@ -192,7 +192,8 @@ pub(crate) struct Batch {
     guard: Guard,
     /// See [`WRITTEN_REPLY_BYTES`].
     written_reply_bytes: usize,
-    /// The writes of clients halt: the shard's time is wrong, or a script has halted for its trial and they may be of its pipeline.
+    /// The writes of clients halt: the shard's time is wrong, or they may be of the pipeline of a script that has halted for its trial,
+    /// or is a [lost read](transient::is_lost_read).
     is_halted: bool,
     /// The memory of the replies to the reads of earlier requests. They all exist at once.
     read_reply_bytes: usize,
@@ -524,7 +525,7 @@ impl Batch {
                 _ => apply(keyspace, command, args, context),
             };
             let applied = match cost::is_script(command) {
-                true => self.run_script(allowance, run)?,
+                true => self.run_script(command, allowance, run)?,
                 false => run(),
             };
             let reply_bytes = applied.reply.memory_bytes();
@@ -559,6 +560,7 @@ impl Batch {
 
     fn run_script(
         &mut self,
+        command: &Command,
         allowance: &mut usize,
         run: impl FnOnce() -> Applied,
     ) -> Option<Applied> {
@@ -572,6 +574,7 @@ impl Batch {
                 .ok()?,
         };
         self.note_halt(&applied);
+        self.is_halted |= transient::is_lost_read(command, &applied.reply);
         Some(applied)
     }
 

@@ -39,7 +39,7 @@ static GUARDED_RO: Command = Spec {
 
 /// Runs a call of a read-only variant as a write. It then has a [slice](super::watch::with_slice), and so can stand between the writes
 /// of a pipeline. Empty permissions allow everything.
-static LOGGED_RO: Command = Spec {
+pub(crate) static LOGGED_RO: Command = Spec {
     name: "logged_ro",
     cost: Cost::Of(|args, _, _| args[BEFORE + 1].len() * cost::COMPILED),
     ..GUARDED.spec

@@ -159,6 +159,9 @@ pub(super) fn of_value(
     (left > 0).then_some(reply)
 }
 
+/// The error for a reply that no memory would allow.
+pub(crate) const TOO_LONG: &str = "ERR the script's reply exceeds 128 MiB. Its writes were rolled back; split the work into several calls";
+
 /// The error for a reply that is too large.
 pub(super) fn too_large(keyspace: &Keyspace) -> Reply<'static> {
     Reply::refusal(match keyspace.format() {
@@ -168,9 +171,7 @@ pub(super) fn too_large(keyspace: &Keyspace) -> Reply<'static> {
         format if format.lacks(Feature::ResultBudgets) => {
             "ERR the script was run, but its reply exceeds 128 MiB and is left out"
         }
-        _ => {
-            "ERR the script's reply exceeds 128 MiB. Its writes were rolled back; split the work into several calls"
-        }
+        _ => TOO_LONG,
     })
 }
 

@@ -20,7 +20,7 @@ use commands::blocking::Wait;
 use commands::cross::{self, Halt, batch};
 use commands::split::{self, Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
-use commands::{Command, Flags, Reply, Role, growth, returned};
+use commands::{Command, Flags, Reply, Role, growth, returned, transient};
 use shard::{Commands, HangUp, Refusal};
 
 use self::blocking::Ahead;
@@ -250,7 +250,7 @@ impl Pipeline {
     /// See [`Batch::stop_at_lost_read`](crate::Batch::stop_at_lost_read).
     #[inline]
     pub(crate) fn stop_at_lost_read(&mut self) -> bool {
-        let is_lost = self.replies.iter().any(refusals::is_too_large)
+        let is_lost = self.replies.iter().any(transient::is_lost)
             && (self.replies.iter().zip(Call::all(&self.bytes)))
                 .any(|(reply, call)| is_lost_read((reply, &call)));
         if is_lost && self.is_paused {
@@ -714,7 +714,7 @@ fn written(calls: &[Call<'_>]) -> usize {
 }
 
 fn is_lost_read((reply, call): (&Reply<'_>, &Call<'_>)) -> bool {
-    refusals::is_too_large(reply) && !is_write(call)
+    transient::is_lost_read(call.command, reply)
 }
 
 /// Whether it is a read-only script in the form of a write.

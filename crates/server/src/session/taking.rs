@@ -267,7 +267,7 @@ impl Taking<'_> {
         }
         match taken {
             Taken::Reply(reply) => {
-                if refusals::is_too_large(&reply) && !command.handler.is_write() {
+                if commands::transient::is_lost_read(command, &reply) {
                     session.state.fence.raise(refusals::BEHIND_LOST_READ);
                 }
                 session.reply_unless(&reply, self.output, |bytes| !base::spare::covers(bytes));

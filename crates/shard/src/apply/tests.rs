@@ -236,6 +236,24 @@ fn a_script_whose_reply_is_too_large_removes_nothing() {
 }
 
 #[test]
+fn writes_halt_behind_a_read_only_script_whose_reply_is_too_large() {
+    let script = "local~v,t=redis.call('get','a'),{}~for~i=1,130~do~t[i]=v~end~return~t";
+    for (script, replies) in [
+        (script, "1 ERR the script's reply exceeds 128 MiB, 1 halt"),
+        ("return~{err='ERR~own'}", "1 ERR own, 1 =1"),
+    ] {
+        let mut commands = Commands::default();
+        for_each_call(&format!("eval_ro {script} 0"), |command, args| {
+            let (logged, args) = commands::logged_script(command, args);
+            commands.push(logged, Db::default(), &args);
+        });
+        for_each_call("del a", |it, args| commands.push(it, Db::default(), args));
+        let mut replicas = Replicas::new(Format::LATEST, "set a BIG");
+        assert_eq!(replicas.apply(commands), replies);
+    }
+}
+
+#[test]
 fn a_worker_runs_the_reads_behind_a_script() {
     let reads = pipeline("eval_ro return~1 0;exists key;eval_ro return~2 0;");
     let now = Timestamp::from_millis(1);
