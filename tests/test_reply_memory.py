@@ -212,6 +212,25 @@ def test_a_pipeline_does_not_delete_what_a_script_could_not_read(make_node, shar
         assert connection.call("GET", "{big}count") == b"2"
 
 
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_pipeline_does_not_delete_what_it_has_built_and_could_not_read(make_node, shards):
+    node = cap(make_node(cluster__shards=shards)).start("--threads", "2")
+    guard(node)
+    with node.connect(timeout=60) as connection:
+        push = "local t = {} for i = 1, 5000 do t[i] = '1' end for i = 1, 1200 do redis.call('rpush', KEYS[1], unpack(t)) end"
+        connection.call("EVAL", push, 1, "{a}list")
+        rename = "return redis.call('rename', KEYS[1], KEYS[2])"
+        for builds in [
+            [("COPY", "{a}list", "{a}taken"), ("DEL", "{a}list")],
+            [("EVAL", rename, 2, "{a}list", "{a}taken")],
+            [("MULTI",), ("RENAME", "{a}list", "{a}taken"), ("EXEC",)],
+        ]:
+            calls = *builds, ("LRANGE", "{a}taken", 0, -1), ("DEL", "{a}taken")
+            connection.send(b"".join(command(*call) for call in calls))
+            assert [str(connection.reply())[:3] for _ in calls][-2:] == ["OOM", "TRY"]
+            assert connection.call("RENAME", "{a}taken", "{a}list") == "OK"
+
+
 def test_a_pipeline_does_not_delete_what_is_too_long_for_a_reply(make_node):
     with make_node().start().connect() as connection:
         connection.call("SETRANGE", "big", MIB - 1, "x")

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Smaller amounts are always granted, so that ordinary requests go on.
-const GRANTED_BYTES: usize = 4 << 20;
+pub const GRANTED_BYTES: usize = 4 << 20;
 
 /// A tenth of the limit, and at most this or half of what is free, is kept for work that cannot be refused.
 const KEPT_BYTES: usize = 128 << 20;

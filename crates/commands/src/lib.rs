@@ -68,7 +68,7 @@ pub mod transient {
 pub use command::apply::apply;
 pub use command::argument;
 pub use command::estimate::reach::{SHORT_BYTES, effort};
-pub use command::estimate::{cost, growth, returned};
+pub use command::estimate::{cost, filled, growth, returned};
 pub use command::reply::damaged;
 pub use command::spec::unknown_command;
 pub use command::{

@@ -4,7 +4,7 @@ use base::{Feature, Format, Rng, Timestamp, varint};
 use keyspace::{Budget, ShardState, TierBudget};
 
 pub use crate::cross::logged::{decode, decode_logged};
-pub use command::codec::{LogError, encode};
+pub use command::codec::{LogError, encode, ids};
 
 const CORRECTS_TIME: u8 = 1;
 const HAS_TIER: u8 = 2;

@@ -5,12 +5,14 @@ use base::Db;
 use keyspace::{Entry, Keyspace, Kind, ShardState, View, tier};
 
 use crate::argument::{is, parse_integer};
+use crate::estimate::filled::Filled;
 use crate::estimate::reach::{SHORT_BYTES, asked, is_bounded};
 use crate::reply::ELEMENT_BYTES;
-use crate::spec::{Command, Cost, Flags, KeyFlags, Reach, Returns, runs_script};
+use crate::spec::{Command, Flags, KeyFlags, Reach, Returns, Spec, runs_script};
+use crate::split::Split;
 
 /// A smaller reply is not worth a closer estimate.
-const SMALL_BYTES: usize = 64 << 10;
+pub(super) const SMALL_BYTES: usize = 64 << 10;
 
 /// Whether the reply to a call can hold stored data, or anything else that is far larger than its arguments.
 pub fn may_hold_data(command: &Command, args: &[&[u8]]) -> bool {
@@ -57,63 +59,70 @@ pub fn by_pop(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) ->
     first.map_or(0, |entry| of_elements(keyspace, entry, count))
 }
 
-/// The expected memory of the reply to a read. An absent key counts as `absent_bytes` if the read may return all of it.
+/// The expected memory of the reply to a read, behind the writes that have `filled` keys; `usize::MAX` if nothing bounds it.
+#[inline]
 pub fn by_read(
     state: &ShardState,
     (command, db, args): (&Command, Db, &[&[u8]]),
-    absent_bytes: usize,
+    filled: &Filled,
 ) -> usize {
-    let spec = &command.spec;
-    if spec.returns == Returns::Strings {
-        let len = |key| {
-            state
-                .entry(db, key)
-                .map_or(Some(absent_bytes), |it| it.string_len())
-        };
-        let sizes = args[1..]
-            .iter()
-            .map(|key| len(key).unwrap_or(0) + ELEMENT_BYTES);
-        return sizes.fold(0, usize::saturating_add);
+    if command.spec.returns != Returns::Strings {
+        return of_keys(state, (&command.spec, db, args), filled);
     }
+    args[1..].iter().fold(0, |sum: usize, key| {
+        let stored = state.entry(db, key).and_then(|it| it.string_len());
+        let bytes = match filled.is_empty() {
+            true => stored.unwrap_or(0),
+            false => stored.unwrap_or(0).max(filled.of_elements(key, 1)),
+        };
+        sum.saturating_add(bytes).saturating_add(ELEMENT_BYTES)
+    })
+}
+
+fn of_keys(state: &ShardState, (spec, db, args): (&Spec, Db, &[&[u8]]), filled: &Filled) -> usize {
     let Some(last_key) = (spec.key_positions(args).last()).filter(|_| !runs_script(spec)) else {
         return 0;
     };
-    let is_part = spec.flags.contains(Flags::FAST) || is_bounded(spec.reach, args, last_key);
-    let count = match spec.flags.contains(Flags::FAST) {
-        true => None,
-        false => (tier::peek(|| (spec.members)(args, state, db)).flatten())
-            .or_else(|| asked(spec.reach, args, last_key)),
-    };
-    let count = count.unwrap_or(if is_part { args.len() - 1 } else { usize::MAX });
+    if follows_patterns(spec, args) {
+        return usize::MAX;
+    }
+    let is_fast = spec.flags.contains(Flags::FAST);
+    let is_part = is_fast || is_bounded(spec.reach, args, last_key);
+    let asked = (!is_fast).then(|| asked(spec.reach, args, last_key));
+    let asked = (asked.flatten()).unwrap_or(if is_part { args.len() - 1 } else { usize::MAX });
     let repeats = matches!((spec.reach, args), (Reach::Sample, [_, _, [b'-', ..], ..]));
-    let of_key = |key: usize| match state.entry(db, args[key]) {
-        None => absent_bytes * usize::from(!is_part),
+    let sum = |count, of_key: &dyn Fn(&[u8], usize) -> usize| {
+        let (count, times) = if repeats { (1, count) } else { (count, 1) };
+        let sizes = spec.key_positions(args).map(|at| of_key(args[at], count));
+        sizes.fold(0, usize::saturating_add).saturating_mul(times)
+    };
+    let members = (!is_fast).then(|| tier::peek(|| (spec.members)(args, state, db)));
+    let count = members.flatten().flatten().unwrap_or(asked);
+    let mut bytes = sum(count, &|key, count| match state.entry(db, key) {
+        None => 0,
         // These do not consist of elements that a read returns.
         Some(entry) if is_part && matches!(entry.kind(), Kind::String | Kind::Extension) => 0,
         Some(entry) => {
-            let (count, times) = if repeats { (1, count) } else { (count, 1) };
             let if_cold = entry.data_bytes() * usize::from(!is_part);
-            let bytes = tier::peek(|| of_elements(state, entry, count));
-            bytes.map_or(if_cold, |bytes| bytes.saturating_mul(times))
+            tier::peek(|| of_elements(state, entry, count)).unwrap_or(if_cold)
         }
-    };
-    let bytes = (spec.key_positions(args).map(of_key)).fold(0, usize::saturating_add);
-    match spec.reach {
-        // A short effort bounds the reply. Text counts a quarter in it.
-        Reach::Of(effort) if bytes > SMALL_BYTES => {
-            let short = tier::peek(|| effort(args, state, db)).filter(|it| *it <= SHORT_BYTES);
-            short.map_or(bytes, |effort| bytes.min(4 * effort))
-        }
-        _ => bytes,
+    });
+    // A short effort bounds the reply. Text counts a quarter in it.
+    if let Reach::Of(effort) = spec.reach
+        && bytes > SMALL_BYTES
+        && let Some(effort @ ..=SHORT_BYTES) = tier::peek(|| effort(args, state, db))
+    {
+        bytes = bytes.min(4 * effort);
+    }
+    match filled.is_empty() {
+        true => bytes,
+        false => bytes.max(sum(asked, &|key, count| filled.of_elements(key, count))),
     }
 }
 
-/// The memory of a reply with all of the value that a write gives another name; 0 for other writes.
-pub fn renamed(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -> usize {
-    let source = matches!(command.spec.cost, Cost::Renaming).then(|| keyspace.entry(db, args[1]));
-    source.flatten().map_or(0, |entry| {
-        tier::peek(|| of_elements(keyspace, entry, usize::MAX)).unwrap_or(entry.data_bytes())
-    })
+/// Whether it is a SORT whose result may have other values than those of its key, or these several times.
+pub(super) fn follows_patterns(spec: &Spec, args: &[&[u8]]) -> bool {
+    spec.split == Split::ByPattern && args[2..].iter().any(|arg| is(arg, "get"))
 }
 
 /// The memory of a reply with up to `count` average elements of a value.

@@ -1,6 +1,7 @@
 //! Keeps a write out of the log if the reads before it in its request may not fit into memory.
 
 use base::Feature;
+use base::spare::GRANTED_BYTES;
 use commands::cross::Halt;
 use commands::transient::LEAST_BYTES;
 use keyspace::Budget;
@@ -9,9 +10,6 @@ use shard::Request;
 use crate::turn::guests::is_guest;
 use crate::turn::routes::answered;
 use crate::turn::{Outside, Turn};
-
-/// The reads of a request may always take this much, whatever the requests before it take.
-const GRANTED_BYTES: usize = 4 << 20;
 
 impl Turn {
     /// Answers those of the `writes` with [`Halt::Divide`]. `budget` is that of their entry.

@@ -110,6 +110,24 @@ fn only_the_reads_of_most_of_a_large_list_divide_a_request() {
     for (calls, first) in [
         ("lrange l 0 -1;del l;".to_owned(), Some(1)),
         ("rename l m;lrange m 0 -1;del m;".to_owned(), Some(1)),
+        ("copy l m;lrange m 0 -1;del m;".to_owned(), Some(1)),
+        (
+            "rename l m;rename m o;lrange o 0 2999999;del o;".to_owned(),
+            Some(2),
+        ),
+        ("move l 1;lrange l 0 -1;del l;".to_owned(), Some(1)),
+        ("swapdb 0 1;lrange m 0 -1;del m;".to_owned(), Some(1)),
+        ("eval return 2 l m;lrange m 0 -1;del m;".to_owned(), Some(1)),
+        (
+            "sort s get * store m;lrange m 0 -1;del m;".to_owned(),
+            Some(1),
+        ),
+        ("sort_ro s get *;del l;".to_owned(), Some(1)),
+        ("sunionstore t s s;smembers t;del t;".repeat(100), None),
+        (
+            "eval return 2 l m;lrange m 0 9;hgetall h;del m;".repeat(100),
+            None,
+        ),
         ("srandmember s -4000000;del s;".to_owned(), Some(1)),
         ("bf.exists f a;bf.add f a;".repeat(100), None),
         ("srandmember s 4000000;incr n;".to_owned(), None),
