@@ -203,13 +203,25 @@ def test_a_pipeline_does_not_delete_what_a_script_could_not_read(make_node, shar
     with make_node(cluster__shards=shards).start().connect(timeout=60) as connection:
         connection.call("SETRANGE", "big", MIB - 1, "x")
         read = "local s, t = redis.call('get', KEYS[1]), {} for i = 1, 130 do t[i] = s end return t"
-        # The second is too slow to share an entry.
-        for script in read, f"for i = 1, 1e7 do end {read}":
-            calls = ("INCR", "{big}count"), ("EVAL_RO", script, 1, "big"), ("DEL", "big")
+        # With several shards, these would commit together with what follows.
+        counts = [("EVAL", "return redis.call('incr', KEYS[1])", 1, f"count{number}") for number in range(20)]
+
+        def check(read, before=counts[:1]):
+            calls = *before, read, ("DEL", "big")
             connection.send(b"".join(command(*call) for call in calls))
-            assert [str(connection.reply())[:8] for _ in calls][1:] == ["ERR the ", "TRYAGAIN"]
+            assert [str(connection.reply())[:8] for _ in calls][-2:] == ["ERR the ", "TRYAGAIN"]
             assert connection.call("EXISTS", "big") == 1
-        assert connection.call("GET", "{big}count") == b"2"
+
+        check(("EVAL_RO", read, 1, "big"))
+        check(("EVAL_RO", read, 1, "big"), counts)
+        check(("MGET", *["big"] * 1025), counts)
+        check(("EVAL_RO", CALL, 1, "big", "MGET", *["big"] * 1025))
+        # It is too slow to share an entry.
+        check(("EVAL_RO", f"for i = 1, 1e7 do end {read}", 1, "big"))
+        check(("EVAL_RO", read.replace("130 do t[i] = s", "200 do t[i] = redis.call('get', KEYS[1])"), 1, "big"))
+        connection.call("CONFIG", "SET", "script-max-memory", "64mb")
+        check(("EVAL_RO", read.replace("t[i] = s", "t[i] = s .. i").replace("130", "100"), 1, "big"))
+        assert connection.call("GET", "count0") == b"7"
 
 
 @pytest.mark.parametrize("shards", [1, 2])

@@ -5,13 +5,14 @@
 //! two waits for an entry with a later stamp.
 
 use base::{Db, Timestamp};
-use command::estimate::transient::{SHORT_OF_MEMORY, is_too_large, limit, limit_again};
+use command::estimate::transient::{SHORT_OF_MEMORY, limit, limit_again};
 use command::reply::NO_MEMORY;
 use command::{Categories, Command, Reply, Traits};
 use datatypes::sort;
 use keyspace::Keyspace;
 
 use crate::cross;
+use crate::scripts::ENDED;
 use crate::scripts::guarded::LOGGED_RO;
 use crate::scripts::reply::TOO_LONG;
 
@@ -82,10 +83,19 @@ pub fn own_read(
     })
 }
 
-/// Whether a call has failed for a lack of memory, or for the size of its reply.
+/// Whether a call has failed for a lack of memory, or for the size of its data.
 #[inline]
 pub fn is_lost(reply: &Reply<'_>) -> bool {
-    matches!(reply, Reply::Error(text) if text.starts_with("OOM ") || text == TOO_LONG || is_too_large(reply))
+    matches!(reply, Reply::Error(text) if text.starts_with("OOM ") || exceeds_limit(reply, text))
+}
+
+#[cold]
+fn exceeds_limit(reply: &Reply<'_>, text: &str) -> bool {
+    // A script adds its name to the error of a call.
+    matches!(&command::reply::TOO_LONG, Reply::Error(start) if text.starts_with(&**start))
+        || *reply == cross::step::MOVES_TOO_MUCH
+        || text == TOO_LONG
+        || text.starts_with(ENDED) && text.contains("script-max-memory")
 }
 
 /// Whether a read or a read-only script [is lost](is_lost). The writes behind it must not run: they may remove what it was to return.

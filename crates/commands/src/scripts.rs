@@ -459,6 +459,9 @@ fn out_of_memory(need: &str, name: &str) -> Reply<'static> {
     ))
 }
 
+/// The start of the error for a script that has reached the limit of a setting.
+pub(crate) const ENDED: &str = "ERR the script was ended: it needs more than";
+
 /// The error for a script or a function that did not come to its end.
 fn ended(failure: &Failure, name: &str, limits: Limits) -> Reply<'static> {
     let at_limit = |need: String, setting: &str| {
@@ -467,7 +470,7 @@ fn ended(failure: &Failure, name: &str, limits: Limits) -> Reply<'static> {
             false => ("were rolled back", "use CONFIG SET to raise"),
         };
         Reply::error(format_args!(
-            "ERR the script was ended: it needs more than {need}. Its writes {writes}; split the work into \
+            "{ENDED} {need}. Its writes {writes}; split the work into \
              several calls, or {remedy} {setting}. script: {name}"
         ))
     };

@@ -192,8 +192,8 @@ pub(crate) struct Batch {
     guard: Guard,
     /// See [`WRITTEN_REPLY_BYTES`].
     written_reply_bytes: usize,
-    /// The writes of clients halt: the shard's time is wrong, or they may be of the pipeline of a script that has halted for its trial,
-    /// or is a [lost read](transient::is_lost_read).
+    /// The writes of clients halt: the shard's time is wrong, or a script has halted for its trial or is a
+    /// [lost read](transient::is_lost_read), and they may be of its pipeline.
     is_halted: bool,
     /// The memory of the replies to the reads of earlier requests. They all exist at once.
     read_reply_bytes: usize,

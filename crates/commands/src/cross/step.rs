@@ -40,6 +40,11 @@ pub use self::messages::{Mode, OWN_SLOTS, Progress, Step, Stop};
 /// The limit of a transaction's commands, and of the replies that one command's speculation records.
 pub const BYTES_MAX: usize = 192 << 20;
 
+/// The error for a command that exceeds [`BYTES_MAX`].
+pub const MOVES_TOO_MUCH: Reply<'static> = Reply::refusal(
+    "ERR the command moves more than 192 MiB between shards; nothing was written; split it up, or give its keys one {tag}",
+);
+
 /// The memory that a step may use for copies and new values: what the node has free, within these bounds.
 pub(crate) fn memory_limit(keyspace: &Keyspace) -> usize {
     keyspace.free_memory().clamp(64 << 20, 1 << 30)

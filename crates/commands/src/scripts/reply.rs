@@ -159,7 +159,7 @@ pub(super) fn of_value(
     (left > 0).then_some(reply)
 }
 
-/// The error for a reply that no memory would allow.
+/// The error for a reply over [`MAX_BYTES`].
 pub(crate) const TOO_LONG: &str = "ERR the script's reply exceeds 128 MiB. Its writes were rolled back; split the work into several calls";
 
 /// The error for a reply that is too large.

@@ -29,9 +29,7 @@ use crate::refusals::{self, text};
 /// The limit of the replies to a stretch of a pipeline. Each shard gets an equal part.
 const STRETCH_REPLY_BYTES: u64 = 256 << 20;
 
-const TOO_LARGE: Reply<'static> = text(
-    "ERR the command moves more than 192 MiB between shards; nothing was written; split it up, or give its keys one {tag}",
-);
+const TOO_LARGE: Reply<'static> = cross::step::MOVES_TOO_MUCH;
 const NO_MEMORY: Reply<'static> = text(
     "OOM the command needs more than 1 GiB, or than a node has free, to run across shards; nothing was written; split it up, or give its keys one {tag}",
 );
@@ -240,6 +238,9 @@ impl Plan {
             if replies.is_empty() {
                 replies = self.speculate(context, rest).await?;
             }
+            if loses_read(rest, &replies, context.is_stretch) {
+                return Err(Failure::Error(NO_MEMORY));
+            }
             known_bytes += replies.iter().map(Reply::size_bytes).sum::<usize>();
             if known_bytes > BYTES_MAX && calls.len() > 1 {
                 return Err(Failure::Error(TOO_LARGE));
@@ -424,6 +425,16 @@ fn has<H>(context: &Context<'_, H>, feature: Feature) -> bool {
 /// For the reply to a step that is no [`Progress`].
 fn failure_of_step(reply: Reply<'static>) -> Failure {
     Halt::of(&reply).map_or(Failure::Error(reply), Failure::Halted)
+}
+
+/// Whether a write follows a lost read among the first calls, which have these replies. As on one shard, a script does not stop a MULTI.
+fn loses_read(calls: &[Call<'_>], replies: &[Reply<'_>], is_stretch: bool) -> bool {
+    let is_lost = |(call, reply): (&Call<'_>, _)| {
+        commands::transient::is_lost_read(call.command, reply)
+            && (is_stretch || !cross::runs_script(&call.command.spec))
+    };
+    let first = calls.iter().zip(replies).position(is_lost);
+    first.is_some_and(|at| (calls[at + 1..].iter()).any(|it| it.command.handler.is_write()))
 }
 
 fn calls_function(call: &Call<'_>) -> bool {
