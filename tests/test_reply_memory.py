@@ -6,6 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from support.memory_cap import shown_limit
 from support.resp import ReplyError, command
 from support.waiting import wait_until
 from test_memory_limits import MIB, PROCESS_LIMIT, cap, guard, peak
@@ -241,6 +242,19 @@ def test_a_pipeline_does_not_delete_what_it_has_built_and_could_not_read(make_no
             connection.send(b"".join(command(*call) for call in calls))
             assert [str(connection.reply())[:3] for _ in calls][-2:] == ["OOM", "TRY"]
             assert connection.call("RENAME", "{a}taken", "{a}list") == "OK"
+
+
+def test_a_read_before_a_write_needs_memory_for_its_copy_too(make_node):
+    node = make_node()
+    node.enter = shown_limit(PROCESS_LIMIT)
+    guard(node.start("--threads", "2"))
+    with node.connect(timeout=60) as connection:
+        for field in range(1600):
+            connection.call("HSET", "hash", field, b"x" * 100_000)
+        calls = ("INCR", "count"), ("HMGET", "hash", *range(1600)), ("DEL", "hash")
+        connection.send(b"".join(command(*call) for call in calls))
+        assert [str(connection.reply())[:3] for _ in calls] == ["1", "OOM", "TRY"]
+    assert peak(node) < PROCESS_LIMIT
 
 
 def test_a_pipeline_does_not_delete_what_is_too_long_for_a_reply(make_node):

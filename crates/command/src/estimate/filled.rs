@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use base::Db;
-use keyspace::{Keyspace, tier};
+use keyspace::{Keyspace, Kind};
 
-use crate::estimate::returned::{SMALL_BYTES, follows_patterns, of_elements};
+use crate::estimate::returned::{SMALL_BYTES, follows_patterns, of_any};
 use crate::spec::{Command, Cost, Role, Spec};
 
 /// Each of the keys, in any database, may get the content of all of them.
@@ -15,7 +15,7 @@ use crate::spec::{Command, Cost, Role, Spec};
 pub struct Filled {
     keys: BTreeSet<Vec<u8>>,
     has_all_keys: bool,
-    /// The memory of a reply with all of that content, and with the largest of the keys' average elements.
+    /// The memory of a reply with all of that content, and with the largest of the average elements of its collections.
     bytes: usize,
     element_bytes: usize,
 }
@@ -24,7 +24,8 @@ impl Filled {
     /// Whether a write of that kind may give a key more than its arguments.
     #[inline]
     pub fn concerns(spec: &Spec) -> bool {
-        spec.keys.len() > 1
+        let moves_one = matches!(spec.role, Role::MoveElement | Role::MoveMember);
+        spec.keys.len() > 1 && !moves_one
             || spec.counts_keys()
             || spec.queued.is_some()
             || spec.role == Role::SwapDb
@@ -46,16 +47,23 @@ impl Filled {
         }
         self.has_all_keys |= spec.role == Role::SwapDb;
         let is_unknown = self.has_all_keys || follows_patterns(spec, args);
-        let (mut bytes, mut element_bytes) = (if is_unknown { usize::MAX } else { 0 }, 1);
-        let mut has_filled_source = false;
         let keys = || spec.key_positions(args).map(|at| args[at]);
+        if spec.counts_keys() && keys().nth(1).is_none() {
+            return;
+        }
+        let (mut bytes, mut element_bytes) = match is_unknown {
+            true => (usize::MAX, usize::MAX),
+            false => (0, 1),
+        };
+        let mut has_filled_source = false;
         for key in keys() {
             if self.keys.contains(key) {
                 has_filled_source = true;
             } else if let Some(entry) = keyspace.entry(db, key) {
-                let warm = |count| tier::peek(|| of_elements(keyspace, entry, count));
-                bytes = bytes.saturating_add(warm(usize::MAX).unwrap_or(entry.data_bytes()));
-                element_bytes = element_bytes.max(warm(1).unwrap_or(0));
+                bytes = bytes.saturating_add(of_any(keyspace, entry, usize::MAX));
+                if !matches!(entry.kind(), Kind::String | Kind::Extension) {
+                    element_bytes = element_bytes.max(of_any(keyspace, entry, 1));
+                }
             }
         }
         if has_filled_source || bytes > SMALL_BYTES {
@@ -65,15 +73,16 @@ impl Filled {
         }
     }
 
-    /// Whether no write has filled a key.
+    /// The memory of a reply with up to `count` of the elements that any of the keys may have got.
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
-        self.bytes == 0
-    }
-
-    /// The memory of a reply with up to `count` of the elements that the key may have got.
-    pub(super) fn of_elements(&self, key: &[u8], count: usize) -> usize {
-        match self.has_all_keys || self.keys.contains(key) {
+    pub(super) fn of_elements(
+        &self,
+        mut keys: impl Iterator<Item = impl AsRef<[u8]>>,
+        count: usize,
+    ) -> usize {
+        match self.has_all_keys
+            || self.bytes > 0 && keys.any(|key| self.keys.contains(key.as_ref()))
+        {
             true => self.bytes.min(count.saturating_mul(self.element_bytes)),
             false => 0,
         }

@@ -37,12 +37,13 @@ impl Commands {
             begun_bytes: free_bytes.saturating_add(transient::LEAST_BYTES),
             spare_bytes,
             budget: ReadBudget::default(),
+            shared_bytes: 0,
             filled: Filled::default(),
         };
         if self.reads_fit_as_stored(state, &mut expected) {
             return Ok(expected.budget.memory_bytes());
         }
-        expected.budget = ReadBudget::default();
+        (expected.budget, expected.shared_bytes) = (ReadBudget::default(), 0);
         let (mut position, mut written, mut pinned_bytes) = (0, 0, 0);
         let (mut exceeds, mut first) = (false, None);
         self.for_each(|command, db, args| {
@@ -86,6 +87,8 @@ struct Expected {
     begun_bytes: usize,
     spare_bytes: usize,
     budget: ReadBudget,
+    /// How much of [`returned::Read::shared_bytes`] is in the budget.
+    shared_bytes: usize,
     filled: Filled,
 }
 
@@ -96,11 +99,16 @@ impl Expected {
         if commands::by_id(call.0.id).is_none() {
             return true;
         }
-        let bytes = returned::by_read(state, call, &self.filled);
+        let read = returned::by_read(state, call, &self.filled);
+        let new_bytes = read.shared_bytes.saturating_sub(self.shared_bytes);
+        let bytes = read.own_bytes.max(new_bytes);
+        self.shared_bytes += new_bytes;
         let before = self.budget.memory_bytes();
         let fits = before <= self.begun_bytes
             && !self.budget.is_spent(state)
-            && bytes <= self.read_bytes.min(self.spare_bytes.saturating_sub(before));
+            && read.own_bytes.max(read.shared_bytes) <= self.read_bytes
+            // Each reply is copied to the client's buffer, and then freed.
+            && bytes.saturating_mul(2) <= self.spare_bytes.saturating_sub(before);
         self.budget.expect(bytes);
         fits
     }

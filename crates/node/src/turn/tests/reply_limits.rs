@@ -85,12 +85,17 @@ fn a_request_is_divided_before_a_write_whose_reads_may_not_fit() {
         ("get a;".repeat(5) + "incr n;", None),
         ("get a;".repeat(8) + "del a;", Some(8)),
         ("get a;expire a 99;".repeat(8), Some(10)),
+        ("sort_ro l get *;get a;del a;".to_owned(), Some(2)),
         (
             "incr n;".to_owned() + &"get a;".repeat(6) + "del a;",
             Some(1),
         ),
         (
             "strlen a;getbit a 1;getrange a 0 9;incr n;".repeat(20),
+            None,
+        ),
+        (
+            "eval return 7 a b c d e f g;getbit a 1;incr n;".repeat(20),
             None,
         ),
     ] {
@@ -105,6 +110,10 @@ fn only_the_reads_of_most_of_a_large_list_divide_a_request() {
     for _ in 0..30 {
         call(&mut world, at, &[&push]);
     }
+    let push = [&["rpush", "q"], &push[2..]].concat();
+    for _ in 0..8 {
+        call(&mut world, at, &[&push]);
+    }
     call(&mut world, at, &[&["sadd", "s", "1"]]);
     call(&mut world, at, &[&["bf.reserve", "f", "0.01", "9000000"]]);
     for (calls, first) in [
@@ -116,13 +125,23 @@ fn only_the_reads_of_most_of_a_large_list_divide_a_request() {
             Some(2),
         ),
         ("move l 1;lrange l 0 -1;del l;".to_owned(), Some(1)),
-        ("swapdb 0 1;lrange m 0 -1;del m;".to_owned(), Some(1)),
+        ("swapdb 0 1;lrange m 0 9;del m;".to_owned(), Some(1)),
+        ("sort_ro l limit 0 10;del l;".to_owned(), Some(1)),
         ("eval return 2 l m;lrange m 0 -1;del m;".to_owned(), Some(1)),
         (
             "sort s get * store m;lrange m 0 -1;del m;".to_owned(),
             Some(1),
         ),
-        ("sort_ro s get *;del l;".to_owned(), Some(1)),
+        (
+            "sort_ro q by nosort get # get # get #;del q;".to_owned(),
+            Some(1),
+        ),
+        ("sort_ro s get # get *;incr n;".repeat(100), None),
+        ("eval return 2 q j;hgetall j;incr n;".repeat(100), None),
+        (
+            "eval return 1 l;ttl l;lmove l p left left;lrange p 0 -1;lpop p;".repeat(100),
+            None,
+        ),
         ("sunionstore t s s;smembers t;del t;".repeat(100), None),
         (
             "eval return 2 l m;lrange m 0 9;hgetall h;del m;".repeat(100),
