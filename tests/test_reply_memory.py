@@ -225,6 +225,26 @@ def test_a_pipeline_does_not_delete_what_a_script_could_not_read(make_node, shar
         assert connection.call("GET", "count0") == b"7"
 
 
+def test_a_transaction_of_scripts_across_shards_stops_at_the_same_reads_as_on_one_shard(make_node):
+    node = cap(make_node(cluster__shards=2)).start("--threads", "2")
+    guard(node)
+    with node.connect(timeout=60) as connection:
+        connection.call("SETRANGE", "big", MIB - 1, "x")
+        for _ in range(12):
+            connection.call("EVAL", "for i = 1, 1e5 do redis.call('xadd', KEYS[1], '*', 1, 1) end", 1, "stream")
+        counts = [("EVAL", "return redis.call('incr', KEYS[1])", 1, f"count{number}") for number in range(20)]
+
+        def run(*read):
+            for call in ("MULTI",), *counts, read, ("DEL", "big"):
+                connection.call(*call)
+            return connection.call("EXEC")
+
+        with pytest.raises(ReplyError, match=r"^EXECABORT .*the reply would take more than 1 GiB"):
+            run("MGET", *["big"] * 1025)
+        replies = run("XINFO", "STREAM", "stream", "FULL", "COUNT", 0)
+        assert [str(reply)[:3] for reply in replies[-3:]] == ["1", "OOM", "1"]
+
+
 @pytest.mark.parametrize("shards", [1, 2])
 def test_a_pipeline_does_not_delete_what_it_has_built_and_could_not_read(make_node, shards):
     node = cap(make_node(cluster__shards=shards)).start("--threads", "2")

@@ -238,8 +238,8 @@ impl Plan {
             if replies.is_empty() {
                 replies = self.speculate(context, rest).await?;
             }
-            if loses_read(rest, &replies, context.is_stretch) {
-                return Err(Failure::Error(NO_MEMORY));
+            if let Some(error) = lost_read(rest, &replies, context.is_stretch) {
+                return Err(Failure::Error(error.clone()));
             }
             known_bytes += replies.iter().map(Reply::size_bytes).sum::<usize>();
             if known_bytes > BYTES_MAX && calls.len() > 1 {
@@ -427,14 +427,21 @@ fn failure_of_step(reply: Reply<'static>) -> Failure {
     Halt::of(&reply).map_or(Failure::Error(reply), Failure::Halted)
 }
 
-/// Whether a write follows a lost read among the first calls, which have these replies. As on one shard, a script does not stop a MULTI.
-fn loses_read(calls: &[Call<'_>], replies: &[Reply<'_>], is_stretch: bool) -> bool {
+/// The error of a lost read that a write follows, among the first calls, which have these replies.
+fn lost_read<'r>(
+    calls: &[Call<'_>],
+    replies: &'r [Reply<'static>],
+    is_stretch: bool,
+) -> Option<&'r Reply<'static>> {
     let is_lost = |(call, reply): (&Call<'_>, _)| {
+        // As on one shard, a MULTI goes on after a script, or a read such as KEYS or XINFO.
+        let spec = &call.command.spec;
         commands::transient::is_lost_read(call.command, reply)
-            && (is_stretch || !cross::runs_script(&call.command.spec))
+            && (is_stretch || !spec.keys.is_empty() && !cross::runs_script(spec))
     };
-    let first = calls.iter().zip(replies).position(is_lost);
-    first.is_some_and(|at| (calls[at + 1..].iter()).any(|it| it.command.handler.is_write()))
+    let at = calls.iter().zip(replies).position(is_lost)?;
+    let mut later = calls[at + 1..].iter();
+    (later.any(|call| call.command.handler.is_write())).then(|| &replies[at])
 }
 
 fn calls_function(call: &Call<'_>) -> bool {
