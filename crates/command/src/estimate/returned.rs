@@ -151,7 +151,8 @@ fn sort_gets<'a>(spec: &Spec, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a 
     } else {
         &[]
     };
-    (options.windows(2)).filter_map(|pair| is(pair[0], "get").then_some(pair[1]))
+    let pairs = options.iter().zip(options.iter().skip(1));
+    pairs.filter_map(|(option, value)| is(option, "get").then_some(*value))
 }
 
 /// Whether it is a SORT whose result has the values of other keys.
