@@ -16,7 +16,8 @@ from support.waiting import wait_until
 from support.web import fetch
 from test_long_scripts import ENDLESS, FIRST, LONG, SECOND, TIMEOUTS, call, code, configure
 
-JOBS = 60_000
+# The queue must not run dry: an optimized build delivers over 15,000 a second, and each shutdown takes 2 s.
+JOBS = 500_000
 # With four shards, these two keys are in different ones.
 QUEUE, COUNTER = "{a}jobs", "{b}taken"
 
