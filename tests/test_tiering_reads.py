@@ -70,8 +70,14 @@ def test_a_disk_that_hangs_delays_no_other_client(make_cluster, shards):
 @pytest.mark.parametrize("shards", [1, 4])
 def test_every_node_answers_in_order_without_an_election(make_cluster, shards):
     cluster = start(make_cluster, 3, 50, cluster__shards=shards)
-    cluster.wait_until_balanced()
-    terms = [shard["term"] for shard in cluster.status()["shards"]]
+
+    def newest_terms():
+        # The balancer can begin one more transfer while the leaders already look even. A read of all shards waits for it.
+        cluster.wait_until_balanced().nodes[0].client().dbsize()
+        of_nodes = ([shard["term"] or 0 for shard in cluster.status(node)["shards"]] for node in cluster.nodes)
+        return [max(seen) for seen in zip(*of_nodes, strict=True)]
+
+    terms = newest_terms()
     for at, node in enumerate(cluster.nodes):
         for step, mode in enumerate(["READWRITE", "READONLY"]):
             first, second = (KEYS[4 * at + 2 * step + part :: 12] for part in range(2))
@@ -79,7 +85,7 @@ def test_every_node_answers_in_order_without_an_election(make_cluster, shards):
                 connection.call(mode)
                 assert pipeline(connection, [("GET", key) for key in names(first)]) == values(first)
                 assert connection.call("MGET", *names(second)) == values(second)
-    assert [shard["term"] for shard in cluster.status()["shards"]] == terms
+    assert newest_terms() == terms
 
 
 @pytest.mark.parametrize("shards", [1, 4])
