@@ -156,7 +156,8 @@ def test_addresses(make_redis, node, ca):
 
 
 def peak_memory(source, node):
-    with subprocess.Popen(command(source, [node]), env=environment()) as importer:
+    # Freed pages that await the allocator's timer would add between 4 and 16 MiB.
+    with subprocess.Popen(command(source, [node]), env=environment(MIMALLOC_PURGE_DELAY="0")) as importer:
         return peak_of_run(importer, 200)
 
 
