@@ -17,13 +17,18 @@ TINY = 20_000_000
 CALL = "return redis.call(unpack(ARGV))"
 
 
+def push_tiny(connection, key, count):
+    """Appends that many elements of one byte, a multiple of 5,000."""
+    script = "local t = {} for i = 1, 5000 do t[i] = '1' end for i = 1, ARGV[1] do redis.call('rpush', KEYS[1], unpack(t)) end"
+    connection.call("EVAL", script, 1, key, count // 5000)
+
+
 def test_a_reply_of_many_tiny_elements_is_refused_without_effect(make_node):
     node = cap(make_node(cluster__shards=2)).start("--threads", "2")
     guard(node)
     with node.connect(timeout=60) as connection:
-        push = "local t = {} for i = 1, 5000 do t[i] = '1' end for i = 1, 400 do redis.call('rpush', KEYS[1], unpack(t)) end"
         for _ in range(TINY // 2_000_000):
-            connection.call("EVAL", push, 1, "{a}list")
+            push_tiny(connection, "{a}list", 2_000_000)
         connection.call("HSET", "{a}hash", 1, 1)
         connection.call("ZADD", "{a}zset", 1, 1)
         for call in [
@@ -130,8 +135,7 @@ def test_a_transaction_reads_what_it_then_deletes_while_the_node_has_the_memory(
     node = cap(make_node(cluster__shards=2)).start("--threads", "2")
     guard(node)
     with node.connect(timeout=60) as connection:
-        push = "local t = {} for i = 1, 5000 do t[i] = '1' end for i = 1, 500 do redis.call('rpush', KEYS[1], unpack(t)) end"
-        connection.call("EVAL", push, 1, "{a}list")
+        push_tiny(connection, "{a}list", 2_500_000)
         for call in ("MULTI",), ("LRANGE", "{a}list", 0, -1), ("DEL", "{a}list"), ("INCR", f"{tag}count"):
             connection.call(*call)
         connection.send(command("EXEC"))
@@ -250,8 +254,7 @@ def test_a_pipeline_does_not_delete_what_it_has_built_and_could_not_read(make_no
     node = cap(make_node(cluster__shards=shards)).start("--threads", "2")
     guard(node)
     with node.connect(timeout=60) as connection:
-        push = "local t = {} for i = 1, 5000 do t[i] = '1' end for i = 1, 1200 do redis.call('rpush', KEYS[1], unpack(t)) end"
-        connection.call("EVAL", push, 1, "{a}list")
+        push_tiny(connection, "{a}list", 6_000_000)
         rename = "return redis.call('rename', KEYS[1], KEYS[2])"
         for builds in [
             [("COPY", "{a}list", "{a}taken"), ("DEL", "{a}list")],
@@ -380,8 +383,7 @@ def test_a_pipeline_does_not_delete_what_it_could_not_read(make_node, shards):
     node = cap(make_node(cluster__shards=shards)).start("--threads", "2")
     guard(node)
     with node.connect(timeout=60) as connection:
-        push = "local t = {} for i = 1, 5000 do t[i] = '1' end for i = 1, 600 do redis.call('rpush', KEYS[1], unpack(t)) end"
-        connection.call("EVAL", push, 1, "list")
+        push_tiny(connection, "list", 3_000_000)
         connection.call("HSET", "hash", 1, 1)
         for read in ("LRANGE", "list", 0, -1), ("HRANDFIELD", "hash", -(4 << 20), "WITHVALUES"):
             connection.send(command(*read) + command("DEL", read[1]))
