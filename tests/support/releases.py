@@ -6,7 +6,7 @@ from .sizes import FULL
 
 RELEASES = (1, 2, 3)
 """The format of each release, oldest first. `xtask/src/tools/releases.rs` has their commits."""
-CURRENT_FORMAT = 4
+CURRENT_FORMAT = 5
 """The newest format of the binary under test."""
 
 

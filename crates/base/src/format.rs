@@ -14,15 +14,17 @@ pub enum Format {
     V2 = 2,
     /// Released as commit `aaabae6`.
     V3 = 3,
-    /// Not released yet.
+    /// Released as commit `90b630c`.
     V4 = 4,
+    /// Not released yet.
+    V5 = 5,
 }
 
 impl Format {
     /// The format of a node that does not know the cluster's yet.
     pub const FIRST: Format = Format::V1;
     /// The newest format that this version supports.
-    pub const LATEST: Format = Format::V4;
+    pub const LATEST: Format = Format::V5;
 
     /// The format with that number, if this version supports it.
     pub const fn from_number(number: u32) -> Option<Format> {
@@ -31,6 +33,7 @@ impl Format {
             2 => Some(Format::V2),
             3 => Some(Format::V3),
             4 => Some(Format::V4),
+            5 => Some(Format::V5),
             _ => None,
         }
     }
@@ -208,6 +211,20 @@ features! {
         Search,
         /// A leader can have a request divided, if its reads may not fit into memory before its writes.
         DividedRequests,
+    }
+    V5 {
+        /// A read carries the term of the follower that sends it, which counts toward the majority that confirms it.
+        FollowerTerms,
+        /// `BGREWRITEAOF` erases deleted values from the files of all nodes.
+        Erasure,
+        /// A running import notices the writes of other clients to its keys.
+        ImportGuards,
+        /// Shards record the lag of an import, and when it last reported.
+        ImportProgress,
+        /// The commands that change search indexes and aliases are in the ACL category `@write`.
+        SearchCategories,
+        /// A new node proves the cluster's password or secret before it joins.
+        AuthenticatedJoins,
     }
 }
 
