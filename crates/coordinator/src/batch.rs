@@ -47,7 +47,7 @@ impl Pool {
     #[inline(always)]
     pub(crate) fn take_batch(&self, slots: &Rc<SlotMap>) -> Box<Batch> {
         let mut batch = self.batches.borrow_mut().pop().unwrap_or_default();
-        batch.kind = Kind::Plain;
+        (batch.kind, batch.is_long_read) = (Kind::Plain, false);
         (batch.slots, batch.needs_all_slots) = (Rc::clone(slots), false);
         batch
     }
@@ -96,6 +96,8 @@ pub struct Batch {
     slots: Rc<SlotMap>,
     /// There is one shard, and a read may use keys that it does not name.
     pub(crate) needs_all_slots: bool,
+    /// It is one read that takes too long for the connection's thread.
+    pub(crate) is_long_read: bool,
     len: usize,
     size_bytes: usize,
     /// Why the only shard has not answered all commands of `part`.
@@ -440,6 +442,7 @@ impl Batch {
         };
         if client.stale && !warms
             || self.kind != Kind::Plain
+            || self.is_long_read && !warms
             || replicas.format().lacks(Feature::CrossShard)
         {
             return false;

@@ -12,7 +12,7 @@ use base::{Clock, Db, Format, NodeId, ShardId, SlotMap};
 use commands::{Command, Reply};
 use keyspace::{Settings, ShardState, TransactionId};
 use node::{Fsync, Position, ReadView, SnapshotFailure};
-use shard::{Commands, Response};
+use shard::{Commands, Response, TermReport};
 
 use crate::calls::Endpoint;
 use crate::read_index::{ReadHost, ReadIndexes};
@@ -191,6 +191,8 @@ pub trait NodeHost: Host + ReadHost {
     fn applied_index(&self, shard: ShardId) -> u64;
     /// Those of this thread.
     fn read_indexes(&self) -> &ReadIndexes;
+    /// The report of the local replica at some time after the call, if its data may be [served](Freshness::Stale).
+    fn term_report(&self, shard: ShardId) -> impl Future<Output = Option<TermReport>>;
     /// Runs `work` on the local replica with a random number, if its data may be [served](Freshness::Stale).
     fn with_replica<T: 'static>(
         &self,

@@ -89,8 +89,8 @@ pub enum Message<'m> {
     Positions(bool, BTreeSet<ShardId>),
     /// Take snapshots that reach these indexes, one per shard; format 2. Answer: [`encode_saved`].
     Save(Vec<u64>),
-    /// Report those of these shards whose lease you hold. Answer: [`crate::read_index::answer`].
-    ReadIndex(Vec<ShardId>),
+    /// Report your terms in these shards, and the read indexes of those that you lead. Answer: [`crate::read_index::answer`].
+    Terms(Vec<ShardId>),
     /// Run these commands in your next batch; format 3. A seed, the traced client plus 1 or 0, and their log encoding. The module
     /// `arbiter` has the answer.
     Batch(u64, u64, &'m [u8]),
@@ -148,13 +148,14 @@ tagged!(Message<'a>, "call", {
     5 => Subscriptions(table: Rest),
     POSITIONS => Positions(sync, shards: List),
     SAVE => Save(indexes: List),
-    34 => ReadIndex(shards: Readable<Varint>),
+    // 34 asked for read indexes under a lease.
     BATCH => Batch(seed, client, commands: Rest),
     READ => Read(shard, argument: Rest),
     ARCHIVE => Archive(id, call: Rest),
     BATCH_WITH_RECEIPT => BatchWithReceipt(seed, client, epoch, digest, commands: Rest),
     CATCH_UP => CatchUp,
     AWAIT_RECEIPTS => AwaitReceipts,
+    41 => Terms(shards: Readable<Varint>),
     56 => Announce(announcement),
     57 => Referral(host: Mapped),
     58 => Listing(host: Mapped),
@@ -561,8 +562,8 @@ mod tests {
                 b"\x21\x10\0\0\0\x01\0\0\0\x08\0\0\0\x07\0\0\0\0\0\0\0",
             ),
             (
-                Message::ReadIndex(vec![ShardId(1), ShardId(300)]),
-                b"\x22\x01\xac\x02",
+                Message::Terms(vec![ShardId(1), ShardId(300)]),
+                b"\x29\x01\xac\x02",
             ),
         ];
         for (message, bytes) in cases {
@@ -628,7 +629,7 @@ mod tests {
             Message::Counts(TopicKind::Channel, vec![b"a", b"b"]),
             Message::Positions(true, [ShardId(7), ShardId(8)].into()),
             Message::Save(vec![7, 8]),
-            Message::ReadIndex(vec![ShardId(1), ShardId(300)]),
+            Message::Terms(vec![ShardId(1), ShardId(300)]),
             Message::Settings(b"xy"),
             Message::SettingsChange(7, vec![("a", Some(b"b")), ("c", None)]),
             Message::Client(ClientAction::EndWait, 7),

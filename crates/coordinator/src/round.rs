@@ -1,6 +1,6 @@
 //! One pass over the commands that have arrived on a connection: each is answered locally or added to the batch.
 //!
-//! A read runs locally if the replica holds the lease and no earlier command waits. Consecutive reads of a shard share one
+//! A read runs at once if the replica holds a lease, as a sole voter always does, and no earlier command waits. Consecutive reads of a shard share one
 //! view, whose lease is checked again before any of their replies may be sent. If it has ended, the front end rewinds to the
 //! first of them, and they are batched instead. No two views are held at once: each shard may have a writer that waits for the
 //! other's reader.
@@ -340,13 +340,17 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         let alone = !command.handler.is_write()
             && self.is_long_read(shard, command, session.db, args)
             && !self.admits_read_script(session, command);
-        self.push(
+        let taken = self.push(
             shard,
             command,
             session.db,
             args,
             alone.then_some(Kind::Plain),
-        )
+        );
+        if alone && matches!(taken, Taken::Batched) {
+            self.batch.is_long_read = true;
+        }
+        taken
     }
 
     /// Whether a command joins the pipeline whatever its shards are. The pipeline finds them itself.

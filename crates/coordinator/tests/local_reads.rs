@@ -1,4 +1,4 @@
-//! A node that follows two shards serves reads that are as fresh as the leaders', and in order.
+//! A node with replicas of two shards serves reads that are as fresh as the leaders', and in order.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::future::{pending, poll_fn};
@@ -20,7 +20,7 @@ use coordinator::{
 use keyspace::tier::{self, testing::MemoryStore};
 use keyspace::{LogPosition, Settings, ShardState};
 use node::Lease;
-use shard::{Commands, Refusal, Response, Ticket};
+use shard::{Commands, Refusal, Response, TermReport, Ticket};
 
 const START: u64 = 1_750_000_000_000;
 
@@ -39,7 +39,7 @@ impl Clock for At {
     }
 }
 
-/// Shard 0 has the key `b`, and shard 1 has `a` and `d`. Each has a leader on a node of its own.
+/// Shard 0 has the key `b`, and shard 1 has `a` and `d`. Their leaders are on nodes 1 and 2, unless the reader's node 0 leads.
 struct Cluster {
     leaders: [RefCell<ShardState>; 2],
     followers: [RefCell<ShardState>; 2],
@@ -48,7 +48,11 @@ struct Cluster {
     batcher: Batcher,
     /// The outcome of each request to a leader.
     outcome: RefCell<Result<Vec<Reply<'static>>, Refusal>>,
-    lease: Lease,
+    /// What each node has published, for both shards.
+    nodes: Vec<Lease>,
+    leads: bool,
+    /// These nodes do not answer.
+    hanging: RefCell<Vec<u64>>,
     indexes: ReadIndexes,
     /// The clock of the followers' node.
     now: Cell<u64>,
@@ -96,6 +100,10 @@ async fn polls(mut left: u32) {
 
 impl Cluster {
     fn new() -> Cluster {
+        Cluster::of(3, false)
+    }
+
+    fn of(voters: u64, leads: bool) -> Cluster {
         let cluster = Cluster {
             leaders: [0, 1].map(|seed| ShardState::new(seed).into()),
             followers: [0, 1].map(|seed| ShardState::new(seed).into()),
@@ -103,18 +111,36 @@ impl Cluster {
             batcher: Batcher::default(),
             shards: 2,
             outcome: Err(Refusal::Unreachable).into(),
-            lease: Lease::default(),
+            nodes: (0..voters).map(|_| Lease::default()).collect(),
+            leads,
+            hanging: RefCell::default(),
             indexes: ReadIndexes::default(),
             now: Cell::new(START),
             is_stuck: Cell::new(false),
             questions: Cell::new(0),
             after_answer: RefCell::default(),
         };
-        cluster.lease.set(Duration::MAX);
+        for node in 0..voters {
+            let is_leader = if leads {
+                node == 0
+            } else {
+                matches!(node, 1 | 2)
+            };
+            cluster.publish(node, 1, is_leader);
+        }
         for call in ["set a 1", "set b 1"] {
             cluster.catch_up(cluster.write(call));
         }
         cluster
+    }
+
+    fn publish(&self, node: u64, term: u64, leads: bool) {
+        let voters = (0..self.nodes.len() as u64).map(NodeId).collect();
+        self.nodes[node as usize].set_report(TermReport {
+            term,
+            leads,
+            voters,
+        });
     }
 
     /// Acknowledges a write that the follower has not applied.
@@ -193,7 +219,7 @@ impl Replicas for Cluster {
     }
 
     fn leads(&self, _: ShardId) -> bool {
-        false
+        self.leads
     }
 
     fn leader(&self, shard: ShardId) -> Option<NodeId> {
@@ -202,7 +228,7 @@ impl Replicas for Cluster {
 
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>> {
         let keyspace = self.followers[shard.0 as usize].borrow();
-        let view = self.lease.read_stale(keyspace, At(self.now.get()));
+        let view = self.nodes[0].read_stale(keyspace, At(self.now.get()));
         (freshness != Freshness::Linearizable).then_some(view)
     }
 
@@ -264,6 +290,10 @@ impl Host for Cluster {
 }
 
 impl ReadHost for Cluster {
+    fn node(&self) -> NodeId {
+        NodeId(0)
+    }
+
     fn yield_now(&self) -> impl Future<Output = ()> {
         polls(1)
     }
@@ -272,13 +302,23 @@ impl ReadHost for Cluster {
         Duration::from_millis(100)
     }
 
-    async fn ask(&self, _: NodeId, question: Vec<u8>) -> Option<Vec<u8>> {
+    async fn ask(&self, node: NodeId, question: Vec<u8>) -> Option<Vec<u8>> {
         self.questions.set(self.questions.get() + 1);
-        let Some(Message::ReadIndex(shards)) = Message::decode(&question) else {
+        let Some(Message::Terms(shards)) = Message::decode(&question) else {
             panic!("not a question for read indexes");
         };
-        let answer = read_index::answer(&shards, |shard| {
-            (self.lease).read(self.leaders[shard.0 as usize].borrow(), At(START))
+        if self.hanging.borrow().contains(&node.0) {
+            pending::<()>().await;
+        }
+        let answer = read_index::answer(&shards, |shard, freshness| {
+            let (lease, state) = (
+                &self.nodes[node.0 as usize],
+                self.leaders[shard.0 as usize].borrow(),
+            );
+            match freshness {
+                Freshness::Linearizable => lease.read(state, At(START)),
+                _ => Some(lease.read_stale(state, At(START))),
+            }
         });
         polls(1).await;
         // The follower of shard 0 lags, as it may.
@@ -379,14 +419,72 @@ fn a_follower_that_lags_leaves_reads_to_the_leader_for_a_while() {
 }
 
 #[test]
-fn reads_need_a_lease_and_a_replica_of_the_leaders_term() {
+fn a_follower_of_three_asks_only_the_leader_and_must_be_in_its_term() {
     let cluster = Cluster::new();
-    cluster.lease.set(Duration::ZERO);
-    assert_eq!(cluster.read_all(&["get a", "get a"]), "");
-    let cluster = Cluster::new();
-    let later = LogPosition { term: 2, index: 1 };
-    cluster.leaders[1].borrow_mut().position = Some(later);
-    assert_eq!(cluster.read_all(&["get a", "get a"]), "");
+    cluster.hanging.replace(vec![1]);
+    assert_eq!(cluster.read_all(&["get a", "get a"]), "1 1");
+    assert_eq!(cluster.questions.get(), 1);
+    let changes: [fn(&Cluster); 3] = [
+        // The reader's replica has voted in a later term, which the old leader does not know.
+        |it| it.publish(0, 2, false),
+        |it| it.publish(2, 1, false),
+        |it| {
+            it.publish(2, 2, true);
+            it.leaders[1].borrow_mut().position = Some(LogPosition { term: 2, index: 1 });
+        },
+    ];
+    for change in changes {
+        let cluster = Cluster::new();
+        change(&cluster);
+        assert_eq!(cluster.read_all(&["get a", "get a"]), "");
+    }
+}
+
+#[test]
+fn reads_need_a_majority_in_the_leaders_term() {
+    // The voters, whether the reader's node leads, the nodes that hang, and those in a later term.
+    for (voters, leads, hanging, later, replies) in [
+        (3, true, &[1][..], &[][..], "1 1"),
+        (3, true, &[], &[1], "1 1"),
+        (3, true, &[1], &[2], ""),
+        (3, true, &[], &[1, 2], ""),
+        (5, true, &[1], &[2], "1 1"),
+        (5, true, &[1], &[2, 3], ""),
+        (5, false, &[1], &[3], "1 1"),
+        (5, false, &[1], &[3, 4], ""),
+        (5, false, &[2], &[], ""),
+    ] {
+        let cluster = Cluster::of(voters, leads);
+        cluster.hanging.replace(hanging.to_vec());
+        (later.iter()).for_each(|node| cluster.publish(*node, 2, false));
+        let case = (voters, leads, hanging, later);
+        assert_eq!(cluster.read_all(&["get a", "get a"]), replies, "{case:?}");
+    }
+}
+
+#[test]
+fn a_leader_asks_only_the_fastest_voter_until_that_hangs() {
+    let cluster = Cluster::of(3, true);
+    let questions = || {
+        assert_eq!(cluster.read_all(&["get a"]), "1");
+        cluster.questions.take()
+    };
+    assert_eq!([(); 3].map(|()| questions()), [2, 1, 1]);
+    cluster.hanging.replace(vec![1]);
+    assert_eq!([(); 3].map(|()| questions()), [2, 1, 1]);
+    assert_eq!(
+        (0..32).map(|_| questions()).sum::<u32>(),
+        32 + 1,
+        "one probe"
+    );
+}
+
+#[test]
+fn a_leaders_lease_replaces_the_majority() {
+    let cluster = Cluster::of(5, false);
+    cluster.hanging.replace(vec![1, 3, 4]);
+    cluster.nodes[2].set(Duration::from_secs(1));
+    assert_eq!(cluster.read_all(&["get a", "get a"]), "1 1");
 }
 
 #[test]

@@ -1,31 +1,55 @@
 //! Reads that a front end serves directly from a replica's keyspace, without a turn.
 //!
 //! Such a read is linearizable if the leader's lease holds both before and after it. The second check is needed because
-//! the process may be paused in between, while another leader is elected.
+//! the process may be paused in between, while another leader is elected. Without a lease, the reader has the voters confirm the
+//! replica's [`TermReport`] first.
 
 use std::ops::Deref;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use base::{Clock, Timestamp};
+use base::{Clock, Timestamp, lock};
 use keyspace::ShardState;
+use shard::{Shard, TermReport};
 
-/// The end of a shard's lease as of its last turn, in nanoseconds of the monotonic clock. Shared between threads.
+/// What a replica has published for readers after its last turn. Shared between threads.
 #[derive(Debug, Default)]
-pub struct Lease(AtomicU64);
+pub struct Lease {
+    /// In nanoseconds of the monotonic clock.
+    until: AtomicU64,
+    report: Mutex<TermReport>,
+}
 
 const UNLIMITED: u64 = u64::MAX;
 
 impl Lease {
-    /// Publishes [`shard::Shard::lease_until`]; zero means no lease.
+    /// Publishes the replica's report, and a lease [until](Shard::lease_until) that time. Call it before the messages of the turn leave.
+    #[inline]
+    pub fn publish(&self, shard: Option<&Shard>, until: Duration) {
+        match shard {
+            // No reader needs the report of a sole voter.
+            Some(_) if until == Duration::MAX && self.is_unlimited() => return,
+            Some(shard) => shard.report_term(&mut lock(&self.report)),
+            None => self.set_report(TermReport::default()),
+        }
+        self.set(until);
+    }
+
+    /// Publishes only a report.
+    pub fn set_report(&self, report: TermReport) {
+        *lock(&self.report) = report;
+    }
+
+    /// Publishes only the end of the lease; zero means no lease.
     pub fn set(&self, until: Duration) {
         let until = u64::try_from(until.as_nanos()).unwrap_or(UNLIMITED);
-        self.0.store(until, Ordering::Release);
+        self.until.store(until, Ordering::Release);
     }
 
     /// Whether the lease never ends, because no other replica could lead.
     pub fn is_unlimited(&self) -> bool {
-        self.0.load(Ordering::Acquire) == UNLIMITED
+        self.until.load(Ordering::Acquire) == UNLIMITED
     }
 
     /// A view for linearizable reads, if the lease holds now. Check [`ReadView::still_valid`] after them.
@@ -53,7 +77,7 @@ impl Lease {
 
     /// Whether the lease holds now. Reads the clock only if the lease has an end.
     pub fn holds(&self, clock: &impl Clock) -> bool {
-        match self.0.load(Ordering::Acquire) {
+        match self.until.load(Ordering::Acquire) {
             0 => false,
             UNLIMITED => true,
             until => clock.monotonic().as_nanos() < u128::from(until),
@@ -73,6 +97,11 @@ impl<K, C: Clock> ReadView<'_, K, C> {
     /// The time at which reads judge expiry: the clock's, or the last entry's stamp if that is later.
     pub fn now(&self) -> Timestamp {
         self.now
+    }
+
+    /// The replica's latest report. If it [leads](TermReport::leads), this view has all that the report covers.
+    pub fn report(&self) -> TermReport {
+        lock(&self.lease.report).clone()
     }
 
     /// Whether the reads so far are linearizable. Call it after them and before their replies are sent.

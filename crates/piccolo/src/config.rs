@@ -248,10 +248,10 @@ pub(crate) struct Cluster {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Reads {
-    /// By a lease: clocks may differ in speed by half at most.
-    #[default]
+    /// By a lease: clocks may differ in speed by half at most, and must not stop.
     Lease,
-    /// By asking a majority each time.
+    /// By the terms of a majority, which trusts no clock.
+    #[default]
     Quorum,
 }
 

@@ -39,6 +39,8 @@ pub(crate) struct Cell {
     shard: ShardId,
     pub(crate) keyspace: SharedKeyspace,
     pub(crate) lease: Lease,
+    /// [`Shard::promised_until`]. No read of data relies on it.
+    pub(crate) promise: Lease,
     /// Whether the shard has a leader that serves, here or elsewhere.
     serves: AtomicBool,
     /// Wakes those who wait for `serves`.
@@ -186,6 +188,7 @@ impl Cell {
             shard: turn.config().shard,
             keyspace: SharedKeyspace::new(keyspace),
             lease: Lease::default(),
+            promise: Lease::default(),
             serves: AtomicBool::new(false),
             began_to_serve: Notify::new(),
             led: AtomicBool::new(false),
@@ -561,8 +564,9 @@ impl Cell {
         let shard = turn.shard();
         let led = turn.leads();
         let leader = turn.leader();
-        let lease_until = shard.map_or(Duration::ZERO, Shard::lease_until);
-        self.lease.set(lease_until);
+        let promised_until = shard.map_or(Duration::ZERO, Shard::promised_until);
+        (self.lease).publish(shard, shard.map_or(Duration::ZERO, Shard::lease_until));
+        self.promise.set(promised_until);
         let lead_changed = self.led.swap(led, Ordering::AcqRel) != led;
         let voters = shard.map_or(0, Shard::settled_voters);
         let voters_changed = self.voters.swap(voters, Ordering::Relaxed) != voters;
@@ -581,7 +585,7 @@ impl Cell {
         self.quarantined
             .store(shard.is_some_and(Shard::is_quarantined), Ordering::Relaxed);
         let serves = match led {
-            true => !lease_until.is_zero() || !turn.config().lease,
+            true => !promised_until.is_zero(),
             // Nobody may wait for the leader of a removed shard.
             false => leader.is_some() || turn.is_removed(),
         };

@@ -16,11 +16,24 @@ use coordinator::read_index::{ReadHost, ReadIndexes};
 use coordinator::{Batch, Batcher, Event, Freshness, Host, NodeHost, Recovery, Replicas, Timers};
 use keyspace::{Settings, ShardState};
 use node::{Fsync, Order, Position, SnapshotFailure};
-use shard::{Commands, Response};
+use shard::{Commands, Response, TermReport};
 
 use crate::cell::shared_keyspace::KeyspaceGuard;
 use crate::metrics::{self, LockWait};
-use crate::{Core, ReadGuard, SystemClock};
+use crate::{Core, ReadGuard, Store, SystemClock};
+
+impl Store {
+    /// See [`Replicas::read`].
+    #[inline]
+    fn view(&self, shard: ShardId, freshness: Freshness) -> Option<ReadGuard<'_>> {
+        let shard = shard.0 as usize;
+        match freshness {
+            Freshness::Linearizable => self.read(shard),
+            Freshness::Stale => self.read_stale(shard),
+            Freshness::Estimate => self.read_for_status(shard),
+        }
+    }
+}
 
 impl Replicas for Core {
     type Guard<'r> = KeyspaceGuard<'r>;
@@ -68,12 +81,7 @@ impl Replicas for Core {
 
     #[inline]
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<ReadGuard<'_>> {
-        let (store, shard) = (self.store(), shard.0 as usize);
-        match freshness {
-            Freshness::Linearizable => store.read(shard),
-            Freshness::Stale => store.read_stale(shard),
-            Freshness::Estimate => store.read_for_status(shard),
-        }
+        self.store().view(shard, freshness)
     }
 
     #[inline]
@@ -178,6 +186,10 @@ impl ReadHost for Core {
         tokio::task::yield_now()
     }
 
+    fn node(&self) -> NodeId {
+        self.store().config().node
+    }
+
     fn heartbeat(&self) -> Duration {
         self.store().config().heartbeat
     }
@@ -219,6 +231,10 @@ impl NodeHost for Core {
 
     fn read_indexes(&self) -> &ReadIndexes {
         &self.read_indexes
+    }
+
+    async fn term_report(&self, shard: ShardId) -> Option<TermReport> {
+        Some(self.read(shard, Freshness::Stale)?.report())
     }
 
     async fn with_replica<T: 'static>(

@@ -51,7 +51,7 @@ pub struct Config {
     pub election: Duration,
     /// So long a request waits for a leader, as long as it is certain that it was not taken.
     pub patience: Duration,
-    /// Whether leaders may read under a lease; otherwise a majority is asked each time.
+    /// Whether leaders may read under a lease; otherwise a majority confirms each read.
     pub lease: bool,
     /// Requests that wait for a leader on another node, or for its answer, may take so many bytes, all shards together,
     /// and those that other nodes have here as many again.
@@ -239,12 +239,10 @@ impl Store {
         cell.lease.read(cell.keyspace.read()?, self.clock)
     }
 
-    /// Whether this node leads the shard. Where leases are used it must hold one, so that a pause of the process cannot mislead it.
+    /// Whether this node leads the shard. A majority must have answered it recently, so that a pause of the process cannot mislead it.
     pub fn leads(&self, shard: usize) -> bool {
         let cell = self.running().and_then(|running| running.cells.get(shard));
-        cell.is_some_and(|cell| {
-            cell.lease.holds(&self.clock) || !self.config().lease && cell.status().led
-        })
+        cell.is_some_and(|cell| cell.promise.holds(&self.clock))
     }
 
     /// The keyspace of a shard as the replica here has it, for clients that take what may be old. `None`

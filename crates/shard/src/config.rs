@@ -22,7 +22,7 @@ pub struct Config {
     pub patience: Duration,
     /// What election timeouts are drawn from. Replicas of a shard need different ones.
     pub seed: u64,
-    /// Whether a leader may read under a lease; otherwise it asks a majority each time.
+    /// Whether a leader may read under a lease, which trusts the clocks. Otherwise a majority confirms each read.
     pub lease: bool,
 }
 

@@ -60,7 +60,8 @@ pub use request::{
     Caller, Commands, CommandsError, Fields, HangUp, Refusal, Request, Response, Ticket,
 };
 pub use shard::{
-    ChangeRefused, Incoming, LogError, Priority, Progress, Shard, Survivors, WantedEntries,
+    ChangeRefused, Incoming, LogError, Priority, Progress, Shard, Survivors, TermReport,
+    WantedEntries,
 };
 pub use snapshot::{SnapshotMeta, SnapshotMetaError};
 pub use trial::Trial;

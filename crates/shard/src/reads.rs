@@ -1,12 +1,11 @@
-//! Linearizable reads: by lease, and by asking a majority.
+//! The reads that wait at a leader, and the rounds of heartbeats that confirm them.
 //!
 //! A *round* asks the followers whether this replica still leads; Raft's ReadIndex carries it with the
 //! heartbeats. Once a majority has answered, two things are known:
 //! - no other leader could have been elected for the time of the round's *promise* after it began, since
 //!   those who answered refuse their votes for so long ([`crate::election`]). That is the lease. It begins
 //!   when the round was sent, and is shorter than the promise by what clocks may differ.
-//! - reads that waited for the round see all that was acknowledged before they came, once what was
-//!   committed when it began is applied.
+//! - reads that waited for the round see all that any client had seen before they came, once that is applied. This trusts no clock.
 //!
 //! A short promise allows a quick failover. It is the whole election timeout while rounds are too slow to renew the short lease in time.
 //!
@@ -47,6 +46,13 @@ pub(crate) struct Reads {
     renewed_at: Option<Duration>,
     long_promises_until: Duration,
     lease_until: Duration,
+    /// The next round is to begin at once, even without fresh reads.
+    is_round_requested: bool,
+    /// Answered rounds, each with the entry that must be applied before it confirms anything.
+    answered: VecDeque<(u64, u64)>,
+    confirmed_round: u64,
+    /// Replies that wait for a round.
+    pub(crate) computed: VecDeque<(u64, Request, Vec<Reply<'static>>)>,
     /// Nothing was asked on their behalf yet.
     pub(crate) fresh: Vec<Request>,
     /// Those that wait for the answers to a round.
@@ -74,7 +80,7 @@ fn lease_of(promise: Duration) -> Duration {
 }
 
 impl Reads {
-    /// Begins a round; its number.
+    /// Begins a round, for which the fresh reads wait. Returns its number.
     pub(crate) fn begin(&mut self, now: Duration, config: &Config) -> u64 {
         self.round += 1;
         let promise = match now < self.long_promises_until {
@@ -86,29 +92,35 @@ impl Reads {
             self.asked.iter_mut().for_each(|it| it.2 = promise);
         }
         self.asked.push_back((self.round, now, promise));
+        self.is_round_requested = false;
+        if !self.fresh.is_empty() {
+            let fresh = std::mem::take(&mut self.fresh);
+            self.waiting.push_back((self.round, fresh));
+        }
         self.round
     }
 
-    /// The fresh ones wait for that round.
-    pub(crate) fn wait_for(&mut self, round: u64) {
-        if !self.fresh.is_empty() {
-            let fresh = std::mem::take(&mut self.fresh);
-            self.waiting.push_back((round, fresh));
-        }
+    /// Returns the number of the next round, and has it begin soon.
+    pub(crate) fn request_round(&mut self) -> u64 {
+        self.is_round_requested = true;
+        self.round + 1
+    }
+
+    pub(crate) fn wants_round(&self) -> bool {
+        self.is_round_requested || !self.fresh.is_empty()
     }
 
     /// A round is about to be [answered](Reads::answered). Notes if a short lease would have ended before that.
     pub(crate) fn note_renewal(&mut self, now: Duration, config: &Config) {
-        if config.lease
-            && self
-                .renewed_at
-                .is_some_and(|at| now >= at + lease_of(config.short_promise()))
+        if self
+            .renewed_at
+            .is_some_and(|at| now >= at + lease_of(config.short_promise()))
         {
             self.long_promises_until = now + LONG_PROMISES;
         }
     }
 
-    /// A majority has answered a round; the entry was committed when it began.
+    /// A majority has answered a round; no client had seen an entry after `index` when it began.
     pub(crate) fn answered(&mut self, round: u64, index: u64, election: Duration) {
         while let Some(&(asked, began, promise)) = self.asked.front()
             && asked <= round
@@ -121,8 +133,25 @@ impl Reads {
             }
         }
         while let Some((_, requests)) = self.waiting.pop_front_if(|(asked, _)| *asked <= round) {
-            self.confirmed.push_back((index, requests));
+            self.confirm(index, requests);
         }
+        self.answered.push_back((round, index));
+    }
+
+    /// These reads may run once that entry is applied.
+    pub(crate) fn confirm(&mut self, index: u64, mut requests: Vec<Request>) {
+        match self.confirmed.back_mut() {
+            Some((last, queued)) if *last == index => queued.append(&mut requests),
+            _ => self.confirmed.push_back((index, requests)),
+        }
+    }
+
+    /// The last answered round whose entry is applied.
+    pub(crate) fn confirmed_round(&mut self, applied: u64) -> u64 {
+        while let Some((round, _)) = self.answered.pop_front_if(|(_, index)| *index <= applied) {
+            self.confirmed_round = round;
+        }
+        self.confirmed_round
     }
 
     pub(crate) fn lease_until(&self) -> Duration {
@@ -140,6 +169,8 @@ impl Reads {
     /// This replica no longer leads, or leads another term. Gives back all reads that have not run.
     pub(crate) fn reset(&mut self) -> Vec<Request> {
         self.asked.clear();
+        self.answered.clear();
+        self.is_round_requested = false;
         (self.lease_until, self.renewed_at) = (Duration::ZERO, None);
         self.take_all()
     }
@@ -158,6 +189,7 @@ impl Reads {
         );
         all.extend(self.parked.drain(..).map(|(request, _)| request));
         all.append(&mut self.fresh);
+        all.extend(self.computed.drain(..).map(|(_, request, _)| request));
         for (_, requests) in self.confirmed.drain(..).chain(self.waiting.drain(..)) {
             all.extend(requests);
         }
@@ -167,7 +199,8 @@ impl Reads {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.fresh.is_empty()
+        !self.wants_round()
+            && self.computed.is_empty()
             && self.waiting.is_empty()
             && self.confirmed.is_empty()
             && self.unconfirmed.is_empty()

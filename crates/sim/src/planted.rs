@@ -358,12 +358,16 @@ pub(crate) fn clamp_commit(message: &mut Vec<u8>, last_index: u64) {
     *message = [&clamped, rest].concat();
 }
 
-/// [`Planted::FollowerReadsTooEarly`]: zeroes the indexes in an answer of [`coordinator::read_index`].
+/// [`Planted::FollowerReadsTooEarly`]: lowers the indexes in an answer of [`coordinator::read_index`] to the first entry.
 pub(crate) fn lower_read_indexes(mut answer: &[u8]) -> Vec<u8> {
     let mut lowered = Vec::new();
-    let numbers = std::iter::from_fn(|| base::varint::take(&mut answer).ok());
-    for (number, keeps) in numbers.zip([1, 1, 0, 1].into_iter().cycle()) {
-        base::varint::put(&mut lowered, number * keeps);
+    let mut number = || base::varint::take(&mut answer).ok();
+    while let [Some(shard), Some(term), Some(index), Some(now), Some(voters)] =
+        std::array::from_fn(|_| number())
+    {
+        let head = [shard, term, index.min(1), now, voters].into_iter();
+        (head.chain((0..voters).filter_map(|_| number())))
+            .for_each(|it| base::varint::put(&mut lowered, it));
     }
     lowered
 }

@@ -1,7 +1,7 @@
 //! Serves a batch that only reads from this node's replicas, whether they lead or follow. See ADR 37.
 //!
 //! 1. If the batch spans shards, the versions of its keys are noted.
-//! 2. Each shard's leader gives its [`ReadIndex`], and the replica here applies its log up to that.
+//! 2. Each shard's leader gives its [`ReadIndex`], a majority confirms that, and the replica here applies its log up to it.
 //! 3. The commands run in order. A key that still has its version had that value when step 2 began, so all such reads share
 //!    that moment. A read of a changed key is later, and only reads of the same shard may follow it.
 //!
@@ -187,7 +187,7 @@ impl LocalReads {
             if self.begin(&calls, &reads, replicas, indexes).is_none() {
                 return false;
             }
-            if self.sources.iter().any(|source| source.leader.is_some())
+            if self.sources.iter().any(|source| source.report.is_some())
                 || self.prefetch.as_ref().is_some_and(|it| !it.is_submitted())
             {
                 return true;
@@ -213,7 +213,7 @@ impl LocalReads {
         self.prefetch.is_some()
     }
 
-    /// Step 1, and step 2 for the shards that this node leads. `None` if the commands go to the leaders.
+    /// Step 1, and step 2 for the shards whose lease this node holds. `None` if the commands go to the leaders.
     fn begin<R: Replicas>(
         &mut self,
         calls: &Calls<'_>,
@@ -229,10 +229,13 @@ impl LocalReads {
         shards.extend(self.routes.first().copied().flatten());
         shards.sort_unstable();
         shards.dedup();
-        // On the leader of a single shard, the round has tried already.
         if let [only] = shards[..]
             && self.prefetch.is_none()
-            && (!indexes.pays_for(self.routes.len()) || replicas.leads(only))
+            && match replicas.leads(only) {
+                // Under a lease, the round has tried already.
+                true => replicas.read(only, Freshness::Linearizable).is_some(),
+                false => !indexes.pays_for(self.routes.len()),
+            }
         {
             return None;
         }
@@ -244,8 +247,16 @@ impl LocalReads {
             self.note_versions(&keys, &views);
         }
         for (source, view) in self.sources.iter_mut().zip(&views) {
-            if source.leader.is_none() {
-                source.index = Some(ReadIndex::of(view)?);
+            source.index = source
+                .leader
+                .is_none()
+                .then(|| ReadIndex::leased(view))
+                .flatten();
+            if source.index.is_none() {
+                let report = source.report.insert(view.report());
+                if source.leader.is_none() {
+                    source.index = Some(ReadIndex::unconfirmed(view, report)?);
+                }
             }
         }
         Some(())
@@ -289,18 +300,20 @@ impl LocalReads {
         replicas: &'r R,
         indexes: &ReadIndexes,
     ) -> Option<View<'r, R>> {
-        let (leader, freshness) = match replicas.leads(shard) {
-            true => (None, Freshness::Linearizable),
-            false => (Some(replicas.leader(shard)?), Freshness::Stale),
+        let (leader, leased) = match replicas.leads(shard) {
+            true => (None, replicas.read(shard, Freshness::Linearizable)),
+            false => (Some(replicas.leader(shard)?), None),
         };
-        let view = replicas.read(shard, freshness)?;
+        let is_leased = leased.is_some();
+        let view = leased.or_else(|| replicas.read(shard, Freshness::Stale))?;
         let backs_off = || (indexes.backoff).is_active(shard, view.now().since(Timestamp::ZERO));
-        if leader.is_some() && (needs_leader(&view) || backs_off()) {
+        if leader.is_some() && needs_leader(&view) || !is_leased && backs_off() {
             return None;
         }
         self.sources.push(Source {
             shard,
             leader,
+            report: None,
             began: Some(view.position?),
             index: None,
         });

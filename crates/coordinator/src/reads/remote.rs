@@ -87,6 +87,7 @@ pub(crate) async fn serve(host: &impl NodeHost, shard: ShardId, argument: &[u8])
         let mut sources = [Source {
             shard,
             leader: Some(host.leader_of(shard)?),
+            report: Some(host.term_report(shard).await?),
             began: None,
             index: None,
         }];

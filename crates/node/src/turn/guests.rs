@@ -128,6 +128,12 @@ impl Guests {
         self.get(ticket).is_some_and(|guest| guest.last_term < term)
     }
 
+    /// The node of a forwarded read, and the term of its replica when it sent that.
+    pub(super) fn sender_term(&self, ticket: Ticket) -> Option<(NodeId, u64)> {
+        let guest = is_guest(ticket).then(|| self.get(ticket))??;
+        Some((guest.origin.node, guest.last_term))
+    }
+
     /// A guest was called and waits still. It is known by another id from now on.
     pub(super) fn rename(&mut self, ticket: Ticket, id: u64, last_term: u64) {
         if let Some(guest) = self.get_mut(ticket) {

@@ -106,6 +106,8 @@ pub enum FromPeer {
         id: u64,
         /// A leader of a later term must not take writes among them: their node may know already that nobody has taken
         /// them, and have sent them elsewhere. [`u64::MAX`] where no log would tell it.
+        ///
+        /// If they only read, it is the term of the sender's replica, which counts toward the majority that confirms them.
         last_term: u64,
         /// The commands, checked.
         commands: Commands,

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use shard::{Job, Priority};
+use shard::{Job, Priority, Request, Shard};
 
+use super::routes::answered;
 use super::{Outputs, Outside, Turn, Worker};
 
 /// The most cold values that the reads of a shard hold at a time, on a node with much memory.
@@ -12,6 +13,53 @@ const WINDOW_BYTES: usize = 64 << 20;
 pub(super) const MEMORY_RETRY: Duration = Duration::from_millis(1);
 
 impl Turn {
+    /// Moves the requests that `is_read` selects to the replica. Those that are confirmed already need no round of heartbeats.
+    pub(super) fn begin_reads(
+        &mut self,
+        requests: &mut Vec<Request>,
+        is_read: fn(&Request) -> bool,
+    ) {
+        let Some(shard) = &mut self.shard else { return };
+        let is_confirmed = |request: &Request| match self.waits.is_confirmed(request.ticket) {
+            Some(is_confirmed) => is_confirmed,
+            None => (self.guests.sender_term(request.ticket))
+                .is_some_and(|(node, term)| shard.is_confirmed_by(node, term)),
+        };
+        let (confirmed, others) = requests
+            .extract_if(.., |request| is_read(request))
+            .partition(|request| shard.is_leader() && is_confirmed(request));
+        shard.read_confirmed(confirmed);
+        shard.read(others, &mut self.effects);
+    }
+
+    /// Answers the writes that would change nothing like reads, without an entry.
+    #[inline(never)]
+    pub(super) fn answer_no_ops(
+        &mut self,
+        requests: &mut Vec<Request>,
+        outside: &mut impl Outside,
+    ) {
+        let now = outside.now().wall;
+        let replies: Vec<_> = outside.read_keyspace(|state| {
+            let (all, now) = (requests.iter(), now.max(state.stamp()));
+            all.map(|it| it.commands.no_op_replies(state, now))
+                .collect()
+        });
+        let is_leased = |shard: &Shard| outside.now().monotonic < shard.lease_until();
+        let is_leased = self.shard.as_ref().is_some_and(is_leased);
+        let Some(shard) = self.shard.as_mut().filter(|it| is_leased || it.shows_all()) else {
+            return;
+        };
+        let mut is_answered = replies.iter().map(Option::is_some);
+        let done = Vec::from_iter(requests.extract_if(.., |_| is_answered.next() == Some(true)));
+        for (request, replies) in done.into_iter().zip(replies.into_iter().flatten()) {
+            match is_leased {
+                true => self.effects.responses.push(answered(request, Ok(replies))),
+                false => shard.answer_when_confirmed(request, replies),
+            }
+        }
+    }
+
     /// Answers the reads that may be answered.
     pub(super) fn read(&mut self, outside: &mut impl Outside, out: &mut Outputs) {
         let Some(shard) = &mut self.shard else { return };

@@ -6,7 +6,7 @@ use shard::{Priority, Refusal, Request, Shard};
 
 use super::guests::is_guest;
 use super::outside::TurnClock;
-use super::routes::{answered, refused};
+use super::routes::refused;
 use super::waits::Waits;
 use super::{Inputs, Outputs, Outside, Turn};
 
@@ -32,6 +32,10 @@ fn end_of_entry(writes: &[Request], waits: &Waits) -> Option<usize> {
         size += request.commands.size_bytes();
         is_full && !waits.has(request.ticket)
     })
+}
+
+fn only_reads(request: &Request) -> bool {
+    !request.commands.has_writes()
 }
 
 impl Turn {
@@ -105,12 +109,8 @@ impl Turn {
             self.refuse_excess(requests, out);
             return;
         }
-        if let (true, Some(shard)) = (self.scripts.holds_writes, &mut self.shard) {
-            let may_read = |it: &mut Request| !Turn::is_held_by_script(it);
-            shard.read(
-                requests.extract_if(.., may_read).collect(),
-                &mut self.effects,
-            );
+        if self.scripts.holds_writes && self.shard.is_some() {
+            self.begin_reads(requests, |it| !Turn::is_held_by_script(it));
             return self.refuse_excess(requests, out);
         }
         if !self.shard.as_ref().is_some_and(Shard::holds_writes) {
@@ -131,9 +131,7 @@ impl Turn {
         }
         match &mut self.shard {
             Some(shard) if shard.holds_writes() => {
-                let reading = |request: &mut Request| !request.commands.has_writes();
-                let reads = requests.extract_if(.., reading).collect();
-                shard.read(reads, &mut self.effects);
+                self.begin_reads(requests, only_reads);
                 self.hold(requests, clock, outside, out);
             }
             Some(shard)
@@ -160,14 +158,12 @@ impl Turn {
                 };
                 let mut writes = std::mem::replace(requests, rest);
                 if !all_write {
-                    let writing = |request: &mut Request| !request.commands.has_writes();
-                    let reads = writes.extract_if(.., writing).collect();
-                    shard.read(reads, &mut self.effects);
+                    self.begin_reads(&mut writes, only_reads);
                     if writes.is_empty() {
                         return;
                     }
                 }
-                if shard.announce(size) {
+                if self.shard.as_mut().is_some_and(|it| it.announce(size)) {
                     requests.splice(..0, writes);
                     return;
                 }
@@ -233,29 +229,6 @@ impl Turn {
                     }
                 }
             }
-        }
-    }
-
-    /// Answers the writes that would change nothing like reads: under the lease, and without an entry.
-    #[inline(never)]
-    fn answer_no_ops(&mut self, requests: &mut Vec<Request>, outside: &mut impl Outside) {
-        let now = outside.now().wall;
-        let replies: Vec<_> = outside.read_keyspace(|state| {
-            let (all, now) = (requests.iter(), now.max(state.stamp()));
-            all.map(|it| it.commands.no_op_replies(state, now))
-                .collect()
-        });
-        let lease_until = self
-            .shard
-            .as_ref()
-            .map_or(Duration::ZERO, Shard::lease_until);
-        if outside.now().monotonic >= lease_until {
-            return;
-        }
-        let mut is_answered = replies.iter().map(Option::is_some);
-        let done = Vec::from_iter(requests.extract_if(.., |_| is_answered.next() == Some(true)));
-        for (request, replies) in done.into_iter().zip(replies.into_iter().flatten()) {
-            self.effects.responses.push(answered(request, Ok(replies)));
         }
     }
 

@@ -656,7 +656,8 @@ impl Routes {
             self.outstanding.keys().next(),
         );
         commands.keep_replies(reported.map(|_| *oldest.unwrap_or(&id)));
-        let until = last_term.unwrap_or(u64::MAX);
+        let own_term = followed.filter(|_| !writes).map(|(term, _)| term);
+        let until = last_term.or(own_term).unwrap_or(u64::MAX);
         outbox.put_forward(to, kind, self.shard, id, until, |out| {
             match self.format.lacks(Feature::RemoteEvents) {
                 true => commands.encode(out),

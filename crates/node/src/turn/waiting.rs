@@ -40,19 +40,17 @@ impl Turn {
                 let (guest, has_waited) = (guests.origin(ticket), guests.has_waited(ticket));
                 match waits.enter(request, guest, has_waited, keyspace, now) {
                     Some(request) => requests.push(request),
-                    None => idle.push((ticket, has_waited)),
+                    None => idle.push(ticket),
                 }
             }
         });
         shard.heed(waits.heeds());
-        // That there is nothing counts only as long as nobody else leads. Otherwise the log has to say it, unless it was
-        // seen before.
+        // That there is nothing is a read, so its session must not time out before the leader is confirmed.
         let is_leased = outside.now().monotonic < shard.lease_until();
-        for (ticket, has_waited) in idle {
-            if !is_leased && !has_waited {
-                requests.extend(self.waits.try_anyway(ticket));
-            } else if self.waits.begins(ticket) {
-                self.tell(ticket, WaitNews::Begun, out);
+        let round = (!is_leased && !idle.is_empty()).then(|| shard.request_round());
+        for ticket in idle {
+            if let Some(news) = self.waits.begin(ticket, round) {
+                self.tell(ticket, news, out);
             }
         }
     }
@@ -325,6 +323,9 @@ impl Turn {
             return;
         }
         self.waits.touch(touched);
+        if let Some(shard) = &mut self.shard {
+            self.waits.confirm(shard.confirmed_round());
+        }
         if tick {
             self.waits.tick(clock.now(outside).monotonic);
         }

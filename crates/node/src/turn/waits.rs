@@ -59,6 +59,8 @@ pub(super) struct Waits {
     claimed: BTreeMap<Key, BTreeSet<u64>>,
     /// The tickets of those whose hope has come true or to nothing.
     released: BTreeSet<u64>,
+    /// The tickets of those that wait for a round of heartbeats, each behind the number of its round.
+    unconfirmed: VecDeque<(u64, u64)>,
     /// How often something has happened to keys that anybody waits for.
     touches: u64,
     /// The tickets of probes, by their tokens.
@@ -84,6 +86,8 @@ struct Waiter {
     state: State,
     /// There was nothing for it at some moment since it came, so its session may be told so.
     has_begun: bool,
+    /// This leader was confirmed after the call came, so its state is current for the call from then on.
+    is_confirmed: bool,
     /// Where the session is, if that is not here.
     guest: Option<Origin>,
     /// The connection to that node is gone.
@@ -241,22 +245,13 @@ impl Waits {
             place,
             state,
             has_begun: has_waited,
+            is_confirmed: false,
             guest,
             is_lost: false,
             vain: (0, 0),
         };
         self.by_ticket.insert(ticket.0, waiter);
         once.map(|commands| Request { ticket, commands })
-    }
-
-    /// One that stands in the queues is to be tried all the same: what was seen of its keys may be old.
-    pub(super) fn try_anyway(&mut self, ticket: Ticket) -> Option<Request> {
-        self.undecided.remove(&ticket.0);
-        let waiter = self.by_ticket.get_mut(&ticket.0)?;
-        waiter.state = State::Tried { key: None };
-        let (command, db, args) = waiter.commands.call();
-        let commands = waiter.commands.attempt(command, db, &args);
-        Some(Request { ticket, commands })
     }
 
     /// Something has happened to these keys.
@@ -291,7 +286,7 @@ impl Waits {
 
     /// Whether a look at the keyspace may do something.
     pub(super) fn has_touched(&self) -> bool {
-        !self.touched.is_empty()
+        !self.touched.is_empty() || !self.released.is_empty()
     }
 
     /// Calls those for whom there is something. Gives those whose nodes are to be asked.
@@ -461,13 +456,36 @@ impl Waits {
         Some(Ticket(ticket))
     }
 
-    /// One stands in the queues and there is nothing for it, unless that is not known yet.
-    pub(super) fn begins(&mut self, ticket: Ticket) -> bool {
-        let is_known = !self.undecided.contains(&ticket.0);
-        if let Some(waiter) = self.by_ticket.get_mut(&ticket.0).filter(|_| is_known) {
-            waiter.has_begun = true;
+    /// A call has entered the queues. It needs that round of heartbeats, unless the leader holds a lease. Returns what its session may be
+    /// told, unless [`Waits::decide`] is to say that.
+    pub(super) fn begin(&mut self, ticket: Ticket, round: Option<u64>) -> Option<WaitNews> {
+        let waiter = self.by_ticket.get_mut(&ticket.0)?;
+        waiter.is_confirmed = round.is_none();
+        self.unconfirmed
+            .extend(round.map(|round| (round, ticket.0)));
+        if self.undecided.contains(&ticket.0) {
+            return None;
         }
-        is_known
+        waiter.has_begun |= waiter.is_confirmed;
+        Some(match waiter.has_begun {
+            true => WaitNews::Begun,
+            false => WaitNews::Queued,
+        })
+    }
+
+    /// A majority has answered the rounds up to this one.
+    pub(super) fn confirm(&mut self, round: u64) {
+        while let Some((_, ticket)) = self.unconfirmed.pop_front_if(|it| it.0 <= round) {
+            if let Some(waiter) = self.by_ticket.get_mut(&ticket) {
+                waiter.is_confirmed = true;
+                self.released.insert(ticket);
+            }
+        }
+    }
+
+    /// See [`Waiter::is_confirmed`]. `None` if no call has that ticket.
+    pub(super) fn is_confirmed(&self, ticket: Ticket) -> Option<bool> {
+        Some(self.by_ticket.get(&ticket.0)?.is_confirmed)
     }
 
     /// After [`Waits::call`]: those who were not called and of whom more is known now. For some there is nothing
@@ -484,8 +502,11 @@ impl Waits {
             let came = came.contains(ticket);
             if !waiter.has_begun {
                 let claimed = |key: &&Key| self.claimed.contains_key(key);
-                if let Some(key) = waiter.keys.iter().find(claimed) {
+                let claimed = waiter.keys.iter().find(claimed);
+                if let Some(key) = claimed {
                     self.claimed.entry(key.clone()).or_default().insert(*ticket);
+                }
+                if claimed.is_some() || !waiter.is_confirmed {
                     if came {
                         news.push((Ticket(*ticket), WaitNews::Queued));
                     }
@@ -517,7 +538,8 @@ impl Waits {
             false => (1, self.touches),
         };
         waiter.has_begun |= waiter.state == State::Tried { key: None };
-        waiter.state = State::Idle;
+        // Its try was confirmed, or went through the log.
+        (waiter.state, waiter.is_confirmed) = (State::Idle, true);
         // What has come meanwhile was not for it.
         self.touched.extend(waiter.keys.iter().cloned());
         if !waiter.has_begun {
@@ -618,6 +640,9 @@ impl Waits {
     pub(super) fn remove(&mut self, ticket: Ticket) -> Option<Commands> {
         let waiter = self.by_ticket.remove(&ticket.0)?;
         self.undecided.remove(&ticket.0);
+        if self.by_ticket.is_empty() {
+            self.unconfirmed.clear();
+        }
         if let Some(token) = waiter.token
             && self.probes.get(&token) == Some(&ticket.0)
         {

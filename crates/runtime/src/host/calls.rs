@@ -78,8 +78,9 @@ impl Store {
     }
 
     fn answer(&self, question: Message<'_>) -> Vec<u8> {
-        if let Message::ReadIndex(shards) = question {
-            return read_index::answer(&shards, |shard| self.read(shard.0 as usize));
+        if let Message::Terms(shards) = question {
+            let read = |shard: ShardId, freshness| self.view(shard, freshness);
+            return read_index::answer(&shards, read);
         }
         (self.answerer.get()).map_or_else(Vec::new, |answer| answer(question))
     }

@@ -1,7 +1,7 @@
 //! What a shard does so that its followers can serve linearizable reads. See ADR 37.
 //!
 //! A follower serves all that it has applied, which can be all that it was told is committed. A read at the leader must not
-//! see less afterwards. So the leader has no lease while it has announced a commit that it has not applied, and announces
+//! see less afterwards. So the leader serves no read while it has announced a commit that it has not applied, and announces
 //! none while long reads keep it from applying.
 
 use std::time::Duration;
@@ -45,11 +45,10 @@ impl Shard {
 
     /// Call it for each message that leaves.
     pub(super) fn limit_commit(&mut self, message: &mut Message) {
-        let (leads, state) = (self.is_leader(), &mut self.follower_reads);
-        if !leads {
+        if !self.is_leader() {
             return;
         }
-        let limit = state.announced.max(self.applied);
+        let (limit, state) = (self.visible_index(), &mut self.follower_reads);
         let replicates = matches!(
             message.get_msg_type(),
             MessageType::MsgAppend | MessageType::MsgHeartbeat
@@ -58,6 +57,11 @@ impl Shard {
             (message.commit, state.has_withheld) = (limit, true);
         }
         state.announced = state.announced.max(message.commit);
+    }
+
+    /// The last entry that a client may have seen, here or at a follower, while this replica leads.
+    pub(super) fn visible_index(&self) -> u64 {
+        self.follower_reads.announced.max(self.applied)
     }
 
     /// Whether a follower may have applied more than this leader.

@@ -6,7 +6,6 @@ use base::{Moment, Timestamp};
 use commands::Reply;
 use commands::cross::Outcome;
 use keyspace::ShardState;
-use raft::ReadState;
 
 use super::{Shard, is_sole_voter};
 use crate::apply::{effort, hang_on_clock, read_all};
@@ -19,24 +18,6 @@ use crate::request::{Refusal, Request, Response};
 const PARKED: Duration = Duration::from_millis(500);
 
 impl Shard {
-    /// Reads of the keyspace are linearizable while the monotonic clock shows less than this; it is to be
-    /// looked at after they have run as well. Zero where they never are, [`Duration::MAX`] where they
-    /// always are.
-    pub fn lease_until(&self) -> Duration {
-        if !self.is_leader() || self.applied_term != self.term() {
-            Duration::ZERO
-        } else if self.lags_followers() && self.raft.raft.has_pending_conf() {
-            // A learner may have applied its promotion, and serve reads.
-            Duration::ZERO
-        } else if is_sole_voter(self.membership(), self.config.replica) {
-            Duration::MAX
-        } else if !self.config.lease || self.offered_in == self.term() || self.lags_followers() {
-            Duration::ZERO
-        } else {
-            self.reads.lease_until()
-        }
-    }
-
     /// Takes requests that only read. [`Shard::answer_reads`] answers them as soon as it may.
     pub fn read(&mut self, mut requests: Vec<Request>, effects: &mut Effects) {
         if self.is_leader() {
@@ -44,6 +25,19 @@ impl Shard {
         } else {
             Self::refuse(requests, self.not_leader(), effects);
         }
+    }
+
+    /// Takes reads for which a majority has confirmed this leader since they arrived.
+    pub fn read_confirmed(&mut self, requests: Vec<Request>) {
+        if !requests.is_empty() {
+            self.reads.confirm(self.visible_index(), requests);
+        }
+    }
+
+    /// Answers a request once a majority has confirmed this leader. The replies come from a state that [shows all](Shard::shows_all).
+    pub fn answer_when_confirmed(&mut self, request: Request, replies: Vec<Reply<'static>>) {
+        let round = self.reads.request_round();
+        self.reads.computed.push_back((round, request, replies));
     }
 
     /// Whether this replica may answer the request from its own state without leading. One that is behind a long apply
@@ -85,7 +79,8 @@ impl Shard {
             for request in (self.reads.cold).poll(now.monotonic, keyspace, window_bytes, effects) {
                 // A change of role would have refused it.
                 match self.is_leader() {
-                    true => self.reads.fresh.push(request),
+                    true if self.config.lease => self.reads.fresh.push(request),
+                    true => self.read_confirmed(vec![request]),
                     false => self.read_stale(request, now.wall),
                 }
             }
@@ -158,6 +153,11 @@ impl Shard {
             }
             None
         };
+        let round = self.confirmed_round();
+        while let Some((_, request, replies)) = self.reads.computed.pop_front_if(|it| it.0 <= round)
+        {
+            effects.responses.push(answered(request, replies));
+        }
         while let Some(requests) = self.reads.next_confirmed(self.applied) {
             for request in requests {
                 if let Some((request, replies)) = run(request, self, effects) {
@@ -165,15 +165,13 @@ impl Shard {
                 }
             }
         }
-        if self.reads.fresh.is_empty() {
-            return;
-        }
-        if now.monotonic < self.lease_until() {
+        if !self.reads.fresh.is_empty() && now.monotonic < self.lease_until() {
             for request in std::mem::take(&mut self.reads.fresh) {
                 let answer = run(request, self, effects);
                 self.reads.unconfirmed.extend(answer);
             }
-        } else {
+        }
+        if self.reads.wants_round() {
             self.ask();
         }
     }
@@ -351,44 +349,6 @@ impl Shard {
             let requests = unconfirmed.into_iter().map(|(request, _)| request);
             self.reads.fresh.extend(requests);
             self.ask();
-        }
-    }
-
-    /// Asks a majority on behalf of the fresh reads. Before its first entry is applied a leader does not
-    /// know what is committed; they wait for the next heartbeat then.
-    fn ask(&mut self) {
-        if self.applied_term == self.term() {
-            let round = self.round();
-            self.reads.wait_for(round);
-        }
-    }
-
-    /// With each heartbeat a round begins, for the lease and for reads that wait.
-    pub(super) fn begin_round(&mut self) {
-        if self.is_leader()
-            && self.applied_term == self.term()
-            && !is_sole_voter(self.membership(), self.config.replica)
-            && (self.config.lease || !self.reads.fresh.is_empty())
-        {
-            let round = self.round();
-            self.reads.wait_for(round);
-        }
-    }
-
-    fn round(&mut self) -> u64 {
-        let round = self.reads.begin(self.now, &self.config);
-        self.raft.read_index(round.to_le_bytes().to_vec());
-        round
-    }
-
-    pub(super) fn round_answered(&mut self, state: &ReadState) {
-        if let Ok(round) = state.request_ctx.as_slice().try_into() {
-            self.reads.note_renewal(self.now, &self.config);
-            // A follower with a shorter one would vote for another while a lease of the longer one lasts.
-            let told = self.elections.values().copied().min();
-            let election = told.map_or(self.config.election, |told| told.min(self.config.election));
-            self.reads
-                .answered(u64::from_le_bytes(round), state.index, election);
         }
     }
 }

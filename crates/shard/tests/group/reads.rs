@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use base::{Moment, ReplicaId, Timestamp};
+use base::{Moment, NodeId, ReplicaId, Timestamp};
 use commands::{Reply, SHORT_BYTES};
 use shard::Refusal;
 
@@ -49,6 +49,43 @@ fn without_a_lease_a_majority_is_asked() {
     world.settle();
     world.read(leader, 2, &["get", "k"]);
     assert_eq!(world.outcome(leader, 2), Some(Ok(vec![bulk("v")])));
+}
+
+#[test]
+fn a_forwarded_read_is_confirmed_only_by_another_of_three_voters_in_the_leaders_term() {
+    for (voters, is_majority) in [(3, true), (5, false)] {
+        let (mut world, leader) = World::led(voters);
+        let follower = NodeId(leader % voters + 1);
+        let shard = &world.replica(leader).shard;
+        let term = shard.term();
+        assert_eq!(shard.is_confirmed_by(follower, term), is_majority);
+        for (node, term) in [
+            (follower, term - 1),
+            (follower, term + 1),
+            (NodeId(leader), term),
+            (NodeId(9), term),
+        ] {
+            assert!(!shard.is_confirmed_by(node, term), "{node:?}, {term}");
+        }
+    }
+}
+
+#[test]
+fn a_computed_reply_waits_for_a_majority() {
+    for is_isolated in [false, true] {
+        let (mut world, leader) = World::led(3);
+        if is_isolated {
+            world.isolate(leader);
+        }
+        let shard = &mut world.replica(leader).shard;
+        shard.answer_when_confirmed(request(1, &["setnx", "k", "v"]), vec![Reply::Integer(0)]);
+        world.run(3 * ELECTION);
+        let expected = match is_isolated {
+            true => Err(Refusal::NotLeader { leader: None }),
+            false => Ok(vec![Reply::Integer(0)]),
+        };
+        assert_eq!(world.outcome(leader, 1), Some(expected));
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use base::NodeId;
 use coordinator::calls::{Link, Request, own_item};
 use coordinator::message::{Message, Pace};
-use coordinator::{Freshness, Host, Replicas, read_index};
+use coordinator::{Host, Replicas, read_index};
 use keyspace::Settings;
 use node::dispatch;
 use node::wire::{Item, Kind};
@@ -50,7 +50,7 @@ impl Link for Wire {
                 Some(
                     Message::Listening(_)
                         | Message::Subscriptions(_)
-                        | Message::ReadIndex(_)
+                        | Message::Terms(_)
                         | Message::Batch(..)
                         | Message::BatchWithReceipt(..)
                         | Message::Read(..)
@@ -140,11 +140,11 @@ impl Process {
         clock: &MachineClock,
         scene: &mut Scene,
     ) -> Vec<u8> {
-        let Message::ReadIndex(shards) = question else {
+        let Message::Terms(shards) = question else {
             return Vec::new();
         };
         let local = Local::new(self, clock, scene);
-        let read = |shard| local.read(shard, Freshness::Linearizable);
+        let read = |shard, freshness| local.read(shard, freshness);
         let mut answer = read_index::answer(&shards, read);
         if scene.has(Planted::FollowerReadsTooEarly) {
             answer = crate::planted::lower_read_indexes(&answer);

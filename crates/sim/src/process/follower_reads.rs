@@ -39,6 +39,10 @@ impl ReadHost for Port {
         self.sleep(YIELD)
     }
 
+    fn node(&self) -> NodeId {
+        self.calls.node
+    }
+
     fn heartbeat(&self) -> Duration {
         self.reads.borrow().heartbeat
     }

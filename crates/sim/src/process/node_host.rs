@@ -120,6 +120,18 @@ impl NodeHost for Port {
         &self.read_indexes
     }
 
+    async fn term_report(&self, shard: ShardId) -> Option<shard::TermReport> {
+        self.on_process(move |process, _, _| {
+            let replica = process.shard(shard).and_then(|(turn, _)| turn.shard());
+            Some(replica.map(|replica| {
+                let mut report = shard::TermReport::default();
+                replica.report_term(&mut report);
+                report
+            }))
+        })
+        .await
+    }
+
     async fn with_replica<T: 'static>(
         &self,
         shard: ShardId,

@@ -117,7 +117,7 @@ impl Process {
             let judged = scene.witness.lease(replica, until, scene.now());
             scene.judge(judged);
         }
-        host.lease.set(lease_until);
+        host.lease.publish(host.turn.shard(), lease_until);
         self.front.is_due |= self.front.port.reads.borrow().awaits_apply;
         if (host.turn.leads(), host.turn.leader()) != led {
             let (leads, term) = (host.turn.leads(), host.turn.shard().map(shard::Shard::term));
