@@ -7,6 +7,8 @@
 //!
 //! A new campaign abandons the votes of the last one. So a replica that has voted waits for longer than its own vote took to sync, and
 //! failed elections back off. Failed pre-votes do not: they need no disk, and leave the term as it is.
+//!
+//! The first answers to a new leader take about as long as its votes did. It checks its quorum only after that time, however slow the links are.
 
 use std::time::Duration;
 
@@ -36,6 +38,10 @@ pub(crate) struct Election {
     grace_until: Duration,
     /// When the last vote was cast and with which mark it is durable, until it is.
     unsynced_vote: Option<(Duration, Mark)>,
+    /// When this replica last voted, unless it has heard a leader or campaigned again since.
+    voted_at: Option<Duration>,
+    /// When the first answers to this replica as a leader are due.
+    answers_due: Duration,
     /// The votes cast since there last was a leader.
     votes: u32,
 }
@@ -52,6 +58,8 @@ impl Election {
             due: now,
             grace_until: now,
             unsynced_vote: None,
+            voted_at: None,
+            answers_due: now,
             votes: 0,
         };
         election.heard(now);
@@ -76,8 +84,19 @@ impl Election {
     /// A leader was heard from.
     pub(crate) fn heard(&mut self, now: Duration) {
         (self.heard, self.unsynced_vote, self.votes) = (now, None, 0);
-        self.has_lost_leader = false;
+        (self.has_lost_leader, self.voted_at) = (false, None);
         self.due = now.max(self.grace_until) + self.timeout + self.some_of(self.timeout);
+    }
+
+    /// This replica leads from now on.
+    pub(crate) fn won(&mut self, now: Duration) {
+        let voted_at = self.voted_at.take().unwrap_or(now);
+        self.answers_due = now + now.saturating_sub(voted_at);
+    }
+
+    /// Whether a leader may expect answers by now, and so should step down without them.
+    pub(crate) fn expects_answers(&self, now: Duration) -> bool {
+        now >= self.answers_due
     }
 
     /// This replica led until now.
@@ -100,7 +119,7 @@ impl Election {
     /// This replica has voted, for itself or another.
     pub(crate) fn voted(&mut self, now: Duration, mark: Mark) {
         (self.unsynced_vote, self.due) = (Some((now, mark)), Duration::MAX);
-        self.votes = self.votes.saturating_add(1);
+        (self.votes, self.voted_at) = (self.votes.saturating_add(1), Some(now));
     }
 
     /// Starts the wait for the result of an election, if the vote has become durable.
@@ -124,6 +143,7 @@ impl Election {
             return false;
         }
         self.due = now + self.timeout / 2 + self.some_of(self.timeout / 2);
+        self.voted_at = None;
         true
     }
 

@@ -379,7 +379,7 @@ impl Shard {
         if self.replicates() {
             if now >= self.next_beat {
                 self.next_beat = self.config.beat_after(now);
-                if self.pacing.grace(now).is_zero() {
+                if self.pacing.grace(now).is_zero() && self.election.expects_answers(now) {
                     self.raft.tick();
                 } else {
                     // Heartbeats without the quorum check.
@@ -440,6 +440,7 @@ impl Shard {
             self.election.deposed(self.now);
         }
         if role.1 {
+            self.election.won(self.now);
             self.purge_delay.elected_at = self.now;
             self.next_beat = self.config.beat_after(self.now);
         }

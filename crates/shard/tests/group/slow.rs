@@ -1,4 +1,4 @@
-//! Disks that are slow or hang.
+//! Disks that are slow or hang, and slow links.
 
 use std::time::Duration;
 
@@ -24,6 +24,28 @@ fn an_election_ends_however_slow_the_disks_are() {
         world.write(leader, 1, &["set", "k", "v"]);
         world.run(2 * world.sync_time);
         assert_eq!(world.outcome(leader, 1), Some(Ok(vec![Reply::Ok])));
+    }
+}
+
+#[test]
+fn an_election_ends_however_slow_the_links_are() {
+    for (voters, round_trip_ms) in [(3, 700), (5, 700), (3, 2_000), (5, 2_000), (3, 5_000)] {
+        let (mut world, leader) = World::led(voters);
+        world.round_trip = Duration::from_millis(round_trip_ms);
+        world.kill(leader);
+        world.run(20 * world.round_trip);
+        let leaders = world.leaders();
+        assert_eq!(leaders.len(), 1, "{voters} voters, {round_trip_ms} ms");
+        for count in 1..=5 {
+            world.write(leaders[0], 1, &["incr", "n"]);
+            world.run(world.round_trip + HEARTBEAT);
+            let outcome = world.outcome(leaders[0], 1);
+            assert_eq!(
+                outcome,
+                Some(Ok(vec![Reply::Integer(count)])),
+                "{voters} voters, {round_trip_ms} ms"
+            );
+        }
     }
 }
 

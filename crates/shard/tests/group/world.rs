@@ -44,7 +44,9 @@ pub(crate) struct Replica {
 pub(crate) struct World {
     pub(crate) now: Duration,
     pub(crate) replicas: BTreeMap<u64, Replica>,
-    wire: VecDeque<(u64, u64, Vec<u8>)>,
+    /// Messages with their sender, receiver and time of arrival.
+    wire: VecDeque<(u64, u64, Vec<u8>, Duration)>,
+    pub(crate) round_trip: Duration,
     /// From, to.
     pub(crate) cut: BTreeSet<(u64, u64)>,
     /// The size of all messages to each replica, including lost ones.
@@ -94,6 +96,7 @@ impl World {
             now: Duration::from_secs(100),
             replicas: BTreeMap::new(),
             wire: VecDeque::new(),
+            round_trip: Duration::ZERO,
             cut: BTreeSet::new(),
             sent_bytes: BTreeMap::new(),
             sync_time: Duration::ZERO,
@@ -181,7 +184,7 @@ impl World {
     /// Ends a replica; the others see its connections close.
     pub(crate) fn kill(&mut self, id: u64) -> Replica {
         let gone = self.replicas.remove(&id).unwrap();
-        self.wire.retain(|(from, to, _)| *from != id && *to != id);
+        self.wire.retain(|(from, to, ..)| *from != id && *to != id);
         let now = self.now;
         for replica in self.replicas.values_mut() {
             replica.shard.lost(now, NodeId(id), &mut replica.effects);
@@ -220,7 +223,7 @@ impl World {
             for id in ids {
                 self.turn(id);
             }
-            let Some((from, to, bytes)) = self.wire.pop_front() else {
+            let Some((from, to, bytes, _)) = self.wire.pop_front_if(|it| it.3 <= self.now) else {
                 return;
             };
             if !self.cut.contains(&(from, to))
@@ -295,7 +298,8 @@ impl World {
         for (to, mut bytes, tail) in effects.messages.drain(..) {
             bytes.extend_from_slice(&tail);
             *self.sent_bytes.entry(to.0).or_default() += bytes.len();
-            self.wire.push_back((id, to.0, bytes));
+            self.wire
+                .push_back((id, to.0, bytes, self.now + self.round_trip / 2));
         }
     }
 
