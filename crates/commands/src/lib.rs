@@ -14,6 +14,7 @@
 //!
 //! | module | holds |
 //! | --- | --- |
+//! | `pops` | calls whose reply is the only copy of what they take |
 //! | `log` | log entries |
 //! | `no_op` | writes that need no entry |
 //! | `local_reads` | reads outside the log |
@@ -45,6 +46,7 @@ pub mod log;
 pub mod messages;
 pub mod no_op;
 pub mod permission;
+pub mod pops;
 mod scripts;
 pub mod searching;
 pub mod split;

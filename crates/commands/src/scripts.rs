@@ -55,6 +55,23 @@ pub fn drop_compiled_scripts() {
     INTERPRETER.set(Interpreter::new());
 }
 
+/// The text of the script that a call runs, or of the library with its function. `None` if neither the call nor `state` has it.
+pub(crate) fn text_of<'a>(
+    command: &Command,
+    args: &[&'a [u8]],
+    state: Option<&'a ShardState>,
+) -> Option<&'a [u8]> {
+    match command.spec.role {
+        Role::Guarded => {
+            let call = &args[guarded::BEFORE..];
+            text_of(INDEX.by_name(call[0])?, call, state)
+        }
+        Role::Eval => Some(args[1]),
+        Role::EvalSha => state?.scripts.get(&digest(args[1])?).map(|text| &**text),
+        _ => functions::library_of(state?, args[1]),
+    }
+}
+
 const EVAL: Spec = Spec {
     name: "eval",
     arity: -3,

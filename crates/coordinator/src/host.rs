@@ -24,7 +24,7 @@ pub(crate) const META: ShardId = ShardId(0);
 /// The guarantee that a local read needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// The replica holds the lease.
+    /// The replica is the sole voter, or holds a lease.
     Linearizable,
     /// The replica may lag, but its data may be served (`READONLY`).
     Stale,
@@ -149,6 +149,20 @@ pub trait Host: Timers {
         true
     }
 
+    /// How long a request waits for a leader, if this host has a limit.
+    fn leader_timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Runs `work` on the local replica with a random number, if its data may be [served](Freshness::Stale).
+    fn with_replica<T: 'static>(
+        &self,
+        _shard: ShardId,
+        _work: impl Fn(&ShardState, u64) -> Option<T> + 'static,
+    ) -> impl Future<Output = Option<T>> {
+        async { None }
+    }
+
     /// Those of this node, if it serves several clients.
     fn contenders(&self) -> Option<&Contenders> {
         None
@@ -193,12 +207,6 @@ pub trait NodeHost: Host + ReadHost {
     fn read_indexes(&self) -> &ReadIndexes;
     /// The report of the local replica at some time after the call, if its data may be [served](Freshness::Stale).
     fn term_report(&self, shard: ShardId) -> impl Future<Output = Option<TermReport>>;
-    /// Runs `work` on the local replica with a random number, if its data may be [served](Freshness::Stale).
-    fn with_replica<T: 'static>(
-        &self,
-        shard: ShardId,
-        work: impl Fn(&ShardState, u64) -> Option<T> + 'static,
-    ) -> impl Future<Output = Option<T>>;
     /// The position of the local replica, if there is one, at some time after the call.
     fn position(&self, shard: ShardId) -> impl Future<Output = Option<Position>>;
     /// Waits until all that the log holds now is durable; false if the log has failed.

@@ -6,8 +6,8 @@
 //! The life of a request:
 //! 1. A session of this node has it in [`Inputs::requests`], or another node forwarded it:
 //!    [`FromPeer::Forward`].
-//! 2. If the replica here leads, it is proposed with all others that came, or waits there for the lease
-//!    or a majority if it only reads. Its answer is in [`Outputs::responses`], or goes back to the node
+//! 2. If the replica here leads, it is proposed with all others that came, or waits there for its confirmation
+//!    if it only reads. Its answer is in [`Outputs::responses`], or goes back to the node
 //!    that it came from.
 //! 3. If not, one of another node is refused: that node is told who leads. One of a session here goes to
 //!    that leader; the rules are those of `routes`.
@@ -440,12 +440,14 @@ impl Turn {
                 false => Vec::new(),
             };
             self.note_last_messages(outside);
-            if let Some(shard) = &mut self.shard {
-                outside.read_keyspace(|state| {
+            outside.read_keyspace(|state| {
+                self.routes.find_pops(state);
+                if let Some(shard) = &mut self.shard {
+                    shard.find_pops(state);
                     shard.follow_tier(state);
                     shard.check_for_damage(state);
-                });
-            }
+                }
+            });
             self.share_hot_keys(outside, out);
             self.log_end = (self.shard.as_ref()).and_then(|shard| log_end(shard, outside));
         }

@@ -152,6 +152,18 @@ impl Host for Core {
         self.has_leader(shard)
     }
 
+    fn leader_timeout(&self) -> Option<Duration> {
+        Some(self.store().config().patience)
+    }
+
+    async fn with_replica<T: 'static>(
+        &self,
+        shard: ShardId,
+        work: impl Fn(&ShardState, u64) -> Option<T> + 'static,
+    ) -> Option<T> {
+        work(&*self.read(shard, Freshness::Stale)?, self.random())
+    }
+
     fn contenders(&self) -> Option<&coordinator::Contenders> {
         Some(&self.store().contenders)
     }
@@ -235,14 +247,6 @@ impl NodeHost for Core {
 
     async fn term_report(&self, shard: ShardId) -> Option<TermReport> {
         Some(self.read(shard, Freshness::Stale)?.report())
-    }
-
-    async fn with_replica<T: 'static>(
-        &self,
-        shard: ShardId,
-        work: impl Fn(&ShardState, u64) -> Option<T> + 'static,
-    ) -> Option<T> {
-        work(&*self.read(shard, Freshness::Stale)?, self.random())
     }
 
     fn applied_index(&self, shard: ShardId) -> u64 {

@@ -111,6 +111,14 @@ impl InFlight {
         }
     }
 
+    /// The requests of all entries.
+    pub(crate) fn requests_mut(&mut self) -> impl Iterator<Item = &mut Request> {
+        (self.proposed.iter_mut()).flat_map(|it| match &mut it.waiting {
+            Waiting::Requests(requests) => &mut requests[..],
+            Waiting::Change(_) => &mut [],
+        })
+    }
+
     /// Who made that entry, if it was proposed here. It is committed, so entries of earlier terms at its
     /// index or behind it are void for certain: in no log do terms descend. Those who wait for them are
     /// refused.

@@ -191,6 +191,8 @@ pub struct Fields {
     may_serve: bool,
     /// Its last command may be a [no-op](commands::no_op).
     ends_with_no_op: bool,
+    /// See [`Commands::find_pops`].
+    pops: Option<bool>,
     /// See [`Commands::set_no_touch`].
     pub(crate) no_touch: bool,
     /// See [`Commands::allow_stale`].
@@ -215,6 +217,7 @@ impl Fields {
         amplifies: false,
         may_serve: false,
         ends_with_no_op: false,
+        pops: None,
         no_touch: false,
         stale: false,
         confirmed: None,
@@ -590,20 +593,25 @@ impl Commands {
     /// How long a node without a majority waits for an outcome, if the commands [outlast an outage](Commands::outlast_outage).
     pub const OUTAGE: std::time::Duration = std::time::Duration::from_secs(30);
 
-    /// Whether a client still waits for a reply that may be the only copy of what a write has removed.
+    /// Whether a client still waits for the reply to a pop. Call [`Commands::find_pops`] first.
     pub fn outlast_outage(&self) -> bool {
         let is_awaited = self
             .hang_up()
             .is_some_and(|it| !it.is_set() && !it.is_withdrawn());
-        let mut returns_data = false;
-        if is_awaited && !self.caller.rediscovers {
-            returns_data = self.waits;
+        is_awaited && !self.caller.rediscovers && (self.waits || self.pops != Some(false))
+    }
+
+    /// Notes once whether one of the writes [may pop](commands::pops). `state` has the texts of scripts.
+    pub fn find_pops(&mut self, state: &ShardState) {
+        if self.pops.is_none() {
+            let mut pops = false;
             self.for_each_write(|command, _, args| {
-                returns_data |=
-                    command.id == protocol::DECIDE.id || returned::may_hold_data(command, args);
+                pops = pops
+                    || command.id == protocol::DECIDE.id
+                    || commands::pops::may_pop(command, args, Some(state));
             });
+            self.pops = Some(pops);
         }
-        returns_data
     }
 
     /// Lets this node's replica answer even as a follower, unless a command writes, blocks or watches.
@@ -773,6 +781,7 @@ impl Commands {
             waits: waits && !is_at_once,
             is_at_once,
             is_trial: is_trial && !writes.is_empty(),
+            pops: None,
             grows,
             amplifies,
             may_serve: serves,
@@ -857,7 +866,7 @@ impl Commands {
         it.order.shrink_to(KEPT_BYTES);
         (it.waits, it.is_at_once, it.is_trial) = (false, false, false);
         (it.may_serve, it.ends_with_no_op) = (false, false);
-        it.no_touch = false;
+        (it.pops, it.no_touch) = (None, false);
         it.stale = false;
         it.confirmed = None;
         it.hang_up = None;

@@ -597,6 +597,14 @@ struct Call<'a> {
     args: &'a [&'a [u8]],
 }
 
+/// The text of the library that registers a function.
+pub(super) fn library_of<'s>(state: &'s ShardState, function: &[u8]) -> Option<&'s [u8]> {
+    let mut names = state
+        .function_index(function_names)
+        .libraries_with(function);
+    Some(&state.scripts.libraries()[names.next()?])
+}
+
 /// The flags of the function that a call names.
 pub(super) fn flags_of(state: &ShardState, args: &[&[u8]]) -> Option<ScriptFlags> {
     prepare(state, args).ok().map(|call| call.flags)

@@ -15,7 +15,7 @@ use super::{EVAL, EVAL_RO, INDEX, functions};
 use crate::permission::Permission;
 
 /// The arguments before the call.
-const BEFORE: usize = 2;
+pub(super) const BEFORE: usize = 2;
 
 /// Runs a script as a write.
 static GUARDED: Command = Spec {

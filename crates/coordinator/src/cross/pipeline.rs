@@ -9,10 +9,12 @@
 
 mod batched;
 mod blocking;
+mod outage;
 mod speculated;
 mod unknown_scripts;
 
 use std::ops::RangeInclusive;
+use std::rc::Rc;
 
 use base::{Db, Feature, ShardId, SlotMap};
 use bytes::Bytes;
@@ -27,6 +29,7 @@ use self::blocking::Ahead;
 use super::batcher::arbiter;
 use super::plan::Failure;
 use super::{Call, Context, each};
+use crate::host::until;
 use crate::{Host, libraries, refusals};
 
 /// A command that has met locks this often joins their queue as a transaction.
@@ -307,7 +310,14 @@ impl Pipeline {
 
     pub(crate) async fn run<H: Host>(&mut self, context: &mut Context<'_, H>) {
         let bytes = Bytes::from(std::mem::take(&mut self.bytes));
-        self.run_calls(&bytes, context).await;
+        let (host, slots) = (context.host, Rc::clone(&context.slots));
+        let outage = outage::lasts(host, &slots, self.has_writes.then_some(&bytes));
+        if until(outage, self.run_calls(&bytes, context))
+            .await
+            .is_none()
+        {
+            self.refusal = Some((Refusal::Uncertain, usize::MAX));
+        }
         self.bytes = bytes.into();
     }
 

@@ -18,6 +18,13 @@ use crate::{Priority, entry};
 pub(super) const SHARED_BYTES: usize = 1 << 20;
 
 impl Shard {
+    /// On a former leader, [finds the pops](crate::Commands::find_pops) among the requests that wait for their outcome.
+    pub fn find_pops(&mut self, state: &keyspace::ShardState) {
+        if !self.is_leader() {
+            (self.in_flight.requests_mut()).for_each(|it| it.commands.find_pops(state));
+        }
+    }
+
     /// All nodes support `format`, so entries are proposed in it from now on.
     pub fn raise_format(&mut self, format: Format) {
         self.format = self.format.max(format);

@@ -84,8 +84,9 @@ impl Process {
         let replicas = self.shards.values().filter_map(|host| host.turn.shard());
         reads.applied = replicas.map(|it| (it.id(), it.applied())).collect();
         let node = &mut *self.front.port.node.borrow_mut();
+        node.timeout = self.settings.patience;
         if self.settings.has_calls || self.settings.has_pubsub {
-            (node.timeout, node.fsync) = (self.settings.patience, Some(self.fsync));
+            node.fsync = Some(self.fsync);
             node.shards = self.shard_count().unwrap_or(0);
             let map = self.map().filter(|_| node.shards > 0);
             node.cluster = map.map(|map| (map.cluster, map.format()));

@@ -216,6 +216,22 @@ impl Host for Port {
         self.node.borrow().leaders.contains_key(&shard)
     }
 
+    fn leader_timeout(&self) -> Option<Duration> {
+        Some(self.node.borrow().timeout)
+    }
+
+    async fn with_replica<T: 'static>(
+        &self,
+        shard: ShardId,
+        work: impl Fn(&keyspace::ShardState, u64) -> Option<T> + 'static,
+    ) -> Option<T> {
+        self.on_process(move |process, _, now| {
+            let state = process.keyspace(shard);
+            Some(state.and_then(|state| work(state, now.as_nanos() as u64)))
+        })
+        .await
+    }
+
     fn contenders(&self) -> Option<&coordinator::Contenders> {
         Some(&self.contenders)
     }

@@ -14,7 +14,6 @@ use coordinator::calls::Endpoint;
 use coordinator::capture::{FileId, Files};
 use coordinator::message::Capture;
 use coordinator::read_index::ReadIndexes;
-use keyspace::ShardState;
 use node::{Fsync, PlainFile, Position, SnapshotFailure};
 use wal::testing::MemDisk;
 
@@ -128,18 +127,6 @@ impl NodeHost for Port {
                 replica.report_term(&mut report);
                 report
             }))
-        })
-        .await
-    }
-
-    async fn with_replica<T: 'static>(
-        &self,
-        shard: ShardId,
-        work: impl Fn(&ShardState, u64) -> Option<T> + 'static,
-    ) -> Option<T> {
-        self.on_process(move |process, _, now| {
-            let state = process.keyspace(shard);
-            Some(state.and_then(|state| work(state, now.as_nanos() as u64)))
         })
         .await
     }

@@ -14,6 +14,13 @@ use shard::{Commands, Effects, Response, Shard};
 use super::{Outstanding, Routes, answered};
 
 impl Routes {
+    /// [Finds the pops](Commands::find_pops) among the forwarded writes.
+    pub(in crate::turn) fn find_pops(&mut self, state: &keyspace::ShardState) {
+        for write in self.outstanding.values_mut().filter(|it| it.may_write) {
+            write.waiting.request.commands.find_pops(state);
+        }
+    }
+
     /// The replica here begins to apply a write. Returns its commands if it is outstanding, and the log here may tell of it.
     pub(in crate::turn) fn commands_of(&self, id: u64) -> Option<&Commands> {
         let outstanding = self.outstanding.get(&id);

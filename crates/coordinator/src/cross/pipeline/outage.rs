@@ -1,0 +1,79 @@
+//! Bounds the wait of writes across shards while a shard has no leader.
+//!
+//! Their protocols take several steps, each with its own timeout, and share commits with the pops of other clients. The sum would
+//! exceed a client's timeout, and that client would send its writes again. So the pipeline is abandoned, like that of a coordinator
+//! that has died: its outcome is unknown, and recovery releases its locks.
+
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::time::Duration;
+
+use base::{ShardId, SlotMap};
+use bytes::Bytes;
+use commands::pops::may_pop;
+use commands::transaction::{self, EXEC};
+use keyspace::ShardState;
+
+use crate::Host;
+use crate::cross::Call;
+use crate::host::META;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A request that was not sent gets its definite error first.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// Resolves once a shard of these commands has had no leader for longer than a request waits for one, unless one of them may pop.
+/// `calls` has their log encoding, if any of them writes.
+pub(super) async fn lasts(host: &impl Host, slots: &SlotMap, calls: Option<&Bytes>) {
+    if let Some((calls, timeout)) = calls.zip(host.leader_timeout())
+        && slots.shards() > 1
+    {
+        host.sleep(CHECK_INTERVAL).await;
+        let mut shards = BTreeSet::new();
+        add_shards(calls, slots, &mut shards);
+        let mut led_at = host.monotonic();
+        while host.monotonic() < led_at + timeout + GRACE {
+            host.sleep(CHECK_INTERVAL).await;
+            let exists = |shard: &&ShardId| shard.0 < host.routing().shards();
+            if shards
+                .iter()
+                .filter(exists)
+                .all(|shard| host.is_led(*shard))
+            {
+                led_at = host.monotonic();
+            }
+        }
+        if !any_pops(host, &shards, calls).await {
+            return;
+        }
+    }
+    pending().await
+}
+
+/// A command without keys counts for shard 0.
+fn add_shards(calls: &[u8], slots: &SlotMap, shards: &mut BTreeSet<ShardId>) {
+    for call in Call::all(calls) {
+        if call.command.id == EXEC.id {
+            shards.extend(transaction::watched(call.args[1]).map(|it| slots.owner_of_key(it.2)));
+            add_shards(call.args[2], slots, shards);
+            continue;
+        }
+        let mut keys = call.command.spec.key_positions(&call.args).peekable();
+        shards.extend(keys.peek().is_none().then_some(META));
+        shards.extend(keys.map(|at| slots.owner_of_key(call.args[at])));
+    }
+}
+
+/// Any local replica of those shards may have the text of a script.
+async fn any_pops(host: &impl Host, shards: &BTreeSet<ShardId>, calls: &Bytes) -> bool {
+    let pops = |calls: &[u8], state: Option<&ShardState>| {
+        Call::all(calls).any(|call| may_pop(call.command, &call.args, state))
+    };
+    let mut may = pops(calls, None);
+    for shard in shards {
+        let calls = calls.clone();
+        let in_replica = move |state: &ShardState, _| Some(pops(&calls, Some(state)));
+        may = may && host.with_replica(*shard, in_replica).await != Some(false);
+    }
+    may
+}
