@@ -12,13 +12,13 @@ const MILLION: u128 = 1_000_000;
 
 /// The clocks of a machine, as functions of the true time, which nobody in the cluster knows.
 ///
-/// The monotonic clock never goes back; it survives crashes of processes, as CLOCK_BOOTTIME does.
+/// The monotonic clock never goes back, but may stop; it survives crashes of processes, as CLOCK_BOOTTIME does.
 /// The wall clock runs at the same rate and may jump.
 #[derive(Clone, Debug)]
 pub struct MachineClock {
     /// Parts in a million of the true rate.
     rate: u128,
-    /// Since when that has been the rate, in true time.
+    /// Since when that has been the rate, in true time. The clocks stand still before it.
     since: Duration,
     /// What the monotonic clock showed then.
     shown: Duration,
@@ -63,8 +63,19 @@ impl MachineClock {
     /// From now on the clocks run at that rate, in parts in a million.
     pub fn set_rate(&mut self, now: Duration, parts_per_million: u32) {
         self.shown = self.monotonic(now);
-        self.since = now;
+        self.since = self.since.max(now);
         self.rate = u128::from(parts_per_million.max(1));
+    }
+
+    /// Both clocks stand still from now on for so long.
+    pub fn stop(&mut self, now: Duration, lasts: Duration) {
+        self.shown = self.monotonic(now);
+        self.since = self.since.max(now + lasts);
+    }
+
+    /// Ends a stop early.
+    pub fn resume(&mut self, now: Duration) {
+        self.since = self.since.min(now);
     }
 
     /// The wall clock jumps.
@@ -107,6 +118,15 @@ mod tests {
             assert!(clock.monotonic(when) >= wanted);
             assert!(clock.monotonic(when - Duration::from_nanos(1)) < wanted);
         }
+    }
+
+    #[test]
+    fn a_stopped_clock_misses_that_time() {
+        let mut clock = MachineClock::new(secs(100), 0);
+        clock.stop(secs(1), secs(2));
+        assert_eq!(clock.monotonic(secs(3)), secs(101));
+        assert_eq!(clock.when(secs(102)), secs(4));
+        assert_eq!(clock.error_millis(secs(4)), -2000);
     }
 
     #[test]

@@ -210,7 +210,7 @@ pub enum Fault {
     CrashAtStep(StepCrash),
     /// Recovery may overtake a coordinator that is alive.
     SlowStep(SlowStep),
-    /// A process is stopped as by SIGSTOP and goes on later.
+    /// A process is stopped as by SIGSTOP and goes on later, possibly [with its clocks](crate::plan::Plan::stops_clocks).
     Pause {
         /// Where.
         machine: Machine,

@@ -18,8 +18,7 @@
 //!   Raft must bear it, and since a queue that is full drops some. A forwarded command is never doubled: that
 //!   the network would do so is one of the planted bugs.
 //! - Sectors are not torn, and what a sync covered is not lost unless it rots ([`wal::testing`]).
-//! - Monotonic clocks do not go back. No clock runs more than half as fast again as another: leases are laid
-//!   out for that much.
+//! - Monotonic clocks do not go back. With leases, they do not stop, and none runs more than half as fast again as another.
 //! - No majority of the disks of a shard is lost at once, except in a final [`plan::Disaster`].
 //!
 //! What it leaves out: threads and locks (`runtime`), the Redis protocol (`server`), real disks and sockets.

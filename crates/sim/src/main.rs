@@ -23,7 +23,7 @@ use sim::run::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--slow] [--memory] [--disasters] [--search] [--tiering] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--outages] [--slow] [--memory] [--disasters] [--search] [--tiering] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -38,6 +38,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --archive     gives every seed those and a continuous backup, instead of one in twenty
   --pubsub      gives every seed publishers and subscribers, instead of one in five
   --failovers   lets one node at a time fail under load, which no client of another node may notice
+  --outages     stops the majority for longer than clients wait before they resend, instead of in one seed of twenty
   --slow        keeps machines slow or hung, and demands progress from the others meanwhile
   --memory      writes several times as much as maxmemory or the memory guard allows
   --disasters   runs only the disasters: lost majorities, quarantines, and reverted disks beside an archive
@@ -66,6 +67,7 @@ struct Options {
     archive: bool,
     pubsub: bool,
     failovers: bool,
+    outages: bool,
     slow: bool,
     memory: bool,
     disasters: bool,
@@ -84,6 +86,7 @@ impl Options {
         let plan = match self.transactions {
             _ if self.table => Plan::with_table(seed),
             _ if self.failovers => Plan::with_failovers(seed),
+            _ if self.outages => Plan::with_outage(seed),
             _ if self.slow => Plan::with_slow_machines(seed),
             _ if self.memory => Plan::with_memory_limit(seed),
             _ if self.disasters => Plan::with_disaster(seed),
@@ -116,6 +119,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         archive: false,
         pubsub: false,
         failovers: false,
+        outages: false,
         slow: false,
         memory: false,
         disasters: false,
@@ -160,6 +164,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--disasters" => options.disasters = true,
             "--search" => options.search = true,
             "--failovers" => options.failovers = true,
+            "--outages" => options.outages = true,
             "--pubsub" => options.pubsub = true,
             "--archive" => options.archive = true,
             "--trace" => options.trace = true,

@@ -21,6 +21,7 @@ mod faults;
 pub mod file;
 mod lagging;
 mod memory;
+mod outages;
 mod queues;
 mod resizes;
 mod search;
@@ -53,6 +54,12 @@ pub struct Plan {
     pub zones: u8,
     /// Whether reads are served under a lease.
     pub lease: bool,
+    /// Whether a paused machine's clocks stop too, as under a hypervisor. Leases are exempt, since they trust the clocks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stops_clocks: bool,
+    /// Whether clients of the multi-key workload send a request again after the timeout that the manual recommends.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub resends: bool,
     /// Whether followers also serve single reads, so that the checks of single keys cover them.
     #[serde(default)]
     pub lone_follower_reads: bool,
@@ -147,9 +154,11 @@ const SETTLED: Duration = Duration::from_secs(3);
 
 impl Plan {
     /// The plan of that seed. One in ten has resizes, one in ten the whole command table, one in ten calls between nodes (half of
-    /// them with an archive), and one in five of the others the multi-key workload. One in five of those without the table has Pub/Sub too.
+    /// them with an archive), one in twenty an outage, and one in five of the others the multi-key workload. One in five of those without
+    /// the table or an outage has Pub/Sub too.
     pub fn of(seed: u64) -> Plan {
         let mut plan = match seed % 10 {
+            5 if seed % 20 == 15 => return Plan::with_outage(seed),
             3 => Plan::with_resizes(seed),
             7 => Plan::with_table(seed),
             9 if seed % 20 == 19 => Plan::with_archive(seed),
@@ -163,7 +172,7 @@ impl Plan {
 
     /// The plan of that seed with Pub/Sub, and with resizes instead of the whole command table.
     pub fn with_pubsub(seed: u64) -> Plan {
-        let plan = Some(Plan::of(seed)).filter(|it| !it.has_table());
+        let plan = Some(Plan::of(seed)).filter(|it| !it.has_table() && !it.resends);
         Plan {
             pubsub: true,
             ..plan.unwrap_or_else(|| Plan::with_resizes(seed))
@@ -260,7 +269,9 @@ impl Plan {
             shards,
             replicas,
             zones: 0,
-            lease: chance.per_mille(850),
+            lease: chance.per_mille(330),
+            stops_clocks: Rng::of(seed, 170).per_mille(700),
+            resends: false,
             lone_follower_reads: Rng::of(seed, 97).per_mille(500),
             long_reads,
             apply_allowance: apply_allowance(seed).filter(|_| !long_reads),

@@ -35,6 +35,12 @@ pub enum Planted {
     LeaseAsFlag,
     /// The monotonic clock of a leader stands still for the sake of leases.
     LeaseOnStaleClock,
+    /// Reads use a lease although the clocks stop while a machine is paused.
+    LeaseOnStoppedClock,
+    /// A leader takes its own term for that of a majority.
+    OwnTermSuffices,
+    /// Without a majority, every write waits as long as a pop does, so clients send it again.
+    LateReplies,
     /// A received snapshot's place in the log is taken over, its content is not.
     SnapshotWithoutContent,
     /// What has an unknown outcome is told to be certain to have had no effect.
@@ -143,7 +149,7 @@ pub enum Planted {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 62] = [
+    pub const ALL: [Planted; 65] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -206,6 +212,9 @@ impl Planted {
         Planted::ArchiveIgnoresHistory,
         Planted::SkippedSearchValidation,
         Planted::SearchPastPrepared,
+        Planted::LeaseOnStoppedClock,
+        Planted::OwnTermSuffices,
+        Planted::LateReplies,
     ];
 
     /// The format that has this bug, if it is one of a release or of its protocol.
@@ -264,14 +273,19 @@ impl Planted {
             Planted::ReadWithoutLease => {
                 several && plan.strikes_leader(|fault| is_partition(fault) || is_pause(fault))
             }
-            Planted::FollowerReadsTooEarly => several && plan.lease,
+            Planted::FollowerReadsTooEarly => several,
             Planted::FollowerReadsOutOfOrder | Planted::FollowerReadsTorn => {
-                several && plan.lease && !plan.work.is_empty() && has(is_link)
+                several && !plan.work.is_empty() && has(is_link)
             }
             Planted::LeaseAsFlag => several && plan.lease && plan.strikes_leader(is_pause),
             Planted::LeaseOnStaleClock => {
                 several && plan.lease && plan.strikes_leader(is_partition)
             }
+            Planted::LeaseOnStoppedClock => {
+                several && !plan.lease && plan.stops_clocks && plan.strikes_leader(is_pause)
+            }
+            Planted::OwnTermSuffices => several && !plan.lease && plan.strikes_leader(is_partition),
+            Planted::LateReplies => plan.resends,
             Planted::SnapshotWithoutContent | Planted::LostPieces => several,
             Planted::UncertainToldAsRefused => several && has(crashes),
             Planted::ExpiryByOtherClock => {
@@ -362,8 +376,13 @@ pub(crate) fn clamp_commit(message: &mut Vec<u8>, last_index: u64) {
 pub(crate) fn lower_read_indexes(mut answer: &[u8]) -> Vec<u8> {
     let mut lowered = Vec::new();
     let mut number = || base::varint::take(&mut answer).ok();
-    while let [Some(shard), Some(term), Some(index), Some(now), Some(voters)] =
-        std::array::from_fn(|_| number())
+    while let [
+        Some(shard),
+        Some(term),
+        Some(index),
+        Some(now),
+        Some(voters),
+    ] = std::array::from_fn(|_| number())
     {
         let head = [shard, term, index.min(1), now, voters].into_iter();
         (head.chain((0..voters).filter_map(|_| number())))

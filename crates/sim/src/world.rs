@@ -202,9 +202,12 @@ impl World {
             cold_machine: plan.cold_machine,
             heartbeat: Duration::from_millis(100),
             election: Duration::from_millis(500),
-            patience: Duration::from_secs(2),
+            patience: match planted {
+                Some(Planted::LateReplies) => shard::Commands::OUTAGE,
+                _ => Duration::from_secs(2),
+            },
             down_after: Duration::from_secs(4),
-            lease: plan.lease,
+            lease: plan.lease || planted == Some(Planted::LeaseOnStoppedClock),
             lone_follower_reads: plan.lone_follower_reads,
             short_read_bytes: match plan.long_reads {
                 true => 0,
@@ -417,7 +420,7 @@ impl World {
             Event::HangUp(number) => self.hang_up(number),
             Event::Work(client) => self.begin_work(client),
             Event::Replies(number, replies) => self.continue_work(number, replies),
-            Event::WorkTimeout(number) => self.end_work(number),
+            Event::WorkTimeout(number) => self.time_out_work(number),
             Event::GiveUp(call) => self.give_up(call),
             Event::Fault(number) => self.begin_fault(number),
             Event::FaultEnds(number) => self.end_fault(number),

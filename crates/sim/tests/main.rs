@@ -6,6 +6,7 @@ mod disasters;
 mod failovers;
 mod memory;
 mod moves;
+mod outages;
 mod placement;
 mod planted;
 mod pubsub;

@@ -30,6 +30,9 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::ReadWithoutLease => &[49],
         Planted::LeaseAsFlag => &[196],
         Planted::LeaseOnStaleClock => &[223],
+        Planted::LeaseOnStoppedClock => &[],
+        Planted::OwnTermSuffices => &[],
+        Planted::LateReplies => &[15, 35],
         Planted::SnapshotWithoutContent => &[2, 4, 7],
         Planted::UncertainToldAsRefused => &[25, 3],
         Planted::ExpiryByOtherClock => &[11, 15],
@@ -145,13 +148,16 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
             // These also break other promises, and must show the damage that they are named for.
             let wanted = match bug {
                 Planted::VotesWithLostTail => Invariant::LeaderCompleteness,
-                Planted::FollowerReadsTooEarly => Invariant::Linearizability,
+                Planted::FollowerReadsTooEarly | Planted::OwnTermSuffices => {
+                    Invariant::Linearizability
+                }
                 Planted::ClampedCommit => Invariant::StateMachineSafety,
                 Planted::CommitBeforePrepared
                 | Planted::ReadPastLock
                 | Planted::FollowerReadsOutOfOrder
                 | Planted::FollowerReadsTorn
                 | Planted::SealIgnored
+                | Planted::LateReplies
                 | Planted::LateVoteAccepted
                 | Planted::DoneBeforeAllRan
                 | Planted::RetriedAfterForgotten

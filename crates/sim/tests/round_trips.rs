@@ -42,6 +42,26 @@ fn most(cluster: &mut Cluster, machines: &[Machine], commands: &[Words]) -> u32 
 }
 
 #[test]
+fn a_read_takes_one_round_trip_through_any_of_three_nodes() {
+    for shards in [1, 4] {
+        let cluster = &mut Cluster::new(3, shards).unwrap();
+        let machines = [0, 1, 2].map(Machine);
+        most(cluster, &machines, &repeated(8, "set k# v;"));
+        for (count, calls) in [
+            (1, "get k0;"),
+            (1, "get k1;"),
+            (50, "get k#;"),
+            (1, "mget k0 k1 k2 k3;"),
+            (1, "eval_ro return~redis.call('get',KEYS[1]) 1 k0;"),
+            (1, "multi;get k0;strlen k0;exec;"),
+        ] {
+            let counts = machines.map(|it| most(cluster, &[it], &repeated(count, calls)));
+            assert_eq!(counts, [1; 3], "{count} of {calls} on {shards} shards");
+        }
+    }
+}
+
+#[test]
 fn messages_share_the_commit_of_their_pipeline() {
     let cluster = &mut Cluster::new(3, 1).unwrap();
     for calls in [

@@ -61,7 +61,7 @@ fn plan(seed: u64) -> Plan {
         pipelines: sim::pipeline::generate(&usual),
         work: Vec::new(),
         replicas: 3,
-        lease: true,
+        lease: false,
         wall_offsets: vec![0; machines.into()],
         turmoil: (seconds(3), seconds(30)),
         faults,

@@ -21,10 +21,10 @@ const LINKS: u8 = 3;
 const ROUNDS: u32 = 4;
 const ROUND: Duration = Duration::from_millis(250);
 
-/// Whether the cluster forms undisturbed, and its nodes have the replicas and leases for follower reads.
+/// Whether the cluster forms undisturbed, and its nodes have the replicas for follower reads.
 fn is_suited(plan: &Plan) -> bool {
     let has_replicas = (3..=plan.replicas + 1).contains(&plan.founders.into());
-    has_replicas && plan.lease && !plan.long_reads && !plan.turmoil.0.is_zero()
+    has_replicas && !plan.long_reads && !plan.turmoil.0.is_zero()
 }
 
 /// Postpones the other faults, which have yet to be drawn.

@@ -118,6 +118,15 @@ impl Process {
             scene.judge(judged);
         }
         host.lease.publish(host.turn.shard(), lease_until);
+        if let Some(replica) = host.turn.shard()
+            && scene.has(Planted::OwnTermSuffices)
+        {
+            host.lease.set_report(shard::TermReport {
+                term: replica.term(),
+                leads: replica.shows_all(),
+                voters: [host.turn.config().node].into(),
+            });
+        }
         self.front.is_due |= self.front.port.reads.borrow().awaits_apply;
         if (host.turn.leads(), host.turn.leader()) != led {
             let (leads, term) = (host.turn.leads(), host.turn.shard().map(shard::Shard::term));

@@ -9,6 +9,7 @@ use meta::{RuleChange, Workload};
 use node::AdminCommand;
 
 use super::World;
+use crate::clock::MachineClock;
 use crate::fault::{Death, DiskFate, Fault, StepCrash, Victim};
 use crate::network::Machine;
 use crate::planted::Planted;
@@ -62,7 +63,12 @@ impl World {
             } => {
                 self.scene.pauses_in_read.insert(machine, lasts);
             }
-            Fault::Pause { machine, lasts, .. } => self.pause(machine, lasts),
+            Fault::Pause { machine, lasts, .. } => {
+                self.pause(machine, lasts);
+                if self.stops_clocks(&fault) {
+                    self.change_clock(machine, |clock| clock.stop(now, lasts));
+                }
+            }
             Fault::Partition { .. } => {
                 for (from, to) in self.blocked_by(&fault) {
                     self.scene.network.block(from, to);
@@ -179,6 +185,11 @@ impl World {
                 disk.set_size(self.plan.disk_bytes);
             }
             Fault::ClockDrift { machine, .. } => self.set_rate(machine, 1_000_000),
+            // Half of the time, a guest agent corrects the wall clock at once.
+            Fault::Pause { machine, lasts, .. } if self.stops_clocks(&fault) => {
+                let millis = lasts.as_millis() as i64 * (number % 2) as i64;
+                self.change_clock(machine, |clock| clock.jump(millis));
+            }
             // From now on the wish is the contrary, until it was heard.
             Fault::Drain { .. } => {
                 self.wishes.insert(number, now + WISH_LASTS);
@@ -208,11 +219,20 @@ impl World {
         }
     }
 
+    fn stops_clocks(&self, fault: &Fault) -> bool {
+        let is_whole_machine = matches!(fault, Fault::Pause { in_read: false, .. });
+        is_whole_machine && self.plan.stops_clocks && !self.plan.lease
+    }
+
     fn set_rate(&mut self, machine: Machine, rate: u32) {
-        self.note_clocks();
         let now = self.scene.now();
+        self.change_clock(machine, |clock| clock.set_rate(now, rate));
+    }
+
+    fn change_clock(&mut self, machine: Machine, change: impl FnOnce(&mut MachineClock)) {
+        self.note_clocks();
         let site = &mut self.sites[machine.index()];
-        site.clock.set_rate(now, rate);
+        change(&mut site.clock);
         if let Some(process) = &mut site.process {
             process.clock_changed(&site.clock, &mut self.scene);
         }

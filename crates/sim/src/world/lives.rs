@@ -24,6 +24,7 @@ impl World {
             return;
         }
         site.is_to_start = false;
+        site.clock.resume(now);
         if std::mem::take(&mut site.is_dark) {
             let due = self.scene.network.powered_on(now, machine);
             self.scene.look_at(due);

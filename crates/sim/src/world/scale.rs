@@ -142,7 +142,7 @@ pub(super) fn plan(founders: u8, machines: u8, shards: u32, seed: u64) -> Plan {
         shards,
         replicas: 3,
         zones: ZONES,
-        lease: true,
+        lease: false,
         lone_follower_reads: false,
         long_reads: false,
         apply_allowance: None,

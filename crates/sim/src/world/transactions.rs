@@ -16,6 +16,9 @@ use crate::serializability::{self, Op, Outcome, Transaction};
 use crate::workload::Work;
 use crate::workload::observe::Dialog;
 
+/// The timeout that the manual recommends for clients.
+const RESEND_AFTER: Duration = Duration::from_secs(5);
+
 /// Work is named by its position in the plan.
 #[derive(Default)]
 pub(super) struct Transactions {
@@ -72,8 +75,32 @@ impl World {
             returned: now,
         };
         self.transactions.open.insert(number, (machine, dialog));
-        self.scene.after(PATIENCE, Event::WorkTimeout(number));
+        self.send_work(number);
+    }
+
+    fn send_work(&mut self, number: usize) {
+        let timeout = if self.plan.resends {
+            RESEND_AFTER
+        } else {
+            PATIENCE
+        };
+        self.scene.after(timeout, Event::WorkTimeout(number));
         self.continue_work(number, Vec::new());
+    }
+
+    /// A client gives up, or sends its request again on a new connection. Its application sees only the last replies.
+    pub(super) fn time_out_work(&mut self, number: usize) {
+        let resends = self.plan.resends && self.scene.now() < self.quiet_since();
+        let open = self.transactions.open.get_mut(&number);
+        let Some((machine, dialog)) = open.filter(|_| resends) else {
+            return self.end_work(number);
+        };
+        (dialog.sent, dialog.replies) = (0, Vec::new());
+        if let Some(process) = &mut self.sites[machine.index()].process {
+            process.front.hang_up(Caller::Work(number));
+        }
+        self.scene.note(|| format!("work {number} is sent again"));
+        self.send_work(number);
     }
 
     /// A client receives replies.
