@@ -27,6 +27,7 @@ mod latency;
 pub(crate) mod load;
 mod machine;
 mod memory;
+mod reads;
 mod regional;
 mod relays;
 mod replicated;
@@ -71,7 +72,7 @@ enum Kind {
 }
 
 /// The names for `--only`, in the order in which they run.
-const SUBJECTS: [(&str, Kind); 32] = [
+const SUBJECTS: [(&str, Kind); 33] = [
     ("speed", Kind::Compared("One node", speed::run)),
     (
         "replicated",
@@ -106,6 +107,7 @@ const SUBJECTS: [(&str, Kind); 32] = [
     ("tls", Kind::Compared("TLS", tls::run)),
     ("restart", Kind::Compared("Restart", restart::run)),
     ("cluster", Kind::Printed(cluster::run)),
+    ("reads", Kind::Printed(reads::run)),
     ("capacity", Kind::Printed(capacity::run)),
     ("failover", Kind::Printed(failover::run)),
     ("slow", Kind::Printed(slow::run)),

@@ -158,7 +158,7 @@ impl Recipe {
     /// The same with more arguments, separated by spaces.
     pub(crate) fn with_arguments(mut self, arguments: &str) -> Recipe {
         self.arguments
-            .extend(arguments.split(' ').map(str::to_owned));
+            .extend(arguments.split_whitespace().map(str::to_owned));
         self
     }
 

@@ -116,7 +116,9 @@ impl Side {
                 vec![program.recipe(directory.path(), fsync)?.start(0)?]
             }
             (Layout::Replicated { .. }, Role::Peer) => primary(&program.path, directory.path())?,
-            (Layout::Replicated { shards }, _) => cluster(&program.path, directory.path(), shards)?,
+            (Layout::Replicated { shards }, _) => {
+                cluster(&program.path, directory.path(), shards, "")?
+            }
         };
         Ok(Side {
             program: program.clone(),
@@ -139,6 +141,21 @@ impl Side {
             program: program.clone(),
             nodes: vec![recipe.with_arguments(arguments).start(0)?],
             layout: Layout::Single(fsync),
+            directory,
+        })
+    }
+
+    /// Three nodes of Piccolo with more arguments.
+    pub(super) fn cluster_with(bench: &Bench<'_>, shards: u32, arguments: &str) -> Result<Side> {
+        let directory = bench.folder()?;
+        Ok(Side {
+            program: Program {
+                name: arguments.to_owned(),
+                role: Role::Piccolo,
+                path: bench.piccolo.clone(),
+            },
+            nodes: cluster(&bench.piccolo, directory.path(), shards, arguments)?,
+            layout: Layout::Replicated { shards },
             directory,
         })
     }
@@ -244,8 +261,13 @@ pub(super) fn is_in_sync(replica: &mut Connection) -> Result<bool> {
 }
 
 /// Starts three nodes, and waits until they are healthy and their leaders are balanced.
-pub(crate) fn cluster(binary: &Path, directory: &Path, shards: u32) -> Result<Vec<Server>> {
-    let setting = format!("--set cluster.shards={shards}");
+pub(crate) fn cluster(
+    binary: &Path,
+    directory: &Path,
+    shards: u32,
+    arguments: &str,
+) -> Result<Vec<Server>> {
+    let setting = format!("--set cluster.shards={shards} {arguments}");
     let recipes = Recipe::piccolo_nodes(binary, directory, Fsync::Always, NODES)?;
     // No node serves before the others run.
     let nodes = in_parallel(&recipes, |recipe| {

@@ -69,7 +69,12 @@ pub(super) fn run(binary: &Path, parent: &Path) -> Result<()> {
     single(binary, &directory.path().join("single"))?;
     for shards in [1, 16] {
         eprintln!("training on three nodes with cluster.shards = {shards}");
-        let nodes = cluster(binary, &directory.path().join(shards.to_string()), shards)?;
+        let nodes = cluster(
+            binary,
+            &directory.path().join(shards.to_string()),
+            shards,
+            "",
+        )?;
         // With one shard, this covers the leader and the followers.
         for node in &nodes[..if shards == 1 { nodes.len() } else { 1 }] {
             for template in COMMON {
