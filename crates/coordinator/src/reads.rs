@@ -2,6 +2,7 @@
 //!
 //! [`read_index`] has the protocol of follower reads. [`local`] uses it for this node's clients, and [`remote`] for another node's batch.
 
+mod confirmation;
 pub mod idle_time;
 pub mod key_counts;
 pub(crate) mod local;

@@ -1,19 +1,13 @@
 //! Linearizable reads on any voter, after one round trip and without trusting a clock. See ADR 59.
 //!
 //! A reader needs the leader's [`ReadIndex`], and a majority of the voters that were still in the leader's term after the read arrived.
-//! Its own replica is one of them, so a follower among three voters asks only the leader. Any other replica also asks the voters that were
-//! fastest the last time, and the rest if those are late.
-//!
-//! The connections of a thread share one request per leader, for all shards that it leads. A connection joins a request only
-//! before it is sent, so all answers are newer than the connection's commands.
+//! The module `confirmation` asks for both.
 
-use std::cell::{OnceCell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::{Deref, Range};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use base::{Clock, NodeId, ShardId, Timestamp, varint};
@@ -22,19 +16,15 @@ use keyspace::{LogPosition, Policy, ShardState};
 use node::ReadView;
 use shard::TermReport;
 
+use super::confirmation::Requests;
 use crate::Freshness;
-use crate::host::{InFlight, Timers, join_all, within};
-use crate::message::Message;
+use crate::host::{Timers, join_all, within};
 
 /// How long reads wait for the replica here. Beyond that, the leader is faster.
 const APPLY_WAIT: Duration = Duration::from_millis(5);
 /// How long reads go to the leader after a follower lagged, and after any other failure.
 const LAG_BACKOFF: Duration = Duration::from_millis(100);
 const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
-/// How long a request waits for the fastest voters before it asks the rest.
-const HEDGE_AFTER: Duration = Duration::from_millis(2);
-/// One request in so many asks all voters, to find the fastest again.
-const PROBE_EVERY: u32 = 32;
 /// With so many batches of reads in flight on a thread, single reads share a request too.
 const READERS_MIN: usize = 4;
 
@@ -154,17 +144,17 @@ impl<K: Copy + Ord> Backoff<K> {
     }
 }
 
-/// What a node reports of one shard in its answer to [`Message::Terms`].
+/// What a node reports of one shard in its answer to [`Message::Terms`](crate::message::Message::Terms).
 ///
 /// It is encoded as varints: the shard, the term, the index or 0, the time, the number of voters, and their nodes.
 #[derive(Clone, Debug)]
 pub struct Statement {
-    shard: ShardId,
-    term: u64,
+    pub(super) shard: ShardId,
+    pub(super) term: u64,
     /// From the leader.
-    index: Option<ReadIndex>,
+    pub(super) index: Option<ReadIndex>,
     /// A majority of them must confirm the index. There are none under a lease.
-    voters: Arc<[NodeId]>,
+    pub(super) voters: Arc<[NodeId]>,
 }
 
 impl Statement {
@@ -225,7 +215,7 @@ impl Statement {
     }
 }
 
-/// The answer to [`Message::Terms`]. `read` is [`Replicas::read`](crate::Replicas::read).
+/// The answer to [`Message::Terms`](crate::message::Message::Terms). `read` is [`Replicas::read`](crate::Replicas::read).
 pub fn answer<'l, K, C>(
     shards: &[ShardId],
     read: impl Fn(ShardId, Freshness) -> Option<ReadView<'l, K, C>>,
@@ -256,10 +246,8 @@ pub struct ReadIndexes {
     reads_min: usize,
     /// Has one more reference than there are batches of reads in flight.
     readers: Rc<()>,
-    /// The newest request for each leader.
-    requests: RefCell<BTreeMap<NodeId, Rc<Request>>>,
-    /// For each leader, the nodes whose answers sufficed when all were last asked, and the number of requests since.
-    fastest: RefCell<BTreeMap<NodeId, (BTreeSet<NodeId>, u32)>>,
+    /// By leader.
+    requests: RefCell<BTreeMap<NodeId, Rc<Requests>>>,
     pub(super) backoff: Backoff<ShardId>,
 }
 
@@ -277,7 +265,6 @@ impl ReadIndexes {
             reads_min,
             readers: Rc::default(),
             requests: RefCell::default(),
-            fastest: RefCell::default(),
             backoff: Backoff::new(),
         }
     }
@@ -294,16 +281,24 @@ impl ReadIndexes {
 
     /// Confirms the sources that have no lease, and waits briefly until those that follow have applied their read indexes.
     pub(super) async fn reach(&self, host: &impl ReadHost, sources: &mut [Source]) {
-        let mut senders = Vec::new();
-        let join = |source: &mut Source| self.join(host.node(), source, &mut senders);
-        let requests: Vec<_> = sources.iter_mut().map(join).collect();
+        let (node, mut senders) = (host.node(), Vec::new());
+        let join = |source: &mut Source| {
+            let (report, leader) = (source.report.take()?, source.leader.unwrap_or(node));
+            let (mut all, shard) = (self.requests.borrow_mut(), source.shard);
+            let requests = all.entry(leader).or_default();
+            let (share, sender) =
+                requests.join((node, leader), (shard, report, source.index.take()));
+            senders.extend(sender);
+            Some(share)
+        };
+        let shares: Vec<_> = sources.iter_mut().map(join).collect();
         if !senders.is_empty() {
             host.yield_now().await;
-            join_all(senders.into_iter().map(|sender| sender.send(host, self))).await;
+            join_all(senders.into_iter().map(|sender| sender.send(host))).await;
         }
-        for (source, request) in sources.iter_mut().zip(requests) {
-            if let Some((request, position)) = request {
-                source.index = request.index_at(position).await;
+        for (source, share) in sources.iter_mut().zip(shares) {
+            if let Some(share) = share {
+                source.index = share.index().await;
             }
         }
         if sources
@@ -319,177 +314,5 @@ impl ReadIndexes {
             )
             .await;
         }
-    }
-
-    /// The nodes to ask first, if their answers can confirm all tallies.
-    fn fastest_for(&self, leader: NodeId, tallies: &[Tally]) -> Option<BTreeSet<NodeId>> {
-        let mut all = self.fastest.borrow_mut();
-        let (nodes, requests) = all.get_mut(&leader)?;
-        *requests += 1;
-        let suffices = |it: &Tally| it.is_majority(|voter| nodes.contains(voter));
-        (*requests < PROBE_EVERY && tallies.iter().all(suffices)).then(|| nodes.clone())
-    }
-
-    /// Adds a source to the next request for its leader, unless it has a lease. Returns the request and the position of its tally.
-    /// The first to join gets the request's sender.
-    fn join(
-        &self,
-        node: NodeId,
-        source: &mut Source,
-        senders: &mut Vec<Sender>,
-    ) -> Option<(Rc<Request>, usize)> {
-        let (report, leader) = (source.report.take()?, source.leader.unwrap_or(node));
-        let mut requests = self.requests.borrow_mut();
-        let request = requests.entry(leader).or_default();
-        if request.tallies.borrow().is_empty() {
-            *request = Rc::default();
-            senders.push(Sender(leader, Rc::clone(request)));
-        }
-        let mut tallies = request.tallies.borrow_mut();
-        let is_same = |it: &Tally| {
-            (it.shard, it.term) == (source.shard, report.term) && it.voters == report.voters
-        };
-        let position = tallies.iter().position(is_same).unwrap_or_else(|| {
-            tallies.push(Tally {
-                shard: source.shard,
-                term: report.term,
-                index: None,
-                voters: report.voters.clone(),
-                agreed: vec![node],
-                has_failed: false,
-            });
-            tallies.len() - 1
-        });
-        // If this node leads, the last reader has the latest index, which serves the others too.
-        tallies[position].index = source.index.take();
-        Some((Rc::clone(request), position))
-    }
-}
-
-/// Counts the voters that confirm a shard's read index.
-struct Tally {
-    shard: ShardId,
-    /// That of the replica here, after the readers had arrived.
-    term: u64,
-    index: Option<ReadIndex>,
-    /// As the replica here knows them, until the leader has named its own.
-    voters: Arc<[NodeId]>,
-    /// The nodes that have reported this term.
-    agreed: Vec<NodeId>,
-    /// The leader has answered without an index of this term.
-    has_failed: bool,
-}
-
-impl Tally {
-    fn count(&mut self, (from, leader): (NodeId, NodeId), answer: &[Statement]) {
-        let is_about = |it: &&Statement| (it.shard, it.term) == (self.shard, self.term);
-        let statement = answer.iter().find(is_about);
-        self.agreed.extend(statement.map(|_| from));
-        if from == leader {
-            match statement.filter(|it| it.index.is_some()) {
-                Some(it) => (self.index, self.voters) = (it.index, Arc::clone(&it.voters)),
-                None => self.has_failed = true,
-            }
-        }
-    }
-
-    /// Whether those who have agreed, and those for whom `will_agree` holds, are a majority.
-    fn is_majority(&self, will_agree: impl Fn(&NodeId) -> bool) -> bool {
-        let agrees = |it: &&NodeId| self.agreed.contains(it) || will_agree(it);
-        self.voters.is_empty() || self.voters.iter().filter(agrees).count() > self.voters.len() / 2
-    }
-
-    fn confirmed_index(&self) -> Option<ReadIndex> {
-        self.index.filter(|_| self.is_majority(|_| false))
-    }
-
-    fn is_open(&self) -> bool {
-        !self.has_failed && self.confirmed_index().is_none()
-    }
-}
-
-/// One question about the shards of one leader, and its result.
-#[derive(Default)]
-struct Request {
-    /// Empty once it is sent or abandoned. No reader may join it then.
-    tallies: RefCell<Vec<Tally>>,
-    /// In the order of the tallies.
-    indexes: OnceCell<Vec<Option<ReadIndex>>>,
-    waiting: RefCell<Vec<Waker>>,
-}
-
-impl Request {
-    /// `None` if the index was not confirmed in time.
-    async fn index_at(&self, position: usize) -> Option<ReadIndex> {
-        let indexes = poll_fn(|context| {
-            let mut waiting = self.waiting.borrow_mut();
-            if self.indexes.get().is_none() {
-                waiting.push(context.waker().clone());
-            }
-            self.indexes.get().map_or(Poll::Pending, Poll::Ready)
-        });
-        *indexes.await.get(position)?
-    }
-}
-
-/// Sends the request for a leader, which may be this node. Dropping it wakes the readers, with or without a result.
-struct Sender(NodeId, Rc<Request>);
-
-impl Sender {
-    async fn send(self, host: &impl ReadHost, shared: &ReadIndexes) {
-        let (leader, node, mut tallies) = (self.0, host.node(), self.1.tallies.take());
-        let question = Message::Terms(tallies.iter().map(|it| it.shard).collect()).encode();
-        let ask = |&to: &NodeId| {
-            let answer = host.ask(to, question.clone());
-            async move { (to, answer.await.unwrap_or_default()) }
-        };
-        let lacking = (tallies.iter()).filter(|it| !it.is_majority(|voter| *voter == leader));
-        let voters = lacking.flat_map(|it| it.voters.iter().copied());
-        let mut rest: BTreeSet<_> = voters.chain([leader]).filter(|it| *it != node).collect();
-        let (mut calls, mut answered) = (InFlight::from_iter([]), BTreeSet::new());
-        if let Some(fastest) = shared
-            .fastest_for(leader, &tallies)
-            .filter(|_| rest.len() > 1)
-        {
-            (rest.extract_if(.., |it| *it == leader || fastest.contains(it)))
-                .for_each(|it| calls.push(ask(&it)));
-            let counted = count(&mut calls, leader, &mut tallies, &mut answered);
-            within(host, HEDGE_AFTER, counted).await;
-        }
-        if tallies.iter().any(Tally::is_open) {
-            rest.iter().for_each(|it| calls.push(ask(it)));
-            let counted = count(&mut calls, leader, &mut tallies, &mut answered);
-            within(host, host.heartbeat(), counted).await;
-            shared.fastest.borrow_mut().insert(leader, (answered, 0));
-        }
-        let indexes = tallies.iter().map(Tally::confirmed_index);
-        self.1.indexes.get_or_init(|| indexes.collect());
-    }
-}
-
-/// Counts answers until all tallies are decided, or no call is left. Adds the nodes that had a statement to `answered`.
-async fn count(
-    calls: &mut InFlight<impl Future<Output = (NodeId, Vec<u8>)>>,
-    leader: NodeId,
-    tallies: &mut [Tally],
-    answered: &mut BTreeSet<NodeId>,
-) {
-    while !calls.is_empty() && tallies.iter().any(Tally::is_open) {
-        for (from, answer) in calls.next().await {
-            let answer: Vec<_> = Statement::all_in(&answer).collect();
-            if !answer.is_empty() && tallies.iter().any(Tally::is_open) {
-                answered.insert(from);
-            }
-            (tallies.iter_mut()).for_each(|it| it.count((from, leader), &answer));
-        }
-    }
-}
-
-impl Drop for Sender {
-    fn drop(&mut self) {
-        let Sender(_, request) = self;
-        request.tallies.take();
-        request.indexes.get_or_init(Vec::new);
-        request.waiting.take().into_iter().for_each(Waker::wake);
     }
 }
