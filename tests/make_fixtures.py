@@ -2,11 +2,12 @@
 
 Run it once per release, and never again for that format. It takes an optimized build; a slow one snapshots the tail.
 
-    PICCOLO_BIN=path/to/released/piccolo python tests/make_fixtures.py tests/fixtures/format3
+    PICCOLO_BIN=path/to/released/piccolo python tests/make_fixtures.py tests/fixtures/format4
 
 The fixtures of format 1 lack what that release could not do: field expiry, transactions across shards and resizes.
 Key families, batches, databases above 15 and the archives of continuous backups begin with format 3. A commit before
 that release wrote `archives/format3.tar.xz`, which lacks the families and those databases.
+Extension types, search indexes and cold values begin with format 4.
 """
 
 import json
@@ -23,11 +24,12 @@ import pytest
 
 from support.archive import Archive, wait_for_point
 from support.content import content, family_rules
+from support.format4 import CENTURY_SECONDS, wait_until_cold, write_cold_values, write_extension_types, write_indexes
 from support.node import ROOT, Node, run
 from support.resp import Connection, ReplyError, command
+from support.tiering import COLD
 from support.waiting import wait_until
 
-CENTURY_SECONDS = 100 * 365 * 86400
 TRANSFER = "while true do redis.call('decr', KEYS[1]) redis.call('incr', KEYS[2]) end"
 REMOVE = "for i = 1, 1e9 do redis.call('lrem', KEYS[1], 1, 'absent') redis.call('incr', KEYS[2]) end"
 HOARD = "local t = {} for i = 1, 1e9 do t[i] = string.rep('x', 1e6 + i) redis.call('incr', KEYS[1]) end"
@@ -315,23 +317,36 @@ def write_all(node: Node, name: str) -> None:
 
 
 def write_stage(node: Node, name: str, has_families: bool) -> None:
-    """Adds what needs format 3 to `write_all`. Families move slots, so `TAGS` may no longer be in their shards."""
+    """Adds the data of formats 3 and 4 to `write_all`. Families move slots, so `TAGS` may leave their shards."""
     write_all(node, name)
     with node.connect(timeout=120) as connection:
         write_high_databases(connection, name)
         write_batches(connection, name)
+        write_extension_types(connection, name)
+        write_indexes(connection, name)
     if has_families:
         write_families(node, name)
 
 
-def make(node: Node, shards: int, resizes: tuple[int, ...], stem: Path) -> None:
-    with node.start().connect(timeout=120) as connection:
+def write_cold(node: Node, *names: str) -> None:
+    with node.connect(timeout=120) as connection:
+        for name in names:
+            write_cold_values(connection, name)
+    wait_until_cold(node)
+
+
+def make(node: Node, shards: int, resizes: tuple[int, ...], stem: Path, env: dict[str, str]) -> None:
+    with node.start(**env).connect(timeout=120) as connection:
         connection.call("CONFIG", "SET", "hash-max-listpack-entries", 2, "slowlog-max-len", 7)
         write_stage(node, "snapshot", has_families=bool(resizes))
+        if env == COLD:
+            write_cold(node, "snapshot", "changed")
         fill_until_snapshots(node, connection, shards)
     assert node.stop() == 0
     node.settings["storage.snapshot_every"] = "1GiB"
-    write_stage(node.start(), "tail", has_families=bool(resizes))
+    write_stage(node.start(**env), "tail", has_families=bool(resizes))
+    if env == COLD:
+        write_cold(node, "tail", "changed")
     for count in resizes:
         resize(node, count)
         write_all(node, f"resized_{count}")
@@ -352,7 +367,7 @@ def make(node: Node, shards: int, resizes: tuple[int, ...], stem: Path) -> None:
         archive.add(node.data, ".")
 
     # The decided transaction gets its remaining effects at this start. All else must be as it was served.
-    node.spawn().wait_until_ready(120)
+    node.spawn(**env).wait_until_ready(120)
     if has_open_transactions:
         check_recovered_transactions(node)
     recovered = content(node) | {"families": family_rules(node)}
@@ -364,20 +379,22 @@ def make(node: Node, shards: int, resizes: tuple[int, ...], stem: Path) -> None:
 
 
 def make_archive(stem: Path) -> None:
-    """An encrypted archive with its key. Its newest point has snapshots, and a log with a resize and new rules."""
+    """An encrypted archive and its key. Its newest point has snapshots of cold values, and a log with a resize."""
     with tempfile.TemporaryDirectory() as directory:
         (folder := Path(directory, "fixture")).mkdir()
         (folder / "key").write_text("the key of a fixture, which guards nothing\n")
         archive = Archive(folder / "archive", key_file=folder / "key")
         node = Node(directory, node__name="fixture", cluster__shards=2)
         try:
-            write_stage(node.start(), "snapshot", has_families=True)
+            write_stage(node.start(**COLD), "snapshot", has_families=True)
+            write_cold(node, "snapshot", "changed")
             assert node.stop() == 0
             node.settings |= archive.settings
-            wait_for_point(node.start())
+            wait_for_point(node.start(**COLD))
             resize(node, 3)
             wait_for_point(node)
             write_stage(node, "tail", has_families=True)
+            write_cold(node, "tail", "changed")
             wait_for_point(node)
             Path(f"{stem}.json").write_text(json.dumps(content(node), indent=0) + "\n")
         finally:
@@ -390,11 +407,11 @@ def main(out: Path) -> None:
     out.mkdir(parents=True)
     make_archive(out.parent / "archives" / f"{out.name}-released")
     small = {"storage__segment_size": "1MiB", "storage__snapshot_every": "1MiB"}
-    for name, shards, resizes in (("shards-1", 1, ()), ("shards-4", 4, ()), ("resized", 2, (5, 3))):
+    for name, shards, resizes in (("shards-1", 1, ()), ("shards-4", 4, ()), ("resized", 2, (5, 3)), ("tiered", 2, ())):
         with tempfile.TemporaryDirectory() as directory:
             node = Node(directory, node__name="fixture", cluster__shards=shards, **small)
             try:
-                make(node, shards, resizes, out / name)
+                make(node, shards, resizes, out / name, COLD if name == "tiered" else {})
             finally:
                 node.kill()
 

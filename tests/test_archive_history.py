@@ -10,6 +10,7 @@ from threading import Event
 import pytest
 
 from support.archive import Archive, wait_for_point
+from support.releases import each_release
 from test_continuous_backup import after
 from test_cuts import repeating
 from test_upgrade import NEW, start, switch, wait_for_current_format
@@ -55,9 +56,10 @@ def test_each_point_keeps_its_history_when_a_copy_and_its_original_take_turns(ma
     assert (bases(archive), archive.run("backup", "verify", "--json")["faults"]) == (3, [])
 
 
-def test_an_archive_of_format_3_continues_through_an_upgrade(make_cluster, make_node, released, tmp_path):
+@pytest.mark.parametrize("release", each_release(brief=True, oldest=3))
+def test_the_archive_of_a_release_continues_through_an_upgrade(make_cluster, make_node, released, release, tmp_path):
     archive, points = Archive(tmp_path / "archive"), []
-    cluster = start(make_cluster, released(3), cluster__shards=2, **archive.settings)
+    cluster = start(make_cluster, released(release), cluster__shards=2, **archive.settings)
 
     def write(node):
         node.client().mset(dict.fromkeys(["{a}step", "{b}step"], len(points)))

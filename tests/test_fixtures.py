@@ -14,8 +14,10 @@ import pytest
 from make_fixtures import check_recovered_transactions
 from support.archive import Archive
 from support.content import content, family_rules, format_of
+from support.format4 import COLD_KINDS, check_indexes
 from support.releases import CURRENT_FORMAT, RELEASES
 from support.resp import ReplyError
+from support.tiering import segments
 from support.waiting import wait_until
 
 FIXTURES = Path(__file__).parent / "fixtures"
@@ -27,8 +29,18 @@ def start(node):
     node.spawn().wait_until_ready(120)
 
 
-def open_archive(make_node, archive):
-    node = make_node(storage__segment_size="1MiB")
+def expected_content(packed):
+    return json.loads(packed.with_suffix("").with_suffix(".json").read_text())
+
+
+def assert_indexes(node, expected):
+    if any(name.startswith("index ") for name in expected):
+        for name in ("snapshot", "tail"):
+            check_indexes(node, name)
+
+
+def open_archive(make_node, archive, **settings):
+    node = make_node(storage__segment_size="1MiB", **settings)
     directory = Path(node.settings["node.data_dir"]) / f"node-{node.settings['discovery.bind_port']}"
     shutil.unpack_archive(archive, directory)
     start(node)
@@ -49,10 +61,11 @@ def assert_families(node, rules):
 @pytest.mark.quick
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: f"{path.parent.name}/{path.name}")
 def test_released_data_opens_with_equal_content(make_node, archive):
-    expected = json.loads(archive.with_suffix("").with_suffix(".json").read_text())
+    expected = expected_content(archive)
     rules = expected.pop("families", [])
     node = open_archive(make_node, archive)
     assert content(node) == expected
+    assert_indexes(node, expected)
 
     for name in ("snapshot", "tail"):
         with node.connect() as connection:
@@ -70,7 +83,25 @@ def test_released_data_opens_with_equal_content(make_node, archive):
     node.kill()
     start(node)
     assert content(node) == expected
+    assert_indexes(node, expected)
     assert_families(node, rules)
+
+
+@pytest.mark.quick
+def test_released_cold_values_stay_on_disk_with_tiering(make_node):
+    """The test above opens the same directory without tiering, which loads them."""
+    archive = FIXTURES / "format4/tiered.tar.xz"
+    expected = expected_content(archive)
+    del expected["families"]
+    node = open_archive(make_node, archive, tiering__disk_limit="256MiB")
+    for _ in range(2):
+        assert node.client().info("tiering")["tiering_cold_keys"] >= len(COLD_KINDS) and segments(node)
+        assert content(node) == expected
+        assert_indexes(node, expected)
+        # The next start loads a snapshot of this version, which refers to the released segments.
+        assert node.client().save()
+        node.kill()
+        start(node)
 
 
 @pytest.mark.parametrize("release", RELEASES[1:])
@@ -85,4 +116,6 @@ def test_the_archive_of_a_continuous_backup_is_restored(node, tmp_path, packed):
     archive = Archive(tmp_path / "fixture/archive", key_file=tmp_path / "fixture/key")
     assert archive.run("backup", "verify", "--json")["faults"] == []
     archive.restore(node)
-    assert content(node) == json.loads(packed.with_suffix("").with_suffix(".json").read_text())
+    expected = expected_content(packed)
+    assert content(node) == expected
+    assert_indexes(node, expected)

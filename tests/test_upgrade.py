@@ -16,11 +16,13 @@ from rq import Queue
 from make_fixtures import resize, write_all, write_every_type
 from support.content import content
 from support.errors import is_outage
+from support.format4 import check_indexes, wait_until_cold, write_cold_values, write_extension_types, write_indexes
 from support.history import Load
 from support.node import environment
 from support.releases import CURRENT_FORMAT, each_release
 from support.resp import ReplyError, command
 from support.sizes import FULL, full_only
+from support.tiering import COLD
 from support.transactions import TransactionLoad
 from support.waiting import wait_until
 from support.web import wait_for_probe
@@ -146,6 +148,56 @@ def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
     assert data(last) == expected
     assert_refuses_to_start(cluster, last, old)
     assert verify(last) == consistent
+
+
+@pytest.mark.parametrize("release", each_release(brief=True, oldest=4))
+def test_a_rolling_upgrade_and_a_rollback_keep_all_types_indexes_and_cold_values(make_cluster, released, release):
+    old, names = released(release), []
+    cluster = make_cluster(3, cluster__shards=2, storage__segment_size="1MiB")
+    for node in cluster.nodes:
+        node.program, node.enter = old, ["env", *map("=".join, COLD.items())]
+    first, second, last = cluster.start().nodes
+
+    def write_through(node):
+        names.append(f"stage{len(names)}")
+        cluster.wait_until_balanced()
+        with node.connect(timeout=60) as connection:
+            for write in (write_extension_types, write_indexes, write_cold_values):
+                write(connection, names[-1])
+            write_cold_values(connection, "changed")
+        for each in cluster.nodes:
+            wait_until_cold(each)
+
+    def roll(node, program, is_wiped=False):
+        """The node comes back with all data, and its replicas equal the others."""
+        expected = content(node)
+        cluster.stop(node)
+        if is_wiped:
+            node.wipe()
+        node.program = program
+        node.start()
+        cluster.wait_until_ok().wait_until_balanced()
+        cluster.wait_until_caught_up()
+        assert content(node) == expected
+        for name in names:
+            check_indexes(node, name)
+        assert verify(node) == (0, ["consistent"] * 2)
+
+    write_through(first)
+    assert first.client().save()
+    write_through(last)
+    roll(first, NEW)
+    # It gets the snapshots and cold values from the others.
+    roll(second, NEW, is_wiped=True)
+    write_through(first)
+    assert first.client().save()
+    write_through(second)
+    roll(first, old)
+    roll(first, NEW)
+    roll(last, NEW)
+    wait_for_current_format(cluster)
+    write_through(last)
+    roll(second, NEW)
 
 
 @full_only

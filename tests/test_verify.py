@@ -92,6 +92,10 @@ def test_a_quarantine_survives_a_restart(make_cluster):
         diverged.wait_for_text("has diverged and will be replaced")
     for node in (leader, other, diverged):
         node.kill()
+    holds = (diverged.data / "holds").read_bytes()
+    (diverged.data / "holds").write_bytes(holds[:-1] + bytes([holds[-1] ^ 1]))
+    assert diverged.spawn().wait() == 1 and "holds cannot be used" in diverged.log_text()
+    (diverged.data / "holds").write_bytes(holds)
     diverged.spawn().wait_for_text("loaded the snapshots")
     cluster.wait_for(lambda status: status["cluster"]["state"] == "no_quorum", "it has started")
     with pytest.raises(ReplyError, match="^CLUSTERDOWN"):

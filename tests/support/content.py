@@ -31,6 +31,29 @@ def family_rules(node):
     return sorted(rules, key=lambda rule: rule["prefixes"])
 
 
+def read_array(call, key):
+    return [call("ARSCAN", key, 0, 2**64 - 2), call("ARNEXT", key)]
+
+
+def read_bloom_filter(call, key):
+    """Includes false positives."""
+    return [call("BF.INFO", key), [int(answer) for answer in call("BF.MEXISTS", key, *range(200))]]
+
+
+def read_vector_set(call, key):
+    """Includes the graph."""
+    parts = ("VEMB", "VGETATTR", "VLINKS")
+    return [[name, *(call(part, key, name) for part in parts)] for name in call("VRANGE", key, "-", "+")]
+
+
+EXTENSION_TYPES = {
+    "ReJSON-RL": lambda call, key: call("JSON.GET", key),
+    "array": read_array,
+    "MBbloom--": read_bloom_filter,
+    "vectorset": read_vector_set,
+}
+
+
 def describe(connection, key, has_field_expiry):
     kind = connection.call("TYPE", key)
     read = {
@@ -41,7 +64,7 @@ def describe(connection, key, has_field_expiry):
         "zset": ("ZRANGE", key, 0, -1, "WITHSCORES"),
         "stream": ("XINFO", "STREAM", key, "FULL", "COUNT", 0),
     }
-    value = text(connection.call(*read[kind]))
+    value = text(connection.call(*read[kind]) if kind in read else EXTENSION_TYPES[kind](connection.call, key))
     if kind == "set":
         value.sort()
     if kind == "hash" and has_field_expiry:
@@ -59,7 +82,7 @@ def describe(connection, key, has_field_expiry):
 
 
 def content(node, pattern="*"):
-    """Keys that match, as `db/key`: [type, expiry, value], and users, settings and functions.
+    """Keys that match, as `db/key`: [type, expiry, value], and users, settings, functions and any search indexes.
 
     A hash field that expires is [value, expiry].
     """
@@ -72,6 +95,9 @@ def content(node, pattern="*"):
             "settings": text(connection.call("CONFIG", "GET", *SETTINGS)),
             "functions": text(connection.call("FUNCTION", "LIST", "WITHCODE")),
         }
+        for index in sorted(connection.call("FT._LIST")) if format_of(connection) >= 4 else ():
+            info = text(connection.call("FT.INFO", index))
+            found[f"index {text(index)}"] = [info["index_definition"], info["attributes"]]
         for db in range(int(connection.call("CONFIG", "GET", "databases")["databases"])):
             connection.call("SELECT", db)
             for key in sorted(connection.call("KEYS", pattern)):

@@ -49,7 +49,7 @@ class Connection:
             return rest.decode()
         if kind == b"-":
             return ReplyError(rest.decode())
-        if kind == b":":
+        if kind in (b":", b"("):
             return int(rest)
         if kind == b"$":
             length = int(rest)

@@ -6,7 +6,7 @@ use crate::argument::is;
 use crate::spec::{Command, CommandId};
 
 /// Ids stay below this, the end of the last range in [`Command::format`].
-const IDS: usize = 950;
+const IDS: usize = 1024;
 
 const BUCKETS: usize = 1024;
 

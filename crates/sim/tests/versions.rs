@@ -144,6 +144,11 @@ fn transactions_and_resizes_run_in_format_3_and_through_an_upgrade() {
     transactions_and_resizes_run_from(Format::V3);
 }
 
+#[test]
+fn transactions_and_resizes_run_in_format_4_and_through_an_upgrade() {
+    transactions_and_resizes_run_from(Format::V4);
+}
+
 fn transactions_and_resizes_run_from(oldest: Format) {
     for upgrades in [false, true] {
         let plans = (1..).map(Plan::with_resizes).filter(|plan| {

@@ -21,7 +21,7 @@ pub(crate) struct Release {
 }
 
 /// Oldest first. `tests/support/releases.py` has the same list.
-pub(crate) const RELEASES: [Release; 3] = [
+pub(crate) const RELEASES: [Release; 4] = [
     Release {
         format: 1,
         commit: "da5d37ea90a1ed1c07c616148091f0a8db142f62",
@@ -36,6 +36,11 @@ pub(crate) const RELEASES: [Release; 3] = [
         format: 3,
         commit: "aaabae6b27e25a4a1b7196c718946810554cf723",
         variable: "PICCOLO_FORMAT3_BIN",
+    },
+    Release {
+        format: 4,
+        commit: "90b630ccbcbbac05309f7afdebc3118ea54f465d",
+        variable: "PICCOLO_FORMAT4_BIN",
     },
 ];
 
@@ -160,6 +165,10 @@ fn copy_profiles(from: &Path, to: &Path) -> Result<()> {
 
 /// Gives a release's dependencies the features that they have today, by a member that is never built; unless their versions differ.
 fn share_features(from: &Path, to: &Path, members: &[&str]) -> Result<()> {
+    // A lock file cannot hold two crates of one name and version, as it would until the version is raised after a release.
+    if version_of(from)? == version_of(to)? {
+        return Ok(());
+    }
     let packages = |root: &Path| {
         let lock = fs::read_to_string(root.join("Cargo.lock"))?;
         let foreign = lock
@@ -193,6 +202,13 @@ fn share_features(from: &Path, to: &Path, members: &[&str]) -> Result<()> {
     fs::write(member.join("Cargo.toml"), manifest)?;
     fs::copy(from.join("Cargo.lock"), to.join("Cargo.lock"))?;
     Ok(())
+}
+
+/// The line of a workspace's manifest that has the version of its crates.
+fn version_of(root: &Path) -> Result<String> {
+    let manifest = fs::read_to_string(root.join("Cargo.toml"))?;
+    let line = manifest.lines().find(|it| it.starts_with("version = "));
+    Ok(line.context("the workspace has no version")?.to_owned())
 }
 
 fn path_in(variable: &str) -> Option<PathBuf> {

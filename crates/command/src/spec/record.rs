@@ -53,6 +53,7 @@ impl Command {
             320..500 => Format::V2,
             600..800 => Format::V3,
             800..950 => Format::V4,
+            950..1024 => Format::V5,
             _ => Format::V1,
         }
     }

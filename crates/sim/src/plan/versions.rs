@@ -10,17 +10,20 @@ pub(super) fn first_format() -> u32 {
     Format::V1.number().into()
 }
 
-/// [`Plan::newer`] and [`Plan::older_format`]. One run in five has older nodes of format 1 or 2, and one in ten of format 3.
+/// [`Plan::newer`] and [`Plan::older_format`]. One run in five has older nodes of format 1 or 2, and one in ten each of formats 3 and 4.
 /// The first machine stays behind: once all nodes are newer, none of the older version may join.
 pub(super) fn of(seed: u64, has_transactions: bool) -> (Machines, u32) {
     let draw_newer = |rng: &mut Rng| Machines(rng.draw() as u16 & !1);
     let mut rng = Rng::of(seed, 4);
-    // This label selects none of the seeds that tests name for a bug.
-    let mut of_format3 = Rng::of(seed, 1547);
+    // These labels select none of the seeds that tests name for a bug.
+    let (mut of_format3, mut of_format4) = (Rng::of(seed, 1547), Rng::of(seed, 3758));
     let newer = match rng.per_mille(200) {
         true => draw_newer(&mut rng),
         false if of_format3.per_mille(125) => {
             return (draw_newer(&mut of_format3), Format::V3.number().into());
+        }
+        false if of_format4.per_mille(143) => {
+            return (draw_newer(&mut of_format4), Format::V4.number().into());
         }
         false => Machines(0),
     };
@@ -32,7 +35,7 @@ pub(super) fn of(seed: u64, has_transactions: bool) -> (Machines, u32) {
     (newer, format.number().into())
 }
 
-/// In half of the runs in format 2 or 3, the older nodes restart one by one with the next version, so the format rises under load.
+/// In half of the runs in formats 2 to 4, the older nodes restart one by one with the next version, so the format rises under load.
 pub(super) fn add_upgrade(plan: &mut Plan) {
     let mut rng = Rng::of(plan.seed, 14);
     if !(Format::V2..Format::LATEST).contains(&plan.oldest_format()) || rng.per_mille(500) {
