@@ -54,7 +54,6 @@ def test_a_bad_secret_file_is_reported_without_its_content(tmp_path, content, ca
     "name, meant",
     [
         ("PASSWORD", "REDIS_PASSWORD"),
-        ("REDIS_PASWORD", "REDIS_PASSWORD"),
         ("PORT", "REDIS_BIND_PORT"),
         ("MAXMEMORY", "SETTINGS_MAXMEMORY"),
     ],
@@ -63,6 +62,27 @@ def test_a_variable_without_effect_is_a_warning(tmp_path, name, meant):
     result = check(tmp_path, **{f"PICCOLO_{name}": "31337"})
     assert result.returncode == 0 and f"warning: PICCOLO_{name}: " in result.stderr
     assert f"PICCOLO_{meant}" in result.stderr and "31337" not in result.stderr
+
+
+@pytest.mark.parametrize(
+    "name, meant, text",
+    [
+        ("REDIS_PASWORD", "REDIS_PASSWORD", "redis.password = 'x'"),
+        ("REQUIREPASS", "REDIS_PASSWORD", "redis.password = 'x'"),
+        ("DISCOVERY_SECERT", "DISCOVERY_SECRET", "discovery.secret = '0123456789abcdef'"),
+        ("DISCOVERY_HOST", "DISCOVERY_HOSTS", "discovery.hosts = ['127.0.0.1:19919']"),
+        ("DATA_DIR", "NODE_DATA_DIR", "node.data_dir = 'data'"),
+        ("BACKUP_URI", "BACKUP_URL", "backup.url = 'file:///archive'"),
+        ("BACKUP_KEYFILE", "BACKUP_KEY_FILE", None),
+    ],
+)
+def test_a_misspelt_protection_stops_startup_unless_another_source_sets_it(tmp_path, name, meant, text):
+    variable = {f"PICCOLO_{name}": "31337"}
+    result = check(tmp_path, **variable)
+    assert result.returncode == 2 and f"PICCOLO_{meant}," in result.stderr and "31337" not in result.stderr
+    if text:
+        result = check(tmp_path, text, **variable)
+        assert result.returncode == 0 and f"warning: PICCOLO_{name}: " in result.stderr
 
 
 @pytest.mark.parametrize("name", ["PICCOLO_REDIS_PASSWORD", "PICCOLO_DISCOVERY_SECRET"])
@@ -80,11 +100,23 @@ def test_a_refused_password_variable_that_ends_in_a_newline_is_explained(make_no
     assert result.returncode == 1 and "PICCOLO_PASSWORD ends in a newline" in result.stderr
 
 
-def test_a_variable_reference_stays_literal_with_a_warning(make_node):
-    node = make_node(redis__password="${HUNTER}").start(HUNTER="2")
-    assert node.client().ping()
-    assert node.wait_for_text("variables are not expanded")["level"] == "WARN"
-    assert "HUNTER" not in node.log_text()
+@pytest.mark.parametrize(
+    "text",
+    [
+        "redis.password = '${HUNTER}'",
+        "discovery.secret = '${HUNTER_OF_THE_CLUSTER}'",
+        "node.data_dir = '$HUNTER/data'",
+        "node.name = 'db-${HUNTER}'",
+    ],
+)
+def test_a_variable_reference_stops_startup(tmp_path, text):
+    result = check(tmp_path, text, HUNTER="2")
+    assert result.returncode == 2 and "variables are not expanded" in result.stderr and "HUNTER" not in result.stderr
+
+
+def test_a_secret_file_may_hold_what_looks_like_a_variable_reference(tmp_path):
+    (tmp_path / "password").write_text("${HUNTER}")
+    assert check(tmp_path, "redis.password_file = 'password'").returncode == 0
 
 
 def test_a_tilde_is_the_home_directory_unless_a_literal_one_holds_data(make_node, tmp_path):

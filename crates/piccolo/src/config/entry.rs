@@ -78,7 +78,7 @@ impl Entry {
             return Ok(entry);
         };
         Err(match entry.has_variable() {
-            true => entry.finding(format!("{NOT_EXPANDED}; set {} instead", variable(key))),
+            true => entry.unexpanded(),
             false => entry.finding(error),
         })
     }
@@ -127,9 +127,21 @@ impl Entry {
         self.place.finding(format!("{}: {message}", self.key))
     }
 
-    /// A warning if the value looks as if its author expected a shell to expand it.
-    pub(super) fn unexpanded(&self) -> Option<Finding> {
-        self.has_variable().then(|| self.finding(format!("{NOT_EXPANDED}, so the value is used literally; to take it from the environment, set {}", variable(&self.key))))
+    /// Refuses a value whose author expected a shell to expand it. Taken literally, it would be a well-known password, or
+    /// the wrong place for data.
+    pub(super) fn check_expanded(&self) -> Result<(), Finding> {
+        match self.has_variable() {
+            true => Err(self.unexpanded()),
+            false => Ok(()),
+        }
+    }
+
+    fn unexpanded(&self) -> Finding {
+        let name = variable(&self.key);
+        self.finding(match self.kind {
+            Kind::Secret => format!("{NOT_EXPANDED}; set {name} to the secret itself, or put it in the file that {name}_FILE names"),
+            _ => format!("{NOT_EXPANDED}; set {name} to the value itself"),
+        })
     }
 
     /// A warning if a secret ends in a line break, as after `echo secret | base64`.
@@ -151,12 +163,10 @@ impl Entry {
                 .value
                 .as_str()
                 .is_some_and(|path| path.starts_with('$'));
-        is_path_variable
-            || self
-                .value
-                .to_string()
-                .split_once("${")
-                .is_some_and(|(_, rest)| rest.contains('}'))
+        let is_reference = |rest: &str| {
+            rest.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') && rest.contains('}')
+        };
+        is_path_variable || self.value.to_string().split("${").skip(1).any(is_reference)
     }
 
     pub(super) fn put_into(&self, document: &mut Table, peer_port: u16) {

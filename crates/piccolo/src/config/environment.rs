@@ -1,7 +1,7 @@
 //! Keys set by `PICCOLO_<TABLE>_<KEY>`.
 //!
 //! Values are literal, not TOML, so a password needs no escaping. Other programs use the same
-//! prefix, so an unknown variable is at most a warning.
+//! prefix, so an unknown variable is an error only if it resembles a key that protects data and is not set.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -22,28 +22,35 @@ const NOT_KEYS: &[&str] = &[
     "PICCOLO_REDIS_CLI",
 ];
 
+/// The keys whose default can expose or lose data, without any suffix `_file`.
+const PROTECTIONS: &[&str] = &[
+    "backup.key",
+    "backup.url",
+    "discovery.hosts",
+    "discovery.secret",
+    "node.data_dir",
+    "redis.password",
+];
+
 pub(super) type Variables = BTreeMap<OsString, OsString>;
 
-pub(super) fn entries(
-    variables: &Variables,
-    warnings: &mut Vec<Finding>,
-) -> Vec<Result<Entry, Finding>> {
-    let mut entries = Vec::new();
-    for (name, value) in variables {
+/// The variables that may be meant for a node: their place, their name in lower case without the prefix, and their value.
+fn own(variables: &Variables) -> impl Iterator<Item = (Place, String, &OsString)> {
+    variables.iter().filter_map(|(name, value)| {
         let name = name.to_string_lossy();
-        let Some(rest) = name.strip_prefix("PICCOLO_") else {
-            continue;
-        };
-        if NOT_KEYS.contains(&&*name) || is_service_link(&name, &value.to_string_lossy()) {
-            continue;
-        }
-        let place = Place::Variable(name.to_string());
-        let rest = rest.to_ascii_lowercase();
-        let key = rest.replacen('_', ".", 1);
+        let bare = name.strip_prefix("PICCOLO_")?.to_ascii_lowercase();
+        let is_foreign =
+            NOT_KEYS.contains(&&*name) || is_service_link(&name, &value.to_string_lossy());
+        (!is_foreign).then(|| (Place::Variable(name.to_string()), bare, value))
+    })
+}
+
+pub(super) fn entries(variables: &Variables) -> Vec<Result<Entry, Finding>> {
+    let mut entries = Vec::new();
+    for (place, bare, value) in own(variables) {
+        let key = bare.replacen('_', ".", 1);
         match (keys::kind(&key), value.to_str()) {
-            (None, _) => {
-                warnings.extend(unknown(&rest, &key).map(|message| place.finding(message)));
-            }
+            (None, _) => {}
             (_, None) => entries.push(Err(place.finding("the value is not valid UTF-8"))),
             (_, Some("")) if is_essential(&key, variables) => entries.push(Err(
                 place.finding("the value is empty; set one or remove the variable")
@@ -85,20 +92,45 @@ fn is_service_link(name: &str, value: &str) -> bool {
         || name.contains("_SERVICE_PORT")
 }
 
-/// The warning for a variable that was probably meant as a key.
-fn unknown(bare: &str, key: &str) -> Option<String> {
-    let has_table = keys::tables().contains(&keys::split(key).0);
-    let meant = match has_table {
-        true => keys::suggestion(key),
-        false => keys::synonym(bare).or_else(|| {
-            keys::names()
-                .find(|key| keys::split(key).1 == bare)
-                .map(str::to_owned)
-        }),
+/// The warnings for variables that were probably meant as keys. `entries` are those of all sources.
+///
+/// # Errors
+/// Ignoring one would leave the node without a secret, its hosts, its data directory, its backup or the backup's key.
+pub(super) fn check_unknown(
+    variables: &Variables,
+    entries: &[Entry],
+) -> Result<Vec<Finding>, Finding> {
+    let is_missing = |key: &str| {
+        let base = |key| str::trim_end_matches(key, "_file");
+        PROTECTIONS.contains(&base(key)) && entries.iter().all(|it| base(&it.key) != base(key))
     };
-    let message = "not a configuration key, so it is ignored";
-    match meant {
-        Some(meant) => Some(format!("{message}; did you mean {}?", variable(&meant))),
-        None => has_table.then(|| message.to_owned()),
+    let mut warnings = Vec::new();
+    for (place, bare, value) in own(variables) {
+        let key = bare.replacen('_', ".", 1);
+        if keys::kind(&key).is_some() {
+            continue;
+        }
+        let has_table = keys::tables().contains(&keys::split(&key).0);
+        let meant = match has_table {
+            true => keys::suggestion(&key),
+            false => keys::synonym(&bare).or_else(|| {
+                keys::names()
+                    .find(|key| keys::split(key).1 == bare)
+                    .map(str::to_owned)
+            }),
+        };
+        let ignored = "not a configuration key, so it is ignored";
+        match meant {
+            Some(meant) if is_missing(&meant) && !value.is_empty() => {
+                return Err(place.finding(format!(
+                    "not a configuration key, and {meant} is not set; rename it to {}, or remove it",
+                    variable(&meant)
+                )));
+            }
+            Some(meant) => warnings
+                .push(place.finding(format!("{ignored}; did you mean {}?", variable(&meant)))),
+            None => warnings.extend(has_table.then(|| place.finding(ignored))),
+        }
     }
+    Ok(warnings)
 }

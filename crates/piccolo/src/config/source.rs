@@ -74,7 +74,7 @@ fn load_with(
     let mut all = document
         .as_ref()
         .map_or(Ok(Vec::new()), Document::entries)?;
-    all.extend(environment::entries(variables, &mut warnings));
+    all.extend(environment::entries(variables));
     let options = Vec::from_iter(options.iter().map(|option| Entry::from_option(option)));
     let own = || all.iter().chain(&options).flatten();
     warnings.extend(own().filter_map(Entry::without_effect));
@@ -87,7 +87,8 @@ fn load_with(
     all.extend(options);
     let mut entries = last_of_each_key(all)?;
 
-    warnings.extend(entries.iter().filter_map(Entry::unexpanded));
+    entries.iter().try_for_each(Entry::check_expanded)?;
+    warnings.extend(environment::check_unknown(variables, &entries)?);
     warnings.extend(entries.iter().filter_map(Entry::trailing_newline));
     for entry in entries.iter_mut().filter(|entry| entry.kind == Kind::Path) {
         warnings.extend(files::expand_home(entry)?);

@@ -384,7 +384,7 @@ fn every_key_can_be_set_by_a_variable() {
     for key in keys::names() {
         let is_accepted = |value: &&str| {
             let variables = [(crate::config::entry::variable(key).into(), value.into())].into();
-            matches!(&environment::entries(&variables, &mut Vec::new())[..], [Ok(entry)] if entry.key == key)
+            matches!(&environment::entries(&variables)[..], [Ok(entry)] if entry.key == key)
         };
         assert!(
             ["1", "never", "quorum", "warn", "json"]
