@@ -164,6 +164,20 @@ def test_a_flushall_is_undone(make_node, make_redis, tmp_path):
     assert "its oldest is" in archive.run("restore", "--at", "1h ago", "--to", file, "--replace", code=1)
 
 
+def test_a_time_in_a_gap_restores_the_point_before_it_and_exits_3(make_node, tmp_path):
+    archive = Archive(tmp_path / "archive")
+    node, target = make_node(**archive.settings, backup__interval_seconds=1).start(), make_node().start()
+    node.client().set("city", "Oslo")
+    wait_for_point(node)
+    node.kill()
+    newest = seconds_of(archive.list()["points"][-1])
+    at = "--at", datetime.fromtimestamp(newest + 11, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    wait_until(lambda: time.time() > newest + 1.1, "that time is less than 10 s ahead")
+    assert "writes in between are missing" in archive.restore(target, *at, code=3)
+    assert target.client().get("city") == "Oslo"
+    archive.run("restore", *at, "--to", tmp_path / "dump.rdb", code=3)
+
+
 def test_a_damaged_or_missing_object_is_named(make_node, tmp_path, key_file):
     archive = Archive(tmp_path / "archive", key_file=key_file)
     node, target = make_node(**archive.settings).start(), make_node().start()

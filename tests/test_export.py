@@ -133,8 +133,10 @@ def test_the_result_names_what_the_user_may_not_read(node, tmp_path):
     export = "export", "a.rdb", "--replace", "--user", "backup", "-u", "{}:{}".format(*node.redis_address)
     for rule, omitted in ("+@all", []), ("-acl|list", ["users"]), ("-config|get", ["users", "settings"]):
         client.execute_command("ACL", "SETUSER", "backup", rule)
-        text, report = run(*export, cwd=tmp_path), run(*export, "--json", cwd=tmp_path)
-        assert text.returncode == report.returncode == 0
+        text = run(*export, cwd=tmp_path)
+        assert text.returncode == (3 if omitted else 0)
+        report = run(*export, "--json", "--allow-omitted", cwd=tmp_path)
+        assert report.returncode == run(*export, "--flavor", "redis-7", cwd=tmp_path).returncode == 0
         assert text.stdout.partition("the file has no ")[2].strip() == " or ".join(omitted)
         assert json.loads(report.stdout)["omitted"] == omitted
         assert report.stderr.count("this user may not run") == len(omitted)

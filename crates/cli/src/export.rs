@@ -41,6 +41,9 @@ pub struct ExportArgs {
     /// Read the keys one by one: inconsistent if clients write meanwhile, and without users and settings
     #[arg(long)]
     no_snapshot: bool,
+    /// Exit 0 even if this user may not read the users or the settings, so that the file lacks them
+    #[arg(long)]
+    allow_omitted: bool,
     /// The server that must load the file. What it cannot hold is dropped and listed, and the exit code is 3
     #[arg(long, alias = "flavour", value_enum, default_value_t = FlavorName::Piccolo)]
     flavor: FlavorName,
@@ -112,7 +115,6 @@ pub fn export(args: &ExportArgs) -> Result<Ended> {
         "-" => write(&mut io::stdout().lock())?,
         path => write_file(Path::new(path), args.replace, write)?,
     };
-    // As released, these do not change the exit code: a backup user may be denied the password hashes on purpose.
     let mut omitted = Vec::new();
     for (count, what, command) in [
         (exported.users, "users", "ACL LIST"),
@@ -120,9 +122,16 @@ pub fn export(args: &ExportArgs) -> Result<Ended> {
     ] {
         omitted.extend(count.is_none().then_some(what));
         if exported.is_snapshot && count.is_none() {
-            eprintln!("warning: the file has no {what}, because this user may not run {command}");
+            eprintln!(
+                "warning: the file has no {what}, because this user may not run {command}; grant that, or pass --allow-omitted"
+            );
         }
     }
+    // Other servers load neither users nor settings.
+    let is_complete = match exported.is_snapshot {
+        true => omitted.is_empty() || args.allow_omitted || flavor != Flavor::Backup,
+        false => args.no_snapshot,
+    };
     if exported.needs_redis_8 && flavor == Flavor::Backup {
         eprintln!(
             "note: the file has hash field expiry, XNACK or IDMP state, arrays or module types in the encodings of Redis 8.8; \
@@ -168,12 +177,10 @@ pub fn export(args: &ExportArgs) -> Result<Ended> {
         "-" => writeln!(io::stderr(), "{told}")?,
         _ => writeln!(io::stdout(), "{told}")?,
     }
-    Ok(
-        match (exported.is_snapshot || args.no_snapshot) && tally.is_whole() {
-            true => Ended::Well,
-            false => Ended::NotOk,
-        },
-    )
+    Ok(match is_complete && tally.is_whole() {
+        true => Ended::Well,
+        false => Ended::NotOk,
+    })
 }
 
 /// Writes a file beside the one that is wanted, which it becomes when it is whole and on disk.

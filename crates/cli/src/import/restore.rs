@@ -33,7 +33,7 @@ use crate::tally::size;
 pub struct RestoreArgs {
     #[command(flatten)]
     archive: ArchiveArgs,
-    /// Restore the last point before this time: RFC 3339, or such as "10m ago" [default: the newest point]
+    /// Restore the last point before this time: RFC 3339, or such as "10m ago". A time in a gap gives exit code 3 [default: the newest point]
     #[arg(long, value_name = "TIME", value_parser = backup::parse_time)]
     at: Option<Timestamp>,
     /// Restore only the keys that match this glob pattern
@@ -66,6 +66,7 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
         let oldest = oldest.with_context(|| backup::no_points(&args.archive))?;
         bail!("the archive has no point before that time: its oldest is {oldest}");
     };
+    let mut is_in_gap = false;
     if let Some(at) = args.at.filter(|at| at.since(time) > backup::SPACING_MAX) {
         let distance = humantime::format_duration(Duration::from_secs(at.since(time).as_secs()));
         ensure!(
@@ -74,10 +75,14 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
             shown(at),
             shown(time)
         );
-        if backup::is_in_gap(&archive.points()?, time, at) {
-            eprintln!("warning: the last point before that time is {distance} older");
+        is_in_gap = backup::is_in_gap(&archive.points()?, time, at);
+        if is_in_gap {
+            eprintln!(
+                "warning: the last point before that time is {distance} older, so the writes in between are missing and the exit code is 3"
+            );
         }
     }
+    let or_incomplete = |ended| if is_in_gap { Ended::NotOk } else { ended };
     let name = format!("{} at {}", args.archive.url, shown(time));
     let export = |file: &mut dyn Write| {
         progress::note(&format!("reading {name}"));
@@ -92,7 +97,7 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
             ),
             false => println!("wrote {} of {name} to {}", size(bytes), path.display()),
         }
-        return Ok(Ended::Well);
+        return Ok(or_incomplete(Ended::Well));
     }
     let target = Side::Target.of(args.node.target())?;
     check_target(&target, args)?;
@@ -127,7 +132,9 @@ pub fn restore(args: &RestoreArgs, open: Open<'_>) -> Result<Ended> {
         args.replace,
         &again,
     )?;
-    report.print(args.node.json, has_config, start)
+    report
+        .print(args.node.json, has_config, start)
+        .map(or_incomplete)
 }
 
 fn write_file(
