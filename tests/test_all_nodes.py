@@ -2,7 +2,7 @@
 
 import json
 import subprocess
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -76,14 +76,28 @@ def test_clients_are_listed_and_killed_on_all_nodes(cluster, connect):
     assert (a.closed(), c.closed()) == (b"", b"")
 
 
-def test_a_frozen_node_costs_only_its_own_clients(make_cluster, connect):
+def test_a_frozen_node_causes_errors_until_it_counts_as_down(make_cluster, connect):
     # Its connections outlast the wait for its answer.
     cluster = make_cluster(3, cluster__heartbeat_ms=700, cluster__election_ms=2100, cluster__patience_ms=5000).start()
-    a, b, _ = (connect(node, name) for node, name in zip(cluster.nodes, "abc", strict=True))
+    a, _, c = (connect(node, name) for node, name in zip(cluster.nodes, "abc", strict=True))
+    calls = [
+        ("TRYAGAIN", "CLIENT", "LIST"),
+        ("TRYAGAIN", "PUBSUB", "NUMSUB", "channel"),
+        ("UNCERTAIN", "CLIENT", "KILL", "NAME", "c"),
+        ("UNCERTAIN", "CLIENT", "UNBLOCK", c.call("CLIENT", "ID")),
+        ("UNCERTAIN", "CLIENT", "PAUSE", 1, "WRITE"),
+    ]
+    callers = [connect(cluster.nodes[1]) for _ in calls]
     cluster.nodes[2].pause()
-    b.send(command("CLIENT", "LIST", "NAME", "a"))
-    assert named(a) == {"a": "n1", "b": "n2"}
-    assert [client["node"] for client in parse(b.reply())] == ["n1"]
+    for caller, (_, *words) in zip(callers, calls, strict=True):
+        caller.send(command(*words))
+    assert [str(caller.reply()).split()[0] for caller in callers] == [code for code, *_ in calls]
+
+    def lists_the_others():
+        with suppress(ReplyError):
+            return named(a) == {"a": "n1", "b": "n2"}
+
+    wait_until(lists_the_others, "the frozen node counts as down", 60)
     cluster.nodes[2].resume()
 
 

@@ -1,5 +1,6 @@
 """The data API: its forms, its access checks and its limits, and Upstash's own clients."""
 
+import json
 import socket
 import subprocess
 from contextlib import ExitStack, closing
@@ -39,7 +40,7 @@ def test_commands_come_in_the_path_the_query_or_the_body(node):
     redis = node.connect()
     assert result(node, "/set/a%2Fb/c+d%FF?EX=1000&NX") == "OK"
     assert redis.call("GET", "a/b") == b"c+d\xff" and redis.call("TTL", "a/b") > 0
-    assert result(node, "/get/a%2Fb") == "c+d\ufffd"
+    assert result(node, "/get/a%2Fb") == {"base64": "Yytk/w=="}
     assert result(node, "/set/raw?EX=1000", b'["\r\n\0') == "OK"
     assert result(node, "/mget/raw/none") == ['["\r\n\0', None]
     assert result(node, "/", b'["RPUSH", "l", 123456789012345678901234567890, 1.10, true, "", {"base64": "/w=="}]') == 5
@@ -204,8 +205,14 @@ def test_slow_requests_time_out(node):
     with (
         socket.create_connection(node.bound("http"), timeout=60) as silent,
         closing(send(node, "/set/a", b"1", content_length="2")) as partial,
+        closing(send(node, "/blpop/jobs/0")) as endless,
+        closing(send(node, "/pipeline", [["BLPOP", "jobs", 60], ["SET", "later", 1]])) as pipeline,
     ):
-        assert result(node, "/blpop/jobs/0") is None
+        assert result(node, "/blpop/jobs/30") is None
+        response = endless.getresponse()
+        assert response.status == 503 and b"TRYAGAIN" in response.read()
+        assert [reply["error"].split()[0] for reply in json.load(pipeline.getresponse())] == ["TRYAGAIN"] * 2
+        assert not node.client().exists("later")
         assert partial.getresponse().status == 408
         assert silent.recv(1) == b""
 
@@ -217,6 +224,8 @@ def test_a_subscription_streams_until_its_user_is_deleted(node):
         stream = connection.getresponse()
         assert redis.call("PUBLISH", "news", "one\n\ntwo") == 1
         expected = b"data: subscribe,news,1\n\ndata: message,news,one\ndata:\ndata:two\n\n"
+        assert redis.call("PUBLISH", "news", b"\xff") == 1
+        expected += b'data: message,news,{"base64":"/w=="}\n\n'
         assert stream.read(len(expected)) == expected
         redis.call("ACL", "DELUSER", "app")
         assert stream.read() == b""

@@ -1,6 +1,7 @@
 """Settings that clients change with CONFIG SET: for all nodes, at once, and for good."""
 
 import contextlib
+import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -179,6 +180,41 @@ def test_stale_reads_can_be_forbidden(make_cluster):
         for connection in before, after:
             with pytest.raises(ReplyError, match=r"CLUSTERDOWN|TRYAGAIN"):
                 connection.call("GET", "key")
+
+
+@pytest.mark.parametrize("data", [[], [("INCR", "n")]], ids=["alone", "with data"])
+def test_changes_in_a_transaction_apply_in_order_and_reply_with_their_outcome(node, data):
+    steps = [
+        (("CONFIG", "SET", "timeout", 700), "OK"),
+        (("CONFIG", "GET", "timeout"), [b"timeout", b"700"]),
+        (("ACL", "SETUSER", "gone", "on", "nopass"), "OK"),
+        (("PUBLISH", "channel", "news"), 0),
+        *((words, 1) for words in data),
+        (("ACL", "DELUSER", "gone"), 1),
+        (("ACL", "USERS"), [b"default"]),
+    ]
+    with node.connect() as connection:
+        connection.call("MULTI")
+        for words, _ in steps:
+            connection.call(*words)
+        assert connection.call("EXEC") == [reply for _, reply in steps]
+
+        for words in ("MULTI",), ("ACL", "SETUSER", "large", "~" + "x" * (1 << 20)), *data:
+            connection.call(*words)
+        refusal, *others = connection.call("EXEC")
+        assert isinstance(refusal, ReplyError) and others == [2] * len(data)
+        assert connection.call("ACL", "USERS") == [b"default"]
+
+
+def test_the_voters_are_not_reduced_below_min_replicas_to_write(make_cluster):
+    cluster = make_cluster(3).start()
+    with cluster.nodes[0].connect() as connection:
+        connection.call("CONFIG", "SET", "min-replicas-to-write", 1)
+        for words in ("REPLICAS", 1), ("NODE", "REMOVE", "n3"):
+            with pytest.raises(ReplyError, match="min-replicas-to-write is 1"):
+                connection.call("PICCOLO", *words)
+        connection.call("CONFIG", "SET", "min-replicas-to-write", 0)
+        assert json.loads(connection.call("PICCOLO", "REPLICAS", 1))["replicas"] == 1
 
 
 @pytest.mark.parametrize(("size", "followers"), [(1, 0), (3, 1)])

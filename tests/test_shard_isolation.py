@@ -1,5 +1,6 @@
 """A shard that is down or busy does not hold up the others, and a paused node's clients learn what became of their writes."""
 
+import json
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -173,6 +174,12 @@ def test_the_status_lists_the_keys_of_a_transaction_whose_outcome_is_unknown(mak
     def in_doubt():
         return shard_of(cluster.status(node), 0)["keys_in_doubt"]
 
+    node.client().execute_command("ACL", "SETUSER", "monitor", "on", ">secret", "~other:*", "+@all")
+    monitor = node.client(username="monitor", password="secret")
+
+    def shown_to_monitor():
+        return shard_of(json.loads(monitor.execute_command("PICCOLO", "STATUS")), 0)["keys_in_doubt"]
+
     def loses_a_transaction():
         """Stops the coordinator together with shard 1, and lets them go on unless that has caught a transaction."""
         wait_for_more(results, 2)
@@ -180,13 +187,16 @@ def test_the_status_lists_the_keys_of_a_transaction_whose_outcome_is_unknown(mak
             each.pause()
         try:
             wait_until(lambda: in_doubt() or total([node], "lock_holders") == 0, "recovery has looked")
-            return in_doubt() and (in_doubt(), ask(node, "status").stdout, assert_serves(node, TAGS[0]))
+            if in_doubt():
+                assert_serves(node, TAGS[0])
+                return in_doubt(), ask(node, "status").stdout, shown_to_monitor()
         finally:
             for each in lost:
                 each.resume()
 
     with repeating(write, range(len(clients))) as results:
-        keys, text, _ = wait_until(loses_a_transaction, "a transaction is in doubt", 120)
+        keys, text, shown = wait_until(loses_a_transaction, "a transaction is in doubt", 120)
     assert set(keys) <= {f"{{b}}\\n{number}" for number in range(len(clients))}
     assert "shard 0 keeps keys locked" in text and keys[0] in text
+    assert set(shown) == {"(hidden)"}
     wait_until(lambda: in_doubt() == [] and total([node], "lock_holders") == 0, "the keys are free")

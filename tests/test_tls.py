@@ -19,6 +19,7 @@ from support.history import Load
 from support.node import environment, free_port
 from support.resp import Closed, Connection, ReplyError, command
 from support.waiting import wait_until
+from support.web import fetch, result
 
 
 @pytest.fixture
@@ -214,7 +215,21 @@ def test_an_http_port_that_bypasses_tls_is_a_warning(make_cluster, network_of, c
     (node,) = make_cluster(1, hosts=hosts, redis__tls_port=6380, redis__plaintext=False, **ca.root.settings).nodes
     node.settings |= {"http.bind_host": hosts.address(0), "tls.client_auth": "required"}
     node.spawn().wait_for_text("serves data unencrypted")
-    node.wait_for_text("serves data without a client certificate")
+
+
+@pytest.mark.parametrize("has_tls", [True, False])
+def test_the_data_api_requires_client_certificates_from_other_machines(make_cluster, network_of, ca, has_tls):
+    hosts = network_of(1)
+    identity = ca.issue("node", names=f"IP:{hosts.address(0)}")
+    (node,) = make_cluster(1, hosts=hosts, redis__tls_port=6380, **identity.settings).nodes
+    node.settings |= {"http.bind_host": hosts.address(0), "http.tls": has_tls, "tls.client_auth": "required"}
+    node.start()
+    anonymous = ca.context() if has_tls else None
+    refused = fetch(node, "/set/key/1", tls=anonymous)
+    assert refused.status == 403 and "client certificate" in refused.json["error"]
+    assert [fetch(node, path, tls=anonymous).status for path in ("/livez", "/metrics")] == [200, 200]
+    if has_tls:
+        assert result(node, "/get/key", tls=ca.context(ca.issue("client", usage="clientAuth"))) is None
 
 
 def put(path, text):

@@ -213,6 +213,8 @@ features! {
         DividedRequests,
     }
     V5 {
+        /// KEYS and the scans return an error for a pattern that takes too long, instead of leaving the name out.
+        PatternErrors,
         /// A read carries the term of the follower that sends it, which counts toward the majority that confirms it.
         FollowerTerms,
         /// `BGREWRITEAOF` erases deleted values from the files of all nodes.

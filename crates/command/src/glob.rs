@@ -8,22 +8,46 @@
 //! patterns that are made for it (CVE-2022-36021, CVE-2024-31228). Here only the last star is ever
 //! tried again: since everything else takes exactly one byte, the shortest match of the stars before
 //! it is as good as any. So it takes at most the product of both lengths, and no memory. Where both are long that is too much still,
-//! and nothing matches (`STEPS_MAX`).
+//! and the match has no result.
 
 use crate::estimate::work;
+use crate::reply::Reply;
 
-/// A match fails after this many steps, which take some tenths of a second.
-pub const STEPS_MAX: usize = 1 << 28;
+/// A match is abandoned after this many steps, which take some tenths of a second.
+const STEPS_MAX: usize = 1 << 28;
 
-/// Whether all of `string` matches `pattern`.
-pub fn matches(pattern: &[u8], string: &[u8]) -> bool {
+/// The reply to a command whose match was abandoned.
+pub const TOO_SLOW: Reply<'static> = Reply::refusal(
+    "ERR matching the pattern against one name takes too long; use a shorter pattern",
+);
+
+/// The items whose names match.
+///
+/// # Errors
+/// [`TOO_SLOW`].
+pub fn filter<T>(
+    pattern: &[u8],
+    items: impl IntoIterator<Item = T>,
+    name: impl Fn(&T) -> &[u8],
+) -> Result<Vec<T>, Reply<'static>> {
+    let mut matching = Vec::new();
+    for item in items {
+        if matches(pattern, name(&item)).ok_or(TOO_SLOW)? {
+            matching.push(item);
+        }
+    }
+    Ok(matching)
+}
+
+/// Whether all of `string` matches `pattern`; `None` if the match was abandoned.
+pub fn matches(pattern: &[u8], string: &[u8]) -> Option<bool> {
     let mut left = STEPS_MAX;
     let matched = run(pattern, string, |steps| {
         left = left.saturating_sub(steps);
         left > 0
     });
     work::add(STEPS_MAX - left, 1);
-    matched
+    (left > 0).then_some(matched)
 }
 
 /// Calls `step` for each byte of the string that it looks at, also when it looks again, with how many bytes of the pattern it
@@ -143,7 +167,7 @@ mod tests {
         ] {
             assert_eq!(
                 matches(pattern.as_bytes(), string.as_bytes()),
-                expected,
+                Some(expected),
                 "{pattern} {string}"
             );
         }
@@ -151,9 +175,9 @@ mod tests {
 
     #[test]
     fn ranges_are_of_signed_bytes() {
-        assert!(matches(b"[\x80-\xff]", b"\x90"));
-        assert!(matches(b"[a-\xff]", b"A"));
-        assert!(!matches(b"[a-\xff]", b"b"));
+        assert_eq!(matches(b"[\x80-\xff]", b"\x90"), Some(true));
+        assert_eq!(matches(b"[a-\xff]", b"A"), Some(true));
+        assert_eq!(matches(b"[a-\xff]", b"b"), Some(false));
     }
 
     #[test]
@@ -183,13 +207,13 @@ mod tests {
     }
 
     #[test]
-    fn what_would_take_minutes_does_not_match() {
+    fn what_would_take_minutes_is_abandoned() {
         let string = [b'a'; 500_000];
         let long = [b"*".to_vec(), b"a".repeat(250_000), b"b".to_vec()].concat();
-        assert!(!matches(&long, &string));
+        assert_eq!(matches(&long, &string), None);
         let class = [&b"*["[..], &b"c".repeat(500_000), b"]"].concat();
-        assert!(!matches(&class, &string));
-        assert!(matches(b"a*a", &string));
+        assert_eq!(matches(&class, &string), None);
+        assert_eq!(matches(b"a*a", &string), Some(true));
     }
 
     /// By the definition: a star takes nothing, or one byte and then again.
@@ -212,7 +236,7 @@ mod tests {
             pattern in proptest::collection::vec(prop::sample::select(b"ab*?[]^-\\".to_vec()), 0..12),
             string in proptest::collection::vec(prop::sample::select(b"ab-]^".to_vec()), 1..10),
         ) {
-            prop_assert_eq!(matches(&pattern, &string), naive(&pattern, &string));
+            prop_assert_eq!(matches(&pattern, &string), Some(naive(&pattern, &string)));
         }
     }
 }

@@ -134,7 +134,7 @@ impl Permission {
         self.channels.as_ref().is_none_or(|patterns| {
             patterns.iter().any(|pattern| match is_pattern {
                 true => pattern == channel,
-                false => glob::matches(pattern, channel),
+                false => glob::matches(pattern, channel) == Some(true),
             })
         })
     }
@@ -220,7 +220,9 @@ impl KeyPattern {
         let reads = flags.contains(KeyFlags::ACCESS);
         let writes = [KeyFlags::INSERT, KeyFlags::DELETE, KeyFlags::UPDATE];
         let writes = writes.into_iter().any(|flag| flags.contains(flag));
-        (self.read || !reads) && (self.write || !writes) && glob::matches(&self.pattern, key)
+        (self.read || !reads)
+            && (self.write || !writes)
+            && glob::matches(&self.pattern, key) == Some(true)
     }
 }
 

@@ -12,6 +12,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use base::{NodeId, ShardId, Timestamp, lock};
+use commands::Reply;
 use node::wire::{Item, Kind};
 use node::{Calls, SlowNodes, Slowness};
 
@@ -57,6 +58,32 @@ pub enum CallError {
     /// Its deadline has passed.
     #[error("the request timed out")]
     TimedOut,
+}
+
+/// A connected node has not answered [`Endpoint::ask_all`] in time.
+#[derive(Debug)]
+pub struct Silent {
+    node: NodeId,
+    /// Those of the other nodes.
+    pub answers: Vec<Vec<u8>>,
+}
+
+impl Silent {
+    /// The reply to a command that only reports.
+    pub fn read_refusal(&self) -> Reply<'static> {
+        Reply::error(format_args!(
+            "TRYAGAIN node {} did not answer within {BROADCAST_TIMEOUT:?}, so the result would lack its clients",
+            self.node
+        ))
+    }
+
+    /// The reply to a command that has taken effect on the other nodes.
+    pub fn write_refusal(&self) -> Reply<'static> {
+        Reply::error(format_args!(
+            "UNCERTAIN node {} did not confirm within {BROADCAST_TIMEOUT:?}; repeat the command to cover its clients",
+            self.node
+        ))
+    }
 }
 
 type Outcome = Result<Vec<u8>, CallError>;
@@ -164,14 +191,30 @@ impl Endpoint {
 
     /// Calls all peers at once, even if the future is dropped. Resolves to the answers that arrive in time.
     pub fn broadcast(self: &Arc<Self>, bytes: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> + use<> {
-        let call = |node| self.call(node, bytes, BROADCAST_TIMEOUT);
+        let answers = self.ask_all(bytes);
+        async move { answers.await.unwrap_or_else(|silent| silent.answers) }
+    }
+
+    /// The same for a caller that needs every answer. A peer whose connection is lost counts as down, and has none.
+    pub fn ask_all(
+        self: &Arc<Self>,
+        bytes: &[u8],
+    ) -> impl Future<Output = Result<Vec<Vec<u8>>, Silent>> + use<> {
+        let call = |node| (node, self.call(node, bytes, BROADCAST_TIMEOUT));
         let calls: Vec<_> = self.peers().into_iter().map(call).collect();
         async move {
-            let mut answers = Vec::new();
-            for call in calls {
-                answers.extend(call.await);
+            let (mut answers, mut silent) = (Vec::new(), None);
+            for (node, call) in calls {
+                match call.await {
+                    Ok(answer) => answers.push(answer),
+                    Err(CallError::TimedOut) => silent = Some(node),
+                    Err(CallError::Unreachable) => {}
+                }
             }
-            answers
+            match silent {
+                Some(node) => Err(Silent { node, answers }),
+                None => Ok(answers),
+            }
         }
     }
 

@@ -431,7 +431,7 @@ fn hscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
             }
         }
     });
-    Ok(scan::page(next, found.finish()?))
+    options.page(next, found.finish()?)
 }
 
 fn hrandfield<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {

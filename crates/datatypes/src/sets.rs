@@ -318,5 +318,5 @@ fn sscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
             found.push(member.into());
         }
     });
-    Ok(scan::page(next, found.finish()?))
+    options.page(next, found.finish()?)
 }

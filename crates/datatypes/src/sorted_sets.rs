@@ -508,5 +508,5 @@ fn zscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
             }
         }
     });
-    Ok(scan::page(next, found.finish()?))
+    options.page(next, found.finish()?)
 }

@@ -172,16 +172,16 @@ impl<D: Disk> Supervisor<D> {
             map,
         };
         let mut control = Control::new(config, restored, now)?;
-        let load_holds = || -> Result<Holds, Box<dyn std::error::Error>> {
-            match KeptFile::HOLDS.load(&*disk, &dir)? {
-                Some(bytes) => Ok(Holds::decode(&bytes, now.monotonic)?),
-                None => Ok(Holds::default()),
+        // Without it, a replica that is known to have wrong data would serve again.
+        let holds = match KeptFile::HOLDS.load(&*disk, &dir)? {
+            Some(bytes) => {
+                Holds::decode(&bytes, now.monotonic).map_err(|error| DataDirError::Damaged {
+                    path: dir.join("holds"),
+                    what: error.to_string(),
+                })?
             }
+            None => Holds::default(),
         };
-        let holds = load_holds().unwrap_or_else(|error| {
-            warn!(%error, "cannot read the file `holds`: forks, quarantines and paused consistency checks are forgotten");
-            Holds::default()
-        });
         control.restore_checks(&holds);
         let mut load_events = || -> Result<(), Box<dyn std::error::Error>> {
             let bytes = KeptFile::EVENTS.load(&*disk, &dir)?;

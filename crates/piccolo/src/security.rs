@@ -160,10 +160,6 @@ fn gaps(config: &Config) -> impl Iterator<Item = &'static str> {
             "redis.cluster_port serves clients without a certificate, despite tls.client_auth: set redis.cluster_tls = true",
         ),
         (
-            needs_certificates && is_http_open,
-            "the HTTP port serves data without a client certificate, despite tls.client_auth: bind it to loopback or disable it",
-        ),
-        (
             !config.redis.plaintext && is_http_open && !config.http.tls,
             "the HTTP port serves data unencrypted, despite redis.plaintext = false: set http.tls = true",
         ),

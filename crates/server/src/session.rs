@@ -448,7 +448,7 @@ impl Session {
         }
         if let Some(exec) = self.pending.exec.take() {
             let is_silent = exec.is_silent;
-            let reply = Box::pin(exec.carry_out(server)).await;
+            let reply = Box::pin(exec.carry_out(self, server)).await;
             if !is_silent {
                 render(&reply, self.replies.protocol, output);
             }

@@ -44,7 +44,7 @@ impl Status {
     }
 }
 
-/// A status without the advice that names a key prefix which is not `visible`.
+/// A status without the advice that names a key prefix which is not `visible`, and with such keys in doubt hidden.
 pub fn hide_prefixes(status: &str, visible: &dyn Fn(&str) -> bool) -> String {
     let mut json: serde_json::Value = serde_json::from_str(status).expect("the status is JSON");
     if let Some(all) = json["spanning"].as_array_mut() {
@@ -55,6 +55,13 @@ pub fn hide_prefixes(status: &str, visible: &dyn Fn(&str) -> bool) -> String {
                 .flatten()
                 .all(|it| it.as_str().is_some_and(visible))
         });
+    }
+    let shards = json["shards"].as_array_mut().into_iter().flatten();
+    let in_doubt = shards.filter_map(|shard| shard["keys_in_doubt"].as_array_mut());
+    for key in in_doubt.flatten() {
+        if key.as_str().is_some_and(|key| key != "*" && !visible(key)) {
+            *key = "(hidden)".into();
+        }
     }
     json.to_string()
 }

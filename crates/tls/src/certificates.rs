@@ -132,6 +132,10 @@ impl Files {
                 Verifier::of_clients(needed_by("tls.client_auth")?, mode == ClientAuth::Required)
             }
         });
+        let http = server(match config.client_auth {
+            ClientAuth::Required => Verifier::of_clients(needed_by("tls.client_auth")?, false),
+            _ => Arc::new(NoClientAuth),
+        });
         let (mut peers, mut peers_trust_client_ca) = (None, false);
         if config.for_peers {
             let (key, of_peers) = match &peer_authorities {
@@ -164,7 +168,7 @@ impl Files {
             peer_ca_not_after: peer_authorities.and_then(|all| all.not_after()),
             peers_trust_client_ca,
             redis,
-            http: server(Arc::new(NoClientAuth)),
+            http,
             peers,
             files: self,
         })
@@ -198,7 +202,12 @@ impl Certificates {
         Ok(Session::new(connection.map_err(io::Error::other)?.into()))
     }
 
-    /// For a new HTTPS connection. It asks for no client certificate, because probes have none.
+    /// Whether every client needs a certificate.
+    pub fn requires_client_auth(&self) -> bool {
+        self.0.config.client_auth == ClientAuth::Required
+    }
+
+    /// For a new HTTPS connection. It admits clients without a certificate, because probes have none.
     pub fn http_acceptor(&self) -> TlsAcceptor {
         Arc::clone(&self.loaded().http).into()
     }

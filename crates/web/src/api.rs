@@ -31,11 +31,11 @@ const LARGE_REPLY_BYTES: usize = 32 << 10;
 const ALL_REPLIES_BYTES: usize = 128 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(50);
-/// Blocking commands time out well before the call does, so that no popped element is lost.
+/// Blocking commands end well before the call does, so that no popped element is lost. A timeout of 30 s still passes by itself.
 const CALL_LIMITS: CallLimits = CallLimits {
     reply_bytes: 64 << 20,
     refuses_writes: false,
-    blocking: Duration::from_secs(30),
+    blocking: Duration::from_secs(31),
 };
 
 pub(crate) async fn serve(
@@ -43,6 +43,7 @@ pub(crate) async fn serve(
     request: Request,
 ) -> Result<Response, Failure> {
     let (head, body) = request.into_parts();
+    login::check_certificate(&app, &head)?;
     let mut client = login::required(&app, &head).await?;
     if !matches!(head.method, Method::GET | Method::POST | Method::PUT) {
         return Err(

@@ -36,6 +36,10 @@ pub(crate) struct Addresses {
     pub(crate) local: SocketAddr,
 }
 
+/// Marks the requests of a client that has presented a valid certificate.
+#[derive(Clone, Copy)]
+pub(crate) struct Certified;
+
 /// A connection with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -83,16 +87,22 @@ async fn serve(
     let mut stream = TimeoutWriter::new(stream);
     stream.set_timeout(Some(IDLE_TIMEOUT));
     let stream = Box::pin(stream);
+    let mut is_certified = false;
     let stream: Box<dyn Stream> = match &app.config.certificates {
         Some(certificates) if app.config.tls => {
             let handshake = certificates.http_acceptor().accept(stream);
-            Box::new(tokio::time::timeout(tls::HANDSHAKE_TIMEOUT, handshake).await??)
+            let stream = tokio::time::timeout(tls::HANDSHAKE_TIMEOUT, handshake).await??;
+            is_certified = stream.get_ref().1.peer_certificates().is_some();
+            Box::new(stream)
         }
         _ => Box::new(stream),
     };
     let routes = TowerToHyperService::new(routes);
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(addresses);
+        if is_certified {
+            request.extensions_mut().insert(Certified);
+        }
         routes.call(request)
     });
     let connection = http1::Builder::new()

@@ -9,11 +9,26 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use server::{Credentials, LocalClient};
 
 use crate::failure::Failure;
-use crate::listener::Addresses;
+use crate::listener::{Addresses, Certified};
 use crate::{App, api};
 
 const NOAUTH: &str = "NOAUTH send \"Authorization: Bearer PASSWORD\" or Basic credentials; \
                       if no password is set, any token is accepted";
+
+/// Where the Redis TLS port requires client certificates, the data API requires them from other machines.
+pub(crate) fn check_certificate(app: &App, request: &Parts) -> Result<(), Failure> {
+    let addresses: &Addresses = request.extensions.get().expect("the listener adds them");
+    let remote = addresses.remote.ip();
+    let is_local = remote.to_canonical().is_loopback() || remote == addresses.local.ip();
+    let is_required =
+        (app.config.certificates.as_ref()).is_some_and(|it| it.requires_client_auth());
+    if is_required && !is_local && request.extensions.get::<Certified>().is_none() {
+        return Err(Failure::new(
+            "DENIED tls.client_auth requires a client certificate: present one over HTTPS (http.tls)",
+        ));
+    }
+    Ok(())
+}
 
 /// Needs the header even where no password is set.
 pub(crate) async fn required(app: &App, request: &Parts) -> Result<LocalClient, Failure> {

@@ -496,7 +496,9 @@ fn list(state: &ShardState, args: &[&[u8]]) -> Outcome<'static> {
             pattern.map(<[u8]>::to_ascii_lowercase),
             name.to_ascii_lowercase(),
         );
-        if folded.is_some_and(|pattern| !glob::matches(&pattern, &lower)) {
+        if let Some(pattern) = folded
+            && !glob::matches(&pattern, &lower).ok_or(glob::TOO_SLOW)?
+        {
             continue;
         }
         let functions = loaded(name, text, state)?;

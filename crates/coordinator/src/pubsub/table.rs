@@ -54,9 +54,9 @@ impl Table {
         } else {
             channels
         };
-        let matching = patterns
-            .iter()
-            .filter(|(pattern, _)| !message.sharded && glob::matches(pattern, message.channel));
+        let matching = patterns.iter().filter(|(pattern, _)| {
+            !message.sharded && glob::matches(pattern, message.channel) == Some(true)
+        });
         let counts = matching
             .map(|(_, count)| count)
             .chain(exact.get(message.channel));

@@ -147,13 +147,13 @@ impl Predicate<'_> {
             }
     }
 
-    fn matches(&self, value: &[u8], folded: &[u8]) -> bool {
-        match self {
+    fn matches(&self, value: &[u8], folded: &[u8]) -> Result<bool, Reply<'static>> {
+        Ok(match self {
             Predicate::Exact(wanted) => **wanted == *folded,
             Predicate::Substring(finder) => finder.find(folded).is_some(),
-            Predicate::Glob(pattern) => glob::matches(pattern, folded),
+            Predicate::Glob(pattern) => glob::matches(pattern, folded).ok_or(TOO_SLOW)?,
             Predicate::Regex(regex) => regex.is_match(value),
-        }
+        })
     }
 }
 
@@ -176,12 +176,7 @@ pub(super) fn argrep<'k>(
                 return Err(TOO_SLOW);
             }
             work::add(1, steps);
-            let attempt = Meter::start();
-            is_match = predicate.matches(value, &folded);
-            // A glob gives up as if it did not match.
-            if attempt.steps() >= glob::STEPS_MAX as u64 {
-                return Err(TOO_SLOW);
-            }
+            is_match = predicate.matches(value, &folded)?;
             if is_match != query.needs_all {
                 break;
             }

@@ -134,8 +134,10 @@ impl<W: Write> RdbFile<W> {
     fn fragment(&mut self, fragment: &Fragment<'_>) -> io::Result<()> {
         let (db, key) = (fragment.db.number().into(), fragment.key);
         // As for KEYS, only `*` matches the empty name.
-        if (self.pattern.as_ref()).is_some_and(|it| it != b"*" && !command::glob::matches(it, key))
-        {
+        let pattern = self.pattern.as_ref().filter(|it| *it != b"*");
+        let is_wanted = pattern.map_or(Some(true), |it| command::glob::matches(it, key));
+        let too_slow = "matching the pattern against one key takes too long; use a shorter pattern";
+        if !is_wanted.ok_or_else(|| io::Error::other(too_slow))? {
             self.next_stream = None;
             return Ok(());
         }

@@ -1,5 +1,7 @@
 //! Finding keys: SCAN, KEYS, RANDOMKEY.
 
+use std::cell::Cell;
+
 use base::{Feature, Format};
 use command::argument::{Outcome, SYNTAX, integer, is, owned};
 use command::estimate::{transient, work};
@@ -85,9 +87,40 @@ pub fn parse_cursor(arg: &[u8]) -> Option<u64> {
     })
 }
 
-/// A pattern that leaves something out.
-fn pattern(arg: &[u8]) -> Option<&[u8]> {
-    (arg != b"*").then_some(arg)
+/// The pattern of a walk over keys or elements.
+struct Pattern<'a> {
+    text: &'a [u8],
+    /// Before [`Feature::PatternErrors`], an abandoned match counts as a mismatch.
+    can_fail: bool,
+    has_failed: Cell<bool>,
+}
+
+impl<'a> Pattern<'a> {
+    fn new(text: &'a [u8], format: Format) -> Pattern<'a> {
+        Pattern {
+            text,
+            can_fail: format.has(Feature::PatternErrors),
+            has_failed: Cell::new(false),
+        }
+    }
+
+    fn wants(&self, name: &[u8]) -> bool {
+        // Only `*` matches the empty name.
+        self.text == b"*"
+            || !self.has_failed.get()
+                && glob::matches(self.text, name).unwrap_or_else(|| {
+                    self.has_failed.set(self.can_fail);
+                    false
+                })
+    }
+
+    /// Fails if the walk may have left out a name that matches.
+    fn check(&self) -> Result<(), Reply<'static>> {
+        match self.has_failed.get() {
+            true => Err(glob::TOO_SLOW),
+            false => Ok(()),
+        }
+    }
 }
 
 /// The cursor argument of SCAN and its kin.
@@ -99,7 +132,7 @@ pub(crate) fn cursor(arg: &[u8]) -> Result<u64, Reply<'static>> {
 pub struct Options<'a> {
     /// The number of elements to visit.
     pub count: usize,
-    wanted: Option<&'a [u8]>,
+    pattern: Pattern<'a>,
     kind: Option<&'a [u8]>,
     /// `NOVALUES`, or Valkey's `NOSCORES`.
     pub(crate) names_only: bool,
@@ -114,7 +147,7 @@ impl<'a> Options<'a> {
     ) -> Result<Options<'a>, Reply<'static>> {
         let mut options = Options {
             count: 10,
-            wanted: None,
+            pattern: Pattern::new(b"*", format),
             kind: None,
             names_only: false,
         };
@@ -127,7 +160,7 @@ impl<'a> Options<'a> {
                     .filter(|&count| count > 0)
                     .ok_or(SYNTAX)?;
             } else if is(option, "MATCH") {
-                options.wanted = pattern(value()?);
+                options.pattern.text = value()?;
             } else if is(option, "TYPE") && (of.is_none() || !is_new) {
                 options.kind = Some(value()?);
             } else if is(option, "NOVALUES") && is_new {
@@ -153,7 +186,13 @@ impl<'a> Options<'a> {
     /// Whether a key or an element is wanted.
     pub(crate) fn wants(&self, name: &[u8]) -> bool {
         work::add(1, work::VISIT);
-        self.wanted.is_none_or(|wanted| glob::matches(wanted, name))
+        self.pattern.wants(name)
+    }
+
+    /// The reply after a walk that has asked [`Options::wants`].
+    pub(crate) fn page<'k>(&self, next: u64, found: Vec<Reply<'k>>) -> Outcome<'k> {
+        self.pattern.check()?;
+        Ok(page(next, found))
     }
 }
 
@@ -182,18 +221,19 @@ pub fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> 
             }
         },
     );
-    Ok(page(next, found.finish()?))
+    options.page(next, found.finish()?)
 }
 
 fn keys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    let wanted = pattern(args[1]);
+    let pattern = Pattern::new(args[1], keyspace.format());
     work::add(keyspace.len(context.db), work::VISIT);
     let mut found = transient::Elements::new(keyspace);
     keyspace.for_each(context.db, context.now, &mut |entry| {
-        if wanted.is_none_or(|wanted| glob::matches(wanted, entry.key())) {
+        if pattern.wants(entry.key()) {
             found.push(owned(entry.key()));
         }
     });
+    pattern.check()?;
     Ok(Reply::Array(found.finish()?))
 }
 

@@ -286,6 +286,7 @@ impl Control {
         tried
             .apply(&change)
             .map_err(|rejected| format!("ERR {rejected}"))?;
+        self.check_min_replicas(map, &tried)?;
         self.change(change, Purpose::Plan, now, actions);
         Ok(())
     }

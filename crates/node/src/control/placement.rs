@@ -262,6 +262,7 @@ impl Control {
         if replicas > map.replicas {
             self.check_capacity(&changed)?;
         }
+        self.check_min_replicas(map, &changed)?;
         if replicas != map.replicas
             && self.change(
                 Change::SetReplicas { replicas },
@@ -290,6 +291,24 @@ impl Control {
             "voters": voters,
             "remaining_shards": remaining,
         }))
+    }
+
+    /// Refuses a change after which writes would wait for fewer followers than `min-replicas-to-write` promises.
+    pub(super) fn check_min_replicas(
+        &self,
+        map: &ClusterMap,
+        changed: &ClusterMap,
+    ) -> Result<(), String> {
+        let promised = self.newest_settings.get("min-replicas-to-write");
+        let promised = promised.and_then(|it| std::str::from_utf8(it).ok()?.parse().ok());
+        let (voters, promised) = (changed.wanted_voters(), promised.unwrap_or(0_usize));
+        let followers = voters / 2;
+        if voters < map.wanted_voters() && followers < promised {
+            return Err(format!(
+                "ERR writes would wait for {followers} followers, but min-replicas-to-write is {promised}; lower that setting first"
+            ));
+        }
+        Ok(())
     }
 
     /// Whether the nodes can hold the replicas of a map with a higher replication factor.

@@ -63,6 +63,14 @@ impl Store {
         self.calls.broadcast(message)
     }
 
+    /// See [`Endpoint::ask_all`](coordinator::calls::Endpoint::ask_all).
+    pub fn ask_all(
+        &self,
+        message: &[u8],
+    ) -> impl Future<Output = Result<Vec<Vec<u8>>, coordinator::calls::Silent>> + use<> {
+        self.calls.ask_all(message)
+    }
+
     pub(crate) fn receive_call(self: &Arc<Self>, from: NodeId, item: Item<'_>) {
         let Some(request) = self.calls.receive(from, item, |it| self.answer(it)) else {
             return;

@@ -254,7 +254,7 @@ impl Serving<'_, '_, '_> {
                 let reply = Box::pin(asked.carry_out(server)).await;
                 (reply != Reply::Ok).then_some(reply).ok_or(UNANSWERED)?
             }
-            _ => Box::pin(asked.carry_out(server)).await,
+            _ => Box::pin(session.carry_out(asked, server)).await,
         };
         session.answer_asked(&reply, request, output);
         Ok(())

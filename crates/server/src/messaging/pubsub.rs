@@ -200,12 +200,13 @@ impl PubSub {
         self.deliver_all(messages).try_recv().unwrap_or_else(count)
     }
 
-    /// The channels of that kind to which somebody listens on this node, those that match if there is a pattern.
+    /// The channels of that kind to which somebody listens on this node, except those that are known not to match the pattern.
     pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> BTreeSet<Vec<u8>> {
         let topics = self.delivery.topics();
         let names = topics.names(kind);
-        let matching =
-            names.filter(|name| pattern.is_none_or(|pattern| glob::matches(pattern, name)));
+        let matching = names.filter(|name| {
+            pattern.is_none_or(|pattern| glob::matches(pattern, name) != Some(false))
+        });
         matching.map(<[u8]>::to_vec).collect()
     }
 
@@ -237,8 +238,11 @@ impl PubSub {
                 ToPeers::Counts(*kind, names.iter().map(Vec::as_slice).collect())
             }
         };
-        let answers = store.broadcast(&question.encode());
-        self.answer(query, &answers.await)
+        let answers = store.ask_all(&question.encode());
+        match answers.await {
+            Ok(answers) => self.answer(query, &answers),
+            Err(silent) => silent.read_refusal(),
+        }
     }
 
     /// Answers a query for this node, and for those that have sent `answers`.
@@ -253,7 +257,16 @@ impl PubSub {
         };
         match query {
             Query::Names { kind, ref pattern } => {
-                Reply::Array(all_names(kind, pattern.as_deref()).map(bulk).collect())
+                let names = all_names(kind, pattern.as_deref());
+                // They include the names whose match a node has abandoned.
+                let names = match pattern {
+                    Some(pattern) => glob::filter(pattern, names, |name| name),
+                    None => Ok(names.collect()),
+                };
+                match names {
+                    Ok(names) => Reply::Array(names.into_iter().map(bulk).collect()),
+                    Err(refusal) => refusal,
+                }
             }
             Query::CountPatterns if answers.is_empty() => self.len(Kind::Pattern).into(),
             Query::CountPatterns => all_names(Kind::Pattern, None).len().into(),

@@ -3,6 +3,7 @@
 //! Each runs an ordinary [`Session`] on the first core, so it gets the same ACL checks, order, statistics and slow log as a
 //! connection. Dropping it is a hang-up. `maxclients` does not refuse it: its front end has its own limit.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
@@ -24,6 +25,7 @@ use crate::shared::CoreServer;
 const BACKLOG: usize = 256;
 const STOPPING: &str = "TRYAGAIN the node is stopping; nothing was executed";
 const NO_ROOM: &str = "TRYAGAIN unsent responses take too much memory; nothing was executed";
+const BLOCKED_TOO_LONG: &str = "TRYAGAIN not executed: the request has blocked for as long as it may; send it again to keep waiting";
 const PROTECTED: &str =
     "DENIED no password is set, so only clients on this machine are served; set redis.password";
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -48,7 +50,7 @@ pub struct CallLimits {
     pub reply_bytes: usize,
     /// The front end has no memory for replies that it must not drop, so writes are refused.
     pub refuses_writes: bool,
-    /// This long after the call began, blocking commands reply as if their own timeout had passed.
+    /// This long after the call began, commands that are still blocked get `TRYAGAIN`.
     pub blocking: Duration,
 }
 
@@ -337,12 +339,17 @@ async fn run(
                 session.finish(&mut output, core).await;
             }
             Step::Wait { mut batch, timeout } => {
-                let left = deadline.saturating_duration_since(Instant::now());
-                let timeout = timeout.map_or(left, |timeout| timeout.min(left));
                 session.replies.are_kept = true;
                 let _keys = link.client.blocking_keys.note(&batch);
                 let _blocked = link.client.block();
-                let over = link.client.wait_over(Some(timeout));
+                let is_cut_short = Cell::new(false);
+                let over = async {
+                    let over = tokio::time::timeout_at(deadline, link.client.wait_over(timeout));
+                    over.await.unwrap_or_else(|_| {
+                        is_cut_short.set(true);
+                        Reply::error(BLOCKED_TOO_LONG)
+                    })
+                };
                 let has_reply = tokio::select! {
                     biased;
                     has_reply = session.wait_for_keys(&mut batch, &core.core, over) => has_reply,
@@ -350,6 +357,8 @@ async fn run(
                 };
                 if !has_reply {
                     batch.refuse_wait(Reply::error(KILLED));
+                } else if is_cut_short.get() && !batch.is_served() {
+                    session.state.fence.raise(Reply::error(BLOCKED_TOO_LONG));
                 }
                 session.calls.has_waited();
                 session.answer(batch, taken, &mut output, core);
@@ -363,7 +372,8 @@ async fn run(
                 session.answer_asked(&reply, taken, &mut output);
             }
             Step::Ask(asked) => {
-                session.answer_asked(&Box::pin(asked.carry_out(core)).await, taken, &mut output);
+                let reply = Box::pin(session.carry_out(asked, core)).await;
+                session.answer_asked(&reply, taken, &mut output);
             }
             Step::Publish(publications) => {
                 let counts = core.publish(&publications).await;

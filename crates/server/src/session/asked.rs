@@ -12,6 +12,7 @@ use coordinator::pubsub;
 use runtime::AdminCommand;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::Session;
 use super::export::Export;
 use super::handlers::{self, ClientsQuery, Configure, ReplicaWait, SentinelLookup, Shutdown};
 use super::returning::Returnable;
@@ -33,6 +34,8 @@ pub(crate) enum Asked {
     Clients(ClientsQuery),
     /// The other nodes, to take this encoded message. The reply is `OK`.
     Broadcast(Vec<u8>),
+    /// The same for a change of the pause, which each of them has to confirm.
+    Pause(Vec<u8>),
     /// The other nodes, before a reply or another request.
     Events(Awaited, Box<Result<Reply<'static>, Asked>>),
     /// Whoever the commands of a transaction ask.
@@ -119,16 +122,23 @@ impl Asked {
             }
             Asked::PubSub(query) => shared.pubsub.find_out(query, core.store()).await,
             Asked::Client(action, id) => {
-                let answers = core
-                    .store()
-                    .broadcast(&Message::Client(action, id).encode());
-                Reply::Integer(answers.await.contains(&message::encode_done(true)).into())
+                let answers = core.store().ask_all(&Message::Client(action, id).encode());
+                let done = message::encode_done(true);
+                match answers.await {
+                    Ok(answers) => Reply::Integer(answers.contains(&done).into()),
+                    Err(silent) if silent.answers.contains(&done) => Reply::Integer(1),
+                    Err(silent) => silent.write_refusal(),
+                }
             }
             Asked::Clients(query) => query.carry_out(core.store()).await,
             Asked::Broadcast(message) => {
                 core.store().broadcast(&message).await;
                 Reply::Ok
             }
+            Asked::Pause(message) => match core.store().ask_all(&message).await {
+                Ok(_) => Reply::Ok,
+                Err(silent) => silent.write_refusal(),
+            },
             Asked::Events(awaited, then) => {
                 if awaited.announcement {
                     pubsub::announce(&**core).await;
@@ -143,7 +153,19 @@ impl Asked {
                     Err(asked) => Box::pin(asked.carry_out(server)).await,
                 }
             }
-            Asked::Exec(exec) => Box::pin(exec.carry_out(server)).await,
+            Asked::Exec(_) => {
+                unreachable!("`Session::carry_out` takes it, and nothing contains it")
+            }
+        }
+    }
+}
+
+impl Session {
+    /// The reply for [`Step::Ask`](super::Step::Ask).
+    pub(crate) async fn carry_out(&mut self, asked: Asked, server: &CoreServer) -> Reply<'static> {
+        match asked {
+            Asked::Exec(exec) => exec.carry_out(self, server).await,
+            asked => asked.carry_out(server).await,
         }
     }
 }

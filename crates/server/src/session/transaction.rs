@@ -1,6 +1,8 @@
 //! Commands of the connection inside MULTI: they are queued by the coordinator, and run here once EXEC has succeeded.
+//!
+//! They run in order. A change of settings or users is committed before the next one runs, and its outcome is its reply.
 
-use std::sync::Arc;
+use std::vec;
 
 use commands::{DB_OUT_OF_RANGE, Flags, Reply, Role, Spec, Traits};
 use coordinator::searching::{self, Prepared};
@@ -10,8 +12,8 @@ use platform::Stopwatch;
 use super::listening::{count_reply, subscribes};
 use super::taking::{Outcome, Taking};
 use super::{Asked, Session};
-use crate::messaging::pubsub::Publications;
-use crate::session::handlers::{self, Configure, selected};
+use crate::messaging::pubsub::{Joining, Publications};
+use crate::session::handlers::{self, selected};
 use crate::session::render::render;
 use crate::shared::CoreServer;
 use crate::stats::Counted;
@@ -19,6 +21,10 @@ use crate::stats::Counted;
 /// The replies of a transaction, of which some may still need the answers of other nodes.
 pub(crate) struct PendingExec {
     replies: Vec<Reply<'static>>,
+    /// The session's commands that have not run yet, and the shard's replies that follow `replies`.
+    rest: (vec::IntoIter<LocalCall>, vec::IntoIter<Reply<'static>>),
+    /// [`Pending::joined`](super::asked::Pending::joined), for the subscriptions among `rest`.
+    joined: Option<(Joining, bool)>,
     /// Each with the position of its reply.
     asks: Vec<(usize, Asked)>,
     /// The positions of the messages that were not logged with the transaction, and these.
@@ -36,7 +42,23 @@ impl PendingExec {
         Reply::Array(self.replies)
     }
 
-    pub(crate) async fn carry_out(mut self, server: &CoreServer) -> Reply<'static> {
+    /// Awaits the answers of other nodes, and runs the remaining commands.
+    pub(super) async fn carry_out(
+        mut self,
+        session: &mut Session,
+        server: &CoreServer,
+    ) -> Reply<'static> {
+        self.await_answers(server).await;
+        while self.rest.0.len() > 0 {
+            session.pending.joined = self.joined.take();
+            self = session.continue_calls(self, server);
+            session.pending.joined = None;
+            self.await_answers(server).await;
+        }
+        self.into_reply()
+    }
+
+    async fn await_answers(&mut self, server: &CoreServer) {
         for (position, asked) in std::mem::take(&mut self.asks) {
             self.replies[position] = asked.carry_out(server).await;
         }
@@ -46,7 +68,6 @@ impl PendingExec {
                 self.replies[*position] = count_reply(&counts, at);
             }
         }
-        self.into_reply()
     }
 }
 
@@ -85,11 +106,24 @@ impl Session {
         replies: Vec<Reply<'static>>,
         server: &CoreServer,
     ) -> PendingExec {
-        let mut all = Vec::with_capacity(replies.len() + calls.len());
-        let mut replies = replies.into_iter();
-        let (mut changes, mut asks) = (Vec::new(), Vec::new());
-        let mut unsent = Vec::new();
-        for call in calls {
+        let exec = PendingExec {
+            replies: Vec::with_capacity(replies.len() + calls.len()),
+            rest: (calls.into_iter(), replies.into_iter()),
+            joined: None,
+            asks: Vec::new(),
+            unsent: Default::default(),
+            is_silent: false,
+        };
+        self.continue_calls(exec, server)
+    }
+
+    /// Runs the remaining commands, up to the first that changes settings or users.
+    fn continue_calls(&mut self, exec: PendingExec, server: &CoreServer) -> PendingExec {
+        let (mut all, (mut calls, mut replies)) = (exec.replies, exec.rest);
+        let (mut asks, mut unsent) = (Vec::new(), Vec::new());
+        while !matches!(asks.last(), Some((_, Asked::Configure(_))))
+            && let Some(call) = calls.next()
+        {
             let (position, spec, args) = (call.position, call.spec, &call.args);
             while all.len() < position
                 && let Some(reply) = replies.next()
@@ -114,7 +148,6 @@ impl Session {
             let command = handlers::by_name(args[0]);
             let mut reply = command.map_or(Reply::Null, |command| (command.run)(self, &args));
             match self.pending.asked.take() {
-                Some(Asked::Configure(change)) => changes.push(change),
                 Some(Asked::Search(mut search)) => {
                     search.queued = waiting.zip(place);
                     asks.push((all.len(), Asked::Search(search)));
@@ -123,6 +156,8 @@ impl Session {
                 Some(
                     asked @ (Asked::Client(..)
                     | Asked::Clients(_)
+                    | Asked::Configure(_)
+                    | Asked::Pause(_)
                     | Asked::Info(_)
                     | Asked::Broadcast(_)
                     | Asked::PubSub(_)),
@@ -159,16 +194,20 @@ impl Session {
             }
             all.push(reply);
         }
-        Configure::begin_all(changes, Arc::clone(&self.shared), &server.core);
-        all.extend(replies);
-        if let Some(tracked) = &mut self.tracked {
-            tracked.options.caching = false;
+        let is_done = calls.len() == 0;
+        if is_done {
+            all.extend(&mut replies);
+            if let Some(tracked) = &mut self.tracked {
+                tracked.options.caching = false;
+            }
         }
         PendingExec {
             replies: all,
+            rest: (calls, replies),
+            joined: self.pending.joined.take_if(|_| !is_done),
             asks,
             unsent: (unsent, std::mem::take(&mut self.pending.publications)),
-            is_silent: false,
+            is_silent: exec.is_silent,
         }
     }
 }

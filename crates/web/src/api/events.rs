@@ -56,7 +56,8 @@ fn events(messages: &[u8]) -> Result<String, Failure> {
 fn text(value: &Value) -> String {
     match value {
         Value::Array(parts) => parts.iter().map(text).collect::<Vec<_>>().join(","),
-        Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Value::Bulk(bytes) => std::str::from_utf8(bytes)
+            .map_or_else(|_| reply::binary(bytes).to_string(), str::to_owned),
         Value::Simple(text) => text.clone(),
         Value::Integer(number) => number.to_string(),
         _ => String::new(),

@@ -10,7 +10,7 @@ use crate::failure::{Failure, json_response};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Encoding {
-    /// JSON, with U+FFFD for bytes that are not UTF-8.
+    /// JSON, with `{"base64": ...}` for a string that is not UTF-8, as in requests.
     Text,
     /// JSON, with strings in base64.
     Base64,
@@ -127,6 +127,11 @@ impl Serialize for Outcome<'_> {
     }
 }
 
+/// Stands for a string that is not UTF-8.
+pub(super) fn binary(bytes: &[u8]) -> serde_json::Value {
+    serde_json::json!({ "base64": BASE64_STANDARD.encode(bytes) })
+}
+
 struct Element<'v>(&'v Value, Encoding);
 
 impl Serialize for Element<'_> {
@@ -141,9 +146,12 @@ impl Serialize for Element<'_> {
             // RESP2 has only the two nulls besides.
             _ => return out.serialize_none(),
         };
-        match self.1 {
-            Encoding::Base64 => out.serialize_str(&BASE64_STANDARD.encode(bytes)),
-            _ => out.serialize_str(&String::from_utf8_lossy(bytes)),
+        if self.1 == Encoding::Base64 {
+            return out.serialize_str(&BASE64_STANDARD.encode(bytes));
+        }
+        match std::str::from_utf8(bytes) {
+            Ok(text) => out.serialize_str(text),
+            Err(_) => binary(bytes).serialize(out),
         }
     }
 }

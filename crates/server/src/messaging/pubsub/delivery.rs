@@ -177,14 +177,24 @@ impl Delivery {
         let mut next = (!message.sharded).then(Vec::new);
         while let Some(first) = next.take() {
             let mut steps = 0;
-            for (pattern, count) in self.topics().patterns_from(&first) {
+            let topics = self.topics();
+            for (pattern, count) in topics.patterns_from(&first) {
                 if steps > STEPS_AT_ONCE {
                     next = Some(pattern.to_vec());
                     break;
                 }
                 steps += matching_steps(weight(pattern), message);
-                if glob::matches(pattern, message.channel) {
-                    add(Kind::Pattern, pattern, count);
+                match glob::matches(pattern, message.channel) {
+                    Some(true) => add(Kind::Pattern, pattern, count),
+                    Some(false) => {}
+                    None => {
+                        tracing::warn!(
+                            clients = count,
+                            "disconnecting subscribers: matching their pattern against a channel takes too long"
+                        );
+                        let clients = topics.listeners(Kind::Pattern, pattern);
+                        clients.for_each(|client| client.evict());
+                    }
                 }
             }
         }

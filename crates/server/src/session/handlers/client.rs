@@ -434,7 +434,10 @@ fn change_pause(
         change(pauses, now);
         pauses.announce(now)
     });
-    session.broadcast(&Message::Pause(announcement))
+    match session.shared.store().has_peers() {
+        true => session.ask(Asked::Pause(Message::Pause(announcement).encode())),
+        false => Reply::Ok,
+    }
 }
 
 /// What this decides holds for its own reply as well.

@@ -170,10 +170,10 @@ fn list(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         },
         _ if is(kind, "pattern") => {
             let pattern = wanted.to_ascii_lowercase();
-            names
-                .filter(|spec| glob::matches(&pattern, spec.name.as_bytes()))
-                .map(name)
-                .collect()
+            match glob::filter(&pattern, names, |spec| spec.name.as_bytes()) {
+                Ok(specs) => specs.into_iter().map(name).collect(),
+                Err(refusal) => return refusal,
+            }
         }
         _ => return SYNTAX,
     })

@@ -2,9 +2,6 @@
 
 pub(super) mod parameters;
 
-use std::rc::Rc;
-use std::sync::Arc;
-
 use commands::settings::check_db_count;
 use commands::{Reply, Role, Spec, Traits, glob};
 use coordinator::settings::{Changes, UserChange, change, change_at};
@@ -157,9 +154,10 @@ fn get(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     for pattern in &args[2..] {
         if pattern.iter().any(|byte| b"*?[".contains(byte)) {
             let pattern = pattern.to_ascii_lowercase();
-            names()
-                .filter(|name| glob::matches(&pattern, name.as_bytes()))
-                .for_each(|name| add(name.as_bytes()));
+            match glob::filter(&pattern, names(), |name| name.as_bytes()) {
+                Ok(names) => names.iter().for_each(|name| add(name.as_bytes())),
+                Err(refusal) => return refusal,
+            }
         } else if Known::of(pattern).is_some() {
             // A name without wildcards comes back as it was written.
             add(pattern);
@@ -211,25 +209,6 @@ impl Configure {
             server.shared.set_max_clients(most);
         }
         self.reply
-    }
-
-    /// Begins with all of them, one after another. In a transaction nobody waits for what becomes of them.
-    pub(crate) fn begin_all(all: Vec<Configure>, shared: Arc<Shared>, core: &Rc<Core>) {
-        for most in all.iter().filter_map(|change| change.max_clients) {
-            shared.set_max_clients(most);
-        }
-        if all.is_empty() {
-            return;
-        }
-        let core = Rc::clone(core);
-        tokio::task::spawn_local(async move {
-            for change in all {
-                let changed = change_cluster(&core, &shared, change.cluster, change.user);
-                if let Reply::Error(why) = changed.await {
-                    tracing::warn!(%why, "CONFIG SET in a transaction failed");
-                }
-            }
-        });
     }
 }
 

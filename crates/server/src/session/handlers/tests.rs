@@ -174,7 +174,7 @@ impl Talk {
                 }
                 // Here no other node is asked, and the answer is there at once.
                 Step::Ask(asked) => {
-                    let reply = at_once(asked.carry_out(&self.core));
+                    let reply = at_once(self.session.carry_out(asked, &self.core));
                     self.session.answer_asked(&reply, taken, &mut output);
                 }
                 Step::Publish(publications) => {

@@ -1,7 +1,7 @@
 //! CLIENT LIST and CLIENT KILL, on all nodes.
 //!
 //! The caller's node runs the command on its own clients and sends the arguments to the others, which do the same. A node that
-//! does not answer in time, or that has format 1 and does not know the message, contributes nothing.
+//! is down, or that has format 1 and does not know the message, contributes nothing. One that does not answer in time causes an error.
 
 use commands::Reply;
 use coordinator::message::{ClientAction, ClientsAnswer, Message};
@@ -148,7 +148,12 @@ fn kill_here(filters: &Filters<'_>, caller: Option<u64>, shared: &Shared) -> u64
 
 impl ClientsQuery {
     pub(crate) async fn carry_out(mut self, store: &Store) -> Reply<'static> {
-        for answer in store.broadcast(&self.message).await {
+        let answers = match (store.ask_all(&self.message).await, &self.result) {
+            (Ok(answers), _) => answers,
+            (Err(silent), Outcome::Listed(_)) => return silent.read_refusal(),
+            (Err(silent), _) => return silent.write_refusal(),
+        };
+        for answer in answers {
             match (ClientsAnswer::decode(&answer), &mut self.result) {
                 (Some(ClientsAnswer::Error(text)), _) => return Reply::error(text),
                 (Some(ClientsAnswer::Lines(lines)), Outcome::Listed(all)) => all.push(lines.into()),

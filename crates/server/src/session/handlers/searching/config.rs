@@ -61,8 +61,11 @@ const UNLIMITED: &str = "unlimited";
 
 fn get(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let (pattern, settings) = (args[2].to_ascii_uppercase(), &session.shared.settings);
-    let named = (OPTIONS.into_iter()).filter(|it| glob::matches(&pattern, it.0.as_bytes()));
-    let pairs = named.map(|(name, setting)| {
+    let named = match glob::filter(&pattern, OPTIONS, |it| it.0.as_bytes()) {
+        Ok(named) => named,
+        Err(refusal) => return refusal,
+    };
+    let pairs = named.into_iter().map(|(name, setting)| {
         let value = setting.map_or_else(|| UNLIMITED.into(), |it| settings.text_of(it));
         (Reply::Simple(name), bulk(value))
     });

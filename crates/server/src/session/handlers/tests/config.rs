@@ -159,11 +159,8 @@ fn settings_change_in_transactions() {
         replies.contains("*3\r\n+OK\r\n+OK\r\n-ERR CONFIG SET failed"),
         "{replies}"
     );
-    // What comes after it in the log of the shard is answered after it.
-    while !node
-        .say(&mut talk, "SET a 1\nCONFIG GET timeout")
-        .ends_with("\r\n7\r\n")
-    {}
+    let timeout = node.say(&mut talk, "CONFIG GET timeout");
+    assert!(timeout.ends_with("\r\n7\r\n"), "{timeout}");
 }
 
 #[test]

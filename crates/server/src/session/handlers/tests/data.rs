@@ -139,7 +139,7 @@ impl DataNode {
                         talk.session.answer(batch, taken, &mut output, &talk.core);
                     }
                     Step::Ask(asked) => {
-                        let reply = asked.carry_out(&talk.core).await;
+                        let reply = talk.session.carry_out(asked, &talk.core).await;
                         talk.session.answer_asked(&reply, taken, &mut output);
                     }
                     Step::Publish(publications) => {
