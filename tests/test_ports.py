@@ -21,12 +21,25 @@ def test_a_taken_client_port_is_passed_over(make_node):
     with occupy(first), occupy(first + 1):
         node = make_node(redis__bind_port=first).start()
         assert node.redis_address == ("127.0.0.1", first + 2)
-        errors = [event for event in node.log() if event["level"] == "ERROR"]
-        assert len(errors) == 2, errors
-        for port, event in zip((first, first + 1), errors):
-            assert str(port) in event["message"], "the line names the port"
+        warnings = [event["message"] for event in node.log() if event["level"] in ("WARN", "ERROR")]
+        assert warnings == [f"port {first} is taken by another program; using port {first + 2}"]
         assert node.connect().call("PING") == "PONG"
         assert node.info()["redis_address"] == f"127.0.0.1:{first + 2}"
+
+
+def test_three_nodes_with_the_same_settings_start_without_an_error(make_node, tmp_path):
+    peer, client, http = (free_port(count=3) for _ in range(3))
+    settings = {
+        "node__data_dir": str(tmp_path / "shared"),
+        "discovery__hosts": [f"127.0.0.1:{peer}"],
+        "discovery__bind_port": peer,
+        "redis__bind_port": client,
+        "http__bind_port": http,
+    }
+    nodes = [make_node(**settings).start() for _ in range(3)]
+    assert nodes[0].client().set("city", "Oslo") and nodes[2].client().get("city") == "Oslo"
+    assert (nodes[2].redis_address[1], nodes[2].bound("http")[1]) == (client + 2, http + 2)
+    assert [event for node in nodes for event in node.log() if event["level"] == "ERROR"] == []
 
 
 def test_a_taken_peer_port_is_passed_over_and_names_the_folder(make_node):

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs};
 
 use socket2::{Domain, Protocol, Socket, Type};
-use tracing::{debug, error, info, warn};
+use tracing::{debug, info, warn};
 
 use crate::config::{BindHosts, Host};
 
@@ -229,7 +229,16 @@ fn bind_ip(
     loop {
         let address = SocketAddr::new(ip, port);
         let source = match listen(address, only_v6) {
-            Ok(bound) => return Ok(bound),
+            Ok(bound) => {
+                // Several nodes on one machine start this way, so it is no error.
+                if port != first {
+                    warn!(
+                        listener = listener.name(),
+                        "port {first} is taken by another program; using port {port}"
+                    );
+                }
+                return Ok(bound);
+            }
             Err(error) => error,
         };
         match source.kind() {
@@ -237,15 +246,7 @@ fn bind_ip(
             io::ErrorKind::AddrInUse if port == u16::MAX || port == 0 => {
                 return Err(BindError::NoPortLeft { key, ip, first });
             }
-            io::ErrorKind::AddrInUse => {
-                error!(
-                    listener = listener.name(),
-                    address = %address,
-                    next_port = port + 1,
-                    "port {port} is taken by another program, trying the next one"
-                );
-                port += 1;
-            }
+            io::ErrorKind::AddrInUse => port += 1,
             // An address of a family that this machine has none of is not its own either.
             io::ErrorKind::AddrNotAvailable => {
                 return Err(BindError::NotOfThisMachine { table, address });
