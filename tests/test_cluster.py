@@ -266,12 +266,10 @@ def test_a_folder_that_is_put_back_from_an_older_copy_is_kept_out(make_cluster, 
     shutil.copytree(tmp_path / "copy", folder)
     copied.spawn()
     behind.spawn()
-    # However often it is started.
-    for _ in range(2):
-        copied.wait_for_text("old copy")
-        copied.kill()
-        copied.spawn()
-    cluster.wait_for(lambda status: "n1 runs on an older copy" in str(status["warnings"]), "it warns", node=behind)
+    behind.wait_for_text("old copy")
+    wait_until(lambda: "n1 runs on an older copy" in str(cluster.status(behind)), "it warns")
+    assert copied.wait() == 4 and "old copy" in copied.log_text()
+    assert copied.spawn().wait() == 4 and "old copy" in copied.log_text()
     with behind.connect() as connection, pytest.raises(ReplyError, match="^CLUSTERDOWN"):
         connection.call("GET", "key")
     ahead.spawn()

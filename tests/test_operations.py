@@ -1,13 +1,12 @@
-"""Ordinary operations and mistakes: replaced disks, two nodes, a changed peer port, two clusters from one host list."""
+"""Ordinary operations and mistakes: replaced disks, two nodes, a changed peer port, two clusters that meet."""
 
 import json
 import re
-import shutil
 
 import pytest
 
 from support.cluster import voters
-from support.node import free_port, options, run
+from support.node import environment, free_port, options, run
 from support.waiting import wait_until
 
 KEYS = {f"key:{number}": str(number) for number in range(200)}
@@ -98,65 +97,6 @@ def test_writes_do_not_need_the_standby_and_a_third_node_promotes_it(make_cluste
     assert content(cluster.leader()) == KEYS
 
 
-def test_the_standby_keeps_and_reports_writes_that_the_voter_lost(make_cluster, tmp_path):
-    cluster = make_cluster(2, founders=1)
-    first, second = map(start, cluster.nodes)
-    fill(first)
-    # The copy stands for a disk image that is restored later.
-    first.pause()
-    shutil.copytree(first.data, tmp_path / "synced")
-    first.resume()
-    for _ in range(20):
-        first.client().incr("lost")
-    copy = second.connect()
-    copy.call("READONLY")
-    wait_until(lambda: copy.call("GET", "lost") == b"20", "the standby has the writes")
-    first.kill()
-    shutil.rmtree(first.data)
-    (tmp_path / "synced").rename(first.data)
-    start(first).client().set("after", "1")
-    cluster.wait_for(lambda status: status["shards"][0]["learners"][0]["forked"], "the fork is reported", node=first)
-    shown = run("status", "--address", address(first), cwd=tmp_path)
-    assert shown.returncode == 3 and "n2 has writes that the voter has lost" in shown.stdout
-    assert copy.call("MGET", "lost", "after") == [b"20", None]
-    assert second.client().mget("lost", "after") == [None, "1"]
-    second.kill()
-    # With the voter down, the standby cannot detect the fork a second time.
-    first.kill()
-    second.spawn()
-    second.wait_for_text("has writes that the voter has lost")
-    second.kill()
-    start(first)
-    second.wipe()
-    start(second)
-    cluster.wait_until_caught_up()
-
-
-def test_the_advice_for_a_voter_on_an_older_copy_keeps_the_keys_of_both_nodes(make_cluster, tmp_path):
-    cluster = make_cluster(2, founders=1)
-    first, second = map(start, cluster.nodes)
-    cluster.stop(first)
-    shutil.copytree(first.data, tmp_path / "copy")
-    start(first).client().set("before", "1")
-    standby = second.connect()
-    standby.call("READONLY")
-    wait_until(lambda: standby.call("GET", "before") == b"1", "the standby has the write")
-    cluster.wait_for(lambda status: any(it["incarnation"] == 2 for it in status["nodes"]), "it is noted", node=second)
-    cluster.stop(first)
-    shutil.rmtree(first.data)
-    (tmp_path / "copy").rename(first.data)
-    start(first).client().set("after", "2")
-    advice = "Keep the directory: `piccolo import` reads"
-    first.wait_for_text(advice)
-    cluster.wait_for(lambda status: advice in str(status["warnings"]), "the standby warns", node=second)
-    cluster.stop(first)
-    first.data.rename(tmp_path / "aside")
-    for words in (["recover", "--yes"], ["import", tmp_path / "aside"]):
-        done = run(*words, "--address", address(second), cwd=tmp_path)
-        assert done.returncode == 0, done.stderr
-    assert content(second) == {"before": "1", "after": "2"}
-
-
 def test_a_new_peer_port_is_refused_with_remedies_that_work(node, tmp_path):
     fill(node)
     old, old_port, port = node.data, node.peer_address[1], free_port()
@@ -191,19 +131,61 @@ def test_port_zero_joins_again_beside_its_earlier_data(node, make_node):
     assert joiner.data == earlier or str(earlier) in json.dumps(joiner.log())
 
 
-def test_two_clusters_from_a_wiped_one_host_list_both_report_the_conflict(make_cluster, tmp_path):
-    cluster = make_cluster(3, founders=1, discovery__secret="a secret of this test, long enough")
+def test_a_host_that_bootstraps_again_after_a_lost_disk_stops_when_it_meets_the_first_cluster(make_cluster, tmp_path):
+    cluster = make_cluster(3, founders=1, redis__password="secret")
     host, second, third = map(start, cluster.nodes)
     fill(host)
     old = host.info()["cluster_id"]
-    client = host.client()
-    wait_until(lambda: client.info("server")["uptime_in_seconds"] >= 4, "the ages will differ", interval=0.1)
     for node in cluster.nodes:
         node.kill()
     host.wipe()
-    new = start(host).info()["cluster_id"]
+    assert start(host).info()["cluster_id"] != old
+    host.client().set("stray", "write")
     second.spawn()
     third.spawn()
+    assert host.wait(30) == 4 and f"older cluster {old}" in host.log_text()
+    for node in second, third:
+        node.wait_until_ready(60)
+    assert content(second) == KEYS
+    for node in second, third:
+        node.pause()
+    assert host.spawn().wait() == 4 and f"older cluster {old}" in host.log_text()
+    for node in second, third:
+        node.resume()
+
+    host.data.rename(tmp_path / "aside")
+    host.settings["discovery.hosts"] = [cluster.peer_address(1)]
+    start(host)
+    done = run("import", tmp_path / "aside", "--address", address(host), cwd=tmp_path, env=environment(PICCOLO_PASSWORD="secret"))
+    assert done.returncode == 0, done.stderr
+    assert content(host) == KEYS | {"stray": "write"}
+    cluster.wait_until_ok()
+
+
+@pytest.mark.parametrize("mistake", ["hosts", "address"])
+def test_unrelated_clusters_that_meet_both_serve_and_report_the_conflict(make_cluster, make_node, tmp_path, mistake):
+    cluster = make_cluster(3, discovery__secret="a secret of this test, long enough").start()
+    gone, second, third = cluster.nodes
+    fill(second)
+    old, client = second.info()["cluster_id"], second.client()
+    wait_until(lambda: client.info("server")["uptime_in_seconds"] >= 4, "the ages will differ", interval=0.1)
+    other = make_node(discovery__secret=gone.settings["discovery.secret"])
+    if mistake == "address":
+        # A new cluster of one takes the address of a member that is down.
+        gone.kill()
+        for node in second, third:
+            node.pause()
+        set_peer_port(other, gone.settings["discovery.bind_port"])
+        start(other)
+        for node in second, third:
+            node.resume()
+    else:
+        # A node of the older cluster gets the newer one's list of hosts.
+        start(other)
+        cluster.stop(second)
+        second.settings["discovery.hosts"] = other.settings["discovery.hosts"]
+        start(second)
+    new = other.info()["cluster_id"]
 
     def conflict(node, new_keys, advice):
         def is_reported(status):
@@ -216,21 +198,17 @@ def test_two_clusters_from_a_wiped_one_host_list_both_report_the_conflict(make_c
 
         return cluster.wait_for(is_reported, "the conflict is reported", node=node)["conflicts"][0]
 
-    for node in cluster.nodes:
-        assert conflict(node, 0, f"keep cluster {old}")["this"]["id"] == (new if node is host else old)
+    for node in other, second:
+        assert conflict(node, 0, f"keep cluster {old}")["this"]["id"] == (new if node is other else old)
         shown = run("status", "--address", address(node), cwd=tmp_path)
         assert shown.returncode == 3
         for side, keys in ((old, len(KEYS)), (new, 0)):
             assert re.search(rf"CONFLICT: .*{side} \(age: \d+ s, keys: {keys}\)", shown.stdout), shown.stdout
-    host.client().set("stray", "write")
-    for node in cluster.nodes:
+    other.client().set("stray", "write")
+    for node in other, second:
         conflict(node, 1, "both clusters may hold data")
         node.wait_for_text("cluster conflict")
         assert not re.search(r"\b(move|delete|empty)\b", json.dumps(node.log()))
-
-    host.kill()
-    host.wipe()
-    host.settings["discovery.hosts"] = [cluster.peer_address(1)]
-    assert content(start(host)) == KEYS
-    cluster.wait_until_ok()
-    assert cluster.status(second)["conflicts"] == []
+    assert content(second) == KEYS and content(other) == {"stray": "write"}
+    other.kill()
+    cluster.wait_for(lambda status: status["conflicts"] == [], "the conflict ends", node=second)

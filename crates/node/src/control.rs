@@ -40,7 +40,7 @@
 //! What remains: if the disks of all hosts are wiped, a node outside of the list that has joined before
 //! is left over with the old cluster; it is refused as a stranger. Where the list has one host this takes no more than the loss of
 //! one disk, so a node that would found alone first listens for a while whether a cluster calls that knows its address.
-//! If none calls in time there are two clusters, and both report it (`conflict.rs`).
+//! If none calls in time there are two clusters, and the new one stops when they meet (`conflict.rs`).
 //!
 //! # Joining
 //!
@@ -48,7 +48,7 @@
 //! this on to the node that leads shard 0; the change of the map is the decision, and the member answers
 //! with the map once it has it. Members ask in the same way after each start, so that the map has their
 //! incarnation, the mark of their folder ([`base::Lineage`]) and their addresses. Whoever was removed stops with the reason, as does who has
-//! started from an older copy of its folder, unless the others know that already and refuse its greeting.
+//! started from an older copy of its folder (`old_copy.rs`).
 //!
 //! # The map
 //!
@@ -83,6 +83,7 @@ pub(crate) mod holds;
 mod input;
 mod join;
 mod message;
+mod old_copy;
 mod peers;
 mod placement;
 mod proposal;
@@ -193,6 +194,7 @@ pub struct Control {
     stalls: stalls::Stalls,
     readiness: Readiness,
     conflicts: Conflicts,
+    copy_check: old_copy::CopyCheck,
     recorder: events::Recorder,
     /// As told.
     forming: Option<String>,
@@ -273,6 +275,7 @@ impl Control {
             stalls: BTreeMap::new(),
             readiness: Readiness::default(),
             conflicts: Conflicts::default(),
+            copy_check: old_copy::CopyCheck::default(),
             recorder: events::Recorder::default(),
             forming: None,
             state: None,
@@ -301,8 +304,24 @@ impl Control {
             return;
         }
         self.wall = now.wall;
-        let now = now.monotonic;
-        self.now = now;
+        self.now = now.monotonic;
+        if self.awaits_reports() {
+            self.handle_waiting(input, actions);
+        } else {
+            self.take_input(input, actions);
+            self.do_due_work(actions);
+        }
+        if let Some(stop) = actions
+            .iter()
+            .position(|action| matches!(action, Action::Stop(_)))
+        {
+            self.stopped = true;
+            actions.truncate(stop + 1);
+        }
+    }
+
+    fn take_input(&mut self, input: ControlInput, actions: &mut Vec<Action>) {
+        let now = self.now;
         match input {
             ControlInput::Greeted(info) => self.greeted(info, now, actions),
             ControlInput::Lost(node) => {
@@ -323,6 +342,12 @@ impl Control {
             ControlInput::Message { from, bytes } => self.heard(from, &bytes, now, actions),
             ControlInput::Clusters { own, foreign } => self.update_conflicts(own, foreign, actions),
             ControlInput::Outdated(nodes) => self.note_outdated(&nodes),
+            ControlInput::RefusedAsCopy(by) => {
+                self.bar_as_copy(
+                    &format!("the node at {by} has seen a later state of it"),
+                    actions,
+                );
+            }
             ControlInput::Tick => {
                 if self.refresh_is_due {
                     self.evaluation.request();
@@ -354,6 +379,10 @@ impl Control {
             ControlInput::TaskDone { number, outcome } => self.task_done(number, outcome),
             ControlInput::Admin { ticket, command } => self.admin(ticket, command, actions),
         }
+    }
+
+    fn do_due_work(&mut self, actions: &mut Vec<Action>) {
+        let now = self.now;
         self.evaluate_statuses(actions);
         self.keep_settings(actions);
         self.push_map(actions);
@@ -369,13 +398,6 @@ impl Control {
         if std::mem::take(&mut self.state_is_stale) {
             self.tell_state(actions);
             self.check_readiness(actions);
-        }
-        if let Some(stop) = actions
-            .iter()
-            .position(|action| matches!(action, Action::Stop(_)))
-        {
-            self.stopped = true;
-            actions.truncate(stop + 1);
         }
     }
 
@@ -441,6 +463,12 @@ impl Control {
                 .get(from)
                 .is_some_and(|peer| peer.info.cluster == Some(cluster))
         });
+        if self.awaits_reports() && !matches!(message, Message::NotJoined { .. }) {
+            if is_fellow {
+                self.hear_waiting(from, message, actions);
+            }
+            return;
+        }
         match message {
             Message::Hosts(introduction) => self.hear_introduction(from, introduction),
             Message::Proposal(proposal) => self.hear_proposal(from, proposal, now, actions),
@@ -458,7 +486,9 @@ impl Control {
             }
             // What follows is among members alone.
             _ if !is_fellow => {}
+            Message::Status(status) if !self.passes_copy_check(from, &status, actions) => {}
             Message::Status(status) => self.hear_status(from, status, actions),
+            Message::Positions(theirs) => self.answer_positions(from, &theirs, actions),
             Message::Map(map) if self.fences_sender(from, &map, actions) => {}
             Message::Map(map) => {
                 self.map_is_current |= map.epoch >= self.epoch();
@@ -525,6 +555,12 @@ impl Control {
 
     fn stop(&self, why: String, actions: &mut Vec<Action>) {
         actions.push(Action::Stop(why));
+    }
+
+    /// Stops this node, and keeps it from starting again on this data: the evidence may be out of reach by then.
+    fn bar(&self, why: String, actions: &mut Vec<Action>) {
+        actions.push(Action::Bar(why.clone()));
+        self.stop(why, actions);
     }
 
     /// Tells why there is no cluster, if that is news.

@@ -13,7 +13,7 @@ use crate::wire::{Item, Kind, Outbox, Parcel, WireError};
 use crate::{ControlInput, FromPeer, Order, Outputs, PeerInfo, ReplayCost};
 
 /// The queues between the parts of a node, and its connections. No method blocks. Input for shards, transfers and
-/// snapshots is dropped until the shards have started.
+/// snapshots is dropped until the shards have started; forwarded commands are [refused](FromPeer::refusal_before_start).
 pub trait Driver {
     /// All shards of the cluster, once they have started here.
     fn shards(&self) -> Vec<ShardId>;

@@ -37,6 +37,14 @@ pub enum SupervisorError {
     /// Its stored proposal cannot be read.
     #[error(transparent)]
     Restore(#[from] RestoreError),
+    /// An earlier start has found that its data must not be served: [`Action::Bar`].
+    #[error("{why}. An earlier start has recorded this in {}", path.display())]
+    Barred {
+        /// The reason, with the remedy.
+        why: String,
+        /// The file that holds it.
+        path: PathBuf,
+    },
 }
 
 /// What the rest of the node knows of the cluster.
@@ -56,7 +64,7 @@ pub struct ClusterView {
     pub slow: meta::SlowNodes,
     /// The cause, if this node is sick.
     pub sick: Option<meta::Resource>,
-    /// Why the node has no cluster.
+    /// Why the node has no cluster, or its shards wait.
     pub forming: Option<String>,
     /// How many voters the shard has that has the fewest.
     pub voters: usize,
@@ -87,7 +95,7 @@ pub enum Io {
     ProbeDisk,
     /// [`ClusterView::slow`] has changed.
     SlowNodes(meta::SlowNodes),
-    /// Recover the replicas, and start the shards if [`Supervisor::prepare_start`] returns a map.
+    /// Recover the replicas unless an earlier attempt has, and start the shards if [`Supervisor::prepare_start`] returns a map.
     StartShards,
     /// [`KnownSettings::order_shards`].
     OrderSettings,
@@ -125,6 +133,8 @@ pub struct Supervisor<D> {
     /// The rest of the action in progress.
     io: VecDeque<Io>,
     has_shards: bool,
+    /// Whether the replicas were found at a restart, and are yet to be compared with those of other nodes.
+    may_be_copy: bool,
     /// As stored.
     holds: Holds,
     /// The digest of the stored events, and whether the last write has failed. A write holds a clone.
@@ -147,6 +157,10 @@ impl<D: Disk> Supervisor<D> {
         settings: Arc<KnownSettings>,
         now: Moment,
     ) -> Result<Supervisor<D>, SupervisorError> {
+        if let Some(why) = KeptFile::BARRED.load(&*disk, &dir)? {
+            let (why, path) = (String::from_utf8_lossy(&why).into(), dir.join("barred"));
+            return Err(SupervisorError::Barred { why, path });
+        }
         let kept = match KeptFile::MAP.load(&*disk, &dir) {
             Err(DataDirError::Damaged { path, what }) => {
                 warn!(
@@ -216,6 +230,7 @@ impl<D: Disk> Supervisor<D> {
             disk,
             dir,
             options,
+            may_be_copy: identity.cluster.is_some(),
             identity,
             control,
             settings,
@@ -256,7 +271,8 @@ impl<D: Disk> Supervisor<D> {
     }
 
     /// Restores the replicas' forks and quarantines, and returns the map with which the shards start. Without any map the number of
-    /// shards is unknown, and [`Io::StartShards`] comes again when another node has sent it.
+    /// shards is unknown, and [`Io::StartShards`] comes again when another node has sent it. A sole voter waits likewise, until the
+    /// other nodes have reported that it is no old copy.
     pub fn prepare_start(&mut self, recovered: &mut Recovered<D>) -> Option<ClusterMap> {
         for replica in &mut recovered.replicas {
             let shard = &mut replica.shard;
@@ -271,14 +287,17 @@ impl<D: Disk> Supervisor<D> {
                 shard.restore_fork();
             }
         }
+        let may_be_copy = std::mem::take(&mut self.may_be_copy);
         let maps = self.control.map().into_iter().chain(recovered.map());
-        let Some(map) = maps.max_by_key(|map| map.epoch) else {
+        let Some(map) = maps.max_by_key(|map| map.epoch).cloned() else {
             warn!("no local cluster map; shards will start once another node sends it");
             return None;
         };
-        self.settings.adopt_map(map);
-        self.has_shards = true;
-        Some(map.clone())
+        self.settings.adopt_map(&map);
+        let replicas = recovered.replicas.iter().map(|it| &it.shard);
+        let waits = may_be_copy && !self.control.check_copy(replicas, &map);
+        self.has_shards = !waits;
+        self.has_shards.then_some(map)
     }
 
     /// Whether a [`ControlInput::Status`] is due before this tick: each second, and when a shard's summary has
@@ -445,6 +464,15 @@ impl<D: Disk> Supervisor<D> {
                     info!(reason, "not serving data yet");
                 }
                 self.view.forming = Some(reason);
+            }
+            Action::StartShards => {
+                self.view.forming = None;
+                io.push_back(Io::StartShards);
+            }
+            Action::Bar(why) => {
+                if let Err(error) = KeptFile::BARRED.store(&**disk, dir, why.as_bytes()) {
+                    warn!(%error, "cannot record why this node stops; do not start it again on this data directory");
+                }
             }
             Action::ProbeDisk => io.push_back(Io::ProbeDisk),
             Action::Ready => self.view.is_ready = true,

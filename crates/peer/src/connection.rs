@@ -14,7 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
-use crate::greeting::{Greeting, Side};
+use crate::greeting::{Greeting, Side, Stance};
 use crate::hang_up::HangUp;
 use crate::hub::Origin;
 use crate::sender::Sender;
@@ -37,6 +37,16 @@ pub(crate) struct Ended {
     pub(crate) greeted: Option<NodeId>,
 }
 
+/// What is known of the other end before the greetings.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Remote {
+    pub(crate) address: Option<SocketAddr>,
+    /// Who has to answer.
+    pub(crate) expected: Option<NodeId>,
+    /// See [`Stance::expects_member`].
+    pub(crate) is_member: bool,
+}
+
 struct Connection<'a> {
     shared: &'a Arc<Shared>,
     origin: Origin,
@@ -55,13 +65,16 @@ pub(crate) async fn run(
     mut reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Send + 'static,
     side: Side,
-    remote: Option<SocketAddr>,
-    expected: Option<NodeId>,
+    remote: Remote,
     on_greeted: &mut (dyn FnMut(NodeId) + Send),
 ) -> Ended {
     let ends = shared.register(side);
     let own = Greeting {
-        to: expected,
+        to: remote.expected,
+        stance: Stance {
+            expects_member: remote.is_member,
+            ..ends.greeting.stance
+        },
         ..ends.greeting.clone()
     };
     let session = Session::with_secret(
@@ -73,8 +86,8 @@ pub(crate) async fn run(
     let origin = Origin {
         id: ends.id,
         side,
-        remote,
-        expected,
+        remote: remote.address,
+        expected: remote.expected,
     };
     let mut connection = Connection {
         shared,

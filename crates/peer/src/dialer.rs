@@ -14,7 +14,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep_until, timeout};
 use tracing::{Level, debug};
 
-use crate::connection::{self, Ended};
+use crate::connection::{self, Ended, Remote};
 use crate::dialling::{Dialling, Next};
 use crate::directory::ConnectionId;
 use crate::greeting::{Greeting, Side};
@@ -245,7 +245,11 @@ async fn follow(
             return shared.with_hub(|hub, _| plan.failed(hub, host, &why, alarming, now));
         }
     };
-    let expected = plan.expected();
+    let remote = Remote {
+        address: Some(remote),
+        expected: plan.expected(),
+        is_member: shared.with_hub(|hub, _| hub.is_member_address(&host)),
+    };
     let mut on_greeted = |node_id| {
         let now = shared.moment();
         shared.with_hub(|hub, _| plan.greeted(hub, &host, node_id, now));
@@ -255,8 +259,7 @@ async fn follow(
         reader,
         writer,
         Side::Dialled,
-        Some(remote),
-        expected,
+        remote,
         &mut on_greeted,
     )
     .await;

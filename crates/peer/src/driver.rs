@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use crate::greeting::{Greeting, GreetingError, Side};
 use crate::shared::Shared;
 use crate::status::{Config, Event, HostStatus, LocalNode, PeerStatus, SendError};
-use crate::{ClusterSummary, ForeignNode, HostAddr, listener};
+use crate::{ClusterSummary, ForeignNode, HangUp, HostAddr, listener};
 
 /// The connections of this node to others: a handle that is cheap to clone and that any thread may use.
 ///
@@ -122,6 +122,11 @@ impl Peers {
     /// The nodes that were refused since the last call, because they run on an older copy of their data directory.
     pub fn take_outdated(&self) -> std::collections::BTreeSet<NodeId> {
         self.shared.with_hub(|hub, _| hub.take_outdated())
+    }
+
+    /// The refusal of this node since the last call, if it is one that the owner must act on: [`HangUp::OldCopy`].
+    pub fn take_refusal(&self) -> Option<HangUp> {
+        self.shared.with_hub(|hub, _| hub.take_refusal())
     }
 
     /// Sees to it that this node is dialled there whenever it is not alive, for ever, until

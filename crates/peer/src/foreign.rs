@@ -43,4 +43,7 @@ pub struct ForeignNode {
     pub address: HostAddr,
     /// Its view of its cluster.
     pub summary: ClusterSummary,
+    /// Whether this node has taken the place of one of that cluster: the other has dialled it at a member's address, and has the same
+    /// `discovery.hosts` or lists only this node.
+    pub claims_address: bool,
 }

@@ -1,7 +1,7 @@
 //! Greetings: the first frame of each side, by which nodes know each other.
 
 use base::field::{DecodeError, Fields};
-use base::layout::{Layout, OrZero, Plain};
+use base::layout::{Flag, Layout, OrZero, Plain};
 use base::{ClusterId, Incarnation, Lineage, NodeId, converted, layout};
 
 use crate::HostAddr;
@@ -11,7 +11,7 @@ use crate::status::LocalNode;
 
 /// The protocol version of this crate. Nodes of different major versions refuse each other; a minor
 /// version only adds what older ones may ignore: fields at the end of messages, and kinds of frames.
-pub const VERSION: Version = Version { major: 1, minor: 1 };
+pub const VERSION: Version = Version { major: 1, minor: 2 };
 
 const MAGIC: [u8; 8] = *b"PICCOLO\0";
 
@@ -40,6 +40,11 @@ impl Version {
     /// Whether its handshake has a [`ClusterSummary`].
     pub(crate) fn has_summary(self) -> bool {
         self.minor >= 1
+    }
+
+    /// Whether its handshake has a [`Stance`].
+    pub(crate) fn has_stance(self) -> bool {
+        self.minor >= 2
     }
 }
 
@@ -89,7 +94,23 @@ pub struct Greeting {
     pub nonce: Option<Nonce>,
     /// Of its cluster.
     pub summary: ClusterSummary,
+    /// Towards the other side.
+    pub stance: Stance,
 }
+
+/// What one side of a connection says about the other.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stance {
+    /// It has dialled the address that its cluster map has for a member.
+    pub expects_member: bool,
+    /// It refuses the other, which runs on an old copy of its data directory. Unlike a refusal, a greeting is authenticated.
+    pub refuses_copy: bool,
+}
+
+layout!(Stance {
+    expects_member: Flag,
+    refuses_copy: Flag
+});
 
 /// The fields of a greeting that every minor version has.
 struct Common;
@@ -105,7 +126,7 @@ layout!(Greeting as Common {
     version as "version of Piccolo": Text<0, PICCOLO_VERSION_LIMIT>,
     to as "expected node id": OrZero,
     nonce: OrZero<[Plain; NONCE_LEN]>;
-    summary = ClusterSummary::default()
+    summary = ClusterSummary::default(), stance = Stance::default()
 }, where "incarnation": |it| it.incarnation.0 > 0);
 layout!(Version { major as "protocol version", minor as "protocol version" });
 converted!(Plain: Side as bool, |side| side == Side::Accepted, |it| Some(if it { Side::Accepted } else { Side::Dialled }));
@@ -147,10 +168,12 @@ impl Greeting {
             to: None,
             nonce: None,
             summary: ClusterSummary::default(),
+            stance: Stance::default(),
         }
     }
 
-    /// The payload of its frame: `PICCOLO\0`, the common fields, and since protocol 1.1 the [`ClusterSummary`].
+    /// The payload of its frame: `PICCOLO\0`, the common fields, since protocol 1.1 the [`ClusterSummary`], and since 1.2
+    /// the [`Stance`].
     ///
     /// What follows is of newer minor versions and is ignored. The first 10 bytes are the same in all
     /// major versions.
@@ -159,6 +182,9 @@ impl Greeting {
         Common::put(self, &mut out);
         if self.protocol.has_summary() {
             Plain::put(&self.summary, &mut out);
+        }
+        if self.protocol.has_stance() {
+            Plain::put(&self.stance, &mut out);
         }
         out
     }
@@ -176,6 +202,9 @@ impl Greeting {
         let mut greeting = Common::read(&mut fields, "handshake")?;
         if protocol.has_summary() {
             greeting.summary = fields.read("summary")?;
+        }
+        if protocol.has_stance() {
+            greeting.stance = fields.read("stance")?;
         }
         Ok(greeting)
     }
@@ -211,6 +240,7 @@ mod tests {
                 keys: 15,
                 has_all_shards: true,
             },
+            stance: Stance::default(),
         }
     }
 
@@ -230,23 +260,34 @@ mod tests {
 
     #[test]
     fn greetings_keep_their_bytes() {
+        let released = Greeting {
+            protocol: Version { major: 1, minor: 1 },
+            ..greeting()
+        };
         let full = Greeting {
             side: Side::Accepted,
             cluster_id: Some(ClusterId(5)),
             run_nonce: 6,
             nonce: Some(*b"0123456789abcdef"),
-            ..greeting()
+            ..released.clone()
         };
         let unknown = Greeting {
             to: None,
             summary: ClusterSummary::default(),
-            ..greeting()
+            ..released
         };
         let first = Greeting {
             protocol: Version { major: 1, minor: 0 },
             ..greeting()
         };
-        let samples = [full, unknown, first].map(|it| it.encode());
+        let with_stance = Greeting {
+            stance: Stance {
+                expects_member: true,
+                refuses_copy: true,
+            },
+            ..greeting()
+        };
+        let samples = [full, unknown, first, with_stance].map(|it| it.encode());
         crate::pins::check("greetings", samples, |bytes| {
             Some(Greeting::decode(bytes).ok()?.encode())
         });

@@ -6,12 +6,13 @@ use std::time::Duration;
 use base::field::DecodeError;
 use base::{ClusterId, Incarnation, NodeId};
 
+use crate::HostAddr;
 use crate::foreign::ForeignNode;
 use crate::frame::FrameError;
 use crate::greeting::{GreetingError, VERSION, Version};
 use crate::message::{Goodbye, Refused};
 
-/// A refused sole voter goes on accepting writes, which no other node has.
+/// The copy may have accepted writes while it was cut off, which no other node has.
 const OLD_COPY_ADVICE: &str = "stop the node, move that directory aside, and start it again. If that leaves no quorum, run `piccolo \
                                recover`. Keep the directory: `piccolo import` reads any writes that it accepted meanwhile";
 
@@ -19,6 +20,9 @@ const OLD_COPY_ADVICE: &str = "stop the node, move that directory aside, and sta
 const STRANGER: u16 = 2;
 /// That of [`Refusal::NodeIdInUse`].
 const ID_IN_USE: u16 = 3;
+/// Those of [`Refusal::OldIncarnation`] and [`Refusal::OldCopy`].
+const OLD_INCARNATION: u16 = 6;
+const OLD_COPY: u16 = 9;
 const COMPARE_CLUSTERS: &str = "either may hold data; compare them with `piccolo status`";
 
 /// Why this node does not want to be connected to another. The text is logged here and, in a frame, sent
@@ -112,10 +116,10 @@ impl Refusal {
             Refusal::NodeIdInUse { .. } => ID_IN_USE,
             Refusal::TooManyPeers { .. } => 4,
             Refusal::TooManyConnections { .. } => 5,
-            Refusal::OldIncarnation { .. } => 6,
+            Refusal::OldIncarnation { .. } => OLD_INCARNATION,
             Refusal::OneSecret => 7,
             Refusal::OtherSecret => 8,
-            Refusal::OldCopy { .. } => 9,
+            Refusal::OldCopy { .. } => OLD_COPY,
             Refusal::TlsRequired => 10,
         }
     }
@@ -147,6 +151,9 @@ pub enum HangUp {
     /// The same, because another process has its id.
     #[error("refused by the peer: {0}")]
     IdInUse(String),
+    /// The same, by the member at that address, because this node runs on an old copy of its data directory.
+    #[error("refused by the peer at {0}, which has seen newer data of this node")]
+    OldCopy(HostAddr),
     /// No greeting came in time.
     #[error("no handshake within {0:?}")]
     NoGreeting(Duration),
@@ -203,6 +210,13 @@ pub enum HangUp {
     /// A certificate was rejected, or TLS failed otherwise.
     #[error("TLS: {0}")]
     Tls(String),
+}
+
+impl Refused {
+    /// Whether the refused node runs on an old copy of its data directory.
+    pub(crate) fn is_of_old_copy(&self) -> bool {
+        matches!(self.code, OLD_INCARNATION | OLD_COPY)
+    }
 }
 
 impl HangUp {

@@ -89,6 +89,7 @@ pub struct Hub {
     summary: ClusterSummary,
     foreign: BTreeMap<NodeId, ForeignNode>,
     outdated: BTreeSet<NodeId>,
+    refusal: Option<HangUp>,
     next_serial: u64,
     next_connection: u64,
     is_stopping: bool,
@@ -106,6 +107,7 @@ impl Hub {
             summary: ClusterSummary::default(),
             foreign: BTreeMap::new(),
             outdated: BTreeSet::new(),
+            refusal: None,
             next_serial: 0,
             next_connection: 0,
             is_stopping: false,
@@ -166,6 +168,16 @@ impl Hub {
     /// See [`Peers::take_outdated`](crate::Peers::take_outdated).
     pub fn take_outdated(&mut self) -> BTreeSet<NodeId> {
         std::mem::take(&mut self.outdated)
+    }
+
+    /// See [`Peers::take_refusal`](crate::Peers::take_refusal).
+    pub fn take_refusal(&mut self) -> Option<HangUp> {
+        self.refusal.take()
+    }
+
+    /// Whether that is the address of a node given to [`Hub::dial`].
+    pub fn is_member_address(&self, address: &HostAddr) -> bool {
+        (self.dials.values()).any(|dial| dial.is_given && dial.address == *address)
     }
 
     /// This node belongs to that cluster by now. The driver calls [`Session::set_cluster_id`] of all sessions.
@@ -341,7 +353,15 @@ impl Hub {
         }) = why
             && self.foreign.len() < FOREIGN_LIMIT
         {
-            self.foreign.insert(node.node_id, (**node).clone());
+            let mut node = (**node).clone();
+            node.claims_address |=
+                (self.foreign.get(&node.node_id)).is_some_and(|it| it.claims_address);
+            self.changes += u64::from(node.claims_address);
+            self.foreign.insert(node.node_id, node);
+        }
+        if matches!(why, HangUp::OldCopy(_)) {
+            self.refusal = Some(why.clone());
+            self.changes += 1;
         }
         if let HangUp::Refused(
             Refusal::OldIncarnation { node_id, .. } | Refusal::OldCopy { node_id },

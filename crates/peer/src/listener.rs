@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 use tracing::{Level, debug, info, warn};
 
-use crate::connection::{self, Ended};
+use crate::connection::{self, Ended, Remote};
 use crate::frame::{self, Kind};
 use crate::greeting::Side;
 use crate::hang_up::{HangUp, Refusal};
@@ -135,16 +135,11 @@ async fn serve(
     let side = Side::Accepted;
     let ended = match Transport::accept(&shared, stream).await {
         Ok(Transport { reader, writer }) => {
-            connection::run(
-                &shared,
-                reader,
-                writer,
-                side,
-                Some(remote),
-                None,
-                &mut on_greeted,
-            )
-            .await
+            let remote = Remote {
+                address: Some(remote),
+                ..Remote::default()
+            };
+            connection::run(&shared, reader, writer, side, remote, &mut on_greeted).await
         }
         Err(why) => Ended { why, greeted: None },
     };

@@ -23,6 +23,7 @@ use std::time::Duration;
 use base::layout::Unversioned;
 use base::{ClusterId, Moment};
 
+use crate::HostAddr;
 use crate::foreign::ForeignNode;
 use crate::frame::{self, Decoder, Kind, PAYLOAD_LIMIT, UNGREETED_PAYLOAD_LIMIT};
 use crate::greeting::{Greeting, Side};
@@ -100,6 +101,8 @@ pub struct Session {
     told: Option<ClusterId>,
     /// The cluster id that the other side told.
     theirs: Option<ClusterId>,
+    /// The other side's greeting, once it has passed [`Session::judge`].
+    other: Option<Box<Greeting>>,
     last_heard: Duration,
     next_ping: Duration,
     sequence: u64,
@@ -132,6 +135,7 @@ impl Session {
             guard: Guard::new(secret, own.side),
             told: None,
             theirs: None,
+            other: None,
             own,
             heartbeat,
             phase: Phase::Ungreeted {
@@ -195,7 +199,13 @@ impl Session {
             };
             let (kind, payload) = (frame.kind, frame.payload);
             if kind == Kind::REFUSED {
-                return Err(HangUp::refused_by(Refused::decode(payload)?));
+                let refused = Refused::decode(payload)?;
+                // A clone of the cluster knows later states of this node's id too, but at another address.
+                let member = self.other.take().filter(|it| it.stance.expects_member);
+                return Err(match member {
+                    Some(member) if refused.is_of_old_copy() => HangUp::OldCopy(member.advertised),
+                    _ => HangUp::refused_by(refused),
+                });
             }
             if kind == Kind::GOODBYE {
                 return Err(HangUp::Goodbye(Goodbye::decode(payload)?));
@@ -211,8 +221,9 @@ impl Session {
                     continue;
                 };
                 self.judge(&greeting)?;
-                self.phase = Phase::Introduced;
-                return Ok(Some(Input::Introduced(Box::new(greeting))));
+                let greeting = Box::new(greeting);
+                (self.phase, self.other) = (Phase::Introduced, Some(greeting.clone()));
+                return Ok(Some(Input::Introduced(greeting)));
             }
             match kind {
                 Kind::PAYLOAD => {
@@ -290,6 +301,9 @@ impl Session {
             let found = self.own.node_id;
             return Err(HangUp::OtherNode { expected, found });
         }
+        if self.own.side == Side::Dialled && theirs.stance.refuses_copy {
+            return Err(HangUp::OldCopy(theirs.advertised.clone()));
+        }
         Ok(())
     }
 
@@ -302,12 +316,20 @@ impl Session {
                         node_id: greeting.node_id,
                         address: greeting.advertised.clone(),
                         summary: greeting.summary,
+                        claims_address: self.is_claimed_by(greeting),
                     })
                 });
                 Err(HangUp::Refused(Refusal::Stranger { ours, theirs, node }))
             }
             _ => Ok(()),
         }
+    }
+
+    /// See [`ForeignNode::claims_address`].
+    fn is_claimed_by(&self, theirs: &Greeting) -> bool {
+        let only_this = HostAddr::list_hash(std::slice::from_ref(&self.own.advertised));
+        theirs.stance.expects_member
+            && [self.own.hosts_hash, only_this].contains(&theirs.hosts_hash)
     }
 
     /// Whether the ping was sent lately enough to be measured.
@@ -445,7 +467,17 @@ impl Session {
     pub fn farewell(&mut self, why: &HangUp) -> bool {
         match why {
             HangUp::Refused(refusal) => {
-                frame::encode(&mut self.out, Kind::REFUSED, &refusal.message().encode());
+                let message = refusal.message();
+                let understands = self
+                    .other
+                    .as_ref()
+                    .is_some_and(|it| it.protocol.has_stance());
+                let awaits_greeting = self.own.side == Side::Accepted && !self.is_admitted();
+                if message.is_of_old_copy() && understands && awaits_greeting {
+                    self.own.stance.refuses_copy = true;
+                    self.greet();
+                }
+                frame::encode(&mut self.out, Kind::REFUSED, &message.encode());
             }
             // Its greeting waits for the side that dialled.
             HangUp::Myself => return !self.out.is_empty(),

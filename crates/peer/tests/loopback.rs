@@ -391,6 +391,7 @@ fn greeting(major: u16) -> Vec<u8> {
         to: None,
         nonce: None,
         summary: peer::ClusterSummary::default(),
+        stance: Default::default(),
     };
     let mut out = Vec::new();
     frame::encode(&mut out, Kind::GREETING, &greeting.encode());
@@ -416,7 +417,7 @@ async fn another_major_version_is_told_why_it_is_refused() {
     assert_eq!(refused.code, 1);
     assert_eq!(
         refused.text,
-        "unsupported protocol version 2.0, expected 1.1"
+        "unsupported protocol version 2.0, expected 1.2"
     );
     one.no_more_events();
 }

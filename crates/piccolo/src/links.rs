@@ -60,6 +60,7 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, warnings: Warnings, stop
             is_stopping: stop.borrow().is_some(),
             readiness: match view.state {
                 _ if stop.borrow().is_some() => Err("the node is stopping"),
+                ClusterState::Forming if view.id.is_some() => Err("the node is starting"),
                 ClusterState::Forming => Err("the node has not joined a cluster yet"),
                 ClusterState::NoQuorum => Err("the node cannot reach a quorum of every shard"),
                 _ if health.is_err() => health,

@@ -291,13 +291,10 @@ async fn live(
     let mut patience = pin!(tokio::time::sleep(PATIENCE));
     let mut view = helm.view();
     let ready = async {
-        view.wait_for(|view| view.id.is_some())
-            .await
-            .context("the cluster control task has stopped")?;
-        store.serving().await;
         view.wait_for(|view| view.is_ready)
             .await
             .context("the cluster control task has stopped")?;
+        store.serving().await;
         server.settings_initialized().await;
         anyhow::Ok(())
     };

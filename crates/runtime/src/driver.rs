@@ -57,6 +57,9 @@ impl Driver for StoreDriver<'_> {
 
     fn deliver(&mut self, shard: ShardId, message: FromPeer) {
         let Some(cell) = self.store.cell_of(shard) else {
+            if let Some(refusal) = message.refusal_before_start(shard) {
+                self.send(refusal);
+            }
             return;
         };
         if let Some(last) = self.turn_due.replace(shard).filter(|last| *last != shard) {

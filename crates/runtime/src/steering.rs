@@ -19,7 +19,7 @@ use node::{
     AdminCommand, ClusterSide, ClusterView, ControlConfig, ControlInput, HostState, HostView, Io,
     Supervisor, SupervisorError, dispatch,
 };
-use peer::{ClusterSummary, PeerState, Peers};
+use peer::{ClusterSummary, ForeignNode, HangUp, PeerState, Peers};
 use shard::Ticket;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -29,7 +29,7 @@ use wal::{DataDir, Identity, RealDisk};
 use crate::clock::{SystemClock, ticks};
 use crate::memory::limit::MemoryLimit;
 use crate::memory::purge::Purger;
-use crate::startup::OpenError;
+use crate::startup::{OpenError, Opened};
 use crate::steering::vitals::Sampler;
 use crate::store::Store;
 use files::Files;
@@ -119,6 +119,8 @@ pub struct Steering {
     store: Arc<Store>,
     folder: Arc<DataDir>,
     supervisor: Supervisor<RealDisk>,
+    /// The recovered replicas, while they wait to be started.
+    opened: Option<Opened>,
     on_failure: Arc<dyn Fn(&str) + Send + Sync>,
     inputs: mpsc::UnboundedReceiver<Input>,
     view: watch::Sender<ClusterView>,
@@ -132,7 +134,7 @@ pub struct Steering {
 
 impl Steering {
     /// Takes what the node's folder says. Where the node belongs to a cluster and knows its map, the
-    /// shards are recovered before this returns; `on_failure` is called, by any thread, when the log can no
+    /// shards are recovered before this returns, and started unless a sole voter must wait for other nodes; `on_failure` is called, by any thread, when the log can no
     /// longer be written.
     ///
     /// # Errors
@@ -153,7 +155,11 @@ impl Steering {
             config,
             Arc::clone(&store.known),
             moment(),
-        )?;
+        )
+        .map_err(|error| match error {
+            SupervisorError::Barred { .. } => SteeringError::Refused(error.to_string()),
+            error => error.into(),
+        })?;
         let (to_task, inputs) = mpsc::unbounded_channel();
         let (view, seen) = watch::channel(supervisor.view().clone());
         let helm = Helm {
@@ -169,6 +175,7 @@ impl Steering {
             store,
             folder,
             supervisor,
+            opened: None,
             on_failure: Arc::new(on_failure),
             inputs,
             view,
@@ -255,6 +262,13 @@ impl Steering {
         self.compare_clocks(peers);
         let hosts = peers.hosts().into_iter().map(host_view);
         self.hear(ControlInput::Hosts(hosts.collect()));
+        if let Some(HangUp::OldCopy(by)) = peers.take_refusal() {
+            self.hear(ControlInput::RefusedAsCopy(by.to_string()));
+        }
+        let foreign = peers.take_foreign();
+        if !foreign.is_empty() {
+            self.compare_clusters(peers, foreign);
+        }
     }
 
     fn compare_clocks(&mut self, peers: &Peers) {
@@ -282,7 +296,7 @@ impl Steering {
             let alive = alive.filter(|peer| peer.state == PeerState::Alive);
             let round_trips = alive.filter_map(|peer| Some((peer.node_id, peer.rtt?)));
             self.hear(ControlInput::RoundTrips(round_trips.collect()));
-            self.compare_clusters(peers);
+            self.compare_clusters(peers, peers.take_foreign());
         }
         if let Some(running) = self.store.running() {
             running
@@ -295,8 +309,9 @@ impl Steering {
     }
 
     /// Refreshes the summary in this node's handshakes, and passes on those of other clusters.
-    fn compare_clusters(&mut self, peers: &Peers) {
-        let Some(map) = self.supervisor.control().map() else {
+    fn compare_clusters(&mut self, peers: &Peers, foreign: Vec<ForeignNode>) {
+        let Some(map) = (self.supervisor.control().map()).filter(|_| self.store.shards() > 0)
+        else {
             return;
         };
         let shards = self.store.statuses();
@@ -309,23 +324,20 @@ impl Steering {
             has_all_shards: shards.iter().all(|shard| shard.applied > 0),
         };
         peers.set_summary(summary);
-        let side = |cluster, summary: ClusterSummary| ClusterSide {
+        let side = |cluster, summary: ClusterSummary, claims_address| ClusterSide {
             cluster,
             age: summary.age,
             keys: summary.keys,
             has_all_shards: summary.has_all_shards,
+            claims_address,
         };
-        let foreign = peers.take_foreign().into_iter();
+        let foreign = foreign.into_iter().map(|node| {
+            let side = side(node.cluster_id, node.summary, node.claims_address);
+            (node.address.to_string(), side)
+        });
         let input = ControlInput::Clusters {
-            own: side(map.cluster, summary),
-            foreign: foreign
-                .map(|node| {
-                    (
-                        node.address.to_string(),
-                        side(node.cluster_id, node.summary),
-                    )
-                })
-                .collect(),
+            own: side(map.cluster, summary, false),
+            foreign: foreign.collect(),
         };
         let outdated = peers.take_outdated();
         self.hear(input);
@@ -416,8 +428,12 @@ impl Steering {
     }
 
     fn start_shards(&mut self) -> Result<(), OpenError> {
-        let mut opened = self.store.open(&Dirs::of(self.folder.path()))?;
+        let mut opened = match self.opened.take() {
+            Some(opened) => opened,
+            None => self.store.open(&Dirs::of(self.folder.path()))?,
+        };
         let Some(map) = self.supervisor.prepare_start(&mut opened.recovered) else {
+            self.opened = Some(opened);
             return Ok(());
         };
         let on_failure = Arc::clone(&self.on_failure);

@@ -60,7 +60,7 @@ pub use request::{
     Caller, Commands, CommandsError, Fields, HangUp, Refusal, Request, Response, Ticket,
 };
 pub use shard::{
-    ChangeRefused, Incoming, LogError, Priority, Progress, Shard, Survivors, TermReport,
+    ChangeRefused, Incoming, LogError, Priority, Progress, Shard, SoleLog, Survivors, TermReport,
     WantedEntries,
 };
 pub use snapshot::{SnapshotMeta, SnapshotMetaError};

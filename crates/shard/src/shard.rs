@@ -59,6 +59,7 @@ pub(crate) use lost_voters::restore_settings;
 pub(crate) use members::change as change_membership;
 pub use members::{ChangeRefused, Progress};
 pub use snapshots::Incoming;
+pub use standby::SoleLog;
 pub use stored::{LogError, WantedEntries};
 
 /// After entries that free this much, the commit index is recorded at once. A restart then applies them before the

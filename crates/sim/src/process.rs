@@ -195,6 +195,8 @@ pub struct Process {
     pub paused: Duration,
     /// What came of the turn in the middle of which it was stopped: nobody hears of it before it goes on.
     halted: Option<(ShardId, Outputs)>,
+    /// The recovered replicas, while they wait to be started.
+    opened: Option<Box<start::Opened>>,
 }
 
 /// The end of a process that is to end now.

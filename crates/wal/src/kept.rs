@@ -27,6 +27,8 @@ const CRC_BYTES: usize = 4;
 const SIZE_MAX: u64 = 64 << 20;
 
 impl KeptFile {
+    /// Why the node must not serve the data of this directory, as text.
+    pub const BARRED: KeptFile = KeptFile { name: "barred" };
     /// The recent events of the cluster. Other nodes have them too.
     pub const EVENTS: KeptFile = KeptFile { name: "events" };
     /// What a node proposed or agreed to when its cluster was to be founded, until it is.

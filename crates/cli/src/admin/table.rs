@@ -69,9 +69,8 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     {
         writeln!(
             out,
-            "  {node} has writes that the voter has lost, and no longer follows it: save them with \
-             `piccolo import --rescue` if they matter, move away any shards in which {node} votes, then restart \
-             it with an empty data directory"
+            "  {node} has writes that the voter has lost, and no longer follows it: stop the voter if it still runs, \
+             move its data directory aside, and run `piccolo recover`"
         )?;
     }
     for check in status.shards.iter().flat_map(|shard| &shard.last_mismatch) {

@@ -59,7 +59,9 @@ pub enum Action {
     Forget(NodeId),
     /// The map has noted the mark of this node's folder: that is to be persisted, as well as that goes.
     KeepLineage(Lineage),
-    /// This node has no cluster, and this is why: for clients, and for the log.
+    /// The replicas that have waited since the start may run.
+    StartShards,
+    /// This node has no cluster or its shards wait, and this is why: for clients, and for the log.
     Forming(String),
     /// How the cluster is doing has changed.
     State(ClusterState),
@@ -83,6 +85,8 @@ pub enum Action {
         /// JSON, or why it was not done: a code word and a text for people.
         answer: Result<String, String>,
     },
+    /// To be on disk: no later start may serve this data, for this reason. [`Action::Stop`] follows.
+    Bar(String),
     /// This node cannot go on, for this reason. It stops, and no further input is heard.
     Stop(String),
     /// To be written to the log of the node.
@@ -185,7 +189,7 @@ pub enum ShardOrder {
 /// How a cluster is doing, as a node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClusterState {
-    /// This node has no cluster.
+    /// This node has no cluster, or its shards wait for the other nodes.
     Forming,
     /// Each shard has a leader and as many live voters as there should be.
     Ok,

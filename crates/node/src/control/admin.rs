@@ -110,6 +110,8 @@ impl Control {
             Ok(self.report().to_json())
         } else if let AdminCommand::Events(count) = command {
             Ok(json!(self.recorder.history.report(count)).to_string())
+        } else if self.awaits_reports() {
+            Err("TRYAGAIN this node is still starting".into())
         } else if let Some(refusal) = self.refuse_replicas(&command) {
             Err(refusal)
         } else if let Some(refusal) = self.refuse_resize(&command) {

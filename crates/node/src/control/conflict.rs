@@ -1,8 +1,9 @@
 //! Conflicts: nodes of another cluster that dial this node, or answer where it expects its own.
 //!
-//! The usual cause is a one-host list whose host lost its disk and bootstrapped again. Clusters never merge and both go
-//! on serving, so the conflict is reported with the facts that an operator needs to choose a side. The log gets only
-//! the facts: advice would go stale there as soon as a client writes to the empty side.
+//! Clusters never merge. The usual cause is a one-host list whose host lost its disk and bootstrapped again. Such a node stops once
+//! the first cluster claims its address ([`Conflict::is_usurper`], ADR 60). In any other conflict both sides go on serving, and report
+//! the facts that an operator needs to choose one. The log gets only the facts: advice would go stale there as soon as a client
+//! writes to the empty side.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,6 +18,8 @@ use super::action::Action;
 const EXPIRES_AFTER: Duration = Duration::from_secs(6);
 /// Further foreign nodes are ignored.
 const FOREIGN_MAX: usize = 64;
+/// An age in a handshake is too low by up to this: it is refreshed each second, and sent in seconds.
+const AGE_ERROR: Duration = Duration::from_secs(2);
 
 /// One side of a conflict, as one of its nodes sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +32,8 @@ pub struct ClusterSide {
     pub keys: u64,
     /// Without a replica of every shard, `keys` is a lower bound.
     pub has_all_shards: bool,
+    /// Whether the node belongs to another cluster that has a member at this node's address, and found it by the same list of hosts.
+    pub claims_address: bool,
 }
 
 impl ClusterSide {
@@ -83,6 +88,8 @@ struct Conflict<'a> {
     own: &'a ClusterSide,
     other: &'a ClusterSide,
     addresses: Vec<&'a str>,
+    /// Those of them that claim this node's address.
+    claimants: Vec<&'a str>,
 }
 
 impl Conflicts {
@@ -99,13 +106,16 @@ impl Conflicts {
         let mut all = BTreeMap::new();
         let Some(own) = &self.own else { return all };
         for (address, (other, _)) in &self.foreign {
-            let addresses = Vec::new();
             let conflict = all.entry(other.cluster).or_insert(Conflict {
                 own,
                 other,
-                addresses,
+                addresses: Vec::new(),
+                claimants: Vec::new(),
             });
             conflict.addresses.push(address);
+            conflict
+                .claimants
+                .extend(other.claims_address.then_some(address.as_str()));
             conflict.other = std::cmp::max_by_key(conflict.other, other, |side| {
                 (side.keys, side.has_all_shards)
             });
@@ -126,6 +136,25 @@ impl Conflicts {
 }
 
 impl Conflict<'_> {
+    /// Whether this node's cluster, which has so many members, was bootstrapped in the place of the other. A node that was forgotten when a
+    /// cluster was rebuilt on purpose claims addresses too, so the claimants must be at least as many as the members.
+    fn is_usurper(&self, members: usize) -> bool {
+        let ages = self.own.age.zip(self.other.age);
+        self.claimants.len() >= members.max(1)
+            && ages.is_some_and(|(own, other)| own < other + AGE_ERROR)
+    }
+
+    fn remedy(&self) -> String {
+        format!(
+            "this node belongs to cluster {}, which was bootstrapped at an address of the older cluster {}, as after a lost disk. Move \
+             its data directory aside, and start it with {} in discovery.hosts. If that cluster has no quorum, first run `piccolo \
+             recover` there. Keep the directory: `piccolo import` reads the writes that it has accepted",
+            self.own,
+            self.other,
+            self.claimants.join(", ")
+        )
+    }
+
     fn message(&self) -> String {
         format!(
             "this node belongs to cluster {}, but cluster {} runs at {}",
@@ -159,7 +188,7 @@ impl Control {
         outdated.extend(nodes.iter().map(|node| (*node, self.now)));
     }
 
-    /// Such nodes look down, but may form a quorum with each other.
+    /// Such nodes stop, unless they are of an older release. Those look down, but may form a quorum with each other.
     pub(super) fn outdated_warnings(&self) -> impl Iterator<Item = String> {
         let outdated = self.conflicts.outdated.iter();
         let current = outdated
@@ -186,12 +215,20 @@ impl Control {
         conflicts
             .foreign
             .retain(|_, (_, seen)| now < *seen + EXPIRES_AFTER);
-        for (address, side) in foreign {
+        for (address, mut side) in foreign {
+            // A node may dial this one as a host too, under another name.
+            let known = conflicts.foreign.get(&address);
+            side.claims_address |=
+                known.is_some_and(|(it, _)| it.cluster == side.cluster && it.claims_address);
             if conflicts.foreign.len() < FOREIGN_MAX || conflicts.foreign.contains_key(&address) {
                 conflicts.foreign.insert(address, (side, now));
             }
         }
+        let members = self.map.as_ref().map_or(usize::MAX, |map| map.nodes.len());
         for (cluster, conflict) in self.conflicts.by_cluster() {
+            if conflict.is_usurper(members) {
+                return self.bar(conflict.remedy(), actions);
+            }
             if !logged.contains(&cluster) {
                 let text = format!(
                     "cluster conflict: {}; `piccolo status` shows the remedy",
@@ -215,6 +252,7 @@ mod tests {
             age: age.map(Duration::from_secs),
             keys,
             has_all_shards,
+            claims_address: false,
         };
         let old = side(1, Some(900), 50, true);
         for (other, expected) in [

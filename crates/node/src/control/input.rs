@@ -107,6 +107,8 @@ pub enum ControlInput {
     },
     /// The nodes that it has just refused, because they run on an older copy of their data directory.
     Outdated(Vec<NodeId>),
+    /// The member at that address has refused this node for the same reason.
+    RefusedAsCopy(String),
     /// What became of a [`ShardOrder::Change`](super::ShardOrder::Change).
     ChangeDone {
         /// The ticket of the order.

@@ -74,6 +74,8 @@ pub(super) enum Message {
     Health(super::health::Health),
     /// See [`ShardOrder::KeepLeading`].
     KeepLeading(ShardId),
+    /// Those of a sender whose shards wait. Older nodes ignore it; their status answers it.
+    Positions(super::old_copy::Positions),
 }
 
 /// What a node without a cluster tells of itself.
@@ -132,6 +134,7 @@ tagged!(Message, WHAT, {
     15 => Events(events: List),
     16 => Health(health),
     17 => KeepLeading(shard),
+    18 => Positions(positions),
 }, records: _);
 
 tagged!(ShardOrder, "order", {

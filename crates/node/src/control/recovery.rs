@@ -212,17 +212,21 @@ impl Control {
         Ok(())
     }
 
-    /// The replicas of a shard that a new leader can use. A quarantined one counts only for as long as it has entries to pass on.
+    /// The replicas of a shard that a new leader can use. A quarantined one counts only for as long as it has entries to pass on, and
+    /// a standby that has stopped following an old copy of its voter only if it is the last replica.
     fn survivors<'c>(
         &'c self,
         map: &'c ClusterMap,
         shard: ShardId,
     ) -> impl Iterator<Item = (NodeId, &'c ReplicaStatus)> {
-        let all = Vec::from_iter(map.placements_of(shard).filter_map(|(replica, placed)| {
-            let status = self.replica_on(placed.node, shard, replica)?;
-            let may_lead = status.end.is_none_or(|end| end.is_member);
-            (may_lead && !status.forked).then_some((placed.node, status))
+        let mut all = Vec::from_iter(map.placements_of(shard).filter_map(|(replica, placed)| {
+            Some((placed.node, self.replica_on(placed.node, shard, replica)?))
         }));
+        let is_last = all.iter().filter(|(_, it)| it.last > 0).count() == 1;
+        all.retain(|(_, it)| match it.forked {
+            true => is_last && !it.quarantined,
+            false => it.end.is_none_or(|end| end.is_member),
+        });
         let position = |it: &ReplicaStatus| Some((it.end?.term, it.last));
         let sound = all.iter().filter(|(_, it)| !it.quarantined && it.last > 0);
         let newest = sound.map(|(_, it)| position(it)).max();

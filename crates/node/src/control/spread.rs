@@ -67,12 +67,12 @@ impl Control {
                  old copy; move it aside, and start the node with an empty data directory",
                 local.incarnation.0, entry.incarnation.0
             );
-            return self.stop(why, actions);
+            return self.bar(why, actions);
         }
         if let Some(entry) = map.nodes.get(&local.node)
             && !local.lineage.includes(entry.mark, entry.incarnation)
         {
-            return self.stop(Rejected::OldCopy(local.node).to_string(), actions);
+            return self.bar(Rejected::OldCopy(local.node).to_string(), actions);
         }
         if let Some(before) = &self.map {
             for (&node, entry) in &before.nodes {
@@ -547,7 +547,7 @@ impl Control {
     }
 
     pub(super) fn cluster_state(&self) -> ClusterState {
-        if self.cluster.is_none() {
+        if self.cluster.is_none() || self.awaits_reports() {
             return ClusterState::Forming;
         }
         let Some(map) = &self.map else {

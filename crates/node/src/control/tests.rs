@@ -8,6 +8,7 @@ mod joining;
 mod machine;
 mod messages;
 mod network;
+mod old_copy;
 mod random_founding;
 mod spread;
 mod toy;

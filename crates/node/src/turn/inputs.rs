@@ -52,11 +52,7 @@ impl Inputs {
         let is_full = self.peer_bytes > limit_bytes;
         let bytes = match &message {
             FromPeer::Raft { .. } | FromPeer::HotKeys(_) if is_full => return None,
-            FromPeer::Forward { from, id, .. } if is_full => {
-                let mut outbox = Outbox::default();
-                outbox.put_forwarded(*from, shard, *id, &Err(Refusal::Busy));
-                return outbox.drain().next();
-            }
+            FromPeer::Forward { .. } if is_full => return message.refusal(shard, Refusal::Busy),
             FromPeer::Feed {
                 message: Feed::Events { events, .. },
                 ..
@@ -86,6 +82,22 @@ pub struct Leave {
     pub ticket: Ticket,
     /// Whether nobody is there to hear the answer.
     pub is_gone: bool,
+}
+
+impl FromPeer {
+    /// The answer of a node whose shards have not started. Its sender must know that forwarded commands were not taken.
+    pub fn refusal_before_start(&self, shard: ShardId) -> Option<Parcel> {
+        self.refusal(shard, Refusal::NotLeader { leader: None })
+    }
+
+    fn refusal(&self, shard: ShardId, refusal: Refusal) -> Option<Parcel> {
+        let FromPeer::Forward { from, id, .. } = self else {
+            return None;
+        };
+        let mut outbox = Outbox::default();
+        outbox.put_forwarded(*from, shard, *id, &Err(refusal));
+        outbox.drain().next()
+    }
 }
 
 /// What the connections to other nodes bring.

@@ -62,8 +62,7 @@ fn accept(shared: &Arc<Shared>, room: usize) -> (Far, tokio::task::JoinHandle<En
             reader,
             writer,
             Side::Accepted,
-            None,
-            None,
+            Remote::default(),
             &mut |_| {},
         )
         .await
@@ -253,8 +252,7 @@ async fn turns_beside(payloads: usize, turn: Duration) -> usize {
             flood,
             writer,
             Side::Accepted,
-            None,
-            None,
+            Remote::default(),
             &mut |_| {},
         )
         .await

@@ -23,6 +23,7 @@ fn greeting(node: u64, incarnation: u64) -> Greeting {
         to: None,
         nonce: None,
         summary: crate::ClusterSummary::default(),
+        stance: Default::default(),
     }
 }
 

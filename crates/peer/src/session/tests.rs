@@ -27,6 +27,7 @@ pub(crate) fn greeting(node: u64, side: Side) -> Greeting {
         to: None,
         nonce: None,
         summary: ClusterSummary::default(),
+        stance: Default::default(),
     }
 }
 
@@ -183,7 +184,7 @@ fn another_major_version_is_refused_with_words_on_both_sides() {
     let (mut one, mut two) = (dialled(1), accepted(2));
     let why = feed(&mut two, &frame(Kind::GREETING, &other.encode()), at(0)).unwrap_err();
     assert_eq!(why, HangUp::Refused(Refusal::Version { theirs }));
-    let text = "unsupported protocol version 2.1, expected 1.1";
+    let text = "unsupported protocol version 2.1, expected 1.2";
     assert_eq!(why.to_string(), format!("refused the peer: {text}"));
     assert_eq!(
         told(&mut two, &why, &mut one),

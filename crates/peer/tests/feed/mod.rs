@@ -39,6 +39,7 @@ pub(crate) fn greeting(node: u64, side: Side) -> Greeting {
         to: None,
         nonce: None,
         summary: peer::ClusterSummary::default(),
+        stance: Default::default(),
     }
 }
 

@@ -52,6 +52,16 @@ impl LostTail {
     pub(super) fn is_forked(&self) -> bool {
         self.fork.is_some()
     }
+
+    /// Whether the replica has ever been suspect.
+    pub(super) fn was_suspect(&self) -> bool {
+        self.suspicion.is_some()
+    }
+
+    /// A recovery continues from this standby, whose voter is gone.
+    pub(super) fn end_rescue(&mut self) {
+        self.fork.take_if(|it| *it == Fork::KeepForRescue);
+    }
 }
 
 impl Shard {
@@ -133,7 +143,7 @@ impl Shard {
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => message.reject_hint = 1,
             MessageType::MsgAppend | MessageType::MsgSnapshot => {
-                let replaces = self.tail.suspicion.is_some() || self.membership().voter_count() > 1;
+                let replaces = self.tail.was_suspect() || self.membership().voter_count() > 1;
                 message.reject_hint = u64::from(replaces);
             }
             // The suspicion may have ended since the vote was cast, so the candidate judges that.

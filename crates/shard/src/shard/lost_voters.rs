@@ -68,6 +68,7 @@ impl Shard {
         if !is_member || !survives(self.config.replica) || self.voter_ids().all(survives) {
             return;
         }
+        self.tail.end_rescue();
         if self.term() < last_term + TERM_STEP {
             self.raft.raft.become_follower(last_term + TERM_STEP, 0);
         }

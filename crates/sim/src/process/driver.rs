@@ -61,6 +61,9 @@ impl Driver for SimDriver<'_> {
             .storage
             .inbox_bytes(self.scene.now() < self.scene.faults_end);
         let Some(host) = self.process.host_of(shard) else {
+            if let Some(refusal) = message.refusal_before_start(shard) {
+                self.send(refusal);
+            }
             return;
         };
         if self.scene.has(Planted::NoElectionBackoff)

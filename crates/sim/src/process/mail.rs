@@ -26,6 +26,9 @@ impl Process {
         let known = self.peers.hub().directory().hosts();
         let views = known.iter().map(orders::host_view).collect();
         self.control_inputs.push_back(ControlInput::Hosts(views));
+        if let Some(peer::HangUp::OldCopy(by)) = self.peers.take_refusal() {
+            (self.control_inputs).push_back(ControlInput::RefusedAsCopy(by.to_string()));
+        }
     }
 
     pub(super) fn hear_peer(&mut self, event: PeerEvent, clock: &MachineClock, scene: &mut Scene) {

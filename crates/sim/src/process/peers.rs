@@ -143,6 +143,11 @@ impl Peers {
         self.hub.know(node, incarnation, mark, effects);
     }
 
+    /// See [`Hub::take_refusal`].
+    pub fn take_refusal(&mut self) -> Option<HangUp> {
+        self.hub.take_refusal()
+    }
+
     /// A member has left.
     pub fn forget(&mut self, node: NodeId) {
         self.hub.forget(node);

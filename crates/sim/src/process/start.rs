@@ -8,7 +8,7 @@ use std::time::Duration;
 use base::{Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId};
 use commands::log::BatchHeader;
 use node::dispatch::Driver;
-use node::startup::{Dirs, OpenError, UnsyncedMarker, recover};
+use node::startup::{Dirs, OpenError, Recovered, UnsyncedMarker, recover};
 use node::{ControlConfig, NodeMemory, Order, SnapshotPolicy, Supervisor};
 use wal::testing::MemDisk;
 use wal::{Body, Identity, Record, RunId, Wal};
@@ -39,6 +39,9 @@ pub(super) fn options() -> wal::Options {
         segment_size_bytes: Settings::SEGMENT_BYTES,
     }
 }
+
+/// What a node has found on its disk.
+pub(super) type Opened = (Recovered<MemDisk>, UnsyncedMarker<MemDisk>);
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -243,6 +246,7 @@ impl Process {
             admin_answer: None,
             paused: Duration::ZERO,
             halted: None,
+            opened: None,
             chance,
         };
         if settings.has_archive {
@@ -258,12 +262,8 @@ impl Process {
         Ok(process)
     }
 
-    /// Opens log and snapshots and brings the replicas up.
-    pub(super) fn start_shards(
-        &mut self,
-        clock: &MachineClock,
-        scene: &mut Scene,
-    ) -> Result<(), OpenError> {
+    /// Opens log and snapshots.
+    fn open(&mut self, clock: &MachineClock, scene: &mut Scene) -> Result<Box<Opened>, OpenError> {
         let settings = self.settings.clone();
         let node = self.identity().node;
         let chance = &mut self.chance;
@@ -295,17 +295,33 @@ impl Process {
             let (machine, bytes) = (self.home.machine, torn.lost_bytes);
             scene.note(|| format!("m{} cut a torn tail of {bytes} bytes", machine.0));
         }
-        let Some(map) = self.supervisor.prepare_start(&mut recovered) else {
-            return Ok(());
-        };
-        let judged = scene.witness.belongs(self.home.machine, map.cluster);
-        scene.judge(judged);
         let boot = self.boot.to_string();
         let suspects = match scene.planted {
             Some(Planted::VotesWithLostTail | Planted::ClampedCommit) => &mut [],
             _ => &mut recovered.replicas[..],
         };
         let marker = UnsyncedMarker::place(&self.disk, &dirs(), suspects, self.fsync, Some(&boot))?;
+        Ok(Box::new((recovered, marker)))
+    }
+
+    /// Brings the replicas up, unless they must wait.
+    pub(super) fn start_shards(
+        &mut self,
+        clock: &MachineClock,
+        scene: &mut Scene,
+    ) -> Result<(), OpenError> {
+        let settings = self.settings.clone();
+        let mut opened = match self.opened.take() {
+            Some(opened) => opened,
+            None => self.open(clock, scene)?,
+        };
+        let Some(map) = self.supervisor.prepare_start(&mut opened.0) else {
+            self.opened = Some(opened);
+            return Ok(());
+        };
+        let (mut recovered, marker) = *opened;
+        let judged = scene.witness.belongs(self.home.machine, map.cluster);
+        scene.judge(judged);
         let every_bytes = Settings::LOG_BYTES - Settings::SEGMENT_BYTES;
         let mut policy = SnapshotPolicy::new(Some(every_bytes), Settings::SEGMENT_BYTES);
         let memory = Arc::new(NodeMemory::new(map.shards as usize));

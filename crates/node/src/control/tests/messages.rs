@@ -12,6 +12,7 @@ use crate::control::comparison::Comparison;
 use crate::control::history::{Event, Kind};
 use crate::control::holds::Holds;
 use crate::control::message::{HOSTS_MAX, Introduction, Message, Shape};
+use crate::control::old_copy::{Position, Positions};
 use crate::control::proposal::Proposal;
 use crate::control::{AdminCommand, ShardOrder};
 use crate::pins;
@@ -189,7 +190,17 @@ fn messages_keep_their_bytes() {
     let samples = all()
         .into_iter()
         .chain([bare, recover, Message::EventDigest([7; 32]), events])
-        .chain([health, Message::KeepLeading(ShardId(17))]);
+        .chain([health, Message::KeepLeading(ShardId(17))])
+        .chain([Message::Positions(Positions {
+            epoch: 18,
+            replicas: vec![Position {
+                shard: ShardId(19),
+                replica: ReplicaId(20),
+                term: 21,
+                commit: 22,
+                forked: true,
+            }],
+        })]);
     let samples = samples.map(|it| it.encode());
     pins::check("control", samples, |bytes| {
         Some(

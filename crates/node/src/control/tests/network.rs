@@ -401,7 +401,7 @@ impl Network {
                 let there = machines.find(|machine| machine.disk.node == node);
                 assert!(there.is_none_or(|there| there.address == address));
             }
-            Action::Know { .. } | Action::Forget(_) => {}
+            Action::Know { .. } | Action::Forget(_) | Action::StartShards | Action::Bar(_) => {}
             Action::KeepLineage(lineage) => self.machines[at].disk.lineage = lineage,
             Action::Forming(reason) => self.machines[at].forming = reason,
             Action::Ready => self.machines[at].is_ready = true,

@@ -69,7 +69,7 @@ pub(super) fn status(replicas: &[(u32, u64)]) -> NodeStatus {
 
 /// Node 9 of a cluster that node 1 founded, as it starts with a cached map.
 pub(super) struct Member {
-    control: Control,
+    pub(super) control: Control,
     pub(super) map: ClusterMap,
     pub(super) actions: Vec<Action>,
     now: Moment,
@@ -704,6 +704,7 @@ fn a_conflict_degrades_the_cluster_until_the_other_side_has_gone() {
         age: None,
         keys: 0,
         has_all_shards: true,
+        claims_address: false,
     };
     let met = || vec![(address(7), side(2))];
     for (foreign, state) in [
