@@ -17,9 +17,10 @@ def start(node):
     return node
 
 
-def piccolo(node, *words):
+def piccolo(node, *words, code=0):
     done = run(*words, "--address", "{}:{}".format(*node.redis_address), cwd=node.folder)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == code, done.stderr
+    return done.stdout
 
 
 def count_to(node, value):
@@ -82,7 +83,12 @@ def two_nodes(make_cluster, is_running=True, **settings):
 
 @pytest.mark.parametrize(
     ("is_running", "settings"),
-    [(True, {}), (True, {"cluster__shards": 4}), (False, {}), (False, {"discovery__secret": "the secret of the cluster"})],
+    [
+        (True, {}),
+        (True, {"cluster__shards": 4}),
+        (False, {}),
+        (False, {"discovery__secret": "the secret of the cluster"}),
+    ],
     ids=["image", "shards", "stopped", "secret"],
 )
 def test_an_old_copy_of_the_voter_never_serves_and_the_standby_takes_over(make_cluster, is_running, settings):
@@ -120,7 +126,7 @@ def test_two_nodes_that_each_have_sole_voters_compare_before_either_serves(make_
 
 @pytest.mark.parametrize("kept", ["standby", "voter"])
 def test_a_voter_serves_while_its_standby_is_down_and_stops_when_that_returns_with_lost_writes(make_cluster, kept):
-    cluster, voter, standby = two_nodes(make_cluster)
+    _, voter, standby = two_nodes(make_cluster)
     standby.kill()
     # Its log outgrows the standby's, and it restarts.
     for _ in range(50):
@@ -131,7 +137,8 @@ def test_a_voter_serves_while_its_standby_is_down_and_stops_when_that_returns_wi
     assert voter.wait(30) == 4 and "old copy" in voter.log_text()
     if kept == "standby":
         piccolo(standby, "recover", "--yes")
-        piccolo(standby, "import", voter.data)
+        # The counters exist with other values, and are listed.
+        assert "already exist" in piccolo(standby, "import", voter.data, code=3)
         assert standby.client().mget(COUNTERS[0], "meanwhile") == ["100", "50"]
     else:
         standby.kill()

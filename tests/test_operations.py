@@ -156,7 +156,8 @@ def test_a_host_that_bootstraps_again_after_a_lost_disk_stops_when_it_meets_the_
     host.data.rename(tmp_path / "aside")
     host.settings["discovery.hosts"] = [cluster.peer_address(1)]
     start(host)
-    done = run("import", tmp_path / "aside", "--address", address(host), cwd=tmp_path, env=environment(PICCOLO_PASSWORD="secret"))
+    env = environment(PICCOLO_PASSWORD="secret")
+    done = run("import", tmp_path / "aside", "--address", address(host), cwd=tmp_path, env=env)
     assert done.returncode == 0, done.stderr
     assert content(host) == KEYS | {"stray": "write"}
     cluster.wait_until_ok()

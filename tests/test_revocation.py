@@ -187,7 +187,7 @@ def wait_until_recorded(node):
 
 
 def test_a_node_added_without_the_password_requires_it(make_cluster):
-    cluster = make_cluster(3, redis__password="secret").start().wait_until_led()
+    cluster = make_cluster(3, redis__password="secret", discovery__secret="s" * 32).start().wait_until_led()
     first, *_ = protected = list(cluster.nodes)
     first.connect().call("SET", "key", "value")
     added = cluster.add()

@@ -128,14 +128,18 @@ def test_a_rolling_switch_to_mutual_tls_loses_nothing(make_cluster, ca, released
         load.stopping.set()
 
 
-@pytest.mark.parametrize("guard", [None, "optional", "required", "secret"])
+@pytest.mark.parametrize("guard", [None, "optional", "required", "secret", "password"])
 def test_an_open_peer_port_is_a_warning_in_log_and_status(make_cluster, network_of, ca, tmp_path, guard):
     cluster = make_cluster(1, hosts=network_of(1), **ca.root.settings)
     (node,) = cluster.nodes
-    node.settings |= {"discovery.secret": "s" * 32} if guard == "secret" else {"discovery.tls": guard or "off"}
+    if guard != "password":
+        del node.settings["redis.password"]
+        node.settings["redis.protected_mode"] = False
+        node.settings |= {"discovery.secret": "s" * 32} if guard == "secret" else {"discovery.tls": guard or "off"}
     node.spawn()
     status = cluster.wait_for(lambda _: True, "the node answers")
-    shown = run("status", "-u", "{}:{}".format(*node.redis_address), "-a", node.password, cwd=tmp_path).stdout
+    login = ["-a", node.password] if node.password else []
+    shown = run("status", "-u", "{}:{}".format(*node.redis_address), *login, cwd=tmp_path).stdout
     assert shown.startswith("cluster")
     for text in [json.dumps(status["warnings"]), json.dumps(node.log()), shown]:
         assert ("anyone who can reach the peer port" in text) == (guard in (None, "optional"))

@@ -36,6 +36,7 @@ impl ClusterMap {
             Change::Unplace { shard, replica } => self.unplace(*shard, *replica)?,
             Change::SetReplicas { replicas } => self.set_replicas(*replicas)?,
             Change::Recover { lost, newest } => self.recover(lost, newest),
+            Change::SetKey(key) => self.lacks_key() && self.key.replace(*key).is_none(),
         };
         self.epoch += u64::from(changed);
         Ok(Outcome::Done)

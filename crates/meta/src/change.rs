@@ -6,7 +6,8 @@ use base::{Incarnation, NodeId, ReplicaId, ShardId, layout, tagged};
 use thiserror::Error;
 
 use crate::{
-    ClusterMap, Founder, NODES_MAX, NodeState, REMOVED_MAX, REPLICAS_MAX, ResizeChange, Role,
+    ClusterKey, ClusterMap, Founder, NODES_MAX, NodeState, REMOVED_MAX, REPLICAS_MAX, ResizeChange,
+    Role,
 };
 
 /// A change to the map. It is proposed to shard 0 and applied with
@@ -72,6 +73,8 @@ pub enum Change {
         /// The newest map of the survivors. It first replaces an older one, whose shard has lost the end of its log.
         newest: Box<ClusterMap>,
     },
+    /// An upgraded cluster gets its key, if it [lacks one](ClusterMap::lacks_key). Needs format 5.
+    SetKey(ClusterKey),
 }
 
 impl Versioned for Change {
@@ -89,6 +92,7 @@ tagged!(Change, Change::WHAT, {
     7 => SetReplicas { replicas },
     15 => Resize { version, change },
     16 => Recover { lost: List, newest: Boxed },
+    17 => SetKey(key),
 }, records: _);
 
 struct Boxed;

@@ -57,10 +57,25 @@ pub struct ClusterMap {
     pub founded_at: Option<Timestamp>,
     /// The format at the bootstrap, if that was 3 or later; otherwise 0. Some defaults differ in an upgraded cluster.
     pub first_format: u32,
+    /// What members prove to each other in place of a password. A cluster gets it with format 5, and keeps it.
+    pub key: Option<ClusterKey>,
     /// The owner of each slot. A hint for routing: the shards' own state is the truth.
     pub slots: SlotMap,
     /// The state of resizes.
     pub resizing: Box<Resizing>,
+}
+
+/// See [`ClusterMap::key`].
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct ClusterKey {
+    /// Random, and not all zero.
+    pub bytes: [u8; 16],
+}
+
+impl fmt::Debug for ClusterKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<redacted>")
+    }
 }
 
 /// The settings of the cluster on their way to all nodes. Shard 0 has them among its data and decides about them; what they
@@ -205,6 +220,7 @@ impl ClusterMap {
             settings: Settings::default(),
             founded_at: None,
             first_format: 0,
+            key: None,
             slots: SlotMap::even(shards),
             resizing: Box::default(),
         };
@@ -286,6 +302,11 @@ impl ClusterMap {
     /// The format that leaders write: the newest that all nodes, and this version, support.
     pub fn format(&self) -> Format {
         Format::from_number(self.formats).unwrap_or(Format::LATEST)
+    }
+
+    /// Whether the format has a [`ClusterMap::key`], and there is none yet.
+    pub fn lacks_key(&self) -> bool {
+        self.key.is_none() && self.format().has(Feature::AuthenticatedJoins)
     }
 
     pub(crate) fn has_placement(&self) -> bool {

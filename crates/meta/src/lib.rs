@@ -24,8 +24,8 @@ mod zones;
 pub use base::field::DecodeError;
 pub use change::{Change, Outcome, Rejected};
 pub use cluster_map::{
-    ClusterMap, FindNodeError, Founder, NODES_MAX, NodeEntry, NodeState, Placement, REMOVED_MAX,
-    REPLICAS_MAX, SHARDS_MAX, Settings, wanted_voters,
+    ClusterKey, ClusterMap, FindNodeError, Founder, NODES_MAX, NodeEntry, NodeState, Placement,
+    REMOVED_MAX, REPLICAS_MAX, SHARDS_MAX, Settings, wanted_voters,
 };
 pub use families::{Choice, Rule, RuleChange, Rules, Workload, library_sign};
 pub use membership::{Member, Membership, Role};

@@ -6,7 +6,9 @@ use base::field::{DecodeError, Fields, put_list, put_record};
 use base::layout::{Appended, Decoded, Layout, List, OrZero, Plain, Record, Versioned, require};
 use base::{Feature, ReplicaId, ShardId, SlotMap, layout, tagged};
 
-use crate::{ClusterMap, NodeEntry, NodeState, Placement, Resizing, SHARDS_MAX, Settings};
+use crate::{
+    ClusterKey, ClusterMap, NodeEntry, NodeState, Placement, Resizing, SHARDS_MAX, Settings,
+};
 
 impl Versioned for ClusterMap {
     const VERSION: (u16, u16) = (1, 1);
@@ -23,7 +25,7 @@ layout!(ClusterMap as Head {
     placements: ByShard,
     settings: Record,
     founded_at: Appended<OrZero>;
-    slots = SlotMap::even(1), resizing = Box::default(), first_format = 0
+    slots = SlotMap::even(1), resizing = Box::default(), first_format = 0, key = None
 },
     where "number of shards": |map| (1..=SHARDS_MAX).contains(&map.shards) && map.placements.len() == map.shards as usize,
     where "number of replicas": |map| map.replicas > 0,
@@ -35,9 +37,10 @@ layout!(ClusterMap as Head {
 layout!(NodeEntry { incarnation, mark, name, address, redis, version, formats, state, zone: Appended<OrZero> });
 tagged!(NodeState, "node state", { 1 => Member, 2 => Draining, 3 => Leaving });
 layout!(Placement { node, role });
+layout!(ClusterKey { bytes: [Plain; 16] });
 
 /// The head, then a record that is empty before the first resize: a record of the slot map, and the state of resizes. Then the format
-/// at the bootstrap and the recoveries, if the cluster's format has them.
+/// at the bootstrap, the recoveries and the key, if the cluster's format has them.
 impl Layout<'_, ClusterMap> for Plain {
     fn put(map: &ClusterMap, out: &mut Vec<u8>) {
         Head::put(map, out);
@@ -52,6 +55,9 @@ impl Layout<'_, ClusterMap> for Plain {
         }
         if map.format().has(Feature::Reconciliation) {
             <Appended<Record>>::put(&map.resizing.recovery, out);
+        }
+        if map.format().has(Feature::AuthenticatedJoins) {
+            <Appended<OrZero>>::put(&map.key, out);
         }
     }
 
@@ -71,6 +77,9 @@ impl Layout<'_, ClusterMap> for Plain {
         }
         if map.format().has(Feature::Reconciliation) {
             map.resizing.recovery = <Appended<Record>>::read(fields, "recoveries")?;
+        }
+        if map.format().has(Feature::AuthenticatedJoins) {
+            map.key = <Appended<OrZero>>::read(fields, "key")?;
         }
         Ok(map)
     }

@@ -204,6 +204,7 @@ impl Step {
                 Change::Join(_)
                 | Change::SetState { .. }
                 | Change::Remove { .. }
+                | Change::SetKey(_)
                 | Change::SetReplicas { .. }
                 | Change::Recover { .. }
                 | Change::Resize { .. },

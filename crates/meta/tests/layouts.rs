@@ -5,7 +5,7 @@ use base::{
     ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId, Slot, SlotRange, Timestamp,
 };
 use meta::{
-    AddedShard, Change, ClusterMap, Founder, Member, Membership, NodeState, NodeStatus,
+    AddedShard, Change, ClusterKey, ClusterMap, Founder, Member, Membership, NodeState, NodeStatus,
     ReplicaDigest, ReplicaProgress, ReplicaStatus, Resize, ResizeChange, Resizing, Role, SlotMove,
     Task, Work,
 };
@@ -81,6 +81,7 @@ fn changes() {
         version: 0x1b,
         change,
     }));
+    changes.push(Change::SetKey(ClusterKey { bytes: [0x1c; 16] }));
     let encode = |change: Change| written(|out| change.encode(out));
     check("changes", changes.into_iter().map(encode), |bytes| {
         Some(encode(Change::decode_front(bytes).ok()?.0))
@@ -136,7 +137,12 @@ fn maps() {
         failure: "f".into(),
     });
     let encode = |map: ClusterMap| written(|out| map.encode(out));
-    let maps = [founded(1), founded(2), resized, resizing];
+    let mut with_key = founded(5);
+    for key in [0x61, 0x62] {
+        let change = Change::SetKey(ClusterKey { bytes: [key; 16] });
+        with_key.apply(&change).unwrap();
+    }
+    let maps = [founded(1), founded(2), resized, resizing, with_key];
     check("maps", maps.map(encode), |bytes| {
         Some(encode(ClusterMap::decode_front(bytes).ok()?.0))
     });

@@ -48,7 +48,7 @@
 //! this on to the node that leads shard 0; the change of the map is the decision, and the member answers
 //! with the map once it has it. Members ask in the same way after each start, so that the map has their
 //! incarnation, the mark of their folder ([`base::Lineage`]) and their addresses. Whoever was removed stops with the reason, as does who has
-//! started from an older copy of its folder (`old_copy.rs`).
+//! started from an older copy of its folder (`old_copy.rs`). Control hears only of peers that the handshake has authenticated.
 //!
 //! # The map
 //!
@@ -348,6 +348,7 @@ impl Control {
                     actions,
                 );
             }
+            ControlInput::Unproven(member) => self.founding.unproven = Some((member, now)),
             ControlInput::Tick => {
                 if self.refresh_is_due {
                     self.evaluation.request();
@@ -528,6 +529,7 @@ impl Control {
         self.introduce_to_all(actions);
         self.dial(actions);
         self.rejoin(now, actions);
+        self.add_key(now, actions);
         self.balance(now, actions);
         self.start_due_checks(actions);
         self.repair_damage(actions);

@@ -3,13 +3,14 @@
 //! Shard 0 decides them and the map brings them to all nodes. The node that changes them also sends them to the others at
 //! once. However they arrive, older ones never replace newer ones.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use base::{Format, NodeId, ShardId, lock};
 use keyspace::Settings;
-use meta::{ClusterMap, Role};
+use meta::{ClusterKey, ClusterMap, Role};
 use tracing::{debug, warn};
 
 use crate::dispatch::Driver;
@@ -34,6 +35,8 @@ pub struct KnownSettings {
     shards: AtomicU64,
     /// The epoch of the newest map, and the nodes of each shard's voters in it.
     voters: Mutex<(u64, Vec<Vec<NodeId>>)>,
+    /// The key and the nodes of that map.
+    members: Mutex<(Option<ClusterKey>, Arc<BTreeSet<NodeId>>)>,
 }
 
 const SHARD_BITS: u32 = u16::BITS;
@@ -72,7 +75,13 @@ impl KnownSettings {
         if map.epoch > voters.0 || voters.1.is_empty() {
             *voters = (map.epoch, map.shard_ids().map(voters_of).collect());
             self.is_alone.store(map.nodes.len() == 1, Ordering::Release);
+            *lock(&self.members) = (map.key, Arc::new(map.nodes.keys().copied().collect()));
         }
+    }
+
+    /// The key and the nodes of the newest map.
+    pub fn members(&self) -> (Option<ClusterKey>, Arc<BTreeSet<NodeId>>) {
+        lock(&self.members).clone()
     }
 
     /// Whether the cluster has no other node.

@@ -14,6 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
+use crate::gate::{Gate, Keyring};
 use crate::greeting::{Greeting, Side, Stance};
 use crate::hang_up::HangUp;
 use crate::hub::Origin;
@@ -41,6 +42,7 @@ pub(crate) struct Ended {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Remote {
     pub(crate) address: Option<SocketAddr>,
+    pub(crate) has_certificate: bool,
     /// Who has to answer.
     pub(crate) expected: Option<NodeId>,
     /// See [`Stance::expects_member`].
@@ -53,6 +55,8 @@ struct Connection<'a> {
     ends: Ends,
     mail: Mail,
     session: Session,
+    /// `None` if the other side needs no keys.
+    keyring: Option<&'a Keyring>,
     sender: Arc<Mutex<Sender>>,
     /// Who was admitted.
     peer: Option<NodeId>,
@@ -77,9 +81,11 @@ pub(crate) async fn run(
         },
         ..ends.greeting.clone()
     };
-    let session = Session::with_secret(
+    let keyring = shared.keyring.as_ref().filter(|_| !remote.has_certificate);
+    let session = Session::guarded(
         own,
         shared.secret.clone(),
+        keyring.map_or_else(Gate::default, |it| it.gate(ends.id)),
         shared.heartbeat,
         shared.moment(),
     );
@@ -95,6 +101,7 @@ pub(crate) async fn run(
         ends,
         mail: Mail::default(),
         session,
+        keyring,
         sender: Arc::new(Mutex::new(Sender::new(writer))),
         peer: None,
         greeted: None,
@@ -153,7 +160,7 @@ impl Connection<'_> {
                     Err(error) => Err(error.into()),
                 },
                 () = bell.notified() => Ok(()),
-                () = &mut alarm => self.session.tick(self.shared.moment()),
+                () = &mut alarm => self.check_keys().and_then(|()| self.session.tick(self.shared.moment())),
             };
             if let Err(why) = result {
                 return why;
@@ -166,6 +173,10 @@ impl Connection<'_> {
         }
     }
 
+    fn check_keys(&mut self) -> Result<(), HangUp> {
+        (self.keyring).map_or(Ok(()), |it| self.session.check_keys(&*it.keys))
+    }
+
     /// Acts on all that came, from others of this node first: nothing of a peer is delivered after the owner was
     /// told that it restarted.
     fn turn(&mut self, on_greeted: &mut (dyn FnMut(NodeId) + Send)) -> Result<(), HangUp> {
@@ -174,6 +185,7 @@ impl Connection<'_> {
             return Err(why);
         }
         if let Some(cluster_id) = self.mail.cluster_id.take() {
+            self.check_keys()?;
             self.session.set_cluster_id(cluster_id)?;
         }
         for others in self.mail.introductions.drain(..) {
@@ -220,6 +232,9 @@ impl Connection<'_> {
             Input::Introduced(greeting) => Some(greeting.node_id),
             _ => None,
         };
+        if introduced.is_some() {
+            self.check_keys()?;
+        }
         let (origin, session, now) = (&self.origin, &mut self.session, self.shared.moment());
         self.shared
             .with_hub(|hub, effects| hub.take_in(origin, session, input, now, effects))?;

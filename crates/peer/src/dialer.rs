@@ -100,7 +100,8 @@ async fn connect(
     let mut last = DialError::NoAddress;
     for address in addresses {
         match open(address, tls).await {
-            Ok((stream, tls)) => {
+            Ok(stream) => {
+                let tls = stream.has_certificate;
                 log_at!(level, %host, remote = %address, tls, "connected");
                 return Ok(Connected::To(stream, address));
             }
@@ -113,17 +114,16 @@ async fn connect(
     Err(last)
 }
 
-/// Also returns whether the connection is encrypted.
-async fn open(address: SocketAddr, tls: Option<&Tls>) -> Result<(Transport, bool), DialError> {
+async fn open(address: SocketAddr, tls: Option<&Tls>) -> Result<Transport, DialError> {
     if let Some(tls) = tls {
         match Transport::connect(tls, connect_to(address).await?).await {
-            Ok(transport) => return Ok((transport, true)),
+            Ok(transport) => return Ok(transport),
             Err(error) if !tls::is_not_tls(&error) => return Err(DialError::new(address, error)),
             Err(_) if tls.is_required => return Err(DialError::NoTls(address)),
             Err(_) => debug!(%address, "the peer has no TLS; dialling again in plaintext"),
         }
     }
-    Ok((Transport::plaintext(connect_to(address).await?), false))
+    Ok(Transport::plaintext(connect_to(address).await?))
 }
 
 async fn connect_to(address: SocketAddr) -> Result<TcpStream, DialError> {
@@ -153,6 +153,7 @@ pub async fn runs_at(
         Transport {
             mut reader,
             mut writer,
+            ..
         },
         _,
     )) = connected
@@ -227,7 +228,7 @@ async fn follow(
     host: HostAddr,
     connected: Result<Connected, DialError>,
 ) {
-    let (Transport { reader, writer }, remote) = match connected {
+    let (transport, remote) = match connected {
         Ok(Connected::To(stream, remote)) => (stream, remote),
         Ok(Connected::Myself) => {
             let now = shared.moment();
@@ -247,6 +248,7 @@ async fn follow(
     };
     let remote = Remote {
         address: Some(remote),
+        has_certificate: transport.has_certificate,
         expected: plan.expected(),
         is_member: shared.with_hub(|hub, _| hub.is_member_address(&host)),
     };
@@ -256,8 +258,8 @@ async fn follow(
     };
     let Ended { why, greeted } = connection::run(
         shared,
-        reader,
-        writer,
+        transport.reader,
+        transport.writer,
         Side::Dialled,
         remote,
         &mut on_greeted,

@@ -124,7 +124,8 @@ impl Peers {
         self.shared.with_hub(|hub, _| hub.take_outdated())
     }
 
-    /// The refusal of this node since the last call, if it is one that the owner must act on: [`HangUp::OldCopy`].
+    /// The refusal of this node since the last call, if it is one that the owner must act on: [`HangUp::OldCopy`], or without a cluster one
+    /// that has an [`HangUp::unproven_member`].
     pub fn take_refusal(&self) -> Option<HangUp> {
         self.shared.with_hub(|hub, _| hub.take_refusal())
     }

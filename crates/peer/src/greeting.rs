@@ -105,11 +105,14 @@ pub struct Stance {
     pub expects_member: bool,
     /// It refuses the other, which runs on an old copy of its data directory. Unlike a refusal, a greeting is authenticated.
     pub refuses_copy: bool,
+    /// It has dialled and has a password: see [`gate`](crate::gate).
+    pub challenge: Option<Nonce>,
 }
 
 layout!(Stance {
     expects_member: Flag,
-    refuses_copy: Flag
+    refuses_copy: Flag,
+    challenge: OrZero<[Plain; NONCE_LEN]>
 });
 
 /// The fields of a greeting that every minor version has.
@@ -284,6 +287,7 @@ mod tests {
             stance: Stance {
                 expects_member: true,
                 refuses_copy: true,
+                challenge: Some(*b"fedcba9876543210"),
             },
             ..greeting()
         };

@@ -23,6 +23,10 @@ const ID_IN_USE: u16 = 3;
 /// Those of [`Refusal::OldIncarnation`] and [`Refusal::OldCopy`].
 const OLD_INCARNATION: u16 = 6;
 const OLD_COPY: u16 = 9;
+/// That of [`Refusal::Unproven`].
+pub(crate) const UNPROVEN: u16 = 11;
+const NO_PROOF: &str = "one of the two nodes has a password that the other has not proved: set redis.password on the new node to the \
+                        cluster's password, or set the same discovery.secret on all nodes";
 const COMPARE_CLUSTERS: &str = "either may hold data; compare them with `piccolo status`";
 
 /// Why this node does not want to be connected to another. The text is logged here and, in a frame, sent
@@ -105,6 +109,12 @@ pub enum Refusal {
         "one of the two nodes has discovery.tls = \"required\" and the other has no TLS: enable discovery.tls there too"
     )]
     TlsRequired,
+    /// The other has not passed the [`gate`](crate::gate).
+    #[error("{NO_PROOF}")]
+    Unproven {
+        /// Its address, if it claims to belong to a cluster.
+        member: Option<HostAddr>,
+    },
 }
 
 impl Refusal {
@@ -121,6 +131,7 @@ impl Refusal {
             Refusal::OtherSecret => 8,
             Refusal::OldCopy { .. } => OLD_COPY,
             Refusal::TlsRequired => 10,
+            Refusal::Unproven { .. } => UNPROVEN,
         }
     }
 
@@ -154,6 +165,9 @@ pub enum HangUp {
     /// The same, by the member at that address, because this node runs on an old copy of its data directory.
     #[error("refused by the peer at {0}, which has seen newer data of this node")]
     OldCopy(HostAddr),
+    /// The same, by the member at that address, because this node has not passed its [`gate`](crate::gate).
+    #[error("refused by the peer: {NO_PROOF}")]
+    Unproven(HostAddr),
     /// No greeting came in time.
     #[error("no handshake within {0:?}")]
     NoGreeting(Duration),
@@ -227,6 +241,15 @@ impl HangUp {
             STRANGER => format!("the two nodes belong to different clusters: {COMPARE_CLUSTERS}"),
             _ => refused.text,
         })
+    }
+
+    /// The address of a cluster's member with which this node shares no password, if that is the reason.
+    pub fn unproven_member(&self) -> Option<&HostAddr> {
+        match self {
+            HangUp::Refused(Refusal::Unproven { member }) => member.as_ref(),
+            HangUp::Unproven(member) => Some(member),
+            _ => None,
+        }
     }
 
     /// What stands for it in a goodbye, if this is a reason to say one. Numbers are never reused.

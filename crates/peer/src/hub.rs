@@ -359,7 +359,8 @@ impl Hub {
             self.changes += u64::from(node.claims_address);
             self.foreign.insert(node.node_id, node);
         }
-        if matches!(why, HangUp::OldCopy(_)) {
+        let is_kept_out = self.local.cluster_id.is_none() && why.unproven_member().is_some();
+        if is_kept_out || matches!(why, HangUp::OldCopy(_)) {
             self.refusal = Some(why.clone());
             self.changes += 1;
         }

@@ -25,7 +25,8 @@
 //!
 //! Limits: [`frame::PAYLOAD_LIMIT`], [`frame::UNGREETED_PAYLOAD_LIMIT`], [`SEND_LIMIT`], [`SEND_QUEUE_LIMIT`],
 //! [`CONNECTIONS_LIMIT`], [`hub::UNGREETED_LIMIT`], [`session::GREETING_TIMEOUT`], [`directory::PEERS_LIMIT`],
-//! [`directory::INCARNATIONS_LIMIT`], [`hub::DIALLED_LIMIT`], [`hub::LEARNED_LIMIT`], [`hub::FOREIGN_LIMIT`].
+//! [`directory::INCARNATIONS_LIMIT`], [`hub::DIALLED_LIMIT`], [`hub::LEARNED_LIMIT`], [`hub::FOREIGN_LIMIT`],
+//! [`gate::PROOFS_LIMIT`].
 
 /// Logs at a level that is known only when it runs.
 macro_rules! log_at {
@@ -46,6 +47,7 @@ pub mod directory;
 mod driver;
 mod foreign;
 pub mod frame;
+pub mod gate;
 pub mod greeting;
 mod hang_up;
 mod host_addr;

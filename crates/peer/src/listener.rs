@@ -134,9 +134,14 @@ async fn serve(
     let mut on_greeted = |_| locked(&strangers).greeted(ip);
     let side = Side::Accepted;
     let ended = match Transport::accept(&shared, stream).await {
-        Ok(Transport { reader, writer }) => {
+        Ok(Transport {
+            reader,
+            writer,
+            has_certificate,
+        }) => {
             let remote = Remote {
                 address: Some(remote),
+                has_certificate,
                 ..Remote::default()
             };
             connection::run(&shared, reader, writer, side, remote, &mut on_greeted).await

@@ -23,8 +23,12 @@ use sha2::Sha256;
 
 use crate::directory::ConnectionId;
 use crate::frame::{self, Kind};
+use crate::gate::Gate;
 use crate::greeting::{Greeting, GreetingError, NONCE_LEN, Nonce, Side};
 use crate::hang_up::{HangUp, Refusal};
+
+/// The bytes of a proof.
+pub(crate) const PROOF_LEN: usize = 32;
 
 /// What all nodes of a cluster know and nobody else. It is not shown.
 #[derive(Clone)]
@@ -49,7 +53,12 @@ pub enum Usage {
 impl Secret {
     /// Of a text, which can be guessed if it is short.
     pub fn new(text: &str) -> Secret {
-        let key = Hmac::new_from_slice(text.as_bytes()).expect("a key of HMAC has any length");
+        Secret::of_bytes(text.as_bytes())
+    }
+
+    /// Of a key, or of the digest of a password.
+    pub fn of_bytes(bytes: &[u8]) -> Secret {
+        let key = Hmac::new_from_slice(bytes).expect("a key of HMAC has any length");
         Secret {
             key,
             other: None,
@@ -78,6 +87,20 @@ impl Secret {
         *bytes.first_chunk().expect("it is longer than a nonce")
     }
 
+    pub(crate) fn proof(&self, challenge: &Nonce, greeting: &[u8]) -> [u8; PROOF_LEN] {
+        self.mac(challenge, greeting).finalize().into_bytes().into()
+    }
+
+    pub(crate) fn is_proved_by<'p>(
+        &self,
+        challenge: &Nonce,
+        greeting: &[u8],
+        mut proofs: impl Iterator<Item = &'p [u8]>,
+    ) -> bool {
+        let expected = self.mac(challenge, greeting);
+        proofs.any(|proof| check(&expected, proof).is_ok())
+    }
+
     fn mac(&self, challenge: &Nonce, greeting: &[u8]) -> Hmac<Sha256> {
         let mut mac = self.key.clone();
         mac.update(challenge);
@@ -92,10 +115,11 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// One side's part in that, for one connection. Where there is no secret, greetings pass that know of none either.
+/// One side's part in that, for one connection. Where neither side uses a secret, the [`Gate`] decides.
 #[derive(Debug)]
 pub(crate) struct Guard {
     secret: Option<Secret>,
+    gate: Gate,
     /// The nonce of the other side, once it is known.
     theirs: Option<Nonce>,
     /// This side's greeting as it was sent.
@@ -105,8 +129,9 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    pub(crate) fn new(secret: Option<Secret>, side: Side) -> Guard {
+    pub(crate) fn new(secret: Option<Secret>, gate: Gate, side: Side) -> Guard {
         Guard {
+            gate,
             secret: secret.filter(|it| side == Side::Accepted || it.usage != Usage::Accepted),
             theirs: None,
             greeted: Vec::new(),
@@ -114,21 +139,29 @@ impl Guard {
         }
     }
 
+    /// After the handshake: whether the other side has proved the secret or a key.
+    pub(crate) fn is_proved(&self) -> bool {
+        self.secret.is_some() || self.gate.is_proved()
+    }
+
     /// Appends the greeting of this side, and the proof before it where the other waits for one.
     pub(crate) fn greet(&mut self, own: &Greeting, out: &mut Vec<u8>) {
         let mut own = own.clone();
         own.nonce.take_if(|_| self.secret.is_none());
+        if own.side == Side::Dialled && self.secret.is_none() {
+            own.stance.challenge = self.gate.challenge();
+        }
         self.greeted = own.encode();
         if own.side == Side::Accepted {
             self.prove(out);
+            self.gate.prove(&self.greeted, out);
         }
         frame::encode(out, Kind::GREETING, &self.greeted);
     }
 
     fn prove(&self, out: &mut Vec<u8>) {
         if let (Some(secret), Some(theirs)) = (&self.secret, &self.theirs) {
-            let proof = secret.mac(theirs, &self.greeted).finalize().into_bytes();
-            frame::encode(out, Kind::PROOF, &proof);
+            frame::encode(out, Kind::PROOF, &secret.proof(theirs, &self.greeted));
         }
     }
 
@@ -144,16 +177,11 @@ impl Guard {
         out: &mut Vec<u8>,
     ) -> Result<Option<Greeting>, HangUp> {
         let Some(secret) = &mut self.secret else {
-            let greeting = read_greeting(kind, payload)?;
-            return match greeting.nonce {
-                None => Ok(Some(greeting)),
-                Some(_) => Err(HangUp::Refused(Refusal::OneSecret)),
-            };
+            return self.gate.take_in(own, &self.greeted, kind, payload, out);
         };
         match (own.side, kind, self.theirs) {
             (Side::Dialled, Kind::CHALLENGE, None) => {
-                let nonce = payload.first_chunk::<NONCE_LEN>().copied();
-                self.theirs = Some(nonce.ok_or(HangUp::Protocol("challenge too short"))?);
+                self.theirs = Some(read_challenge(payload)?);
                 self.prove(out);
                 Ok(None)
             }
@@ -179,7 +207,7 @@ impl Guard {
                         return Err(HangUp::Refused(Refusal::OneSecret));
                     }
                     self.secret = None;
-                    return Ok(Some(greeting));
+                    return self.take_in(own, kind, payload, out);
                 };
                 let ours = own.nonce.as_ref().expect("who has a secret has a nonce");
                 if own.side == Side::Dialled {
@@ -203,7 +231,12 @@ fn check(expected: &Hmac<Sha256>, proof: &[u8]) -> Result<(), HangUp> {
     checked.map_err(|_| HangUp::Refused(Refusal::OtherSecret))
 }
 
-fn read_greeting(kind: Kind, payload: &[u8]) -> Result<Greeting, HangUp> {
+pub(crate) fn read_challenge(payload: &[u8]) -> Result<Nonce, HangUp> {
+    let nonce = payload.first_chunk::<NONCE_LEN>().copied();
+    nonce.ok_or(HangUp::Protocol("challenge too short"))
+}
+
+pub(crate) fn read_greeting(kind: Kind, payload: &[u8]) -> Result<Greeting, HangUp> {
     if kind != Kind::GREETING {
         return Err(HangUp::Protocol("message before the handshake"));
     }

@@ -2,7 +2,8 @@
 //! inputs for the owner and reasons to hang up come out.
 //!
 //! 1. The side that dialled sends its greeting.
-//! 2. The other judges it, after both have shown that they know the [`secret`](crate::secret), where there is one. It answers with its own greeting, or with a refusal, and hangs up. To itself
+//! 2. The other judges it, after both have shown that they know the [`secret`](crate::secret) or passed the [`gate`](crate::gate).
+//!    It answers with its own greeting, or with a refusal, and hangs up. To itself
 //!    and to a node of another cluster it shows its greeting before it hangs up, so that the dialling side learns whom it reached.
 //! 3. The side that dialled judges that in the same way. It is greeted now, and says so with its first ping.
 //!    With that the other is as well; until then it sends no payload, because a side that dialled may still
@@ -26,8 +27,9 @@ use base::{ClusterId, Moment};
 use crate::HostAddr;
 use crate::foreign::ForeignNode;
 use crate::frame::{self, Decoder, Kind, PAYLOAD_LIMIT, UNGREETED_PAYLOAD_LIMIT};
+use crate::gate::{Gate, Keys};
 use crate::greeting::{Greeting, Side};
-use crate::hang_up::{HangUp, Refusal};
+use crate::hang_up::{HangUp, Refusal, UNPROVEN};
 use crate::link::Link;
 use crate::message::{self, Goodbye, Introduction, Ping, Pong, Refused, Update};
 use crate::parts::Joiner;
@@ -103,6 +105,8 @@ pub struct Session {
     theirs: Option<ClusterId>,
     /// The other side's greeting, once it has passed [`Session::judge`].
     other: Option<Box<Greeting>>,
+    /// See [`Session::check_keys`].
+    is_tolerated: bool,
     last_heard: Duration,
     next_ping: Duration,
     sequence: u64,
@@ -126,16 +130,28 @@ impl Session {
         heartbeat: Duration,
         now: Moment,
     ) -> Session {
+        Session::guarded(own, secret, Gate::default(), heartbeat, now)
+    }
+
+    /// As [`Session::with_secret`]. A peer that is admitted without the secret must pass the gate.
+    pub fn guarded(
+        own: Greeting,
+        secret: Option<Secret>,
+        gate: Gate,
+        heartbeat: Duration,
+        now: Moment,
+    ) -> Session {
         assert_eq!(
             own.nonce.is_some(),
             secret.is_some(),
             "a nonce is for a secret"
         );
         let mut session = Session {
-            guard: Guard::new(secret, own.side),
+            guard: Guard::new(secret, gate, own.side),
             told: None,
             theirs: None,
             other: None,
+            is_tolerated: false,
             own,
             heartbeat,
             phase: Phase::Ungreeted {
@@ -200,10 +216,13 @@ impl Session {
             let (kind, payload) = (frame.kind, frame.payload);
             if kind == Kind::REFUSED {
                 let refused = Refused::decode(payload)?;
-                // A clone of the cluster knows later states of this node's id too, but at another address.
-                let member = self.other.take().filter(|it| it.stance.expects_member);
+                let member = self.other.take().filter(|it| it.cluster_id.is_some());
                 return Err(match member {
-                    Some(member) if refused.is_of_old_copy() => HangUp::OldCopy(member.advertised),
+                    // A clone of the cluster knows later states of this node's id too, but at another address.
+                    Some(it) if refused.is_of_old_copy() && it.stance.expects_member => {
+                        HangUp::OldCopy(it.advertised)
+                    }
+                    Some(it) if refused.code == UNPROVEN => HangUp::Unproven(it.advertised),
                     _ => HangUp::refused_by(refused),
                 });
             }
@@ -375,6 +394,19 @@ impl Session {
                 self.update();
             }
         }
+    }
+
+    /// Judges a peer that has proved nothing by the current keys: the cluster may have got a password since the handshake.
+    ///
+    /// # Errors
+    /// The reason to hang up.
+    pub fn check_keys(&mut self, keys: impl FnOnce() -> Keys) -> Result<(), HangUp> {
+        if let Some(peer) = &self.other
+            && !(self.is_tolerated || self.guard.is_proved())
+        {
+            self.is_tolerated = keys().tolerate(peer)?;
+        }
+        Ok(())
     }
 
     /// This node belongs to that cluster by now; the peer is told, at once or when it has greeted.

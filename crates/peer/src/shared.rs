@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::dialer;
 use crate::directory::{ConnectionId, Directory};
+use crate::gate::Keyring;
 use crate::greeting::{Greeting, Side};
 use crate::hang_up::HangUp;
 use crate::hub::{Effect, Hub};
@@ -33,6 +34,7 @@ use crate::transport::Tls;
 pub(crate) struct Shared {
     pub(crate) heartbeat: Duration,
     pub(crate) secret: Option<Secret>,
+    pub(crate) keyring: Option<Keyring>,
     pub(crate) tls: Option<Tls>,
     /// Where this node listens.
     pub(crate) bound: SocketAddr,
@@ -95,6 +97,7 @@ impl Shared {
         Shared {
             heartbeat: config.heartbeat,
             secret: config.secret,
+            keyring: config.keyring,
             tls: config.tls,
             bound,
             stop: watch::Sender::new(false),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use base::{ClusterId, Incarnation, Lineage, NodeId};
 
 use crate::HostAddr;
+use crate::gate::Keyring;
 use crate::secret::Secret;
 use crate::transport::Tls;
 
@@ -39,8 +40,10 @@ pub struct Config {
     pub hosts: Vec<HostAddr>,
     /// How often a peer is pinged. One that is silent for three of them and a second is hung up on.
     pub heartbeat: Duration,
-    /// What the nodes of the cluster know and nobody else; without one, whoever reaches the listener is a peer.
+    /// What the nodes of the cluster know and nobody else.
     pub secret: Option<Secret>,
+    /// For connections without the secret and without TLS. With `None`, whoever makes one is a peer.
+    pub keyring: Option<Keyring>,
     /// `None`: plaintext only.
     pub tls: Option<Tls>,
 }

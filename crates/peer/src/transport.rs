@@ -37,6 +37,8 @@ pub struct Tls {
 pub(crate) struct Transport {
     pub(crate) reader: Box<dyn AsyncRead + Unpin + Send>,
     pub(crate) writer: Box<dyn AsyncWrite + Unpin + Send>,
+    /// Whether it is TLS, whose handshake has verified the other side.
+    pub(crate) has_certificate: bool,
 }
 
 impl Transport {
@@ -49,6 +51,14 @@ impl Transport {
         Transport {
             reader: Box::new(reader),
             writer: Box::new(writer),
+            has_certificate: false,
+        }
+    }
+
+    fn of_tls(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Transport {
+        Transport {
+            has_certificate: true,
+            ..Transport::of(tokio::io::split(stream))
         }
     }
 
@@ -64,7 +74,7 @@ impl Transport {
         let stream = tokio::io::join(BufReader::with_capacity(READ_BYTES, reader), writer);
         let handshake = connector.connect(name, stream);
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
-        Ok(Transport::of(tokio::io::split(stream)))
+        Ok(Transport::of_tls(stream))
     }
 
     /// Meanwhile the connection counts towards [`UNGREETED_LIMIT`](crate::hub::UNGREETED_LIMIT), so that stalled handshakes
@@ -105,9 +115,7 @@ impl Transport {
         if tls::is_handshake(&head) {
             let (acceptor, _) = tls.certificates.for_peer();
             let stream = tokio::io::join(BufReader::with_capacity(READ_BYTES, reader), writer);
-            return Ok(Transport::of(tokio::io::split(
-                acceptor.accept(stream).await?,
-            )));
+            return Ok(Transport::of_tls(acceptor.accept(stream).await?));
         }
         if !tls.is_required {
             return Ok(Transport::of((reader, writer)));

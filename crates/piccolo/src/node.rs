@@ -129,7 +129,7 @@ pub(crate) fn run(
     );
 
     let runtime = new_runtime()?;
-    let (peer_config, local) =
+    let (mut peer_config, local) =
         peer_settings(&config, certificates, &identity, &node_name, peer_address);
     if config.standalone().is_none() {
         runtime.block_on(folder::refuse_copy(
@@ -187,6 +187,11 @@ pub(crate) fn run(
     );
     let links = links::to(&linked, warnings, stop.clone());
     let server = new_server(&config, facts, &store, client_ports.is_exposed, links);
+    peer_config.keyring = Some(security::peer_keyring(
+        &config,
+        server.clone(),
+        Arc::clone(&store),
+    ));
     let (end_cores, end) = watch::channel(false);
     let (admission, opened) = Admission::new(server.clone(), Arc::clone(&store));
     let history = web::History::start(server.clone()).context("cannot start sampling the load")?;
@@ -420,6 +425,9 @@ fn control_config(
         listens_first: listens_first(config, peer),
         places_libraries: config.redis.cluster_port.is_none(),
         seed: draw(),
+        key: runtime::ClusterKey {
+            bytes: security::random_key(),
+        },
     }
 }
 
@@ -450,6 +458,7 @@ fn peer_settings(
         hosts: config.discovery.hosts.clone(),
         heartbeat: config.cluster.heartbeat,
         secret: security::peer_secret(config),
+        keyring: None,
         tls: security::peer_tls(config, certificates),
     };
     let local = peer::LocalNode {

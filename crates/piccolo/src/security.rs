@@ -3,12 +3,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use peer::gate::{Keyring, Keys};
 use peer::secret::{Secret, Usage};
 use runtime::Store;
+use server::{Password, Server};
 use tls::{Certificates, ClientAuth};
 use tracing::warn;
 
 use crate::config::{Config, TlsMode};
+use crate::node::draw;
 
 const SHARED_CA: &str = "a client certificate can join the cluster as a node unless it is limited to clientAuth, because peers \
     trust the CA of clients: set tls.peer_ca_file to a separate CA, or set discovery.secret";
@@ -64,6 +67,30 @@ pub(crate) fn peer_secret(config: &Config) -> Option<Secret> {
     })
 }
 
+/// What authenticates nodes that use neither a secret nor TLS.
+pub(crate) fn peer_keyring(config: &Config, server: Server, store: Arc<Store>) -> Keyring {
+    let secret = |password: &Password| Secret::of_bytes(password.digest());
+    let configured = config.redis.password.as_ref();
+    let configured = configured.and_then(|it| Password::of(it.reveal().as_bytes()));
+    let keys = move || {
+        let (key, members) = store.members();
+        Keys {
+            passwords: (server.node_passwords()).map(|all| all.iter().map(secret).collect()),
+            configured: configured.as_ref().map(secret),
+            cluster: key.map(|it| Secret::of_bytes(&it.bytes)),
+            members,
+        }
+    };
+    Keyring {
+        seed: Secret::of_bytes(&random_key()),
+        keys: Arc::new(keys),
+    }
+}
+
+pub(crate) fn random_key() -> [u8; 16] {
+    (u128::from(draw()) << 64 | u128::from(draw())).to_le_bytes()
+}
+
 /// The `warnings` of `PICCOLO STATUS`. Except for missing passwords, they are about the node that answers.
 #[derive(Clone)]
 pub(crate) struct Warnings {
@@ -82,14 +109,16 @@ impl Warnings {
         store: Arc<Store>,
     ) -> Warnings {
         let has_secret = config.discovery.secret.is_some() && !config.discovery.accepts_no_secret();
-        let is_guarded = has_secret || config.discovery.tls == TlsMode::Required;
+        let is_guarded = has_secret
+            || config.discovery.tls == TlsMode::Required
+            || config.redis.password.is_some();
         let open_peer_port = (!peer.ip().is_loopback() && !is_guarded).then(|| {
             let advice = match config.discovery.secret {
                 Some(_) => "remove discovery.other_secret once all nodes have the secret",
                 None => "set discovery.secret, or discovery.tls = \"required\"",
             };
             format!(
-                "anyone who can reach the peer port {peer} can join the cluster and read its data: {advice}"
+                "anyone who can reach the peer port {peer} can join the cluster and read its data, unless it has a password: {advice}"
             )
         });
         let mut of_config = Vec::from_iter(open_peer_port);

@@ -47,7 +47,7 @@ pub use memory::defrag::{DefragSettings, DefragStats, Defragmenter};
 pub use memory::huge_pages::suspend_huge_pages;
 pub use memory::limit::{MemoryLimit, small_address_space};
 pub use memory::purge::Purges;
-pub use meta::{ClusterMap, Founder, TierStatus};
+pub use meta::{ClusterKey, ClusterMap, Founder, TierStatus};
 pub use metrics::{CrossShardStats, Histogram, METRICS, Metrics, SerialTimes};
 pub use node::startup::{Dirs, OpenError as DataError};
 pub use node::tiering::{self, Stats as TieringStats};

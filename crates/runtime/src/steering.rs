@@ -134,8 +134,8 @@ pub struct Steering {
 
 impl Steering {
     /// Takes what the node's folder says. Where the node belongs to a cluster and knows its map, the
-    /// shards are recovered before this returns, and started unless a sole voter must wait for other nodes; `on_failure` is called, by any thread, when the log can no
-    /// longer be written.
+    /// shards are recovered before this returns, and started unless a sole voter must wait for other nodes.
+    /// `on_failure` is called, by any thread, when the log can no longer be written.
     ///
     /// # Errors
     /// [`SteeringError`].
@@ -262,8 +262,11 @@ impl Steering {
         self.compare_clocks(peers);
         let hosts = peers.hosts().into_iter().map(host_view);
         self.hear(ControlInput::Hosts(hosts.collect()));
-        if let Some(HangUp::OldCopy(by)) = peers.take_refusal() {
+        let refusal = peers.take_refusal();
+        if let Some(HangUp::OldCopy(by)) = &refusal {
             self.hear(ControlInput::RefusedAsCopy(by.to_string()));
+        } else if let Some(member) = refusal.as_ref().and_then(HangUp::unproven_member) {
+            self.hear(ControlInput::Unproven(member.to_string()));
         }
         let foreign = peers.take_foreign();
         if !foreign.is_empty() {

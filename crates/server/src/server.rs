@@ -7,6 +7,7 @@ pub(crate) mod statistics;
 
 use std::sync::Arc;
 
+use coordinator::acl::Password;
 use runtime::{AdminCommand, Store};
 
 use crate::node::{Links, NodeFacts};
@@ -91,6 +92,11 @@ impl Server {
     /// Whether clients must authenticate.
     pub fn needs_password(&self) -> bool {
         self.shared.needs_password()
+    }
+
+    /// See [`Users::node_passwords`](coordinator::acl::Users::node_passwords).
+    pub fn node_passwords(&self) -> Option<Vec<Password>> {
+        self.shared.users.node_passwords()
     }
 
     /// Waits until the initial settings are stored, or the first attempt has failed, and the node knows whether it inherits a password.

@@ -26,6 +26,11 @@ impl Password {
         self.0.ct_eq(&digest).into()
     }
 
+    /// The digest itself.
+    pub fn digest(&self) -> &[u8; 32] {
+        &self.0
+    }
+
     /// As settings keep it.
     pub fn text(&self) -> String {
         let mut text = String::from("#");

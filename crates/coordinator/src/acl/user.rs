@@ -87,6 +87,13 @@ impl User {
         self.root.is_unrestricted()
     }
 
+    /// Its passwords, if it is enabled and may change users, and so can give itself every permission.
+    pub(super) fn admin_passwords(&self) -> Option<&[Password]> {
+        let spec = self.root.catalog().by_name(b"acl|setuser")?;
+        let is_admin = self.enabled && self.check(spec, &[b"acl", b"setuser", b"user"]).is_ok();
+        is_admin.then_some(&self.passwords)
+    }
+
     /// Whether one may be this user with that password.
     pub fn accepts(&self, password: &[u8]) -> bool {
         // All are looked at, so that the time tells no more than how many there are.

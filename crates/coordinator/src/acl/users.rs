@@ -9,7 +9,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use keyspace::Settings;
 
-use super::{Catalog, User};
+use super::{Catalog, Password, User};
 
 /// The user that each connection is at first.
 pub const DEFAULT: &str = "default";
@@ -113,6 +113,20 @@ impl Users {
     /// The default user, which is always there.
     pub fn default_user(&self) -> Arc<User> {
         Arc::clone(&self.read().all[DEFAULT])
+    }
+
+    /// The passwords that admit a new node, with the default user's first. A node gets all data, so only those of administrators count.
+    /// `None` if nodes need none: the default user is open, and no password gives more permissions.
+    pub fn node_passwords(&self) -> Option<Vec<Password>> {
+        let default = self.default_user();
+        if default.is_open() && default.admin_passwords().is_some() {
+            return None;
+        }
+        let all = self.all();
+        let others = all.iter().filter(|user| user.name() != DEFAULT);
+        let users = std::iter::once(&default).chain(others);
+        let passwords = users.filter_map(|user| user.admin_passwords()).flatten();
+        Some(Vec::from_iter(passwords.cloned())).filter(|it| !(default.is_open() && it.is_empty()))
     }
 
     /// All of them, by name.

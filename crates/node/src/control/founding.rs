@@ -9,7 +9,7 @@ use base::{ClusterId, Feature, NodeId};
 use meta::{ClusterMap, Founder};
 
 use super::action::Action;
-use super::input::{HostState, HostView};
+use super::input::{ControlConfig, HostState, HostView};
 use super::message::{Introduction, Message, Shape};
 use super::peers::Peer;
 use super::proposal::Proposal;
@@ -27,6 +27,8 @@ pub(super) struct Founding {
     declined: BTreeMap<NodeId, String>,
     /// When the proposal is sent again.
     pub(super) resend_at: Duration,
+    /// The last [`ControlInput::Unproven`](super::ControlInput::Unproven), and its time.
+    pub(super) unproven: Option<(String, Duration)>,
 }
 
 impl Founding {
@@ -37,6 +39,7 @@ impl Founding {
             accepted: BTreeSet::new(),
             declined: BTreeMap::new(),
             resend_at: Duration::ZERO,
+            unproven: None,
         }
     }
 
@@ -104,6 +107,17 @@ impl Control {
             return self.pursue(now, actions);
         }
         let clusters: Vec<ClusterId> = self.peers.clusters().into_iter().collect();
+        // This node may have lost its disk, and must not bootstrap in that cluster's place.
+        if let Some((member, at)) = &self.founding.unproven
+            && clusters.is_empty()
+            && now < *at + ControlConfig::LISTENING
+        {
+            let reason = format!(
+                "cannot join the cluster of {member}, whose password differs from this node's: set redis.password to the \
+                 cluster's password, or set the same discovery.secret on all nodes"
+            );
+            return self.tell_forming(reason, actions);
+        }
         match clusters[..] {
             [] => match self.founders(None) {
                 Ok(founders) if founders.len() == 1 && now < self.listens_until() => {
@@ -269,6 +283,7 @@ impl Control {
         if proposal.map.format().has(Feature::FirstFormat) {
             proposal.map.first_format = proposal.map.formats;
         }
+        proposal.map.key = proposal.map.lacks_key().then_some(self.config.key);
         self.agree(proposal, actions);
         self.pursue(now, actions);
     }

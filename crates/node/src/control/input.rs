@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use base::{ClusterId, Incarnation, NodeId};
-use meta::{ClusterMap, Founder, NodeStatus, Outcome, Rejected};
+use meta::{ClusterKey, ClusterMap, Founder, NodeStatus, Outcome, Rejected};
 use shard::{Refusal, Ticket};
 
 use super::admin::AdminCommand;
@@ -34,6 +34,8 @@ pub struct ControlConfig {
     pub places_libraries: bool,
     /// What ids are drawn from; another one at each start.
     pub seed: u64,
+    /// The key that this node gives to a cluster without one. Ids are public, so it does not derive from the seed.
+    pub key: ClusterKey,
 }
 
 impl ControlConfig {
@@ -109,6 +111,8 @@ pub enum ControlInput {
     Outdated(Vec<NodeId>),
     /// The member at that address has refused this node for the same reason.
     RefusedAsCopy(String),
+    /// This node has no cluster, and shares no password with the member of one at that address.
+    Unproven(String),
     /// What became of a [`ShardOrder::Change`](super::ShardOrder::Change).
     ChangeDone {
         /// The ticket of the order.

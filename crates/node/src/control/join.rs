@@ -91,6 +91,13 @@ impl Control {
         }
     }
 
+    /// Gives an upgraded cluster its key.
+    pub(super) fn add_key(&mut self, now: Duration, actions: &mut Vec<Action>) {
+        if self.leads_meta() && self.map.as_ref().is_some_and(ClusterMap::lacks_key) {
+            self.change(Change::SetKey(self.config.key), Purpose::Plan, now, actions);
+        }
+    }
+
     /// A node wants to be in the map, or another member passes on that it does.
     pub(super) fn hear_join(
         &mut self,

@@ -193,6 +193,8 @@ impl Control {
     fn send_positions(&self, to: NodeId, actions: &mut Vec<Action>) {
         if let Some(wait) = &self.copy_check.wait {
             self.send(to, &Message::Positions(wait.own.clone()), actions);
+            // A node that has lost its map reports nothing until it has one, and shard 0 may be waiting here.
+            self.send(to, &Message::Map(wait.map.clone()), actions);
         }
     }
 
@@ -302,8 +304,8 @@ impl Control {
     pub(super) fn bar_as_copy(&self, evidence: &str, actions: &mut Vec<Action>) {
         let why = format!(
             "this node's data directory is an old copy: {evidence}. Move that directory aside. If the other nodes have no quorum \
-             without this one, run `piccolo recover` on one of them. Then start this node again. Keep the directory: `piccolo import` \
-             reads any writes that only it has"
+             without this one, run `piccolo recover` on one of them. Then start this node with one of them in discovery.hosts. \
+             Keep the directory: `piccolo import` reads any writes that only it has"
         );
         self.bar(why, actions);
     }

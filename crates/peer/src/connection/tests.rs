@@ -31,6 +31,7 @@ fn shared() -> Arc<Shared> {
         hosts: Vec::new(),
         heartbeat: HEARTBEAT,
         secret: None,
+        keyring: None,
         tls: None,
     };
     let bound = std::net::SocketAddr::from(([127, 0, 0, 1], 1));

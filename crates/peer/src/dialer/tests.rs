@@ -14,6 +14,7 @@ async fn hosts(bound: SocketAddr, hosts: &[String]) -> Vec<HostState> {
         hosts: hosts.collect(),
         heartbeat: Config::DEFAULT_HEARTBEAT,
         secret: None,
+        keyring: None,
         tls: None,
     };
     let local = LocalNode {

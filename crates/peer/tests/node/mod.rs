@@ -94,6 +94,7 @@ impl Node {
                     hosts,
                     heartbeat: Config::DEFAULT_HEARTBEAT,
                     secret: plan.secret.map(peer::Secret::new),
+                    keyring: None,
                     tls: None,
                 };
                 let peers = peer::start(config, local, listener, on_event).expect("a valid node");

@@ -1,8 +1,9 @@
 //! The front ends' access to [`node::KnownSettings`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::{Format, SlotMap};
+use base::{Format, NodeId, SlotMap};
 use keyspace::Settings;
 
 use crate::store::Store;
@@ -16,6 +17,11 @@ impl Store {
     /// See [`node::KnownSettings::has_map`].
     pub fn knows_settings(&self) -> bool {
         self.known.has_map()
+    }
+
+    /// See [`node::KnownSettings::members`].
+    pub fn members(&self) -> (Option<meta::ClusterKey>, Arc<BTreeSet<NodeId>>) {
+        self.known.members()
     }
 
     /// The owners of the slots, as far as this node knows them.

@@ -51,6 +51,7 @@ fn connect(store: &Arc<Store>, listener: TcpListener, other: SocketAddr) -> (Pee
             hosts: vec![HostAddr::from(other)],
             heartbeat: Duration::from_millis(100),
             secret: None,
+            keyring: None,
             tls: None,
         },
         LocalNode {

@@ -174,6 +174,9 @@ impl Process {
                 _ => ControlConfig::LISTENING,
             },
             seed: chance.draw(),
+            key: meta::ClusterKey {
+                bytes: [home.machine.0 | 0x80; 16],
+            },
         };
         let known = Arc::default();
         let supervisor = Supervisor::open(
@@ -189,6 +192,7 @@ impl Process {
             hosts: settings.hosts.clone(),
             heartbeat: settings.heartbeat,
             secret: None,
+            keyring: None,
             tls: None,
         };
         let local = peer::LocalNode {

@@ -89,8 +89,8 @@ function nodeFaults(node, status) {
     ...aboutShards(flagged('forked').filter((shard) => !flagged('quarantined').includes(shard)), (list) => ({
       tone: 'bad',
       title: `${node.name} has stopped following ${list}`,
-      detail: 'It has writes that the leader has lost. Copy them into a new cluster with piccolo import --rescue, '
-        + 'move away every shard in which it votes, then restart it with an empty data directory.',
+      detail: 'It has writes that the leader has lost. Stop the leader if it still runs, move its data directory aside, '
+        + 'and run piccolo recover.',
     })),
   ];
 }

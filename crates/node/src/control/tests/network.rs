@@ -186,6 +186,7 @@ impl Network {
             listens_first: self.listens_first,
             places_libraries: true,
             seed: self.node(at).0 ^ self.machines[at].disk.incarnation,
+            key: meta::ClusterKey { bytes: [1; 16] },
         };
         let restored = self.machines[at].disk.restored();
         let control = Control::new(config, restored, self.moment()).unwrap();

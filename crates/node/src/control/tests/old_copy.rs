@@ -103,6 +103,15 @@ fn a_member_that_is_connected_is_awaited_for_longer() {
 }
 
 #[test]
+fn a_member_is_sent_the_map_without_which_it_cannot_report() {
+    let (mut member, _) = sole_voter(0, false);
+    let info = member.control.peers.get(OTHER).unwrap().info.clone();
+    member.hear(ControlInput::Greeted(info));
+    let bytes = Message::Map(member.map.clone()).encode();
+    assert!(member.actions.contains(&Action::Send { to: OTHER, bytes }));
+}
+
+#[test]
 fn a_newer_map_shows_an_old_copy_only_of_shard_0() {
     for (shard, expected) in [(0, "barred"), (1, "nothing")] {
         let (mut member, _) = sole_voter(shard, false);

@@ -95,6 +95,7 @@ impl Member {
             listens_first: Duration::ZERO,
             places_libraries: true,
             seed: 1,
+            key: meta::ClusterKey { bytes: [1; 16] },
         };
         let restored = Restored {
             cluster: Some(map.cluster),

@@ -300,6 +300,11 @@ impl World {
     /// As `piccolo recover --yes`, once the survivors have noticed the loss. Returns its last answer.
     fn recover(&mut self, rng: &mut Rng) -> Checked<Value> {
         self.run_for(Duration::from_secs(3))?;
+        // A sole voter that has restarted waits as long for the lost machines.
+        self.await_within(Duration::from_millis(500), |world| {
+            let is_up = world.sites.iter().any(|it| it.is_serving());
+            Ok((!is_up).then(|| "no survivor serves".into()))
+        })?;
         let (machine, mut lost, mut plan) = (self.any_machine(rng), None, Value::Null);
         self.await_within(RECOVERED_WITHIN, |world| {
             let answer = world.command(machine, AdminCommand::Recover(lost.clone()))?;
