@@ -6,7 +6,7 @@ import re
 import pytest
 
 from support.node import run
-from support.resp import ReplyError
+from support.resp import Closed, ReplyError
 from support.tiering import COLD, pipelined, segments, value
 from support.waiting import wait_until
 
@@ -53,6 +53,14 @@ def damage(node, key):
             file.write(bytes([value(key)[0] ^ 1]))
 
 
+def repair(node, key):
+    """Undoes `damage`, as if only the read had been bad."""
+    for path, offset in copies(node, value(key)[1:]):
+        with path.open("r+b") as file:
+            file.seek(offset - 1)
+            file.write(value(key)[:1])
+
+
 def start(make_cluster):
     cluster = make_cluster(3, cluster__shards=1)
     for node in cluster.nodes:
@@ -88,6 +96,64 @@ def test_a_sole_copy_names_a_damaged_key_and_keeps_running(make_node):
     node.start(**COLD)
     assert (call(node, "STRLEN", "key:0"), call(node, "GET", "key:1")) == (len(value(0)), value(1))
     assert (call(node, "SET", "key:0", "new"), call(node, "APPEND", "key:0", "er")) == ("OK", 5)
+
+
+ADD = "return redis.call('INCRBY', 'total', #redis.call('GET', 'key:0'))"
+DECLARED = [("EVAL", ADD, 2, "key:0", "total")]
+UNDECLARED = [("EVAL", ADD, 0)]
+TRANSACTION = [("MULTI",), ("INCRBY", "total", 2048), ("BITOP", "NOT", "copy", "key:0"), ("EXEC",)]
+
+
+def assert_stops(node):
+    assert node.wait() == 1
+    assert "a logged write needs a value that is damaged" in node.log_text()
+
+
+@pytest.mark.parametrize("is_last", [True, False], ids=["at the end of the log", "within it"])
+def test_a_sole_voter_does_not_start_without_an_acknowledged_write(make_node, is_last):
+    node = make_node(cluster__shards=1).start(**COLD)
+    spill([node])
+    assert call(node, *DECLARED[0]) == 2048
+    for _ in range(0 if is_last else 3):
+        call(node, "INCR", "later")
+    node.kill()
+    damage(node, 0)
+    assert_stops(node.spawn(**COLD))
+    repair(node, 0)
+    assert call(node.start(**COLD), "GET", "total") == b"2048"
+
+
+@pytest.mark.parametrize(
+    "calls", [DECLARED, TRANSACTION, [("APPEND", "key:0", "x")]], ids=["script", "transaction", "command"]
+)
+def test_a_write_that_a_bad_read_has_refused_is_never_applied(make_node, calls):
+    node = make_node(cluster__shards=1).start(**COLD)
+    spill([node])
+    damage(node, 0)
+    assert "is damaged on disk" in str(list(pipelined(node, calls))[-1])
+    assert call(node, "EXISTS", "total", "copy") == 0
+    repair(node, 0)
+    assert "damaged" not in str(list(pipelined(node, calls))[-1])
+    before = call(node, "MGET", "total", "key:0")
+    assert before in ([b"2048", value(0)], [None, value(0) + b"x"])
+    node.kill()
+    assert call(node.start(**COLD), "MGET", "total", "key:0") == before
+
+
+def test_a_logged_write_that_meets_damage_stops_a_sole_voter_until_it_is_skipped(make_node):
+    node = make_node(cluster__shards=1).start(**COLD)
+    spill([node])
+    damage(node, 0)
+    with pytest.raises((Closed, ConnectionError)):
+        call(node, *UNDECLARED[0])
+    assert_stops(node)
+    assert_stops(node.spawn(**COLD))
+    node.start("--set", "tiering.skip_damaged_writes=true", **COLD)
+    assert call(node, "MGET", "total", "key:1") == [None, value(1)]
+    assert "is damaged on disk" in str(attempt(node, *UNDECLARED[0]))
+    assert (call(node, "DEL", "key:0"), call(node, "SAVE")) == (1, "OK")
+    node.kill()
+    assert call(node.start(**COLD), "MGET", "total", "key:1") == [None, value(1)]
 
 
 @pytest.mark.parametrize("words", [("GET", "key:0"), ("APPEND", "key:0", "x")], ids=["read", "write"])
@@ -131,7 +197,7 @@ def test_a_value_that_all_replicas_have_lost_can_be_deleted(make_cluster):
     assert call(node, "MGET", "key:0", "key:1") == [None, value(1)]
 
 
-def test_a_standby_that_applied_a_failed_write_is_replaced_before_it_votes(make_cluster):
+def test_a_standby_never_applies_a_refused_write(make_cluster):
     cluster = make_cluster(2, founders=1, cluster__shards=1)
     for node in cluster.nodes:
         node.spawn(**COLD)
@@ -141,7 +207,22 @@ def test_a_standby_that_applied_a_failed_write_is_replaced_before_it_votes(make_
     damage(voter, 0)
     assert isinstance(attempt(voter, "BITOP", "NOT", "copy", "key:0"), ReplyError)
     call(voter, "DEL", "key:0")
+    wait_until(lambda: standby.read_local("EXISTS", "key:0") == 0, "the standby has applied the deletion")
+    assert standby.read_local("EXISTS", "copy") == 0
+
+
+def test_a_standby_that_applied_a_skipped_write_is_replaced_before_it_votes(make_cluster):
+    cluster = make_cluster(2, founders=1, cluster__shards=1)
+    for node in cluster.nodes:
+        node.spawn(**COLD)
+    cluster.wait_until_ok()
+    spill(cluster.nodes)
+    voter, standby = cluster.nodes
+    call(voter, "BITOP", "NOT", "copy", "key:0")
     wait_until(lambda: standby.read_local("EXISTS", "copy"), "the standby has applied the write")
+    voter.kill()
+    damage(voter, 0)
+    call(voter.start("--set", "tiering.skip_damaged_writes=true", **COLD), "DEL", "key:0")
     cluster.add().spawn(**COLD)
     cluster.wait_for(lambda now: len(voters(now)) == 3, "all vote", 120)
     assert standby.read_local("EXISTS", "copy") == 0

@@ -50,6 +50,8 @@ const LOG_RESERVE_BYTES: u64 = 1 << 30;
 pub struct Settings {
     /// The most that segments take; `None` turns tiering off.
     pub disk_limit_bytes: Option<u64>,
+    /// See [`shard::Recovery::skip_damaged_writes`].
+    pub skips_damaged_writes: bool,
     /// Smaller values stay in memory.
     pub min_bytes: usize,
     /// Whether everything spills as soon as possible, for tests.
@@ -68,6 +70,7 @@ impl Default for Settings {
     fn default() -> Settings {
         Settings {
             disk_limit_bytes: None,
+            skips_damaged_writes: false,
             min_bytes: 256,
             is_cold: false,
             memory_bytes: usize::MAX,

@@ -24,12 +24,14 @@
 //!   That is never guessed.
 
 mod catch_up;
+mod cold_writes;
 mod events;
 mod guests;
 mod hand_over;
 mod hot_keys;
 mod indexes;
 mod inputs;
+mod log_state;
 mod long_scripts;
 mod memory;
 mod orders;
@@ -65,6 +67,7 @@ use events::{Relay, Subscribers, Subscription};
 use guests::{Guests, is_guest};
 use hand_over::HandOver;
 pub use inputs::{FromPeer, Inputs, Leave, Order};
+use log_state::LogState;
 pub use long_scripts::BusyThreshold;
 use long_scripts::LongScripts;
 use outcomes::Outcomes;
@@ -124,6 +127,7 @@ pub struct Turn {
     /// Expired keys wait to be swept.
     sweeping: bool,
     memory: memory::Memory,
+    cold_writes: cold_writes::ColdWrites,
     /// What matters to data of the newest settings that this node knows.
     settings: Option<Arc<Settings>>,
     worker: Worker,
@@ -180,30 +184,6 @@ const UNAPPLIED_BYTES: usize = 256 << 20;
 /// Replicating entries of this size may take longer than a forwarding node waits in silence.
 const SLOW_REPLICATION_BYTES: usize = 4 << 20;
 
-/// Whether the log takes the shard's records.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum LogState {
-    Takes,
-    /// The disk is full. The records that it did not take wait in the effects, and with them all that
-    /// would come after.
-    Full,
-    /// It was damaged. The process is about to end; until then nothing moves.
-    Failed,
-}
-
-impl LogState {
-    /// Whether a leader may propose so many bytes: its own log has space for them, and so has a majority.
-    fn admits(
-        self,
-        bytes: usize,
-        priority: Priority,
-        shard: &Shard,
-        outside: &impl Outside,
-    ) -> bool {
-        self == LogState::Takes && outside.has_room(bytes, priority) && shard.others_take(priority)
-    }
-}
-
 /// A leader may have sent so much before it hears that a disk is full.
 const ON_ITS_WAY_BYTES: usize = 4 << 20;
 
@@ -224,6 +204,7 @@ impl Turn {
             log_state: LogState::Takes,
             sweeping: false,
             memory: memory::Memory::new(Arc::new(crate::NodeMemory::new(1)), config.shard),
+            cold_writes: cold_writes::ColdWrites::default(),
             settings: None,
             worker: Worker::Idle,
             scripts: LongScripts::default(),
@@ -467,6 +448,9 @@ impl Turn {
         if inputs.requests.is_empty() {
             self.held = None;
             self.memory.waits_since = None;
+            if tick {
+                self.cold_writes.release();
+            }
         }
         if !self.settle(tick, &mut clock, outside, out) {
             return false;
@@ -542,7 +526,8 @@ impl Turn {
     fn finish_job(&mut self, done: JobDone, outside: &mut impl Outside) {
         let shard = self.shard.as_mut().expect("a replica outlives its job");
         if done.is_open() {
-            return shard.hold_trial(done, &mut self.effects);
+            shard.hold_trial(done, &mut self.effects);
+            return self.log_state.check_replica(shard, outside);
         }
         self.worker = Worker::Done;
         outside.write_keyspace(|keyspace| shard.finish_job(done, keyspace, &mut self.effects));
@@ -565,7 +550,8 @@ impl Turn {
         if requests.is_empty() || self.must_wait(clock, outside) || self.holds(requests) {
             return false;
         }
-        if self.waits_for_script(requests) {
+        let holds = |shard| self.cold_writes.holds(shard, requests);
+        if self.waits_for_script(requests) || self.shard.as_ref().is_some_and(holds) {
             return false;
         }
         if self.memory.waits_since.is_some() {
@@ -613,7 +599,7 @@ impl Turn {
             .as_ref()
             .is_some_and(|it| it.awaits_values() || it.has_slow_reads());
         (self.memory).find_tiers(&self.config, self.shard.as_ref(), now);
-        let awaits_disk = is_fetching || self.memory.is_throttled();
+        let awaits_disk = is_fetching || self.cold_writes.is_fetching() || self.memory.is_throttled();
         if self.worker != Worker::Idle || awaits_disk || in_flight > SLOW_REPLICATION_BYTES {
             for node in self.guests.nodes() {
                 out.outbox.put_working(node, self.config.shard);
@@ -858,6 +844,10 @@ impl Turn {
                 if out.job.is_some() {
                     self.worker = Worker::Busy;
                     self.scripts.since = clock.now(outside).monotonic;
+                }
+                self.log_state.check_replica(shard, outside);
+                if self.log_state == LogState::Failed {
+                    return false;
                 }
                 routes.learn(shard, effects);
             }

@@ -199,6 +199,8 @@ pub(crate) struct Storage {
 pub(crate) struct Tiering {
     /// `None` turns tiering off.
     pub(crate) disk_limit: Option<ByteSize>,
+    /// Logged writes that need a damaged value fail in the replay, instead of the start.
+    pub(crate) skip_damaged_writes: bool,
 }
 
 /// When a write is forced to the disk.

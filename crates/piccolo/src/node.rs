@@ -237,11 +237,10 @@ pub(crate) fn run(
         let ticks = tokio::spawn(tick(Arc::clone(&store), config.cluster.heartbeat / 2));
         let steered = steering.run(peers.clone(), config.cluster.heartbeat);
         let (mut steered, mut failed) = (pin!(steered), pin!(failure_of(failure)));
-        let cannot_write = |failure| anyhow!("cannot write the log, so no more writes can be acknowledged: {failure}");
         let outcome = tokio::select! {
             outcome = live(&config, &store, &server, &helm, &client_ports, &admission, stop) => outcome,
             reason = &mut steered => Err(reason.into()),
-            failure = &mut failed => return Err(cannot_write(failure)),
+            failure = &mut failed => return Err(anyhow!(failure)),
         };
         // The last requests of clients still need ticks, and news of leaders.
         end_cores.send_replace(true);
@@ -253,7 +252,7 @@ pub(crate) fn run(
         let outcome = tokio::select! {
             answered = answered => outcome.and(answered),
             reason = steered, if outcome.is_ok() => Err(reason.into()),
-            failure = failed => Err(cannot_write(failure)),
+            failure = failed => Err(anyhow!(failure)),
         };
         ticks.abort();
         outcome

@@ -18,6 +18,7 @@ pub(crate) fn settings(config: &Config) -> Result<Settings> {
     let variable = |name| std::env::var(name).ok().filter(|it| !it.is_empty());
     let mut settings = Settings {
         disk_limit_bytes: config.tiering.disk_limit.map(|size| size.bytes()),
+        skips_damaged_writes: config.tiering.skip_damaged_writes,
         ..Settings::default()
     };
     match variable(TEST_MODE).as_deref() {

@@ -118,7 +118,10 @@ impl LogWriter {
 
     /// The log can no longer be written: nothing may be acknowledged from now on, and the process ends.
     pub(crate) fn fail(&self, failure: &WalError) {
-        (self.on_failure)(&failure.to_string());
+        (self.on_failure)(&match failure {
+            WalError::Apply { .. } => failure.to_string(),
+            _ => format!("cannot write the log, so no more writes can be acknowledged: {failure}"),
+        });
         self.has_failed.store(true, Ordering::Release);
         self.progressed.notify_waiters();
     }

@@ -40,6 +40,7 @@ pub struct Recovery {
     replayed: Replayed,
     effects: Effects,
     is_settled: bool,
+    skips_damaged_writes: bool,
 }
 
 /// Gets each slow entry of a replay, with the work that is left of it, and must call that once.
@@ -74,9 +75,11 @@ pub enum RecoveryError {
         /// The entry of the newest snapshot.
         found: u64,
     },
-    /// An I/O error has kept the only voter from replaying a write. If it passed, the old value would be served.
+    /// The only voter cannot apply a committed write, which may be acknowledged.
     #[error(
-        "an I/O error prevents the replay of a write ({0}); start again, or if the error stays, replace that file in `values` with a copy that has zeros for the unreadable blocks"
+        "a logged write needs a value that is damaged on disk ({0}), and the shard has no other voter. Start again if \
+         the error may have passed, or restore that file in `values` from a copy. Otherwise start once with \
+         `--set tiering.skip_damaged_writes=true`, which loses the writes that need the value; see docs/tiering.md"
     )]
     Unreadable(String),
     /// The replica was removed from this node.
@@ -109,6 +112,7 @@ impl Recovery {
             replayed: Replayed::default(),
             effects: Effects::default(),
             is_settled: false,
+            skips_damaged_writes: false,
         }
     }
 
@@ -243,13 +247,6 @@ impl Recovery {
             hard_state.vote = 0;
         }
         let leads = shard::is_sole_voter(self.log.membership(), self.config.replica);
-        let tier = &self.keyspace.tier;
-        if leads
-            && let Some((damage, store)) = tier.damage.as_ref().zip(tier.store.as_ref())
-            && store.counters().io_errors() > 0
-        {
-            return Err(RecoveryError::Unreadable(damage.cause.clone()));
-        }
         if leads {
             hard_state.term += 1;
             hard_state.vote = 0;
@@ -259,10 +256,15 @@ impl Recovery {
         Ok(leads.then_some(Body::HardState { term, vote, commit }))
     }
 
+    /// Sets whether the operator accepts that commands of this log fail if they need a damaged value.
+    pub fn skip_damaged_writes(&mut self, skips: bool) {
+        self.skips_damaged_writes = skips;
+    }
+
     /// The replica, once what [`Recovery::settle`] told is durable.
     ///
     /// # Errors
-    /// Those of [`Recovery::settle`], if that was not called.
+    /// Those of [`Recovery::settle`], if that was not called, and [`RecoveryError::Unreadable`].
     pub fn finish(mut self, now: Duration) -> Result<(Shard, ShardState), RecoveryError> {
         if !self.is_settled {
             self.settle()?;
@@ -270,13 +272,17 @@ impl Recovery {
         // What is not known to be committed may yet be, and then comes before all that is proposed.
         let tail = self.log.iter().filter_map(entry::stamp);
         let stamp = tail.fold(self.keyspace.stamp(), Timestamp::max);
-        let untold = self.untold();
+        let (untold, last_index) = (self.untold(), self.log.last());
         let mut shard = Shard::start(self.config, self.log, self.applied, stamp, self.map, now);
         shard.maxmemory = self.keyspace.eviction().limit_bytes;
         shard.note_untold(untold);
         shard.restore_terms(self.term_starts);
-        shard.note_replayed_damage(&mut self.keyspace, self.sound_index);
-        Ok((shard, self.keyspace))
+        let replay = (self.sound_index, last_index);
+        shard.note_replay(&mut self.keyspace, replay, self.skips_damaged_writes);
+        match shard.take_failure() {
+            Some(failure) => Err(failure),
+            None => Ok((shard, self.keyspace)),
+        }
     }
 
     /// The state after that entry, whether it is known to be committed or not.

@@ -3,9 +3,12 @@
 //! The trial applies the entry that would hold the script, with an undo log around all of it. If the script ends by itself, that entry
 //! is proposed, and the leader keeps the trial's changes once it is committed. In any other case it takes them back.
 //!
+//! A sole voter that knows of a damaged value tries other requests too, and refuses those that need it (ADR 61).
+//!
 //! Invariant: a trial that is kept leaves the state that applying its entry would leave, and any other leaves no trace.
 
 use commands::watch::Watch;
+use keyspace::tier::Damage;
 use keyspace::{Checkpoint, ShardState};
 
 use crate::apply::{Batch, UNLIMITED};
@@ -21,8 +24,11 @@ pub struct Trial {
     pub(crate) term: u64,
     /// A copy of the request, until it has run.
     pub(crate) request: Option<Request>,
-    /// The request is a script, and no transaction.
+    /// The only write of the request is a script.
     pub(crate) is_script: bool,
+    /// Damage refuses the request. Otherwise it quarantines the replica, and another one gets the request.
+    pub(crate) refuses_damage: bool,
+    pub(crate) damage: Option<Damage>,
     pub(crate) watch: Watch,
     /// Present while the keyspace holds the trial's changes.
     pub(crate) open: Option<Open>,
@@ -53,6 +59,10 @@ impl Trial {
             batch.run_commands(bytes, none, &mut { UNLIMITED }, keyspace, effects)
         };
         self.watch.over(run).expect("the allowance is unlimited");
+        if self.refuses_damage {
+            keyspace.tier.note_damage();
+            self.damage = keyspace.tier.damage.take();
+        }
         // The scripts of a transaction roll back one by one when its entry is applied, which one undo log cannot do.
         let is_faithful = self.is_script && !keyspace.has_skipped_eviction();
         self.had_no_effect = is_faithful && keyspace.wants_rollback();
@@ -61,7 +71,7 @@ impl Trial {
             checkpoint,
             data_bytes,
         });
-        if !is_faithful || self.had_no_effect {
+        if !is_faithful || self.had_no_effect || self.damage.is_some() {
             self.undo(keyspace);
         }
         JobDone(Done::Tried(self))

@@ -81,6 +81,15 @@ pub enum WalError {
         supported: u32,
     },
 
+    /// The caller cannot apply a committed entry. Stop the process.
+    #[error("shard {shard}: {source}")]
+    Apply {
+        /// The number of its shard.
+        shard: u32,
+        /// Why.
+        source: ReplayError,
+    },
+
     /// The caller's replay refused a record of an undamaged log. Refuse to start.
     #[error("{}, byte {offset}: the record cannot be replayed: {source}", path.display())]
     Replay {

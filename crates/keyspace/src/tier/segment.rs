@@ -34,7 +34,6 @@ pub struct Counters {
     pub(super) cold_keys: AtomicUsize,
     pub(super) loads: AtomicU64,
     damaged: AtomicU64,
-    io_errors: AtomicU64,
     pub(super) last_damage: Mutex<String>,
     /// That of the keyspace, to rebuild the tables of cold collections.
     pub(super) hash_seed: AtomicU64,
@@ -59,11 +58,6 @@ impl Counters {
     /// The reads that failed, or found a wrong checksum.
     pub fn damaged(&self) -> u64 {
         self.damaged.load(Relaxed)
-    }
-
-    /// The reads that the operating system has failed. Unlike damaged bytes, that may pass.
-    pub fn io_errors(&self) -> u64 {
-        self.io_errors.load(Relaxed)
     }
 
     /// The segment, the offset and the error of the last damaged value.
@@ -178,26 +172,17 @@ impl Extent {
             // A length from a snapshot must not allocate more than the segment holds.
             let last = u64::from(offset) + u64::from(self.len) - 1;
             (segment.file.read_at(&mut [0], last)).map_err(|it| {
-                io::Error::new(
-                    ErrorKind::InvalidData,
-                    self.note_damage(&self.note_error(&it)),
-                )
+                io::Error::new(ErrorKind::InvalidData, self.note_damage(&it.to_string()))
             })?;
         }
         let mut bytes = vec![0; self.size_bytes()];
         let cause = match segment.file.read_at(&mut bytes, offset.into()) {
             Ok(()) if xxh3_64(&bytes) == self.hash => return Ok(bytes),
             Ok(()) => "the checksum does not match".to_owned(),
-            Err(error) => self.note_error(&error),
+            Err(error) => error.to_string(),
         };
         let text = self.note_damage(&cause);
         Err(io::Error::new(ErrorKind::InvalidData, text))
-    }
-
-    fn note_error(&self, error: &io::Error) -> String {
-        let may_pass = error.kind() != ErrorKind::UnexpectedEof;
-        (self.segment.counters.io_errors).fetch_add(may_pass.into(), Relaxed);
-        error.to_string()
     }
 
     /// Counts it as damaged, and returns the description.

@@ -88,6 +88,7 @@ pub fn recover<D: Disk>(
             folder: dirs.log.display().to_string(),
         });
     }
+    let skips_damaged_writes = tiering.skips_damaged_writes;
     let fit = Fit::open(disk, dirs, tiering)?;
     let files = snapshots.list().map_err(OpenError::Snapshots)?;
     // They are sorted, so the last one of a replica is its newest.
@@ -163,6 +164,7 @@ pub fn recover<D: Disk>(
             }
             .encode(&mut terms);
         }
+        recovery.skip_damaged_writes(skips_damaged_writes);
         let finished = recovery.finish(now);
         let (mut shard, keyspace) = finished.map_err(|source| unfit(key, source))?;
         let snapshot = snapshot.map(|(meta, id, bytes)| {

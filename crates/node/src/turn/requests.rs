@@ -163,6 +163,15 @@ impl Turn {
                         return;
                     }
                 }
+                if let Some(shard) = self.shard.as_mut().filter(|it| it.must_screen_writes()) {
+                    let later = outside.read_keyspace(|state| {
+                        (self.cold_writes).screen(&mut writes, shard, state, &mut self.effects)
+                    });
+                    requests.splice(..0, later);
+                    if writes.is_empty() {
+                        return;
+                    }
+                }
                 if self.shard.as_mut().is_some_and(|it| it.announce(size)) {
                     requests.splice(..0, writes);
                     return;

@@ -55,6 +55,7 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("storage.segment_size", Kind::Text),
     ("storage.snapshot_every", Kind::Text),
     ("tiering.disk_limit", Kind::Text),
+    ("tiering.skip_damaged_writes", Kind::Bool),
     ("cluster.shards", Kind::Integer),
     ("cluster.replicas", Kind::Integer),
     ("cluster.heartbeat_ms", Kind::Integer),

@@ -3,20 +3,27 @@
 //! | found by | its state | with other voters | as the only voter |
 //! | --- | --- | --- | --- |
 //! | a read, compaction or the scrub | is still correct | it reports the damage, and is [retired](Shard::retire) when that is safe | it reports the damage |
-//! | a logged command | has diverged: the command failed only here | it is quarantined before anything is served | the failure is the result |
+//! | a logged command | has diverged: the command failed only here | it is quarantined before anything is served | the node [stops](Shard::take_failure) |
+//!
+//! The failure of a logged command never becomes its result (ADR 61), except after the operator has accepted that for a replay, or
+//! when all voters have failed before any could reply. A sole voter [screens](Shard::must_screen_writes) its writes, so it rarely stops.
 //!
 //! A diverged, quarantined replica takes no snapshot until its quarantine is durable, so a restart cannot make its state look correct.
 
 use std::collections::BTreeSet;
 
 use base::ReplicaId;
+use commands::Reply;
+use commands::blocking::{FINDS, Wait};
+use commands::cross::{Halt, is_batched};
 use keyspace::ShardState;
 use meta::DamageReport;
 
 use super::{Shard, is_sole_voter};
 use crate::effects::Effects;
 use crate::job::JobDone;
-use crate::request::Refusal;
+use crate::recovery::RecoveryError;
+use crate::request::{Refusal, Request, Response};
 
 /// At most this many different damaged values are reported.
 const REPORTED_MAX: usize = 256;
@@ -30,7 +37,14 @@ pub(super) struct Damaged {
     /// A logged command has failed only here, and the replica is quarantined.
     has_diverged: bool,
     is_quarantine_durable: bool,
-    /// One has failed while it was the only voter, and its learners were not replaced since.
+    /// The last entry that the log had at startup. It may have acknowledged all up to there.
+    replayed: u64,
+    /// The operator accepts that commands of those entries fail.
+    skips_replayed: bool,
+    /// One has failed without that consent, so the state must never become that of the shard.
+    has_lost_writes: bool,
+    failure: Option<RecoveryError>,
+    /// One was skipped while it was the only voter, and its learners were not replaced since.
     has_left_learners: bool,
     /// The result of a job that has met damage, until the quarantine is published.
     pub(super) held: Option<Box<JobDone>>,
@@ -69,23 +83,60 @@ impl Shard {
         }
     }
 
-    /// Follows up on the replay at startup.
-    pub(crate) fn note_replayed_damage(&mut self, state: &mut ShardState, sound_index: u64) {
+    /// Whether a write that needs a damaged value must be refused before it is logged, because no other replica could apply it.
+    #[inline]
+    pub fn must_screen_writes(&self) -> bool {
+        self.prefetch.is_on && is_sole_voter(self.membership(), self.config.replica)
+    }
+
+    /// Answers a request that needs a damaged value, and was not logged. A pipeline is divided, so that only that call gets `error`.
+    pub fn refuse_damaged(request: Request, error: Reply<'static>, effects: &mut Effects) {
+        let (Request { ticket, commands }, mut calls) = (request, 0);
+        commands.for_each(|command, _, args| {
+            let is_call = is_batched(command, args) || Wait::of(command, args).is_some();
+            calls += usize::from(is_call && command.id != FINDS.id);
+        });
+        let replies = match calls {
+            0 | 1 => vec![error; commands.len()],
+            _ => vec![Halt::Divide(calls / 2).reply()],
+        };
+        effects.responses.push(Response {
+            ticket,
+            outcome: Ok(replies),
+            commands,
+        });
+    }
+
+    /// Why this sole voter cannot apply its log. The process must end, and hand out no further effects.
+    #[inline]
+    pub fn take_failure(&mut self) -> Option<RecoveryError> {
+        self.damaged.failure.take()
+    }
+
+    /// Follows up on the replay at startup, of a log that ends with `last_index`.
+    pub(crate) fn note_replay(
+        &mut self,
+        state: &mut ShardState,
+        (sound_index, last_index): (u64, u64),
+        skips_damaged_writes: bool,
+    ) {
+        (self.damaged.replayed, self.damaged.skips_replayed) = (last_index, skips_damaged_writes);
+        self.follow_tier(state);
         if let Some(damage) = state.tier.damage.take() {
             self.report_damage(
-                damage.cause,
-                "; logged writes that need this value could not be replayed",
+                damage.cause.clone(),
+                "; logged writes that need this value could not be replayed, see docs/tiering.md",
             );
-            self.diverge(sound_index, &mut Effects::default());
+            self.diverge(sound_index, damage.cause, &mut Effects::default());
         }
     }
 
     /// A logged command has met damage.
     #[cold]
     pub(super) fn note_applied_damage(&mut self, cause: String, effects: &mut Effects) {
-        self.report_damage(cause, "");
+        self.report_damage(cause.clone(), "");
         let was_quarantined = self.is_quarantined;
-        self.diverge(self.applied, effects);
+        self.diverge(self.applied, cause, effects);
         if self.is_quarantined && !was_quarantined {
             for response in effects.responses.iter_mut().filter(|it| it.outcome.is_ok()) {
                 response.outcome = Err(Refusal::Uncertain);
@@ -93,14 +144,27 @@ impl Shard {
         }
     }
 
-    fn diverge(&mut self, sound_index: u64, effects: &mut Effects) {
-        if !is_sole_voter(self.membership(), self.config.replica) {
-            self.damaged.has_diverged = true;
-            if !self.is_quarantined {
-                self.quarantine_damaged(sound_index, effects);
-            }
-        } else {
-            self.damaged.has_left_learners = true;
+    fn diverge(&mut self, mut sound_index: u64, cause: String, effects: &mut Effects) {
+        let is_sole = is_sole_voter(self.membership(), self.config.replica);
+        let is_in_job = self.is_applying();
+        let damaged = &mut self.damaged;
+        let is_replay = sound_index + u64::from(is_in_job) <= damaged.replayed;
+        let is_skipped = is_replay && damaged.skips_replayed;
+        if is_sole && is_skipped {
+            (damaged.has_left_learners, damaged.reinstated_at) = (true, damaged.replayed);
+            return;
+        }
+        damaged.has_diverged = true;
+        if is_replay && !is_skipped {
+            // A voter outranks it only with all writes that it may have acknowledged.
+            (damaged.has_lost_writes, sound_index) = (true, damaged.replayed);
+        }
+        if is_sole {
+            damaged.failure = Some(RecoveryError::Unreadable(cause));
+        }
+        // The keyspace of a failed job is never returned, and a quarantine would outlast the restart.
+        if !(self.is_quarantined || is_sole && is_in_job) {
+            self.quarantine_damaged(sound_index, effects);
         }
     }
 
@@ -125,7 +189,10 @@ impl Shard {
     }
 
     pub(super) fn withholds_snapshots(&self) -> bool {
-        self.damaged.has_diverged && !self.damaged.is_quarantine_durable && !self.awaits_set_aside()
+        let damaged = &self.damaged;
+        damaged.has_diverged
+            && (!damaged.is_quarantine_durable || damaged.has_lost_writes)
+            && !self.awaits_set_aside()
     }
 
     /// Quarantines the replica so that it can be [reinstated](Shard::reinstate).
@@ -147,6 +214,7 @@ impl Shard {
         let is_covered = |id| id == self.config.replica || outranked.contains(&id);
         if self.damage().is_some_and(|it| it.sound_index > 0)
             && self.is_voter()
+            && !self.damaged.has_lost_writes
             && !(self.is_applying() || self.replicates() || self.has_forked())
             && self.membership().voters().all(|it| is_covered(it.replica))
         {

@@ -25,7 +25,7 @@ const GENERATION_TIME: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct Prefetch {
     /// Whether the state had a store at the last apply or tick.
-    is_on: bool,
+    pub(super) is_on: bool,
     /// The term in which `entries` were scanned. Another leader may replace them.
     term: u64,
     /// The next entries to apply.

@@ -88,7 +88,8 @@ impl Shard {
     /// set aside.
     pub fn wants_snapshot(&self) -> bool {
         self.is_leader() && self.raft.store().is_snapshot_wanted()
-            || self.is_leader() && self.snapshot_index() < self.damaged.reinstated_at
+            || self.is_leader()
+                && (self.snapshot_index() + 1..=self.applied).contains(&self.damaged.reinstated_at)
             || self.awaits_set_aside()
                 && self.applied == self.committed()
                 && !self.is_applying()

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use base::Moment;
-use commands::ScriptObserver;
-use commands::transaction::EXEC;
+use commands::cross::GUARD;
 use commands::watch::{KILLED, KILLED_TRANSACTION, Watch};
+use commands::{Reply, ScriptObserver, cost, damaged};
 use keyspace::Budget;
 
 use super::Shard;
@@ -66,8 +66,12 @@ impl Shard {
         // No undo log covers a correction.
         (header.slice_steps, header.corrects_time) = (0, false);
         let commands = &request.commands;
-        let mut is_script = true;
-        commands.for_each_write(|command, _, _| is_script &= command.id != EXEC.id);
+        let (mut scripts, mut writes) = (0, 0);
+        commands.for_each_write(|command, _, _| {
+            scripts += usize::from(cost::is_script(command));
+            writes += usize::from(command.id != GUARD.id);
+        });
+        let is_script = (scripts, writes) == (1, 1);
         let mut copy = commands.without_writes();
         // A transaction runs again, and its calls count then.
         if !is_script {
@@ -86,6 +90,8 @@ impl Shard {
                 commands: copy,
             }),
             is_script,
+            refuses_damage: self.must_screen_writes(),
+            damage: None,
             watch: self.watch.clone(),
             open: None,
             had_no_effect: false,
@@ -148,6 +154,13 @@ impl Shard {
             });
         } else if self.watch.is_abandoned() || !self.is_leader() || self.term() != trial.term {
             Self::refuse(vec![request], self.not_leader(), effects);
+        } else if let Some(damage) = trial.damage.take() {
+            let tried = trial.effects.responses.pop();
+            let reply = tried.and_then(|it| it.outcome.ok()?.pop());
+            // Only the command knows the key of a damaged part. A script may have returned an error of its own.
+            let own = reply.filter(|_| damage.key.is_none() && !trial.is_script);
+            let error = (own.filter(Reply::is_error)).unwrap_or_else(|| damaged(&damage, None));
+            Self::refuse_damaged(request, error, effects);
         } else if trial.had_no_effect {
             let tried = trial.effects.responses.pop().expect("the request has run");
             effects.responses.push(Response {

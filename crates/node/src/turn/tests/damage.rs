@@ -8,6 +8,12 @@ use super::cold_writes::{Tiered, all_types, request};
 use super::world::{At, ELECTION, replica_id};
 use crate::Order;
 
+/// Writes that read a value which cannot be fetched before they are proposed.
+const UNDECLARED: [&str; 2] = [
+    "eval redis.call('hset','h','b',2) 0",
+    "sort o get w_* store n",
+];
+
 fn status(it: &Tiered, at: At) -> ReplicaStatus {
     it.world.nodes[at].turn.status().unwrap()
 }
@@ -23,19 +29,24 @@ fn elect(it: &mut Tiered) {
 #[test]
 fn on_a_sole_copy_commands_name_the_key_and_change_nothing() {
     let dump = "keys *;get n;hgetall h;lrange l 0 -1;lrange q 0 -1;xrange x - +;xinfo groups x";
-    let before = Tiered::hot(1, &all_types()).run(dump);
+    let before = Tiered::hot(1, &(all_types() + "rpush o 1")).run(dump);
     for (calls, key) in [
         ("incr n", "n"),
         ("getdel n", "n"),
         ("get n;del none", "n"),
         ("multi;get n;del none", "n"),
+        ("eval redis.call('hset','h','b',2) 1 h", "h"),
         ("eval redis.call('hset','h','b',2) 0", "h"),
         ("sunionstore n s", "s"),
         ("blmove l o left left 0", "l"),
-        ("rpush o 1;sort o get w_* store n;del o", "w_1"),
+        ("sort o get w_* store n", "w_1"),
     ] {
         let mut it = Tiered::cold(1, &all_types());
         it.stores[0].damage_existing();
+        it.run("rpush o 1");
+        if UNDECLARED.contains(&calls) {
+            it.run("get m");
+        }
         let replies = format!("{:?}", it.run(calls));
         assert!(
             replies.contains(&format!("key '{key}' is damaged")),
@@ -51,6 +62,18 @@ fn on_a_sole_copy_commands_name_the_key_and_change_nothing() {
         it.run("del h q;set n 5;incr n"),
         [Reply::Integer(2), Reply::Ok, Reply::Integer(6)]
     );
+}
+
+#[test]
+fn a_sole_voter_stops_without_a_reply_if_a_logged_write_meets_damage() {
+    for calls in UNDECLARED {
+        let mut it = Tiered::cold(1, &all_types());
+        it.stores[0].damage_existing();
+        it.run("rpush o 1");
+        let ticket = it.ask(calls);
+        assert_eq!(it.world.nodes[0].outside.failures, 1, "{calls}");
+        assert!(it.world.answer(ticket).is_none(), "{calls}");
+    }
 }
 
 #[test]
@@ -137,12 +160,13 @@ fn a_command_that_meets_a_damaged_part_late_is_taken_back() {
     // Only the last part is in memory.
     it.run("lindex q -1");
     it.stores[0].damage_existing();
-    let replies = it.run("lrem q -9 a;llen q");
+    it.run("lindex q 0");
+    let replies = it.run("lrem q -9 a");
     assert!(
         format!("{:?}", replies[0]).contains("key 'q' is damaged"),
         "{replies:?}"
     );
-    assert_eq!(replies[1], Reply::Integer(602));
+    assert_eq!(it.run("llen q"), [Reply::Integer(602)]);
 }
 
 #[test]
