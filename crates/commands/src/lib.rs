@@ -82,6 +82,7 @@ pub use cross::reconcile;
 pub use datatypes::dump::file::{ExportedConfig, RdbFile};
 pub use datatypes::geo::with_one_destination;
 pub use datatypes::keys::{DB_OUT_OF_RANGE, keysizes, memory};
+pub use datatypes::vector_sets::sweep;
 pub use internal::{eviction, libraries, resize, settings};
 pub use local_reads::hangs_on_clock;
 pub use script::redis_version;

@@ -150,4 +150,9 @@ impl<O> Archive<O> {
             stranded: Mutex::default(),
         }
     }
+
+    /// The time between two points.
+    pub(crate) fn interval(&self) -> Duration {
+        self.schedule.interval
+    }
 }

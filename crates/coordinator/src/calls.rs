@@ -23,7 +23,7 @@ use crate::host::until;
 use crate::message::{Capture, Message, Pace, REFUSED};
 use crate::pubsub::Listeners;
 use crate::reads::remote;
-use crate::{replication, save};
+use crate::{erase, replication, save};
 
 const BROADCAST_TIMEOUT: Duration = Duration::from_secs(2);
 const RESEND_AFTER: Duration = Duration::from_millis(100);
@@ -371,6 +371,7 @@ impl Request {
                 replication::answer(host, sync, &shards).await
             }
             Some(Message::Save(targets)) => save::answer(host, &targets).await,
+            Some(Message::Erase(targets, earlier)) => erase::answer(host, targets, earlier).await,
             Some(Message::Batch(seed, client, commands)) => {
                 Batcher::arbitrate(host, (seed, client), None, commands).await
             }

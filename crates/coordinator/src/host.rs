@@ -11,7 +11,7 @@ use std::time::Duration;
 use base::{Clock, Db, Format, NodeId, ShardId, SlotMap};
 use commands::{Command, Reply};
 use keyspace::{Settings, ShardState, TransactionId};
-use node::{Fsync, Position, ReadView, SnapshotFailure};
+use node::{EraseError, EraseStep, Eraser, Fsync, Position, ReadView, SnapshotFailure};
 use shard::{Commands, Response, TermReport};
 
 use crate::calls::Endpoint;
@@ -213,6 +213,11 @@ pub trait NodeHost: Host + ReadHost {
     fn sync_log(&self) -> impl Future<Output = bool>;
     /// Takes a snapshot at or after the index that is applied now. Resolves to its index once it is durable.
     fn snapshot(&self, shard: ShardId) -> impl Future<Output = Result<u64, SnapshotFailure>>;
+    /// Runs [`Eraser::step`] on a thread that may block.
+    fn erase_step(
+        &self,
+        eraser: Eraser,
+    ) -> impl Future<Output = Result<(Eraser, EraseStep), EraseError>>;
 
     /// Runs a save, and records its outcome if this host keeps statistics.
     fn record_save<T, E>(

@@ -38,7 +38,7 @@ mod session;
 pub use admin::{libraries, pause, scripts, settings};
 pub use batch::{Batch, Pool};
 pub use cross::{Batcher, Contenders, Cut, Recovery, settle_stopped};
-pub use durability::{capture, replication, save};
+pub use durability::{capture, erase, replication, save};
 pub use host::{Event, Freshness, Host, NodeHost, Replicas, Timers, View};
 pub use reads::{idle_time, key_counts, read_index};
 pub use resize::{moves, reconcile};

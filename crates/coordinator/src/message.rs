@@ -31,6 +31,7 @@ const ARCHIVE: u8 = 37;
 const BATCH_WITH_RECEIPT: u8 = 38;
 const CATCH_UP: u8 = 39;
 const AWAIT_RECEIPTS: u8 = 40;
+const ERASE: u8 = 47;
 const SETTINGS: u8 = 64;
 const CLIENTS: u8 = 66;
 const KEY_COUNTS: u8 = 72;
@@ -62,7 +63,7 @@ impl Pace {
             ] => Pace::Blocking,
             [
                 POSITIONS | SAVE | BATCH | BATCH_WITH_RECEIPT | READ | ARCHIVE | CATCH_UP
-                | AWAIT_RECEIPTS,
+                | AWAIT_RECEIPTS | ERASE,
                 ..,
             ] => Pace::Task,
             _ => Pace::Inline,
@@ -89,6 +90,9 @@ pub enum Message<'m> {
     Positions(bool, BTreeSet<ShardId>),
     /// Take snapshots that reach these indexes, one per shard; format 2. Answer: [`encode_saved`].
     Save(Vec<u64>),
+    /// Erase what was deleted up to these indexes, one per shard, unless your answer would be this earlier one; format 5. Answer:
+    /// [`encode_erased`].
+    Erase(Vec<u64>, Vec<u64>),
     /// Report your terms in these shards, and the read indexes of those that you lead. Answer: [`crate::read_index::answer`].
     Terms(Vec<ShardId>),
     /// Run these commands in your next batch; format 3. A seed, the traced client plus 1 or 0, and their log encoding. The module
@@ -156,6 +160,7 @@ tagged!(Message<'a>, "call", {
     CATCH_UP => CatchUp,
     AWAIT_RECEIPTS => AwaitReceipts,
     41 => Terms(shards: Readable<Varint>),
+    ERASE => Erase(indexes: List, earlier: List),
     56 => Announce(announcement),
     57 => Referral(host: Mapped),
     58 => Listing(host: Mapped),
@@ -174,7 +179,7 @@ tagged!(Message<'a>, "call", {
     USAGE => Usage,
     91 => Spanning(usage),
     92 => Load(node, sample: Rest),
-}, records: POSITIONS | SAVE);
+}, records: POSITIONS | SAVE | ERASE);
 
 impl<'m> Message<'m> {
     /// The bytes to broadcast.
@@ -496,6 +501,24 @@ pub fn decode_saved(answer: &[u8]) -> Result<Vec<ShardId>, String> {
     error.is_empty().then_some(saved).ok_or(error)
 }
 
+/// The answer to [`Message::Erase`]: an error, which is empty for none, and the [result](node::EraseStep::Done).
+pub fn encode_erased(outcome: Result<Vec<u64>, String>) -> Vec<u8> {
+    Saved::encode(&match outcome {
+        Ok(origins) => (String::new(), origins),
+        Err(error) => (error, Vec::new()),
+    })
+}
+
+/// Reads such an answer.
+///
+/// # Errors
+/// The node's error, or why the answer is malformed.
+pub fn decode_erased(answer: &[u8]) -> Result<Vec<u64>, String> {
+    let decoded: Decoded<(String, _)> = Saved::decode(answer, "erase reply");
+    let (error, origins) = decoded.map_err(|error| error.to_string())?;
+    error.is_empty().then_some(origins).ok_or(error)
+}
+
 /// The events of one log entry, for a node without a replica: shard u32, index u64, and each [`Heard`]. They get no answer.
 pub fn encode_events<'e>(
     out: &mut Vec<u8>,
@@ -660,6 +683,7 @@ mod tests {
             Message::Load(NodeId(7), b"{}"),
             Message::Subscriptions(b"table"),
             Message::AwaitReceipts,
+            Message::Erase(vec![7, 8], vec![9]),
         ];
         check("calls", calls.map(|it| it.encode()), |bytes| {
             Some(Message::decode(bytes)?.encode())

@@ -35,7 +35,7 @@ pub mod streams;
 mod strings;
 #[cfg(test)]
 mod tests;
-mod vector_sets;
+pub mod vector_sets;
 
 use command::{Command, index};
 

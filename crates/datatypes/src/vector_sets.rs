@@ -2,6 +2,7 @@
 
 mod estimates;
 mod options;
+pub mod sweep;
 
 use std::cell::Cell;
 use std::ops::Bound;

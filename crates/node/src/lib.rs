@@ -5,6 +5,7 @@ mod archive;
 mod calls;
 mod control;
 pub mod dispatch;
+mod eraser;
 mod interest;
 mod lease;
 mod log;
@@ -33,6 +34,7 @@ pub use control::{
     ControlInput, HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder, TaskOutcome,
     Vitals,
 };
+pub use eraser::{EraseError, EraseStep, Eraser, Obstacle};
 pub use interest::{Interest, SharedInterest};
 pub use lease::{Lease, ReadView};
 pub use log::{DiskDelay, Fsync, LogCursor, LogLimits, LogStep, LogSync, NodeLog, Woken};

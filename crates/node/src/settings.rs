@@ -3,7 +3,7 @@
 //! Shard 0 decides them and the map brings them to all nodes. The node that changes them also sends them to the others at
 //! once. However they arrive, older ones never replace newer ones.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -37,6 +37,8 @@ pub struct KnownSettings {
     voters: Mutex<(u64, Vec<Vec<NodeId>>)>,
     /// The key and the nodes of that map.
     members: Mutex<(Option<ClusterKey>, Arc<BTreeSet<NodeId>>)>,
+    /// The names of those nodes.
+    names: Mutex<BTreeMap<NodeId, String>>,
 }
 
 const SHARD_BITS: u32 = u16::BITS;
@@ -74,6 +76,11 @@ impl KnownSettings {
         let mut voters = lock(&self.voters);
         if map.epoch > voters.0 || voters.1.is_empty() {
             *voters = (map.epoch, map.shard_ids().map(voters_of).collect());
+            *lock(&self.names) = map
+                .nodes
+                .iter()
+                .map(|(id, it)| (*id, it.name.clone()))
+                .collect();
             self.is_alone.store(map.nodes.len() == 1, Ordering::Release);
             *lock(&self.members) = (map.key, Arc::new(map.nodes.keys().copied().collect()));
         }
@@ -87,6 +94,11 @@ impl KnownSettings {
     /// Whether the cluster has no other node.
     pub fn is_alone(&self) -> bool {
         self.is_alone.load(Ordering::Acquire)
+    }
+
+    /// The nodes of the newest map, with their names.
+    pub fn names(&self) -> BTreeMap<NodeId, String> {
+        lock(&self.names).clone()
     }
 
     /// The nodes of a shard's voters in the newest map.

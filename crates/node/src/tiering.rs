@@ -16,11 +16,11 @@ mod scrubber;
 mod spiller;
 mod store;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind, Result};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use base::{Feature, Format, Rng, ShardId, lock};
 use keyspace::tier::{Segment, SegmentId, Segments, Store};
@@ -128,6 +128,8 @@ pub struct Tiering<D: Disk> {
     files: Mutex<BTreeMap<SegmentId, Arc<File<D>>>>,
     /// Keeps the deletion and the adoption of one id apart.
     naming: Mutex<()>,
+    /// Shared by the background tasks from when they take values out of a keyspace until they have written them.
+    moving: RwLock<()>,
     stores: Mutex<Vec<Weak<ReplicaStore<D>>>>,
     random: Mutex<Rng>,
     /// The counters that no live store holds.
@@ -136,6 +138,8 @@ pub struct Tiering<D: Disk> {
     /// Whether the next snapshots will free segments, and whether they are being written.
     has_garbage: AtomicBool,
     is_snapshotting: AtomicBool,
+    /// A segment could not be deleted.
+    has_undeleted: AtomicBool,
     /// The memory that the stores have last reported.
     used_bytes: AtomicUsize,
     target_bytes: AtomicUsize,
@@ -163,12 +167,14 @@ impl<D: Disk> Tiering<D> {
             io: Arc::new(Io::new(disk, dir, settings.hook.clone())),
             files: Mutex::default(),
             naming: Mutex::default(),
+            moving: RwLock::default(),
             stores: Mutex::default(),
             random: Mutex::new(Rng::new(settings.seed)),
             totals: Mutex::default(),
             has_format: false.into(),
             has_garbage: false.into(),
             is_snapshotting: false.into(),
+            has_undeleted: false.into(),
             used_bytes: 0.into(),
             target_bytes: 0.into(),
             ceiling_bytes: 0.into(),
@@ -258,6 +264,41 @@ impl<D: Disk> Tiering<D> {
         if let Some(file) = lock(&self.files).get(&id) {
             file.is_damaged.store(true, Relaxed);
         }
+    }
+
+    /// *Condemns* all segments: they get no more values, and their live ones are moved elsewhere. No other segment will ever hold
+    /// a value that is deleted by now.
+    pub(crate) fn condemn_all(&self) {
+        let _moving = self.moving.write();
+        for file in lock(&self.files).values() {
+            file.is_condemned.store(true, Relaxed);
+        }
+    }
+
+    /// Deletes the condemned segments that nothing names. Returns the shards whose snapshot files name the others.
+    ///
+    /// # Errors
+    /// Something else holds one. The number is the size of their live values.
+    pub(crate) fn collect_condemned(
+        &self,
+        snapshots: &Snapshots<D>,
+    ) -> std::result::Result<BTreeSet<ShardId>, u64> {
+        self.collect(snapshots);
+        // Another thread may be deleting some.
+        let _naming = lock(&self.naming);
+        let (files, pinned) = (lock(&self.files), snapshots.pinned_segments());
+        let condemned = files.iter().filter(|it| it.1.is_condemned.load(Relaxed));
+        let holder = |(id, file)| (*pinned.get(id)?).filter(|_| Arc::strong_count(file) == 1);
+        let holders = BTreeMap::from_iter(condemned.map(|it| (*it.0, holder(it))));
+        drop(files);
+        let shards: Option<BTreeSet<_>> = holders.values().copied().collect();
+        shards
+            .filter(|_| !self.has_undeleted.load(Relaxed))
+            .ok_or_else(|| {
+                let segments = self.stores().into_iter().flat_map(|it| it.segments());
+                let condemned = segments.filter(|it| holders.contains_key(&it.id()));
+                condemned.map(|it| it.live_bytes()).sum()
+            })
     }
 
     /// It does no I/O.
@@ -550,6 +591,7 @@ impl<D: Disk> Tiering<D> {
             let freed = file.bytes().min(self.copied_bytes.load(Relaxed));
             if let Err(error) = file.remove() {
                 warn!(%error, "cannot delete a value segment; the next start does it");
+                self.has_undeleted.store(true, Relaxed);
             }
             // Only this subtracts, under `naming`.
             self.copied_bytes.fetch_sub(freed, Relaxed);

@@ -599,7 +599,8 @@ impl Turn {
             .as_ref()
             .is_some_and(|it| it.awaits_values() || it.has_slow_reads());
         (self.memory).find_tiers(&self.config, self.shard.as_ref(), now);
-        let awaits_disk = is_fetching || self.cold_writes.is_fetching() || self.memory.is_throttled();
+        let awaits_disk =
+            is_fetching || self.cold_writes.is_fetching() || self.memory.is_throttled();
         if self.worker != Worker::Idle || awaits_disk || in_flight > SLOW_REPLICATION_BYTES {
             for node in self.guests.nodes() {
                 out.outbox.put_working(node, self.config.shard);

@@ -9,13 +9,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{Clock, Format, NodeId, ShardId, SlotMap};
+use base::{Clock, Format, Moment, NodeId, ShardId, SlotMap};
 use coordinator::calls::Endpoint;
 use coordinator::libraries::Repair;
 use coordinator::read_index::{ReadHost, ReadIndexes};
 use coordinator::{Batch, Batcher, Event, Freshness, Host, NodeHost, Recovery, Replicas, Timers};
 use keyspace::{Settings, ShardState};
-use node::{Fsync, Order, Position, SnapshotFailure};
+use node::{EraseError, EraseStep, Eraser, Fsync, Order, Position, SnapshotFailure};
 use shard::{Commands, Response, TermReport};
 
 use crate::cell::shared_keyspace::KeyspaceGuard;
@@ -270,6 +270,21 @@ impl NodeHost for Core {
         let threads = self.store().traffic.snapshots();
         let done = threads.ok_or(SnapshotFailure::NoReplica)?.request(shard);
         Ok(done.await.or(Err(SnapshotFailure::Stopping))??.id.index)
+    }
+
+    async fn erase_step(&self, mut eraser: Eraser) -> Result<(Eraser, EraseStep), EraseError> {
+        let store = Arc::clone(self.store());
+        let step = tokio::task::spawn_blocking(move || {
+            let parts = store.running().zip(store.traffic.snapshots());
+            let (running, threads) = parts.ok_or(SnapshotFailure::NoReplica)?;
+            let now = Moment {
+                wall: SystemClock.now(),
+                monotonic: SystemClock.monotonic(),
+            };
+            let step = eraser.step(now, (&running.tiering, &threads.files), &mut store.driver())?;
+            Ok((eraser, step))
+        });
+        step.await.or(Err(SnapshotFailure::Stopping))?
     }
 
     async fn record_save<T, E>(&self, save: impl Future<Output = Result<T, E>>) -> Result<T, E> {

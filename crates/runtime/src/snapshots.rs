@@ -58,6 +58,7 @@ pub(crate) struct SnapshotThreads {
     demands: Arc<Demands>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     pub(crate) transfers: TransferQueue,
+    pub(crate) files: Arc<Snapshots<RealDisk>>,
 }
 
 /// What the thread that makes snapshots is told.
@@ -174,7 +175,7 @@ impl SnapshotThreads {
         let (transfers, sender) = TransferQueue::start(Arc::clone(&store), Arc::clone(&snapshots))?;
         let demands: Arc<Demands> = Arc::default();
         let mut threads = tiering::start(&store, &snapshots, &demands)?;
-        let shared = Arc::clone(&demands);
+        let (shared, files) = (Arc::clone(&demands), Arc::clone(&snapshots));
         let maker = std::thread::Builder::new()
             .name("snapshots".into())
             .spawn(move || run(&store, &snapshots, policy, &shared))?;
@@ -183,6 +184,7 @@ impl SnapshotThreads {
             demands,
             threads: Mutex::new(threads),
             transfers,
+            files,
         })
     }
 

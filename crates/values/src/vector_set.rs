@@ -262,6 +262,11 @@ impl VectorSet {
         }
     }
 
+    /// See [`Linked::sweep`].
+    pub fn sweep(&mut self, distances: usize) -> bool {
+        self.linked.sweep(distances)
+    }
+
     /// Whether it is [sparse](Linked::is_sparse), and the copy of a compaction fits in that memory.
     pub fn compacts(&self, spare_bytes: usize) -> bool {
         self.linked.is_sparse() && crate::Value::data_bytes(self) / 2 <= spare_bytes

@@ -118,6 +118,23 @@ impl Linked {
         spent
     }
 
+    /// The removed vectors that it still holds.
+    pub fn removed(&self) -> usize {
+        self.graph.removed()
+    }
+
+    /// Sweeps for about so many distances, even if no sweep is due. Returns whether one has ended.
+    pub fn sweep(&mut self, distances: usize) -> bool {
+        let mut spent = 0;
+        while spent < distances && self.removed() > 0 {
+            spent += self.graph.sweep(&mut self.store);
+            if !self.graph.is_sweeping() {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Whether most ids are free and no sweep is due, so that a copy by [`Linked::adoptions`] would be as good and far smaller.
     pub fn is_sparse(&self) -> bool {
         self.store.free_ids() > 32 + self.ids() / 2 && self.graph.backlog() == 0

@@ -337,6 +337,19 @@ impl<D: Disk> Snapshots<D> {
         writer.finish().map(|_| dir.join(id.file_name()))
     }
 
+    /// Whether [`SET_ASIDE`] has any file.
+    ///
+    /// # Errors
+    /// [`SnapshotError::Io`].
+    pub fn has_set_aside(&self) -> Result<bool, SnapshotError> {
+        let dir = self.dir.with_file_name(SET_ASIDE);
+        match self.disk.list(&dir) {
+            Ok(names) => Ok(!names.is_empty()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(SnapshotError::io("list", &dir, error)),
+        }
+    }
+
     /// Removes this replica's snapshots below `keep.index`.
     ///
     /// # Errors

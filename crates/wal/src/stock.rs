@@ -57,6 +57,8 @@ pub(crate) struct Stock<D: Disk> {
     left_free: AtomicU64,
     /// Where the oldest segment begins that is needed.
     oldest_start: AtomicU64,
+    /// The segments before this one may hold erased data, so their files are not reused.
+    first_clean: AtomicU64,
 }
 
 struct Shelf<D: Disk> {
@@ -113,6 +115,7 @@ impl<D: Disk> Stock<D> {
             is_small: AtomicBool::new(is_small),
             left_free: AtomicU64::new(0),
             oldest_start: AtomicU64::new(0),
+            first_clean: AtomicU64::new(0),
         }
     }
 
@@ -332,6 +335,28 @@ impl<D: Disk> Stock<D> {
         }
     }
 
+    /// See [`RoomOnDisk::condemn_all`](crate::RoomOnDisk::condemn_all).
+    pub(crate) fn condemn_all(&self) -> Result<(), WalError> {
+        let mut shelf = lock(&self.shelf);
+        self.check()?;
+        self.unpark(&mut shelf, 0)?;
+        let spare = shelf.spare.as_ref();
+        if let Some(spare) = spare.filter(|it| it.header.recycled) {
+            let zeroed = spare.zero(HEADER_BYTES, spare.header.capacity);
+            self.guard(zeroed.and_then(|()| spare.sync()))?;
+        }
+        self.condemn_before(spare.map_or(shelf.next_sequence, |it| it.header.sequence));
+        Ok(())
+    }
+
+    pub(crate) fn condemn_before(&self, sequence: u64) {
+        self.first_clean.fetch_max(sequence, Ordering::AcqRel);
+    }
+
+    pub(crate) fn is_condemned(&self, segment: &SegmentHeader) -> bool {
+        segment.sequence < self.first_clean.load(Ordering::Acquire)
+    }
+
     /// How many files of retired segments may be kept. A snapshot retires many at once, and reusing them saves filling new ones
     /// with zeros, which writes each byte of the log twice.
     fn parked_limit(&self, shelf: &Shelf<D>) -> usize {
@@ -392,7 +417,9 @@ impl<D: Disk> Stock<D> {
         parked_limit: usize,
     ) -> Result<(), WalError> {
         let path = self.dir.join(file_name(segment.sequence));
-        let park = segment.capacity == self.segment_size && shelf.parked.len() < parked_limit;
+        let park = segment.capacity == self.segment_size
+            && shelf.parked.len() < parked_limit
+            && !self.is_condemned(&segment);
         if park {
             let parked = self.dir.join(parked_name(segment.sequence));
             self.disk

@@ -246,12 +246,7 @@ impl<D: Disk> Wal<D> {
         if self.offset + length > self.current.header.capacity {
             self.ledger.head(block);
             length = block.len() as u64 + bytes;
-            let taken = self.stock.take(segment::HEADER_BYTES + length)?;
-            if let Some(skipped) = taken.skipped {
-                let previous = self.turn(skipped);
-                self.write(&mut block.clone(), &[], previous)?;
-            }
-            previous = Some(self.turn(taken.segment));
+            previous = Some(self.begin_segment(block, bytes)?);
         }
         let start = self.current.position(self.offset);
         let end = LogPosition(start.0 + length);
@@ -271,6 +266,36 @@ impl<D: Disk> Wal<D> {
             }
         }
         self.write(block, &others, previous)
+    }
+
+    /// Begins a new segment if the one in use is [condemned](RoomOnDisk::condemn_all).
+    ///
+    /// # Errors
+    /// Those of [`Wal::append`].
+    pub fn leave_condemned(&mut self) -> Result<(), WalError> {
+        self.stock.check()?;
+        if !self.stock.is_condemned(&self.current.header) {
+            return Ok(());
+        }
+        let mut block = vec![0; block::HEADER_BYTES];
+        self.ledger.head(&mut block);
+        let previous = self.begin_segment(&block, 0)?;
+        self.write(&mut block, &[], previous)
+    }
+
+    /// Whether the log still has a condemned segment. The [`Upkeep`] removes the files of the others.
+    pub fn holds_condemned(&self) -> bool {
+        (self.stock).is_condemned(self.older.front().unwrap_or(&self.current.header))
+    }
+
+    /// Goes on in a segment with space for the block `head` and so many more bytes. Returns where the log ended before.
+    fn begin_segment(&mut self, head: &[u8], bytes: u64) -> Result<LogPosition, WalError> {
+        let taken = (self.stock).take(segment::HEADER_BYTES + head.len() as u64 + bytes)?;
+        if let Some(skipped) = taken.skipped {
+            let previous = self.turn(skipped);
+            self.write(&mut head.to_vec(), &[], previous)?;
+        }
+        Ok(self.turn(taken.segment))
     }
 
     /// Goes on in another segment; where the log ended before.
@@ -576,6 +601,15 @@ impl<D: Disk> RoomOnDisk<D> {
     /// Whether the next segment is prepared. It is not once the log has begun a new one.
     pub fn has_spare(&self) -> bool {
         self.0.spare_bytes() > 0
+    }
+
+    /// *Condemns* the segments that have records: their files are never reused. It also removes or zeroes the files that wait for
+    /// reuse, which may take as long as writing a segment.
+    ///
+    /// # Errors
+    /// [`WalError::Io`] poisons the log.
+    pub fn condemn_all(&self) -> Result<(), WalError> {
+        self.0.condemn_all()
     }
 
     /// Removes the files of retired segments that only a fast-growing log would reuse.

@@ -3,6 +3,7 @@
 use base::Db;
 use command::codec::{LogError, decode_with};
 use command::{Command, CommandId};
+use datatypes::vector_sets::sweep;
 
 use crate::blocking;
 use crate::internal::{eviction, import, libraries, resize, settings};
@@ -75,6 +76,8 @@ pub(crate) static INTERNAL: &[&Command] = &[
     &searching::SEARCH,
     &searching::DEFINITIONS,
     &searching::CURSOR,
+    &sweep::UNSWEPT,
+    &sweep::SWEEP,
 ];
 
 /// The command of that id that no table has.

@@ -44,14 +44,15 @@ struct Pass<D: Disk> {
 
 impl<D: Disk> Pass<D> {
     /// Returns whether it goes on; `None` while a job has the keyspace.
-    fn step(&mut self, room_bytes: u64, driver: &mut impl Keyspaces) -> Option<bool> {
-        let (store, shard) = (&*self.store, self.store.shard);
+    fn step(&mut self, tiering: &Tiering<D>, driver: &mut impl Keyspaces) -> Option<bool> {
+        let (store, shard, room_bytes) = (&*self.store, self.store.shard, tiering.measure_disk());
         if let Some(spill) = &mut self.written {
             let finished = driver.try_keyspace(shard, |state| {
                 belongs_to(store, state).then(|| spill.finish(state))
             })?;
             return Some(self.written.take().is_some_and(|it| !it.ends_pass) && finished.is_some());
         }
+        let _moving = tiering.moving.read();
         let planned = driver.try_keyspace(shard, |state| {
             belongs_to(store, state).then(|| Spill::relocate(state, &mut self.cursor))
         });
@@ -115,7 +116,7 @@ impl<D: Disk> Compactor<D> {
         let Some(mut pass) = self.passes.pop_front() else {
             return scrub_after.min(self.look_at - now);
         };
-        match pass.step(self.tiering.measure_disk(), driver) {
+        match pass.step(&self.tiering, driver) {
             Some(false) => self.end(pass, now, driver),
             goes_on => {
                 pass.is_blocked = goes_on.is_none();
@@ -216,7 +217,9 @@ impl<D: Disk> Compactor<D> {
         for (is_damaged, live, bytes, segment) in all {
             let is_sparse = live * 16 < bytes * sparse && moved <= live_sum / 4;
             let fits = moved + live <= room_bytes && (moved == 0 || moved + live <= reserved);
-            if fits && (is_damaged || is_sparse || bytes <= merged_bytes) {
+            let is_condemned =
+                (tiering.file(segment.id())).is_ok_and(|it| it.is_condemned.load(Relaxed));
+            if fits && (is_damaged || is_condemned || is_sparse || bytes <= merged_bytes) {
                 moved += live;
                 freed += bytes.saturating_sub(live);
                 retiring.push(segment);

@@ -27,6 +27,8 @@ pub(super) struct File<D: Disk> {
     /// Until it is closed.
     writer: Mutex<Option<D::File>>,
     pub(super) is_damaged: AtomicBool,
+    /// See [`Tiering::condemn_all`](super::Tiering::condemn_all).
+    pub(super) is_condemned: AtomicBool,
 }
 
 pub(super) fn provisional_path(dir: &Path, id: SegmentId) -> PathBuf {
@@ -49,6 +51,7 @@ impl<D: Disk> File<D> {
             checksum: 0.into(),
             writer: Mutex::new(None),
             is_damaged: false.into(),
+            is_condemned: false.into(),
         })
     }
 

@@ -152,6 +152,7 @@ impl<D: Disk> Spiller<D> {
         if (is_over || is_cold)
             && let Some(shard) = self.choose(now, writes)
         {
+            let _moving = tiering.moving.read();
             self.spill(shard, moment, writes, driver);
             return Ok(Duration::ZERO);
         }

@@ -57,6 +57,7 @@ impl<D: Disk> ReplicaStore<D> {
         // It is gone if all its values are.
         if let Some(Ok(file)) = head.map(|id| tiering.file(id)) {
             if file.bytes() < tiering.segment_bytes()
+                && !file.is_condemned.load(Relaxed)
                 && let Some(offset) = file.append(bytes)?
             {
                 return Ok((self.open(file.id)?, offset as u32));

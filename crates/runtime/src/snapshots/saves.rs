@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use base::{Clock, ShardId, Timestamp, lock};
+use coordinator::erase::erase;
 use coordinator::save::{SaveScope, save};
 use node::SnapshotFailure;
 use wal::SnapshotId;
@@ -28,6 +29,10 @@ pub struct SaveStatus {
     pub is_scheduled: bool,
     /// Whether the last save, or the last snapshot of some shard, failed.
     pub has_failed: bool,
+    /// How many of the rewrites that this node was asked for have erased on all nodes.
+    pub rewrites: u64,
+    /// Whether the last one has not.
+    pub has_rewrite_failed: bool,
     /// The applied log entries that no snapshot covers.
     pub unsaved_entries: u64,
 }
@@ -42,6 +47,8 @@ struct History {
     /// The requested saves that are running, and whether one of them runs in the background.
     running: usize,
     in_background: bool,
+    /// Whether the next one in the background erases first.
+    wants_rewrite: bool,
     /// The shards with a snapshot since `status.last_save`, and those whose last one failed.
     saved: BTreeSet<ShardId>,
     failing: BTreeSet<ShardId>,
@@ -125,15 +132,17 @@ impl Store {
         })
     }
 
-    /// Starts a save of the cluster. If one is running in the background, schedules one after it and returns false.
+    /// Starts a save of the cluster. If one is running in the background, schedules one after it and returns false. A *rewrite*
+    /// [erases](erase) first.
     ///
     /// # Panics
     /// If the node has no shards yet.
-    pub fn save_in_background(&self) -> bool {
+    pub fn save_in_background(&self, is_rewrite: bool) -> bool {
         fn history(store: &Store) -> MutexGuard<'_, History> {
             lock(&store.running().expect("the node has shards").saves.0)
         }
         let mut before = history(self);
+        before.wants_rewrite |= is_rewrite;
         if std::mem::replace(&mut before.in_background, true) {
             before.status.is_scheduled = true;
             return false;
@@ -142,6 +151,16 @@ impl Store {
         before.begin();
         self.spawn_on_core(async |core| {
             loop {
+                if std::mem::take(&mut history(core.store()).wants_rewrite) {
+                    let outcome = erase(core, || core.store().known.names()).await;
+                    match &outcome {
+                        Ok(()) => tracing::info!("erased the deleted data from the files of all nodes"),
+                        Err(error) => tracing::warn!(%error, "deleted data may be left in files; repeat BGREWRITEAOF"),
+                    }
+                    let status = &mut history(core.store()).status;
+                    status.rewrites += u64::from(outcome.is_ok());
+                    status.has_rewrite_failed = outcome.is_err();
+                }
                 if let Err(error) = save(core, SaveScope::Cluster).await {
                     tracing::warn!(%error, "the background save failed");
                 }

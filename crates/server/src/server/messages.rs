@@ -85,6 +85,7 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
         | Message::AwaitReceipts
         | Message::Positions(..)
         | Message::Save(_)
+        | Message::Erase(..)
         | Message::Terms(_)
         | Message::Batch(..)
         | Message::BatchWithReceipt(..)

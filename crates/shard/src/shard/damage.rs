@@ -3,7 +3,7 @@
 //! | found by | its state | with other voters | as the only voter |
 //! | --- | --- | --- | --- |
 //! | a read, compaction or the scrub | is still correct | it reports the damage, and is [retired](Shard::retire) when that is safe | it reports the damage |
-//! | a logged command | has diverged: the command failed only here | it is quarantined before anything is served | the node [stops](Shard::take_failure) |
+//! | a logged command | has diverged: the command failed only here | it is quarantined before anything is served | the node stops |
 //!
 //! The failure of a logged command never becomes its result (ADR 61), except after the operator has accepted that for a replay, or
 //! when all voters have failed before any could reply. A sole voter [screens](Shard::must_screen_writes) its writes, so it rarely stops.

@@ -23,7 +23,7 @@ use super::{Invariant, Violation, pubsub, violated};
 use crate::op::Words;
 
 /// The commands of the protocol that run no write of a client.
-const INTERNAL: [&str; 13] = [
+const INTERNAL: [&str; 14] = [
     "finds",
     "logged_ro",
     "batch-stage",
@@ -37,6 +37,7 @@ const INTERNAL: [&str; 13] = [
     "release",
     "resolve",
     "forget",
+    "vsweep",
 ];
 
 /// The log of a shard whose id was used before starts further than this after the end of the earlier one.

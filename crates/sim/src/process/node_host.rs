@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use base::{NodeId, ShardId};
+use base::{Moment, NodeId, ShardId, Timestamp};
 use coordinator::NodeHost;
 use coordinator::calls::Endpoint;
 use coordinator::capture::{FileId, Files};
 use coordinator::message::Capture;
 use coordinator::read_index::ReadIndexes;
-use node::{Fsync, PlainFile, Position, SnapshotFailure};
+use node::{EraseError, EraseStep, Eraser, Fsync, PlainFile, Position, SnapshotFailure};
 use wal::testing::MemDisk;
 
 use super::Process;
@@ -172,6 +172,25 @@ impl NodeHost for Port {
         });
         let slot = slot.await.ok_or(SnapshotFailure::NoReplica)?;
         self.filled(slot).await.map(|(index, _)| index)
+    }
+
+    async fn erase_step(&self, eraser: Eraser) -> Result<(Eraser, EraseStep), EraseError> {
+        let mut eraser = Some(eraser);
+        self.on_process(move |process, scene, monotonic| {
+            let Some((tiering, files)) = process.tiering.clone().zip(process.snapshots.clone())
+            else {
+                return Some(Err(SnapshotFailure::NoReplica.into()));
+            };
+            // The thread would wait for the keyspace.
+            let is_free = !process.shards.values().any(|it| it.turn.is_applying());
+            let mut eraser = eraser.take_if(|_| is_free && process.doom.is_none())?;
+            let stamps = process.shards.values().map(|it| it.keyspace.stamp());
+            let wall = stamps.min().unwrap_or(Timestamp::ZERO);
+            let (now, driver) = (Moment { wall, monotonic }, &mut process.driver(scene));
+            let step = eraser.step(now, (&tiering, &files), driver);
+            Some(step.map(|step| (eraser, step)))
+        })
+        .await
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use base::ShardId;
 use coordinator::calls::Link;
 use coordinator::capture::{CaptureError, capture};
+use coordinator::erase::erase;
 use coordinator::message::Message;
 use coordinator::replication::Replication;
 use coordinator::save::{SaveScope, save};
@@ -42,7 +43,12 @@ impl Process {
         self.spawn(async move {
             match call {
                 NodeCall::Export => port.export(seed, before).await,
-                NodeCall::Save => port.save(before).await,
+                NodeCall::Save => {
+                    port.save(before).await;
+                    if seed.is_multiple_of(2) {
+                        port.erase().await;
+                    }
+                }
                 NodeCall::Wait { followers, on_disk } => {
                     port.wait_for(followers, on_disk, before).await;
                 }
@@ -107,6 +113,19 @@ impl Port {
             }
         })
         .await;
+    }
+
+    /// Only the other invariants judge it: no file that is needed may go.
+    async fn erase(&self) {
+        let members = || {
+            self.calls
+                .reachable()
+                .map(|it| (it, it.to_string()))
+                .collect()
+        };
+        let outcome = erase(self, members).await;
+        self.report(move |scene| scene.note(|| format!("an erasure ends with {outcome:?}")))
+            .await;
     }
 
     async fn wait_for(&self, followers: u8, on_disk: bool, before: Indexes) {

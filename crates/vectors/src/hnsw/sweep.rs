@@ -34,7 +34,11 @@ impl Hnsw {
         self.removed() > self.nodes - self.vacant.len()
     }
 
-    /// Takes one step, given a backlog. Returns its cost in distances, which is at least 1.
+    pub(crate) fn is_sweeping(&self) -> bool {
+        self.sweep.is_some()
+    }
+
+    /// Takes one step, given removed nodes. Returns its cost in distances, which is at least 1.
     pub(crate) fn sweep(&mut self, store: &mut Store) -> usize {
         let mut spent = 1;
         self.sweep = match self.sweep.unwrap_or(Sweep::Condemn) {

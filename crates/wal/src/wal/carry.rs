@@ -139,6 +139,7 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// Those of [`Wal::append`], and [`WalError`] where the log cannot be read.
     pub fn carry_over(&mut self, mut carry: Carry<D>) -> Result<bool, WalError> {
+        let is_condemned = self.stock.is_condemned(&carry.segments[0]);
         carry.segments = self.segments();
         carry.end = self.end;
         carry.read()?;
@@ -167,6 +168,9 @@ impl<D: Disk> Wal<D> {
             return Ok(false);
         }
         self.append([records.as_slice()])?;
+        if is_condemned {
+            self.stock.condemn_before(self.current.header.sequence + 1);
+        }
         Ok(true)
     }
 

@@ -43,6 +43,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             }
             in_background(
                 session.shared.store(),
+                false,
                 ["Background saving started", "Background saving scheduled"],
             )
         },
@@ -50,7 +51,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "bgrewriteaof",
-            summary: "Does the same as BGSAVE: a snapshot lets the log be compacted.",
+            summary: "Erases deleted data from the files of all nodes in the background; INFO persistence reports the result.",
             ..SAVING
         },
         run: |session, _| {
@@ -58,7 +59,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
                 "Background append only file rewriting started",
                 "Background append only file rewriting scheduled",
             ];
-            in_background(session.shared.store(), replies)
+            in_background(session.shared.store(), true, replies)
         },
     },
     SessionCommand {
@@ -113,11 +114,15 @@ fn cancel(store: &Store) -> Reply<'static> {
     })
 }
 
-fn in_background(store: &Store, [started, scheduled]: [&'static str; 2]) -> Reply<'static> {
+fn in_background(
+    store: &Store,
+    is_rewrite: bool,
+    [started, scheduled]: [&'static str; 2],
+) -> Reply<'static> {
     if store.shards() == 0 {
         return refusals::no_shards(&store.why_not());
     }
-    Reply::Simple(if store.save_in_background() {
+    Reply::Simple(if store.save_in_background(is_rewrite) {
         started
     } else {
         scheduled

@@ -180,7 +180,11 @@ pub(super) fn persistence(shared: &Shared, fields: &mut Fields) {
         u8::from(snapshot || running.is_some()),
     );
     fields.put("aof_rewrite_scheduled", u8::from(saves.is_scheduled));
-    fields.put("aof_last_bgrewrite_status", status(saves.has_failed));
+    fields.put(
+        "aof_last_bgrewrite_status",
+        status(saves.has_failed || saves.has_rewrite_failed),
+    );
+    fields.put("aof_rewrites", saves.rewrites);
     fields.put(
         "aof_last_write_status",
         status(shared.store().is_disk_full()),

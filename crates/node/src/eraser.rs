@@ -1,0 +1,274 @@
+//! Removes deleted data from all files of a node (ADR 61).
+//!
+//! 1. Each replica applies its log up to a target, and drops the expired keys and the transaction replies that it has by then.
+//! 2. All segments of the log and of cold values are *condemned*: nothing more is appended to them, and none is reused.
+//! 3. The [`Compactor`](crate::tiering::Compactor) moves the live values out of them.
+//! 4. New snapshots replace the old ones, and release the condemned segments.
+//!
+//! It is done when none of those files is left. It never removes a file that a follower, an export or the backup needs, but waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base::{Moment, ShardId, Timestamp};
+use keyspace::{ShardState, TransactionId};
+use shard::Shard;
+use thiserror::Error;
+use wal::{Disk, Pin, SET_ASIDE, Snapshots, WalError};
+
+use crate::SnapshotFailure;
+use crate::dispatch::Storage;
+use crate::tiering::Tiering;
+
+/// What an erasure waits for.
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+pub enum Obstacle {
+    /// A replica has not applied its target, or is receiving a snapshot.
+    #[error("its replica of shard {} is behind the leader; see PICCOLO STATUS", .0.0)]
+    Lag(ShardId),
+    /// A replica holds data beside its live keys.
+    #[error("shard {} still holds expired keys, the replies of a transaction or the keys of a moving slot", .0.0)]
+    Leftovers(ShardId),
+    /// Condemned value segments are in use.
+    #[error(
+        "its values on disk cannot be rewritten: an export or a transfer reads them, \
+         tiering.disk_limit is reached, or a file in `values` is damaged or cannot be deleted"
+    )]
+    Values,
+    /// An old snapshot is left.
+    #[error("it has an old snapshot of shard {}, whose replica is being replaced", .0.0)]
+    Snapshot(ShardId),
+    /// A condemned log segment is needed.
+    #[error("the continuous backup or a lagging follower still needs the log of shard {}", .0.0)]
+    Log(ShardId),
+    /// The log cannot leave its segment.
+    #[error("its disk has no space for a new log segment")]
+    Space,
+}
+
+/// Why deleted data may be left on a node.
+#[derive(Debug, Error)]
+pub enum EraseError {
+    /// It has made no progress within its timeout.
+    #[error(transparent)]
+    Stalled(Obstacle),
+    /// Only an operator removes those files.
+    #[error("`{SET_ASIDE}` in its data directory holds old snapshots; delete them")]
+    SetAside,
+    /// A file cannot be written or removed, or the node is stopping.
+    #[error(transparent)]
+    Failed(#[from] SnapshotFailure),
+}
+
+/// The result of [`Eraser::step`].
+#[derive(Debug)]
+pub enum EraseStep {
+    /// The next step is due after a short pause.
+    Wait,
+    /// It is due after a save of this shard.
+    Save(ShardId),
+    /// No deleted data is left. The numbers identify the replicas and the snapshots that they last received.
+    Done(Vec<u64>),
+}
+
+#[derive(Default)]
+struct Replica {
+    /// The transactions whose replies it had when it reached its target.
+    kept: Option<BTreeSet<TransactionId>>,
+    /// From this index on, its state holds no deleted data.
+    clean_index: Option<u64>,
+}
+
+/// An obstacle, with a number that changes while it is being overcome.
+type Waiting = (Obstacle, u64);
+
+/// See the module.
+pub struct Eraser {
+    targets: Vec<u64>,
+    /// The result of an earlier erasure with these targets, and after the first step that of this one.
+    origins: Vec<u64>,
+    timeout: Duration,
+    began: Option<Timestamp>,
+    replicas: BTreeMap<ShardId, Replica>,
+    has_condemned: bool,
+    waiting: Option<(Waiting, Duration)>,
+}
+
+impl Eraser {
+    /// Erases what was deleted up to these log indexes, one per shard. It does nothing if `earlier` is still the
+    /// [result](EraseStep::Done). It fails after `timeout` without progress.
+    pub fn new(targets: Vec<u64>, earlier: Vec<u64>, timeout: Duration) -> Eraser {
+        Eraser {
+            targets,
+            origins: earlier,
+            timeout,
+            began: None,
+            replicas: BTreeMap::new(),
+            has_condemned: false,
+            waiting: None,
+        }
+    }
+
+    /// Does what can be done now. It blocks.
+    ///
+    /// # Errors
+    /// [`EraseError`], which ends the erasure.
+    pub fn step<D: Disk>(
+        &mut self,
+        now: Moment,
+        (tiering, snapshots): (&Tiering<D>, &Snapshots<D>),
+        driver: &mut impl Storage<Disk = D>,
+    ) -> Result<EraseStep, EraseError> {
+        let present = origins(driver);
+        if present.is_empty() {
+            return Err(SnapshotFailure::NoReplica.into());
+        }
+        if self.began.is_none() && self.origins == present {
+            return Ok(EraseStep::Done(present));
+        }
+        if self.origins != present {
+            // A new state may come from a node that has not erased yet.
+            (self.origins, self.replicas, self.has_condemned) = (present, BTreeMap::new(), false);
+        }
+        let began = *self.began.get_or_insert(now.wall);
+        if !self.has_condemned {
+            for shard in driver.shards() {
+                let target = self.targets.get(shard.0 as usize).copied().unwrap_or(0);
+                let replica = self.replicas.entry(shard).or_default();
+                let waiting = driver.between_turns(shard, |here, state| {
+                    replica.settle(here?, state, target, began)
+                });
+                if let Some(waiting) = waiting {
+                    return self.wait(waiting, now);
+                }
+            }
+            let room = driver.with_wal(|wal| wal.room_on_disk());
+            check_log(room.condemn_all(), driver)?;
+            tiering.condemn_all();
+            self.has_condemned = true;
+        }
+        let has_left = check_log(driver.with_wal(wal::Wal::leave_condemned), driver)?;
+        check_log(driver.sync_log(), driver)?;
+        let (upkeep, holds_condemned, pin) =
+            driver.with_wal(|wal| (wal.upkeep(), wal.holds_condemned(), wal.pinned()));
+        check_log(upkeep.map_or(Ok(()), wal::Upkeep::run), driver)?;
+        let pin = pin.filter(|_| holds_condemned);
+
+        let pinning = match tiering.collect_condemned(snapshots) {
+            Ok(pinning) => pinning,
+            Err(live_bytes) => return self.wait((Obstacle::Values, live_bytes), now),
+        };
+        let disk_failure = |error: wal::SnapshotError| SnapshotFailure::Disk(error.to_string());
+        let files = snapshots.list().map_err(disk_failure)?;
+        for shard in driver.shards() {
+            let clean_index = self.replicas.get(&shard).and_then(|it| it.clean_index);
+            let is_old = pinning.contains(&shard)
+                || (files.iter())
+                    .any(|it| it.shard == shard && clean_index.is_none_or(|at| it.index < at));
+            let pin = pin.filter(|it| it.shard == shard && !it.has_snapshot);
+            if let Some(step) = self.replace_snapshot(shard, is_old, pin, now, driver)? {
+                return Ok(step);
+            }
+        }
+        match pin {
+            _ if !has_left => self.wait((Obstacle::Space, 0), now),
+            Some(pin) => self.wait((Obstacle::Log(pin.shard), pin.index), now),
+            // Its purge is not durable yet.
+            None if holds_condemned => self.wait((Obstacle::Space, 0), now),
+            None if snapshots.has_set_aside().map_err(disk_failure)? => Err(EraseError::SetAside),
+            None => Ok(EraseStep::Done(self.origins.clone())),
+        }
+    }
+
+    /// `None` unless the shard's snapshot `is_old`, or a new one would release the log.
+    fn replace_snapshot(
+        &mut self,
+        shard: ShardId,
+        is_old: bool,
+        pin: Option<Pin>,
+        now: Moment,
+        driver: &mut impl Storage,
+    ) -> Result<Option<EraseStep>, EraseError> {
+        if !is_old && pin.is_none() {
+            return Ok(None);
+        }
+        let indexes = driver.between_turns(shard, |here, _| {
+            Some((here?.snapshot_index(), here?.snapshot_meta()?.index))
+        });
+        let Some((saved, applied)) = indexes else {
+            return self.wait((Obstacle::Snapshot(shard), 0), now).map(Some);
+        };
+        if !is_old && pin.is_some_and(|it| applied < it.index) {
+            return self.wait((Obstacle::Lag(shard), applied), now).map(Some);
+        }
+        self.wait((Obstacle::Snapshot(shard), saved), now)?;
+        if saved == applied {
+            // A save would keep the file, which names the condemned segments.
+            driver.want_snapshot(shard);
+        }
+        Ok(Some(EraseStep::Save(shard)))
+    }
+
+    fn wait(&mut self, waiting: Waiting, now: Moment) -> Result<EraseStep, EraseError> {
+        self.waiting.take_if(|(before, _)| *before != waiting);
+        let (_, since) = *self.waiting.get_or_insert((waiting, now.monotonic));
+        match now.monotonic < since + self.timeout {
+            true => Ok(EraseStep::Wait),
+            false => Err(EraseError::Stalled(waiting.0)),
+        }
+    }
+}
+
+impl Replica {
+    /// `None` once neither its state nor the entries that it will append hold deleted data.
+    fn settle(
+        &mut self,
+        shard: &Shard,
+        state: &ShardState,
+        target: u64,
+        began: Timestamp,
+    ) -> Option<Waiting> {
+        let (id, applied) = (shard.id(), shard.applied());
+        let is_replaced = shard.incoming().is_some() || shard.is_installing() || !shard.has_state();
+        if applied < target || is_replaced {
+            return Some((Obstacle::Lag(id), applied.min(target)));
+        }
+        if self.clean_index.is_none() {
+            let replies = &state.kept_replies;
+            let kept = (self.kept).get_or_insert_with(|| replies.keys().copied().collect());
+            kept.retain(|id| replies.contains_key(id));
+            if state.can_sweep(began) {
+                let next = state.next_expiry().map_or(0, Timestamp::millis);
+                return Some((Obstacle::Leftovers(id), next));
+            }
+            if !kept.is_empty() || state.staging.bytes() > 0 {
+                let left = kept.len() + state.staging.bytes();
+                return Some((Obstacle::Leftovers(id), left as u64));
+            }
+        }
+        // A leader may apply an entry before it has written it.
+        let persisted = shard.persisted_index();
+        (persisted < *self.clean_index.get_or_insert(applied))
+            .then_some((Obstacle::Lag(id), persisted))
+    }
+}
+
+/// For each shard, its replica here and the index of the snapshot that it last received or started from.
+fn origins(driver: &mut impl Storage) -> Vec<u64> {
+    let origin = |here: &Shard| [here.replica().0, here.skipped().1];
+    let shards = driver.shards();
+    let of = |shard| driver.between_turns(shard, |here, _| here.map_or([0; 2], origin));
+    shards.into_iter().flat_map(of).collect()
+}
+
+/// Returns whether the log had the space for an operation. Any other failure ends the process.
+fn check_log(outcome: Result<(), WalError>, driver: &mut impl Storage) -> Result<bool, EraseError> {
+    match outcome {
+        Ok(()) => Ok(true),
+        Err(WalError::NoRoom { .. }) => Ok(false),
+        Err(failure) => {
+            driver.fail(&failure);
+            Err(SnapshotFailure::Stopping.into())
+        }
+    }
+}
