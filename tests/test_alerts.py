@@ -111,3 +111,11 @@ def test_a_full_slow_or_damaged_tier_alerts_even_from_the_first_scrape(assert_fi
         series[f'piccolo_tiering_read_duration_seconds_bucket{{le="{bound}"}}'] = f"0+{reads}x10"
     for alert in ("PiccoloTieringDiskFull", "PiccoloSlowColdReads", "PiccoloValuesDamaged"):
         assert_firing(alert, series, [""] * fault)
+
+
+@pytest.mark.parametrize(("seconds", "fires"), [("2+0x10", 0), ("0+60x10", 1)])
+def test_a_silent_or_lagging_import_is_named_once(assert_firing, seconds, fires):
+    labels = f'{PRODUCTION},import="follow"'
+    for alert, metric in {"PiccoloImportSilent": "silence", "PiccoloImportBehind": "lag"}.items():
+        series = {f'piccolo_import_{metric}_seconds{{{labels},instance="{it}"}}': seconds for it in "ab"}
+        assert_firing(alert, series, [labels] * fires)

@@ -99,8 +99,6 @@ def test_a_node_keeps_the_load_of_one_without_http_that_has_died(make_cluster):
     cluster.start()
     its_id, connection = cluster.status(second)["node"], second.connect()
     connection.call("CONFIG", "SET", "maxmemory", "100mb")
-    connection.call("PICCOLO", "IMPORT", "test", "CLAIM", "token")
-    connection.call("PICCOLO", "IMPORT", "test", "APPLY", "token", 0, 1, "r", "position")
 
     def frames(query=""):
         return fetch(first, f"/dashboard/cluster{query}").json
@@ -115,12 +113,9 @@ def test_a_node_keeps_the_load_of_one_without_http_that_has_died(make_cluster):
     sample = frame["nodes"][its_id]
     assert sample["memory_limit"] == 100 << 20
     assert all(sample[name] > 0 for name in ("writes", "fsync", "cores", "resident_limit"))
-    assert 0 <= sample["import_idle"] < 30
 
-    connection.call("PICCOLO", "IMPORT", "test", "APPLY", "token", 1, 2, "e", "position")
     second.kill()
     wait_until(lambda: its_id not in frames("?seconds=0")[0]["nodes"], "the node has left the frames", 30, 0.1)
-    wait_until(lambda: [it["import_idle"] for it in frames()[-1]["nodes"].values()] == [None] * 2, "the import is over")
     assert frame in frames()
     assert all(it["time"] > frame["time"] for it in frames(f"?seconds=600&after={frame['time']}"))
     own = {"time": frame["time"], **frame["nodes"][cluster.status(first)["node"]]}

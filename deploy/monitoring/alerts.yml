@@ -134,6 +134,22 @@ groups:
         annotations:
           summary: "The continuous backup of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} reports an error. piccolo status shows it."
 
+      - alert: PiccoloImportSilent
+        expr: min by (namespace, job, import) (piccolo_import_silence_seconds) > 30
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The import {{ $labels.import }} into {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} has been silent for {{ $value | humanizeDuration }}, so its keys are stale."
+
+      - alert: PiccoloImportBehind
+        expr: min by (namespace, job, import) (piccolo_import_lag_seconds) > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The import {{ $labels.import }} into {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} is {{ $value | humanizeDuration }} behind its source."
+
       - alert: PiccoloSnapshotsFailing
         expr: redis_rdb_last_bgsave_status == 0 and on (namespace, job, instance) piccolo_node_info
         for: 10m

@@ -4,11 +4,14 @@
 //! of the source sees it. While an import runs, expired keys are invisible to clients but are not swept: the source may
 //! have extended them in writes that have not arrived yet.
 
+mod guards;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use base::varint::{self, VarintError};
 use base::{Db, DbSet, Feature, PerDb, Timestamp};
 
+pub(crate) use self::guards::Guards;
 use crate::ShardState;
 use crate::keyspace::Keyspace;
 
@@ -20,10 +23,12 @@ const REASONS_MAX: usize = 32;
 const TEXT_BYTES_MAX: usize = 200;
 /// An import remembers this many [`Gaps`]. The keys of earlier ones count as its own.
 const GAPS_MAX: usize = 1 << 16;
-/// Precedes the state of format 4, in place of the length of a name. No name is that long.
+/// Precedes the state of format 4, and again that of format 5, in place of the length of a name. No name is that long.
 const EXTENSION: u8 = 0x7f;
 
 const EVICTED: &[u8] = b"keys that the target evicted (see maxmemory)";
+const CONFLICTS: &[u8] =
+    b"keys that clients also wrote to at the target, so that they may differ (16 per shard are counted)";
 const EARLY_KEYS: &str =
     "keys that expired early because the target's clock is ahead of this machine's";
 const EARLY_FIELDS: &str =
@@ -46,6 +51,8 @@ pub struct Import {
     pub foreign: DbSet,
     /// By reason: how many commands were not applied, and the first one's key.
     pub refusals: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
+    /// Of its last batch, unless that has ended it; format 5.
+    pub progress: Option<ImportProgress>,
     /// The databases that it wrote to.
     written: DbSet,
     /// The shard's change counter at its start, and after its last batch.
@@ -56,7 +63,21 @@ pub struct Import {
     next_expiry: Option<Timestamp>,
 }
 
+/// What the last batch of an unfinished import has shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ImportProgress {
+    /// When it was applied.
+    pub at: Timestamp,
+    /// The age of the source's oldest write that was still to come, if the importer has reported it.
+    pub lag_millis: Option<u64>,
+}
+
 impl Import {
+    /// Whether a client has flushed a database that it wrote to.
+    fn is_flushed(&self, keyspace: &Keyspace) -> bool {
+        (self.written.iter()).any(|db| keyspace.versions.marks(db).1 != self.flushed[db])
+    }
+
     /// Counts a command that was not applied.
     pub fn refuse(&mut self, reason: &[u8], key: &[u8]) {
         let short = |text: &[u8]| text[..text.len().min(TEXT_BYTES_MAX)].to_vec();
@@ -77,6 +98,20 @@ impl Import {
         self.refusals.clear();
         self.is_stale = false;
         self.began = keyspace.versions.changes();
+    }
+
+    /// Before a batch: keeps, renews or drops the guard of this import. The conflicts of a dropped one become refusals.
+    pub fn guard(&mut self, keyspace: &mut Keyspace, name: &[u8], is_wanted: bool, restarts: bool) {
+        let (since, guards) = (keyspace.changes(), &mut keyspace.versions.guards);
+        if restarts {
+            guards.remove(name);
+        }
+        if is_wanted {
+            guards.arm(name, since);
+        } else {
+            (guards.conflicts(name).iter()).for_each(|key| self.refuse(CONFLICTS, key));
+            guards.remove(name);
+        }
     }
 
     /// The databases that others have written to since the last batch.
@@ -126,12 +161,13 @@ impl Imports {
     /// The import of that name, updated with what others did since it was stored; a new one if there is none.
     pub fn get(&self, name: &[u8], keyspace: &Keyspace) -> Import {
         let mut import = self.by_name.get(name).cloned().unwrap_or_default();
+        if import.is_flushed(keyspace) {
+            import.token.clear();
+            import.position.clear();
+            import.progress = None;
+        }
         for db in keyspace.versions.dbs() {
-            let (written, flushed) = keyspace.versions.marks(db);
-            if import.written.contains(db) && flushed != import.flushed[db] {
-                import.token.clear();
-                import.position.clear();
-            }
+            let (written, _) = keyspace.versions.marks(db);
             if keyspace.len(db) == 0 {
                 import.foreign.remove(db);
             } else if written > import.seen {
@@ -148,7 +184,7 @@ impl Imports {
         &mut self,
         name: &[u8],
         mut import: Import,
-        keyspace: &Keyspace,
+        keyspace: &mut Keyspace,
         before: u64,
     ) {
         for db in keyspace.versions.dbs() {
@@ -176,6 +212,48 @@ impl Imports {
             self.gaps.remove(&oldest);
         }
         self.by_name.insert(name.to_vec(), import);
+        (keyspace.versions.guards).follow(|name| Some(self.by_name.get(name)?.written));
+    }
+
+    /// A command of that import is about to use a key, which is a conflict if another client wrote it last.
+    pub fn note_use(keyspace: &mut Keyspace, name: &[u8], db: Db, key: &[u8]) {
+        if keyspace.versions.guards.is_armed()
+            && let Some(entry) = keyspace.live(db, key, Timestamp::ZERO)
+        {
+            let version = keyspace.versions.whole(entry.version());
+            keyspace.versions.guards.note_use(name, key, version);
+        }
+    }
+
+    /// The keys that both an import and another client wrote to, each after the reason under which it is listed.
+    pub fn conflicts<'k>(
+        keyspace: &'k Keyspace,
+        name: &[u8],
+    ) -> impl Iterator<Item = (&'static [u8], &'k [u8])> + use<'k> {
+        let keys = keyspace.versions.guards.conflicts(name).iter();
+        keys.map(|key| (CONFLICTS, &key[..]))
+    }
+
+    /// The name and progress of each unfinished import, and the number of its refusals and conflicts.
+    ///
+    /// One whose keys were flushed has the time zero. It is still listed, because a shard that had none of its keys cannot know that.
+    pub fn unfinished<'i>(
+        &'i self,
+        keyspace: &'i Keyspace,
+    ) -> impl Iterator<Item = (&'i [u8], ImportProgress, u64)> {
+        self.by_name.iter().filter_map(|(name, import)| {
+            let mut progress = import.progress?;
+            if import.is_flushed(keyspace) {
+                progress.at = Timestamp::ZERO;
+            }
+            let conflicts = keyspace.versions.guards.conflicts(name).len() as u64;
+            let counts = import.refusals.values().map(|(count, _)| *count);
+            Some((
+                &name[..],
+                progress,
+                counts.fold(conflicts, u64::saturating_add),
+            ))
+        })
     }
 
     /// Counts a live key that is about to be evicted; as a loss for a running import that was the last to write it.
@@ -210,14 +288,11 @@ impl Imports {
         }
     }
 
-    /// The number of commands that the most recently active import has left out.
-    pub fn refused(&self) -> u64 {
-        let last = self.by_name.values().max_by_key(|import| import.held_until);
-        last.map_or(0, |import| import.refusals.values().map(|it| it.0).sum())
-    }
-
     /// No importer can go on where it was. The position names the source, so newer formats keep it and mark it stale.
-    pub(crate) fn invalidate(&mut self, format: base::Format) {
+    pub(crate) fn invalidate(&mut self, keyspace: &mut Keyspace) {
+        let format = keyspace.logged_format;
+        // Keys arrive with the versions of another shard.
+        keyspace.versions.guards = Guards::default();
         self.evictions.moves += u64::from(format.has(Feature::ImportEvictions));
         for import in self.by_name.values_mut() {
             import.token.clear();
@@ -229,7 +304,7 @@ impl Imports {
     }
 
     /// Empty if there is nothing to keep. Numbers and lengths are varints.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self, guards: &Guards) -> Vec<u8> {
         let mut encoded = Vec::new();
         let out = &mut encoded;
         for (name, import) in &self.by_name {
@@ -261,7 +336,10 @@ impl Imports {
             }
         }
         let gaps = Vec::from_iter(self.gaps.iter().filter(|(_, gaps)| !gaps.is_empty()));
-        if self.evictions != Evictions::default() || !gaps.is_empty() {
+        let unfinished = (self.by_name.iter()).filter_map(|(name, it)| Some((name, it.progress?)));
+        let unfinished = Vec::from_iter(unfinished);
+        let has_format5 = !guards.is_empty() || !unfinished.is_empty();
+        if self.evictions != Evictions::default() || !gaps.is_empty() || has_format5 {
             out.push(EXTENSION);
             for number in [
                 self.evictions.count,
@@ -279,10 +357,19 @@ impl Imports {
                 varint::put(out, last);
             }
         }
+        if has_format5 {
+            out.push(EXTENSION);
+            guards.encode(out);
+        }
+        for (name, ImportProgress { at, lag_millis }) in unfinished {
+            varint::put_bytes(out, name);
+            varint::put(out, at.millis());
+            varint::put(out, lag_millis.map_or(0, |it| it.saturating_add(1)));
+        }
         encoded
     }
 
-    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Imports, VarintError> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Result<(Imports, Guards), VarintError> {
         let (bytes, mut imports) = (&mut bytes, Imports::default());
         let text = |bytes: &mut &[u8]| varint::take_bytes(bytes).map(<[u8]>::to_vec);
         while bytes.first().is_some_and(|byte| *byte != EXTENSION) {
@@ -317,13 +404,22 @@ impl Imports {
                 moves: varint::take(bytes)?,
             };
         }
-        while !bytes.is_empty() {
+        while bytes.first().is_some_and(|byte| *byte != EXTENSION) {
             let gaps = imports.gaps.entry(text(bytes)?).or_default();
             for _ in 0..varint::take(bytes)? {
                 gaps.push_back((varint::take(bytes)?, varint::take(bytes)?));
             }
         }
-        Ok(imports)
+        let guards = bytes.split_off_first().map(|_| Guards::decode(bytes));
+        let guards = guards.transpose()?.unwrap_or_default();
+        while !bytes.is_empty() {
+            let import = imports.by_name.entry(text(bytes)?).or_default();
+            import.progress = Some(ImportProgress {
+                at: Timestamp::from_millis(varint::take(bytes)?),
+                lag_millis: varint::take(bytes)?.checked_sub(1),
+            });
+        }
+        Ok((imports, guards))
     }
 }
 

@@ -50,7 +50,7 @@ pub use events::{
     ALL_CHANGED, CLIENT_EVENT, Class, Classes, Events, FieldNames, LOST, Notice, REPLICA_GONE,
     called_args, noticed_client,
 };
-pub use imports::{Evictions, Import, Imports};
+pub use imports::{Evictions, Import, ImportProgress, Imports};
 pub use keyspace::{Discarded, Keyspace};
 pub use locks::{
     Claim, Decision, Holder, KeyMark, Locks, Mode, RESERVED_BYTES_MAX, ShardLimit, TransactionId,

@@ -219,7 +219,7 @@ impl ShardState {
 
     fn change_owners(&mut self, slots: SlotMap) {
         // An import's position says which writes this shard has applied to the slots that it owned then.
-        self.imports.invalidate(self.keyspace.logged_format);
+        self.imports.invalidate(&mut self.keyspace);
         self.slots.set_map(slots);
     }
 

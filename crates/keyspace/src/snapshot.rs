@@ -466,7 +466,7 @@ impl ShardState {
             (VERSIONS, versions),
             (SETTINGS, self.settings.encoded().to_vec()),
             (SHARE, self.slots.encode()),
-            (IMPORTS, self.imports.encode()),
+            (IMPORTS, self.imports.encode(&self.versions.guards)),
             (MESSAGES, self.messages.encode()),
             (SET_BACK, self.encode_set_back()),
         ];

@@ -262,8 +262,10 @@ impl ShardState {
         act: impl FnOnce(&mut ShardState, &mut Import) -> R,
     ) -> R {
         let (mut import, before) = (self.imports.get(name, self), self.changes());
+        self.versions.guards.is_importing = true;
         let result = act(self, &mut import);
-        self.imports.store(name, import, &self.keyspace, before);
+        self.versions.guards.is_importing = false;
+        self.imports.store(name, import, &mut self.keyspace, before);
         result
     }
 

@@ -17,6 +17,7 @@ use base::{Db, Swaps};
 
 use self::edits::Edits;
 use crate::events::EventMark;
+use crate::imports::Guards;
 use crate::keyspace::{Discarded, Keyspace};
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Head, Item};
@@ -44,6 +45,8 @@ const LEAST_ALLOCATED_BYTES: usize = 64 << 20;
 pub(crate) struct Undo {
     /// Set while the log is open.
     events: Option<EventMark>,
+    /// As they were when it was opened, if they were armed.
+    guards: Option<Guards>,
     records: Vec<Record>,
     /// The last record for each [`Record::id`], once there are more than [`FEW_RECORDS`].
     index: HashMap<u64, usize, BuildHasherDefault<Prehashed>>,
@@ -294,7 +297,7 @@ impl Undo {
             self.index = HashMap::default();
         }
         (self.events, self.allocated_bytes, self.removed_bytes) = (None, 0, 0);
-        self.withheld_bytes = 0;
+        (self.withheld_bytes, self.guards) = (0, None);
         self.databases.take()
     }
 }
@@ -306,6 +309,8 @@ impl Keyspace {
     pub fn begin_undo(&mut self) {
         if !self.undo.is_open() {
             self.undo.events = Some(self.events.mark());
+            let guards = &self.versions.guards;
+            self.undo.guards = guards.is_armed().then(|| guards.clone());
         }
     }
 
@@ -411,6 +416,9 @@ impl Keyspace {
             return None;
         }
         self.events.rewind(self.undo.events?);
+        if let Some(guards) = self.undo.guards.take() {
+            self.versions.guards = guards;
+        }
         let discarded = self.undo.databases.take();
         let discarded = discarded.map(|all| self.restore_databases(*all));
         while let Some(record) = self.undo.records.pop() {

@@ -1,6 +1,6 @@
 //! Versions of keys: what tells whether a key is as it was, for WATCH and for the validation of transactions and reads.
 //!
-//! Each change of a key draws the next number of one counter. The entry carries its low 32 bits, so a key that is there
+//! Each change of a key draws a higher number from one counter. The entry carries its low 32 bits, so a key that is there
 //! is as it was if it still carries the same. A key that is absent carries nothing: for those, the highest version
 //! that was removed is kept, by a hash of the key, and for each database the highest that a flush took out. So what is
 //! said of an absent key errs in one direction alone: it may be taken for changed because another one was made and
@@ -22,6 +22,7 @@ mod change_times;
 use base::{Db, Feature, PerDb, Slot, SlotRange, Timestamp, varint};
 
 use self::change_times::ChangeTimes;
+use crate::imports::Guards;
 use crate::keyspace::Keyspace;
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Place;
@@ -97,6 +98,8 @@ pub(crate) struct Versions {
     swapped: PerDb<u64>,
     /// The highest version that earlier owners may have removed, for each block of slots; empty before the first arrive.
     inherited: Vec<u64>,
+    /// They decide whether an odd or an even number is drawn. Snapshots have them with the imports.
+    pub(crate) guards: Guards,
     /// Not part of the state.
     pub(crate) times: ChangeTimes,
 }
@@ -154,14 +157,23 @@ impl Versions {
 
     /// The version of a key of that database that changes now.
     pub(crate) fn draw(&mut self, db: Db) -> u32 {
-        self.changes += 1;
+        self.changes = self.guards.next_version(self.changes);
         self.written[db] = self.changes;
         self.changes as u32
     }
 
+    /// An entry is about to change or be removed.
+    #[inline(always)]
+    pub(crate) fn note_change(&mut self, db: Db, entry: Entry<'_>) {
+        if self.guards.is_armed() {
+            let version = self.whole(entry.version());
+            self.guards.note_change(db, entry.key(), version);
+        }
+    }
+
     /// The version that the next change will draw.
     pub(crate) fn next(&self) -> u32 {
-        (self.changes + 1) as u32
+        self.guards.next_version(self.changes) as u32
     }
 
     /// The last number that was drawn.
@@ -198,6 +210,7 @@ impl Versions {
 
     /// The databases of these numbers are swapped.
     pub(crate) fn note_swap(&mut self, one: Db, other: Db) {
+        self.guards.note_swap(one, other);
         self.changes += 1;
         self.times.note_change_of_all();
         for db in [one, other] {

@@ -92,6 +92,7 @@ impl Keyspace {
                 {
                     return None;
                 }
+                self.versions.note_change(db, entry);
                 let accessed = entry
                     .access()
                     .kept(self.eviction.policy.counts_uses(), self.stamp);
@@ -142,6 +143,7 @@ impl Keyspace {
             }
             Ok(spot) => {
                 let old = database.item(place, spot).occupied();
+                self.versions.note_change(db, old);
                 if !old.is_live(stamp) {
                     self.events.entry_expired(db, old, stamp);
                     self.events.new_key(db, key);
@@ -324,6 +326,7 @@ impl Keyspace {
         let database = &mut self.databases[db];
         let item = database.remove(self.hasher, place, spot);
         let removed = item.occupied().version();
+        self.versions.note_change(db, item.occupied());
         self.versions.note_removal(db, place.hash, removed);
         if let Some(snapshot) = &mut self.snapshot
             && snapshot.lacks(item.occupied())
@@ -501,6 +504,10 @@ impl Keyspace {
         spot: Spot,
         change: impl FnOnce(&mut Item, Option<&mut Edits>) -> R,
     ) -> R {
+        if self.versions.guards.is_armed() {
+            let entry = self.databases[db].item(place, spot).occupied();
+            self.versions.note_change(db, entry);
+        }
         let (stamp, version) = (self.stamp, self.versions.draw(db));
         self.rewrite(db, place, spot, |item, edits| {
             let result = change(item, edits);
@@ -591,6 +598,7 @@ impl Keyspace {
             self.events.replacing(db, item.key(), kind);
         }
         let version = item.occupied().version();
+        self.versions.note_change(db, item.occupied());
         self.versions.note_removal(db, place.hash, version);
         match self.undo.is_open() && self.undo.lacks(db, place.hash, item.key()) {
             true => self.undo.keep(db, place.hash, item),

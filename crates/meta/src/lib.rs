@@ -39,7 +39,7 @@ pub use resize::{
 };
 pub use slowness::{Resource, SlowNodes, Slowness, slowness_rank};
 pub use status::{
-    DamageReport, Indexing, LogEnd, NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus,
-    ShardTiers, TierDisk, TierStatus, TierUsage,
+    DamageReport, ImportStatus, Indexing, LogEnd, NodeStatus, ReplicaDigest, ReplicaProgress,
+    ReplicaStatus, ShardTiers, TierDisk, TierStatus, TierUsage,
 };
 pub use term_starts::TermStarts;

@@ -129,6 +129,21 @@ pub struct ReplicaStatus {
     pub damage: Option<DamageReport>,
     /// Format 4.
     pub indexing: Indexing,
+    /// The unfinished imports, if it leads; format 5.
+    pub imports: Vec<ImportStatus>,
+}
+
+/// An unfinished import, as one shard knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImportStatus {
+    /// As printable text.
+    pub name: String,
+    /// When its last batch was applied; zero if a client has flushed its keys.
+    pub reported_at: Timestamp,
+    /// The number of writes that were left out, and of keys that clients also wrote to.
+    pub refused: u64,
+    /// How far that batch was behind the source, if the importer knows.
+    pub lag_millis: Option<u64>,
 }
 
 /// Whether a replica could answer searches if it led.
@@ -254,6 +269,12 @@ layout!(DamageReport {
     sound_index,
     stale_learners
 });
+layout!(ImportStatus {
+    name,
+    reported_at,
+    refused,
+    lag_millis: Record<Optional>
+});
 layout!(ReplicaDigest { begin, end, value });
 layout!(ReplicaProgress {
     replica,
@@ -363,8 +384,10 @@ impl Layout<'_, ReplicaStatus> for Plain {
         <List>::put(&status.progress, out);
         <Optional>::put(&status.digest, out);
         Plain::put(&status.data_bytes, out);
-        let indexing =
-            Some(status.indexing).filter(|it| *it != Indexing::Done || status.damage.is_some());
+        // An empty report stands for none where imports follow.
+        let damage = (status.damage.clone())
+            .or_else(|| status.imports.first().map(|_| DamageReport::default()));
+        let indexing = Some(status.indexing).filter(|it| *it != Indexing::Done || damage.is_some());
         let end = status.end.or(indexing.map(|_| NO_END));
         if end.is_none() && status.term_starts == TermStarts::default() {
             return <Omitted<List>>::put(&status.keys_in_doubt, out);
@@ -373,7 +396,8 @@ impl Layout<'_, ReplicaStatus> for Plain {
         Plain::put(&status.term_starts, out);
         <Optional>::put(&end, out);
         <Optional>::put(&indexing, out);
-        <Optional>::put(&status.damage, out);
+        <Optional>::put(&damage, out);
+        <Omitted<List>>::put(&status.imports, out);
     }
 
     fn read(fields: &mut Fields<'_>, _: &'static str) -> Decoded<ReplicaStatus> {
@@ -401,7 +425,10 @@ impl Layout<'_, ReplicaStatus> for Plain {
                 *it != NO_END
             }),
             indexing: <Appended>::read(fields, "state of the indexes")?,
-            damage: <Optional>::read(fields, "damage")?,
+            damage: Option::filter(<Optional>::read(fields, "damage")?, |it| {
+                *it != DamageReport::default()
+            }),
+            imports: <Omitted<List>>::read(fields, "import")?,
             leads: has(LEADS),
             change_pending: has(CHANGE_PENDING),
             quarantined: has(QUARANTINED),

@@ -155,6 +155,12 @@ fn replica_status() -> impl Strategy<Value = ReplicaStatus> {
         forked: !flags.1,
         busy: flags.1,
         data_bytes: !indices.0,
+        imports: Vec::from_iter(leader.map(|it| meta::ImportStatus {
+            name: "follow".into(),
+            reported_at: base::Timestamp::from_millis(it.0),
+            refused: it.0 / 2,
+            lag_millis: it.0.checked_sub(u64::MAX / 2),
+        })),
         keys_in_doubt: Vec::from_iter(leader.map(|it| it.0.to_string())),
         term_starts: meta::TermStarts::default(),
         end: None,

@@ -190,6 +190,7 @@ fn statuses() {
             busy: has(0),
             data_bytes: 0x2f,
             keys_in_doubt: Vec::new(),
+            imports: Vec::new(),
             term_starts: meta::TermStarts::default(),
             end: None,
         }
@@ -219,10 +220,17 @@ fn statuses() {
         is_member: true,
     });
     leaderless.replicas[0].term_starts.note(0x44, 0x45);
+    let mut importing = busy.clone();
+    importing.replicas[0].imports = vec![meta::ImportStatus {
+        name: "i".into(),
+        reported_at: base::Timestamp::from_millis(0x51),
+        refused: 0x52,
+        lag_millis: Some(0x53),
+    }];
     let encode = |status: NodeStatus| written(|out| status.encode(out));
     check(
         "statuses",
-        [status, busy, leaderless].map(encode),
+        [status, busy, leaderless, importing].map(encode),
         |bytes| Some(encode(NodeStatus::decode_front(bytes).ok()?.0)),
     );
 }

@@ -80,6 +80,7 @@ mod founding;
 mod health;
 pub(crate) mod history;
 pub(crate) mod holds;
+pub(crate) mod imports;
 mod input;
 mod join;
 mod message;

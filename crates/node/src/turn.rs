@@ -60,6 +60,7 @@ use shard::{
 };
 use wal::WalError;
 
+use crate::control::imports::unfinished_imports;
 use crate::control::recovery::log_end;
 use crate::transfer::Wanted;
 use crate::wire::{Inquiry, WaitNews};
@@ -155,6 +156,8 @@ pub struct Turn {
     seen: Option<(Option<NodeId>, u64)>,
     /// See [`ReplicaStatus::keys_in_doubt`]; as of the last tick.
     keys_in_doubt: Vec<String>,
+    /// The same for [`ReplicaStatus::imports`].
+    imports: Vec<meta::ImportStatus>,
     /// See [`ReplicaStatus::end`]; likewise.
     log_end: Option<meta::LogEnd>,
 }
@@ -223,6 +226,7 @@ impl Turn {
             held: None,
             seen: None,
             keys_in_doubt: Vec::new(),
+            imports: Vec::new(),
             log_end: None,
             config,
         }
@@ -323,6 +327,7 @@ impl Turn {
             busy: self.is_busy(),
             data_bytes: self.memory.data_bytes as u64,
             keys_in_doubt: self.keys_in_doubt.clone(),
+            imports: self.imports.clone(),
             term_starts: match leads {
                 true => shard.term_starts().clone(),
                 false => meta::TermStarts::default(),
@@ -416,9 +421,9 @@ impl Turn {
                 shard.propose_check();
             }
             self.make_room(&[], &mut clock, outside);
-            self.keys_in_doubt = match self.leads() {
-                true => outside.read_keyspace(keys_in_doubt),
-                false => Vec::new(),
+            (self.keys_in_doubt, self.imports) = match self.leads() {
+                true => outside.read_keyspace(|it| (keys_in_doubt(it), unfinished_imports(it))),
+                false => Default::default(),
             };
             self.note_last_messages(outside);
             outside.read_keyspace(|state| {

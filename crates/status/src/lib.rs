@@ -26,6 +26,7 @@ pub struct Status {
     pub spanning: Vec<Spanning>,
     /// None on a node without `backup.url`.
     pub backup: Option<Backup>,
+    pub imports: Vec<Import>,
 }
 
 impl Status {
@@ -272,6 +273,18 @@ pub struct Backup {
     pub age_seconds: u64,
     pub interval_seconds: Option<u64>,
     pub error: Option<String>,
+}
+
+/// An unfinished `piccolo import --follow`, or import of an AOF.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Import {
+    pub name: String,
+    /// How far its last batch was behind the source; none for an AOF.
+    pub lag_seconds: Option<u64>,
+    /// The time since that batch.
+    pub silence_seconds: u64,
+    pub not_imported: u64,
 }
 
 /// Prefixes whose requests keep spanning shards.

@@ -24,8 +24,9 @@ import { decode } from './text.js';
  * @typedef {{ shards: number, slots: number, slots_moved: number, bytes: number, bytes_moved: number, step: string,
  *   family_moves_left: number, waiting: string | null }} Resize
  * @typedef {{ url: string, newest_point_unix_ms: number | null, age_seconds: number, interval_seconds?: number, error: string | null }} Backup
+ * @typedef {{ name: string, lag_seconds: number | null, silence_seconds: number, not_imported: number }} Import
  * @typedef {{ resize?: Resize | null, suggested_shards?: number | null,
- *   backup: Backup | null, spanning: { prefixes: string[] }[], time_unix_ms: number,
+ *   backup: Backup | null, imports: Import[], spanning: { prefixes: string[] }[], time_unix_ms: number,
  *   cluster: { id: string | null, state: keyof typeof STATES, forming: string | null, epoch: number, replicas: number | null }, node: string,
  *   nodes: Member[], shards: Shard[], conflicts: { message: string, advice: string }[], warnings: string[] }} Status
  */

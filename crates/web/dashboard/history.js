@@ -40,7 +40,6 @@ const measure = (combine) => (field) => (samples) => {
 };
 export const sum = measure(total);
 export const highest = measure((values) => Math.max(...values));
-export const lowest = measure((values) => Math.min(...values));
 
 /** @type {(field: string, ...weights: string[]) => Measure} */
 const weightedMean = (field, ...weights) => (samples) => {

@@ -33,7 +33,8 @@ function cases(real) {
       conflicts: [{ message: 'this node belongs to cluster 1, but cluster 2 runs at b', advice: 'save each with `piccolo export`' }],
       backup: backup(2, 'cannot delete a file'),
       spanning: [{ prefixes: ['jobs:'] }],
-    }, { import_idle: 20, import_refused: 2, memory: 900, memory_limit: 1000 }, [
+      imports: [{ name: 'follow', silence_seconds: 20, lag_seconds: 0, not_imported: 2 }],
+    }, { memory: 900, memory_limit: 1000 }, [
       /^The disk of a is full/, /^b has stopped following shard 1/, /^c is quarantined in shard 0/, /shard 2 differ, and no majority/,
       /cluster 2 runs at b\.Save each with `piccolo export`\.$/, /^A script is blocking shard 4/, /^b is not catching up on shard 0/,
       /^d is down.*piccolo node remove d /, /^Fewer than 3 voters in shard 1/, /shard 3 differed/, /n1 uses 90 % of 1000 B/,
@@ -49,9 +50,10 @@ function cases(real) {
       ],
       warnings: ['shard 1 is busy'],
       backup: backup(40, 'no archiver'),
-    }, { import_idle: 1 }, [
+      imports: [{ name: 'follow/1', silence_seconds: 1, lag_seconds: 7, not_imported: 0 }],
+    }, {}, [
       /\(5s ago\)Affects shards 0–2/, /^No quorum for shard 0.*piccolo recover/, /^No leader for shard 1/, /^Reduced redundancy in shard 2/,
-      /^Keys are locked in shard 2.*: y, z$/, /^shard 1 is busy/, /failing: no restore point for 40sNo archiver\.$/, /^An import is running/,
+      /^Keys are locked in shard 2.*: y, z$/, /^shard 1 is busy/, /failing: no restore point for 40sNo archiver\.$/, /^An import is running: follow\/1Its last batch was 1s ago, and 7s behind/,
     ]],
     [{
       nodes: [ownNode, node('a', { slow: 'network', sick: false }), node('b', { slow: 'disk', sick: true })],
@@ -68,7 +70,7 @@ async function alerts(page, redis) {
   const piccolo = async (word) => JSON.parse(await redis.call('PICCOLO', word));
   const shown = page.getByLabel('Alerts').getByRole('listitem');
   const answered = async (field) => page.waitForResponse(async (response) => (await response.text().catch(() => '')).includes(field));
-  const sampled = answered('"import_idle"');
+  const sampled = answered('"restores"');
   await logIn('default', password);
   const frame = (await (await sampled).json()).findLast((it) => Object.keys(it.nodes).length);
   await piccolo('VERIFY');

@@ -6,13 +6,34 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use status::{Node, Replica, Shard, Status};
+use status::{Import, Node, Replica, Shard, Status};
 
 use super::resize::{slot_ranges, status_line};
 use crate::tally::size;
 
 /// Stands where nothing is known.
 const UNKNOWN: &str = "-";
+/// An importer sends a batch every two seconds, even if its source is idle.
+const IMPORT_SILENT_SECONDS: u64 = 15;
+
+fn import_line(import: &Import) -> String {
+    let mut line = format!(
+        "import {}: last batch {} s ago",
+        import.name, import.silence_seconds
+    );
+    if let Some(lag) = import.lag_seconds {
+        line += &format!(", lag {lag} s");
+    }
+    if import.not_imported > 0 {
+        line += &format!(", {} not imported", import.not_imported);
+    }
+    match import.silence_seconds < IMPORT_SILENT_SECONDS {
+        true => line,
+        false => format!(
+            "WARNING: {line}; it is silent, so its keys are stale, and expiry pauses for 10 minutes. If the importer has exited, run it again"
+        ),
+    }
+}
 
 pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     let cluster = &status.cluster;
@@ -89,6 +110,9 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
             None => "this node knows of no restore point".into(),
         };
         writeln!(out, "  backup to {}: {newest}", backup.url)?;
+    }
+    for import in &status.imports {
+        writeln!(out, "  {}", import_line(import))?;
     }
     for it in &status.spanning {
         let (prefixes, command) = (it.prefixes.join(" "), &it.command);

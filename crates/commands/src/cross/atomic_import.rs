@@ -7,7 +7,7 @@ use base::{Db, Format, SlotMap, Timestamp, varint};
 use command::argument::is;
 use command::routing::only_owner;
 use command::spec::runs_script;
-use command::{Command, Flags, Handler, Reply, Role, Spec, WriteContext, codec, flushes};
+use command::{Command, Flags, Handler, KeyFlags, Reply, Role, Spec, WriteContext, codec, flushes};
 use datatypes::sort::has_patterns;
 use keyspace::ShardState;
 
@@ -111,6 +111,16 @@ pub fn writes_of(mut ops: &[u8]) -> Vec<Vec<u8>> {
 pub fn refusal(words: &[&[u8]], why: &str) -> Vec<u8> {
     let (reason, key) = crate::internal::import::refusal(words, why, Format::LATEST);
     encode(Db::default(), &[b"refuse", reason.as_bytes(), key])
+}
+
+/// The commands of a batch that show the import's guard which keys a speculated call has only read. They change nothing.
+pub fn uses<'w>(
+    command: &'static Command,
+    db: Db,
+    words: &'w [&'w [u8]],
+) -> impl Iterator<Item = Vec<u8>> {
+    let read = (command.spec.keys_of(words)).filter(|(_, flags)| flags.contains(KeyFlags::RO));
+    read.map(move |(position, _)| encode(db, &[b"exists", words[position]]))
 }
 
 fn encode(db: Db, words: &[&[u8]]) -> Vec<u8> {

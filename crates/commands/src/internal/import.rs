@@ -8,7 +8,7 @@
 //!
 //! Each replies with the state of every shard. A shard applies a batch if its last one is in `after..sequence`, and
 //! ignores it if that is `sequence`, so a batch with an unknown outcome can be sent again. Every shard gets every batch, with
-//! the commands for its keys. `options` is a string of the letters below.
+//! the commands for its keys. `options` is a string of the letters below, which may end with the importer's lag in milliseconds.
 //!
 //! A command is one argument: the database as a byte, then each word with its length as a varint. It runs as on a Redis
 //! replica, where keys expire only when the source deletes them. If it fails, it is counted in the state and the batch goes on.
@@ -25,7 +25,7 @@ use command::{
     Applied, Categories, Command, Cost, Flags, Growth, Handler, KeyFlags, Loads, Reply, Role, Spec,
     Traits, WriteContext, flushes,
 };
-use keyspace::{Discarded, Import, Keyspace, ShardState};
+use keyspace::{Discarded, Import, ImportProgress, Imports, Keyspace, ShardState};
 
 use super::put::PUT;
 use crate::cold::{Run, Sequence};
@@ -66,12 +66,14 @@ pub(crate) const MERGE: u8 = b'm';
 const FORCE: u8 = b'f';
 /// Option: this is the last batch, and expired keys are swept again.
 const END: u8 = b'e';
+/// Option: keys that other clients write to as well are listed with the refusals (format 5).
+const GUARD: u8 = b'g';
 /// Option: the importer splits a batch that gets [`SPLIT`](crate::cross::atomic_import::SPLIT). Only the coordinator reads it.
 pub(crate) const SPLITS: u8 = b's';
 
 pub(crate) const FIRST_COMMAND: usize = 9;
 /// Expired keys are kept this long after a batch, for an importer that restarts.
-pub const HOLD_MILLIS: u64 = 10 * 60 * 1000;
+const HOLD_MILLIS: u64 = 10 * 60 * 1000;
 const NAME_BYTES_MAX: usize = 64;
 const POSITION_BYTES_MAX: usize = 1 << 20;
 
@@ -205,9 +207,12 @@ fn cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
 fn progress(state: &ShardState, name: &[u8], last: Option<Reply<'static>>) -> Reply<'static> {
     let import = state.imports.get(name, state);
     let bulk = |bytes: &[u8]| Reply::Bulk(bytes.to_vec().into());
-    let refusals = import.refusals.iter().map(|(reason, (count, key))| {
-        Reply::Array(vec![bulk(reason), Reply::Integer(*count as i64), bulk(key)])
-    });
+    let refusals = (import.refusals.iter())
+        .map(|(reason, (count, key))| (&reason[..], *count, &key[..]))
+        .chain(Imports::conflicts(state, name).map(|(reason, key)| (reason, 1, key)))
+        .map(|(reason, count, key)| {
+            Reply::Array(vec![bulk(reason), Reply::Integer(count as i64), bulk(key)])
+        });
     let (foreign, written) = (import.foreign, import.written_since_end(state));
     let mut fields = vec![
         Reply::Integer(import.sequence as i64),
@@ -266,7 +271,16 @@ pub(crate) fn import(
                 if options.contains(&RESTART) {
                     import.restart(state, options.contains(&MERGE));
                 }
+                let is_guarded =
+                    options.contains(&GUARD) && state.format().has(Feature::ImportGuards);
+                import.guard(state, name, is_guarded, options.contains(&RESTART));
                 discarded = run_all(state, import, args, context, kind);
+                let is_shown =
+                    !options.contains(&END) && state.format().has(Feature::ImportProgress);
+                import.progress = is_shown.then(|| ImportProgress {
+                    at: context.stamp,
+                    lag_millis: lag_millis(options),
+                });
                 (import.sequence, import.position) = (sequence, position.to_vec());
                 import.held_until = match options.contains(&END) {
                     true => context.stamp,
@@ -281,6 +295,12 @@ pub(crate) fn import(
         reply: outcome.map_or_else(|refusal| refusal, |()| progress(state, name, None)),
         discarded,
     }
+}
+
+/// The number at the end of the options. Earlier formats ignore it.
+fn lag_millis(options: &[u8]) -> Option<u64> {
+    let digits = options.rsplit(|byte| !byte.is_ascii_digit()).next()?;
+    u64::try_from(parse_integer(digits)?).ok()
 }
 
 /// The import as the commands of a batch find it.
@@ -356,7 +376,7 @@ fn run_all(
             }
             _ => match run(
                 state,
-                import,
+                (args[2], import),
                 &words,
                 args[7].contains(&MERGE),
                 context,
@@ -390,7 +410,7 @@ pub(crate) fn refusal<'w>(words: &[&'w [u8]], why: &str, format: Format) -> (Str
 
 fn run(
     state: &mut ShardState,
-    import: &Import,
+    (name, import): (&[u8], &Import),
     words: &[&[u8]],
     merges: bool,
     context: WriteContext,
@@ -429,9 +449,12 @@ fn run(
         hidden = state.at_time(Timestamp::ZERO, |state| {
             hide_older_keys(state, import, command, &words, db)
         });
-        for (position, name) in &hidden {
-            words[*position] = name;
+        for (position, absent) in &hidden {
+            words[*position] = absent;
         }
+    }
+    for (position, db, _) in located_keys(state.db_count(), command, &words, db) {
+        Imports::note_use(state, name, db, words[position]);
     }
     let stamp = state.at_time(Timestamp::ZERO, |state| {
         replica_time(state, (command, &words), (db, &keys), context.stamp)
@@ -497,19 +520,29 @@ pub(crate) fn older_keys(
     words: &[&[u8]],
     db: Db,
 ) -> Vec<(usize, Db, KeyFlags)> {
-    let numbered = |word: &[u8]| Db::among(keyspace.db_count(), parse_integer(word)?);
+    located_keys(keyspace.db_count(), command, words, db)
+        .filter(|&(position, db, _)| import.predates(keyspace, db, words[position]))
+        .collect()
+}
+
+/// The position, database and flags of each key of a call.
+fn located_keys<'w>(
+    db_count: usize,
+    command: &'static Command,
+    words: &'w [&'w [u8]],
+    db: Db,
+) -> impl Iterator<Item = (usize, Db, KeyFlags)> + use<'w> {
+    let numbered = |word: &[u8]| Db::among(db_count, parse_integer(word)?);
     let elsewhere = match command.spec.keys {
         _ if !command.spec.has(Traits::OTHER_DB) => None,
         [_] => numbered(words[2]).map(|db| (1, db)),
         _ => (words[3..].windows(2).rfind(|pair| is(pair[0], "db")))
             .and_then(|pair| Some((2, numbered(pair[1])?))),
     };
-    let keys = command.spec.keys_of(words).map(|(position, flags)| {
+    command.spec.keys_of(words).map(move |(position, flags)| {
         let elsewhere = elsewhere.filter(|&(at, _)| at == position);
         (position, elsewhere.map_or(db, |(_, db)| db), flags)
-    });
-    let older = keys.filter(|&(position, db, _)| import.predates(keyspace, db, words[position]));
-    older.collect()
+    })
 }
 
 /// The time at which a call runs. The source ran it before any of its keys expired.

@@ -306,7 +306,10 @@ impl ShardState {
         if self.logged_format.has(Feature::ImportEvictions) {
             self.imports.note_eviction(&self.keyspace, db, key);
         }
+        // An eviction is no client's write.
+        let guards = self.versions.guards.clone();
         self.remove(db, key);
+        self.versions.guards = guards;
         self.metrics.evicted_keys += 1;
         self.notify(Class::Evicted, "evicted", db, key);
         true

@@ -159,7 +159,7 @@ impl StateDigest {
         sum.add_encoded(|out| state.versions.encode(out));
         sum.add_encoded(|out| state.settings.encode(out));
         for part in [
-            state.imports.encode(),
+            state.imports.encode(&state.versions.guards),
             state.messages.encode(),
             state.encode_set_back(),
         ] {

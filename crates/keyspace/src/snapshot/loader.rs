@@ -557,7 +557,11 @@ fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result
         HISTORY => {
             state.history = u64::from_le_bytes(body.try_into().or(Err("malformed history"))?);
         }
-        IMPORTS => state.imports = Imports::decode(body).or(Err("malformed imports"))?,
+        // It follows `VERSIONS`.
+        IMPORTS => {
+            (state.imports, state.keyspace.versions.guards) =
+                Imports::decode(body).or(Err("malformed imports"))?;
+        }
         LOCKS => state.locks.load(body).ok_or("malformed locks")?,
         REPLIES => {
             let mut replies = body;

@@ -507,6 +507,7 @@ fn what_a_leader_says_of_itself_is_what_the_balancer_looks_at() {
         busy: false,
         data_bytes: 0,
         keys_in_doubt: Vec::new(),
+        imports: Vec::new(),
         term_starts: meta::TermStarts::default(),
         end: None,
         shard: ShardId(2),

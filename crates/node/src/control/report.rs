@@ -40,8 +40,10 @@ impl Control {
         warnings.extend(warning.flatten());
         let nodes = self.report_nodes();
         warnings.extend(nodes.iter().filter_map(super::clocks::warning));
+        let leaders = self.leaders.keys().filter_map(|shard| self.leading(*shard));
         Status {
             backup,
+            imports: super::imports::report(leaders.flat_map(|(_, it)| &it.imports), self.wall),
             cluster: Cluster {
                 id: self.cluster.map(|cluster| cluster.to_string()),
                 state: self.cluster_state().to_string(),

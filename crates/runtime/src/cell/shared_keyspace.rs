@@ -86,8 +86,6 @@ pub struct KeyspaceMetrics {
     pub lock_holders: usize,
     /// The number of commits that another participant may not know yet.
     pub decision_records: usize,
-    /// Until when an import counts as running, and how many commands it has left out.
-    pub import: Option<(Timestamp, u64)>,
 }
 
 impl KeyspaceMetrics {
@@ -115,11 +113,6 @@ impl KeyspaceMetrics {
             snapshot_running: keyspace.snapshot_running(),
             lock_holders: keyspace.locks.holders().len(),
             decision_records: keyspace.locks.decisions.len(),
-            import: Some((
-                keyspace.imports.expiry_held_until(),
-                keyspace.imports.refused(),
-            ))
-            .filter(|it| it.0 > keyspace.stamp()),
         }
     }
 }

@@ -56,8 +56,6 @@ pub struct Load {
     pub memory_limit_bytes: Option<u64>,
     /// Of the process.
     pub resident_limit_bytes: Option<u64>,
-    /// The time since the last batch of an unfinished import, and how many commands it has left out in this node's replicas.
-    pub import: Option<(Duration, u64)>,
     /// `None` without tiering.
     pub tier: Option<runtime::TierStatus>,
     /// The number of reads from value segments, and their seconds.
@@ -104,7 +102,7 @@ impl Server {
                 None => {}
             }
         }
-        let (store, now) = (shared.store(), shared.now());
+        let store = shared.store();
         let (_, syncs, sync_seconds) = METRICS.fsync.read();
         let (_, tier_reads, tier_seconds) = METRICS.tier_read.read();
         let limits = [
@@ -112,12 +110,6 @@ impl Server {
             store.memory_guard_bytes().map(|it| it as u64),
         ];
         let keyspaces: Vec<_> = store.keyspace_metrics().collect();
-        let imports = keyspaces
-            .iter()
-            .filter_map(|it| it.import)
-            .filter(|it| it.0 > now);
-        let import = imports.reduce(|all, it| (all.0.max(it.0), all.1 + it.1));
-        let hold = Duration::from_millis(commands::import::HOLD_MILLIS);
         Load {
             errors: totals.errors.values().sum(),
             restores: totals
@@ -132,7 +124,6 @@ impl Server {
             tier_reads: (tier_reads, tier_seconds),
             memory_limit_bytes: limits.into_iter().flatten().find(|it| *it > 0),
             resident_limit_bytes: MemoryLimit::detect(store.cores()).map(|it| it.bytes),
-            import: import.map(|(until, refused)| (hold.saturating_sub(until.since(now)), refused)),
             reads,
             writes,
             input_bytes: totals.input_bytes,

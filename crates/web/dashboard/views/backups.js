@@ -72,11 +72,11 @@ export function backups() {
   const [alerts, cards] = [h('div'), h('div', 'stack')];
   function draw() {
     const latest = history.value?.at(-1);
-    const imports = importAlerts(Object.values(latest?.nodes ?? {}));
+    const imports = importAlerts(status.value?.imports ?? [], Object.values(latest?.nodes ?? {}));
     patch(alerts, alertList([...(status.value ? backupAlerts(status.value) : []), ...imports]));
     patch(cards,
       status.value && continuousCard(status.value.backup),
-      card('Export and import', latest && !imports.length && 'no import is running', properties({
+      card('Export and import', status.value && latest && !imports.length && 'no import is running', properties({
         'Export an RDB file': commandLine(shellCommand('export', 'backup.rdb')),
         'Import an RDB file': commandLine(shellCommand('import', 'backup.rdb')),
         'Migrate from Redis': commandLine(shellCommand('import', '--follow', '--verify', 'redis://SOURCE:6379')),

@@ -64,7 +64,7 @@ export function overview() {
     const ofStatus = now
       ? [faultAlerts(now), scriptAlerts(now), memoryAlerts(now.nodes, samples, info.value), backupAlerts(now), spanningAlerts(now)]
       : [];
-    patch(alerts, alertList([...ofStatus.flat(), ...importAlerts(Object.values(samples))]));
+    patch(alerts, alertList([...ofStatus.flat(), ...importAlerts(now?.imports ?? [], Object.values(samples))]));
     patch(above,
       (now || info.value) && h('section', 'card health', ...(now ? clusterStats(now) : []), keysStat(info.value, now)),
       now && resizeCard(now));

@@ -31,9 +31,6 @@ pub(super) struct Sample {
     fsync: Option<f32>,
     memory_limit: Option<u64>,
     resident_limit: Option<u64>,
-    /// See [`Load::import`].
-    import_idle: Option<f32>,
-    import_refused: u64,
     /// Absent with a single shard.
     #[serde(flatten)]
     cross_shard: Option<CrossShard>,
@@ -141,8 +138,6 @@ impl Sample {
             fsync: (syncs > 0).then(|| sync_seconds as f32 / syncs as f32),
             memory_limit: now.memory_limit_bytes,
             resident_limit: now.resident_limit_bytes,
-            import_idle: now.import.map(|it| it.0.as_secs_f32()),
-            import_refused: now.import.map_or(0, |it| it.1),
             tiering: Tiering::between(before, now, elapsed),
             cross_shard: before
                 .cross_shard

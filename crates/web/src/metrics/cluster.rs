@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use runtime::METRICS;
 use server::Server;
-use status::{Backup, Node, Replica, Shard, Status};
+use status::{Backup, Import, Node, Replica, Shard, Status};
 
 use super::exposition::Exposition;
 
@@ -65,6 +65,13 @@ const BACKUP: &[Gauge<Backup>] = &[
     ("piccolo_backup_failing", "1 while the continuous backup reports an error.", |backup| Some(backup.error.is_some().into())),
 ];
 
+#[rustfmt::skip]
+const IMPORT: &[Gauge<Import>] = &[
+    ("piccolo_import_lag_seconds", "How far the last batch of an unfinished import was behind its source.", |import| Some(import.lag_seconds? as f64)),
+    ("piccolo_import_silence_seconds", "Time since the last batch of an unfinished import.", |import| Some(import.silence_seconds as f64)),
+    ("piccolo_import_not_imported", "Writes that it has left out, and keys that clients also wrote to.", |import| Some(import.not_imported as f64)),
+];
+
 pub(super) fn write(out: &mut Exposition, server: &Server, status: Option<&str>) {
     out.family("piccolo_ready", "1 if /readyz succeeds.");
     out.sample(&[], u8::from(server.readiness().is_ok()));
@@ -94,6 +101,12 @@ fn write_status(out: &mut Exposition, status: &Status) {
         out.sample(&[("state", state)], u8::from(status.cluster.state == state));
     }
     write_gauges(out, BACKUP, &status.backup.iter().map(|it| ([], it)));
+    let imports = status.imports.iter();
+    write_gauges(
+        out,
+        IMPORT,
+        &imports.map(|it| ([("import", it.name.clone())], it)),
+    );
     let own = &status.node;
     let (this, peers): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.id == *own);
     write_gauges(out, OWN_NODE, &this.iter().map(|node| ([], *node)));

@@ -213,11 +213,10 @@ fn settling_needs_format_4_and_forbids_resuming_without_the_swept_keys() {
             &["set old 1 pxat 1000", "set early 1 pxat 3000"],
         );
         send(keyspace, "a 1 2 -", &["settle 2000"]);
-        assert_eq!(
-            (keyspace.len(Db::default()), keyspace.imports.refused()),
-            (left, 1)
-        );
-        assert_eq!(keyspace.imports.get(b"i", keyspace).is_stale, left == 0);
+        let import = keyspace.imports.get(b"i", keyspace);
+        let refused: u64 = import.refusals.values().map(|(count, _)| count).sum();
+        assert_eq!((keyspace.len(Db::default()), refused), (left, 1));
+        assert_eq!(import.is_stale, left == 0);
     }
 }
 
@@ -276,4 +275,83 @@ fn damaged_batches_are_refused_or_applied() {
             );
         }
     }
+}
+
+fn conflicts(keyspace: &ShardState) -> Vec<String> {
+    let keys = Imports::conflicts(keyspace, b"i");
+    Vec::from_iter(keys.map(|(_, key)| String::from_utf8_lossy(key).into_owned()))
+}
+
+#[test]
+fn a_key_with_two_writers_is_a_conflict() {
+    for (line, later, expected) in [
+        ("set n 2", "set x 1", &["n"][..]),
+        ("set n longer", "incr n", &["n"]),
+        ("incr n", "set x 1", &["n"]),
+        ("del n s", "set x 1", &["n", "s"]),
+        ("sadd s c", "set x 1", &["s"]),
+        ("expire n 100", "set x 1", &["n"]),
+        ("rename n m", "set x 1", &["n"]),
+        ("rename own n", "set x 1", &["n"]),
+        ("move n 1", "set x 1", &["n"]),
+        ("swapdb 0 1", "set x 1", &["SWAPDB 0 1"]),
+        ("incr own", "incr own", &["own"]),
+        ("sadd t a", "sunionstore u s t", &["t"]),
+        ("incr own", "incr n", &[]),
+        ("del own", "set own 1", &[]),
+        ("copy n m", "del n", &[]),
+        ("sadd s a", "sadd s c", &[]),
+        ("set n 2 nx", "incr n", &[]),
+        ("swapdb 1 2", "incr n", &[]),
+    ] {
+        let keyspace = &mut claimed();
+        send(keyspace, "a 0 1 rg", &["set n 1", "sadd s a b"]);
+        client(keyspace, "set own 1");
+        send(keyspace, "a 1 2 g", &["set y 1"]);
+        let keyspace = &mut reloaded(keyspace);
+        client(keyspace, line);
+        let keyspace = &mut reloaded(keyspace);
+        assert!(!send(keyspace, "a 2 3 g", &[later]).is_error());
+        assert_eq!(conflicts(keyspace), expected, "{line}; {later}");
+        send(keyspace, "a 3 4 rg", &[]);
+        assert!(conflicts(keyspace).is_empty());
+    }
+}
+
+#[test]
+fn rollbacks_evictions_and_older_formats_have_no_conflicts() {
+    let keyspace = &mut claimed();
+    send(keyspace, "a 0 1 rg", &["mset n 1 evicted 1"]);
+    keyspace.begin_undo();
+    client(keyspace, "incr n");
+    assert_eq!(conflicts(keyspace), ["n"]);
+    keyspace.roll_back();
+    assert!(keyspace.evict(Db::default(), b"evicted"));
+    send(keyspace, "a 1 2 g", &["incr n"]);
+    assert!(conflicts(keyspace).is_empty());
+
+    let keyspace = &mut claimed();
+    keyspace.set_format(Format::V4);
+    send(keyspace, "a 0 1 rg7", &["set n 1"]);
+    client(keyspace, "incr n");
+    assert_eq!((conflicts(keyspace).len(), keyspace.changes()), (0, 2));
+    assert_eq!(keyspace.imports.unfinished(keyspace).count(), 0);
+}
+
+#[test]
+fn an_import_shows_its_progress_until_it_ends_or_is_flushed() {
+    let shown = |keyspace: &ShardState| {
+        let all = keyspace.imports.unfinished(keyspace);
+        Vec::from_iter(all.map(|(_, it, refused)| (it.at.millis(), it.lag_millis, refused)))
+    };
+    let keyspace = &mut claimed();
+    send(keyspace, "a 0 1 rgs1500", &["set n 1", "unknown"]);
+    client(keyspace, "del n");
+    assert_eq!(shown(&reloaded(keyspace)), [(5_000, Some(1500), 2)]);
+    send(keyspace, "a 1 2 e", &[]);
+    assert_eq!(shown(keyspace), []);
+    send(keyspace, "a 2 3 -", &["set n 1"]);
+    assert_eq!(shown(&reloaded(keyspace)), [(5_000, None, 1)]);
+    client(keyspace, "flushall");
+    assert_eq!(shown(keyspace), [(0, None, 1)]);
 }

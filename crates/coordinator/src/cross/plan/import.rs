@@ -48,8 +48,10 @@ impl Plan {
             }
             _ => None,
         });
-        let failed = Vec::from_iter(failed);
-        rest.extend(failed.iter().map(Vec::as_slice));
+        let guarded = (calls.iter()).filter(|it| format.has(Feature::ImportGuards) && flows(it));
+        let uses = guarded.flat_map(|it| atomic::uses(it.command, it.db, &it.args));
+        let added = Vec::from_iter(failed.chain(uses));
+        rest.extend(added.iter().map(Vec::as_slice));
         let mut parts = Vec::new();
         for mut part in commands::import::parts(&rest, &self.slots, format) {
             let start = hiding.get(&part.shard).copied().unwrap_or(0);

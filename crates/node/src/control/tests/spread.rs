@@ -49,6 +49,7 @@ pub(super) fn status(replicas: &[(u32, u64)]) -> NodeStatus {
                 busy: false,
                 data_bytes: 0,
                 keys_in_doubt: Vec::new(),
+                imports: Vec::new(),
                 term_starts: meta::TermStarts::default(),
                 end: None,
                 shard: ShardId(shard),

@@ -177,6 +177,7 @@ impl Toy {
             busy: false,
             data_bytes: 0,
             keys_in_doubt: Vec::new(),
+            imports: Vec::new(),
             term_starts: meta::TermStarts::default(),
             end: None,
             shard,
