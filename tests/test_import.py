@@ -26,11 +26,9 @@ def test_what_one_node_has_left_is_rescued(make_cluster, make_node, tmp_path):
     command = ["import", f"redis://{address(survivor)}", "--address", address(new)]
     refused = run(*command, cwd=tmp_path, timeout=120)
     assert refused.returncode != 0 and "CLUSTERDOWN" in refused.stderr
-    done = run(*command, "--rescue", "--json", cwd=tmp_path, timeout=120)
-    assert done.returncode == 0 and "its latest writes may be missing" in done.stderr, done.stderr
-    assert ["shard 0" in warning for warning in json.loads(done.stdout)["warnings"]] == [True]
-    strict = run(*command, "--rescue", "--strict", "--json", cwd=tmp_path, timeout=120)
-    assert strict.returncode == 3 and [it["examples"] for it in json.loads(strict.stdout)["not_taken"]] == [["shard 0"]]
+    for options in [], ["--strict"]:
+        done = run(*command, "--rescue", "--json", *options, cwd=tmp_path, timeout=120)
+        assert done.returncode == 3 and [it["examples"] for it in json.loads(done.stdout)["not_taken"]] == [["shard 0"]]
     assert "piccolo recover" in run("status", "--address", address(survivor), cwd=tmp_path).stdout
     assert new.client().dbsize() == 1000
 

@@ -47,7 +47,7 @@ def test_a_survivor_that_missed_a_move_brings_back_no_keys(make_cluster, make_no
     survivors = {cluster.name(stale), cluster.name(fresh)}
     cluster.wait_for(lambda now: {it["name"] for it in now["nodes"] if it["alive"]} == survivors, "two are left", node=fresh)
     target = make_node().start()
-    restore(target, f"redis://{address(fresh)}", "--rescue", "--replace", code=3 if gained else 0)
+    restore(target, f"redis://{address(fresh)}", "--rescue", "--replace", code=3)
     missing = {key for key in OTHERS if crc_hqx(key.encode(), 0) % 16384 in gained}
     assert content(target) == {key: AFTER[key] for key in AFTER.keys() - missing}
 

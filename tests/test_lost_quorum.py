@@ -71,7 +71,7 @@ def test_five_nodes_are_rescued_and_recovered_after_two_voters_are_lost(make_clu
         it for it in plan["shards"] if it["shard"] == shard
     ).items()
     copy = make_node().start()
-    restore(copy, f"redis://{address(survivor)}", "--rescue", "--users")
+    restore(copy, f"redis://{address(survivor)}", "--rescue", "--users", code=3)
     assert copy.client().mget(KEYS) == list(KEYS.values()) and "app" in copy.client().acl_users()
     with survivor.connect() as connection:
         with pytest.raises(ReplyError, match="no such file"):

@@ -77,7 +77,7 @@ def test_the_second_of_two_nodes_keeps_a_copy_for_rescue(make_cluster, make_node
     cluster.wait_for(lambda status: status["cluster"]["state"] == "no_quorum", "the survivor has restarted")
     new = make_node().start()
     done = run("import", f"redis://{address(second)}", "--rescue", "--address", address(new), cwd=tmp_path)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == 3 and "majority" in done.stdout, done.stderr
     assert content(new) == KEYS
 
 

@@ -125,12 +125,12 @@ pub struct ImportArgs {
     /// Import an AOF that ends inside a command, as one can after a crash, up to that command
     #[arg(long)]
     allow_truncated: bool,
-    /// Read each shard of a Piccolo cluster that has lost a quorum from its newest surviving replica; the latest writes
-    /// may be missing
+    /// Read each shard of a Piccolo cluster that has lost a quorum from its newest surviving replica. Without a majority,
+    /// the latest writes may be missing, and the exit code is 3
     #[arg(long)]
     rescue: bool,
-    /// With --rescue: also exit 3 if most replicas of a shard were not read, so that its latest writes may be missing
-    #[arg(long, requires = "rescue")]
+    /// Has no effect; scripts for 0.4.0 pass it
+    #[arg(long, requires = "rescue", hide = true)]
     strict: bool,
     /// Also restore the users saved by `piccolo export`, replacing those of the same names
     #[arg(long)]
@@ -335,8 +335,7 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
         }
         Some((seed, db))
             if args.rescue
-                && let Some(files) =
-                    Side::Source.of(rescue::read(&seed, args.strict, transcode))? =>
+                && let Some(files) = Side::Source.of(rescue::read(&seed, transcode))? =>
         {
             Source::File(Files {
                 only_db: db,
@@ -354,9 +353,6 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
         None => Source::File(Side::Source.of(Files::open(&args.source, args.allow_truncated))?),
     };
     report.source = source.to_string();
-    if let Source::File(files) = &source {
-        report.warnings.clone_from(&files.warnings);
-    }
     let fields = match &source {
         Source::File(files) if args.verify => {
             report.comparison = Some(verify::file(files, &target)?);
@@ -384,10 +380,8 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
         eprintln!(
             "from this version, --rescue copies only keys: recreate functions, users and settings on the new cluster"
         );
-        if args.strict {
-            let reason = "any writes that the only node read has not applied";
-            report.tally().refuse(reason, source.to_string().as_bytes());
-        }
+        let reason = "any writes that the only node read has not applied";
+        report.tally().refuse(reason, source.to_string().as_bytes());
     }
     Ok(report)
 }

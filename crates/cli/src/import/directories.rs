@@ -12,8 +12,7 @@ use platform::temporary::TemporaryFile;
 use super::ImportArgs;
 use super::files::Files;
 
-pub(super) const NO_MAJORITY: &str =
-    "any later writes of shards whose majority is not among the directories";
+const NO_MAJORITY: &str = "any later writes of shards whose majority is not among the directories";
 
 /// Writes the content of these directories as an RDB file, each shard in the map only up to that log index.
 pub type Transcode<'t> =

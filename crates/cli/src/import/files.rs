@@ -46,8 +46,6 @@ pub(crate) struct Files {
     pub(super) checksum: Crc,
     /// What is known to be missing, each with the name of a file or shard.
     pub(super) gaps: Vec<(&'static str, String)>,
-    /// Possible losses that the operator expects.
-    pub(super) warnings: Vec<String>,
 }
 
 /// One file.

@@ -17,11 +17,7 @@ const CHUNK_BYTES: u64 = 4 << 20;
 const ATTEMPTS: u32 = 3;
 
 /// `None` if the source is too old to send its files.
-pub(super) fn read(
-    seed: &Target,
-    is_strict: bool,
-    transcode: Transcode<'_>,
-) -> Result<Option<Files>> {
+pub(super) fn read(seed: &Target, transcode: Transcode<'_>) -> Result<Option<Files>> {
     let mut control = Control::connect(seed)?;
     if let Value::Error(text) = control.exchange(&[b"PICCOLO", b"FILE"])?
         && text.starts_with("ERR unknown")
@@ -60,15 +56,6 @@ pub(super) fn read(
     }
     let mut files = directories::replay(&paths, &names, &BTreeMap::new(), transcode)?;
     files.name = seed.to_string();
-    // That is what a rescue is for, so by default it does not change the exit code; see ADR 43.
-    for (_, shard) in
-        (files.gaps).extract_if(.., |it| !is_strict && it.0 == directories::NO_MAJORITY)
-    {
-        let warning =
-            format!("most replicas of {shard} were not read, so its latest writes may be missing");
-        eprintln!("warning: {warning}");
-        files.warnings.push(warning);
-    }
     files.gaps.append(&mut gaps);
     Ok(Some(files))
 }
