@@ -12,6 +12,7 @@ import pytest
 from support import disk, network
 from support.certificates import Authority
 from support.cluster import Cluster
+from support.importing import Follower
 from support.machine import Machine, Unavailable
 from support.manifests import Engine
 from support.node import Node
@@ -160,6 +161,21 @@ def make_redis(tool, tmp_path):
     yield make
     for server in servers:
         server.kill()
+
+
+@pytest.fixture
+def follow(tmp_path):
+    """Starts `piccolo import --follow`."""
+    followers = []
+
+    def start(source, nodes, *options):
+        followers.append(Follower(tmp_path / f"follower{len(followers)}.log", source, nodes, *options))
+        return followers[-1]
+
+    yield start
+    for follower in followers:
+        follower.kill()
+        print(follower.output())
 
 
 @pytest.fixture

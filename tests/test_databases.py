@@ -122,7 +122,7 @@ def test_export_and_import(make_node, tmp_path):
     imports(file, target, "--settings")
     target.client().flushall()
     source.client().execute_command("ACL", "SETUSER", "reader", "on", ">pw", "~*", "+@all", "-config")
-    imports("redis://reader:pw@{}:{}".format(*source.redis_address), target)
+    imports("redis://reader:pw@{}:{}".format(*source.redis_address), target, "--skip-users")
     assert_holds(target, {1: 1, 62: 62})
 
 

@@ -263,7 +263,7 @@ def test_a_deletion_is_not_taken_for_an_eviction(node, older):
 def test_a_running_keydb_may_have_member_ttls(node, make_node):
     node.client().sadd("set", "a")
     with answering(node, [b"INFO", b"keydb"], b"$12\r\nmvcc_depth:0\r\n") as relay:
-        output = imports("{}:{}".format(*relay.redis_address), make_node().start())
+        output = imports("{}:{}".format(*relay.redis_address), make_node().start(), code=3)
     assert "imported 1 key" in output and "any TTLs of members" in output
 
 

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from support.importing import Follower, imports, url
+from support.importing import imports, url
 from support.keys import assert_same, fill
 from support.node import free_port, run
 from support.redis_server import REFERENCE_SERVERS
@@ -19,20 +19,6 @@ from support.waiting import wait_until
 OPTIONS = ["--bind", "127.0.0.1", "--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb"]
 LIBRARY = "#!lua name={0}\nredis.register_function('{0}', function() return 42 end)"
 SCRIPT = "redis.call('INCR', KEYS[1]); redis.call('RPUSH', KEYS[2], redis.call('TIME')[2])"
-
-
-@pytest.fixture
-def follow(tmp_path):
-    followers = []
-
-    def start(source, nodes, *options):
-        followers.append(Follower(tmp_path / f"follower{len(followers)}.log", source, nodes, *options))
-        return followers[-1]
-
-    yield start
-    for follower in followers:
-        follower.kill()
-        print(follower.output())
 
 
 @contextlib.contextmanager
@@ -259,7 +245,7 @@ def test_a_cut_over_is_noticed_after_the_importer_was_killed(make_redis, node, f
     source.delete("session")
     assert "since this import ended" in imports(url(server), node, "--follow", code=1)
     assert target.get("session") == "new"
-    follow(url(server), [node], "--force").wait_for("caught up").stop()
+    assert "counted): 1 (session)" in follow(url(server), [node], "--force").wait_for("caught up").stop(3)
     assert target.keys() == ["own"]
 
 

@@ -126,15 +126,16 @@ def test_without_sync_the_definitions_come_from_ft_info(node, make_node, tmp_pat
     target, expected = make_node().start(), fill(node)
     call(node, "ACL", "SETUSER", "limited", *USER, "-sync")
     source = f"redis://limited:secret@{address(node)}"
-    copied = report(source, target)
+    copied = report(source, target, "--skip-users", code=3)
     assert definitions(target) == expected
-    assert counts(copied) == (2, 0) and "omits aliases" in copied["warnings"][0]
-    assert report(source, target)["present"]["count"] == 12
+    assert counts(copied) == (2, 0) and set(not_taken(copied)) == {"documents", "hashes"}
+    assert "any aliases" in not_taken(copied)["hashes"]
+    assert report(source, target, code=3)["present"]["count"] == 12
 
     # An index that FT._LIST hides stays hidden.
     call(node, "DEL", *(f"d:{number}" for number in range(10)))
     call(node, "ACL", "SETUSER", "limited", "resetkeys", "~j:*")
-    export(node, tmp_path / "file", "--no-snapshot", "--user", "limited", "--password", "secret")
+    export(node, tmp_path / "file", "--no-snapshot", "--user", "limited", "--password", "secret", code=3)
     content = (tmp_path / "file").read_bytes()
     assert b"documents" in content and b"hashes" not in content
 

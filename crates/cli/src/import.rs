@@ -6,9 +6,10 @@
 //! Commands cannot be repeated like that. An AOF (`aof`) and `--follow` (`follow`) therefore go through `replay` and
 //! `batches`, which store a `position` in the target together with the writes.
 //!
-//! - `files`, `manifest`, `directories`, `redis_cluster`: the parts of a source. `config`: users and settings.
+//! - `files`, `manifest`, `directories`, `redis_cluster`: the parts of a source. `config`, `users`: users and settings.
 //! - `indexes`, `description`, `index_commands`: search indexes and their aliases.
 //! - `replica`, `psync`, `spool`: a replication connection. `writes`: the commands in it or in an AOF.
+//! - `extras`: what only a server's snapshot shows. `unreplicated`: what its stream does not determine.
 //! - `window`: how much is in flight. `ledger`, `clocks`, `memory`: keys that the target accepts and then loses.
 //! - `split`, `staging`, `dumps`: values that are too large for one `RESTORE` or `DUMP`. `types`: those that the target lacks.
 //! - `verify`, `content`: `--verify`. `rescue`: `--rescue`. `restore`: `piccolo restore`.
@@ -22,6 +23,7 @@ mod databases;
 mod description;
 mod directories;
 mod dumps;
+pub(crate) mod extras;
 mod files;
 mod follow;
 mod index_commands;
@@ -45,6 +47,8 @@ mod split;
 mod spool;
 mod staging;
 mod types;
+mod unreplicated;
+mod users;
 mod verify;
 mod window;
 mod worker;
@@ -70,6 +74,7 @@ use crate::control::Target;
 use crate::progress::Progress;
 use crate::tally::Tally;
 pub use directories::{Origin, Transcode, Transcoded};
+use extras::Extras;
 use files::Files;
 use ledger::Ledger;
 use memory::Evictions;
@@ -111,10 +116,10 @@ pub struct ImportArgs {
     #[arg(long)]
     replace: bool,
     /// Attach as a replica and keep applying the source's writes, until SIGINT or SIGTERM. Resumes where it stopped
-    #[arg(long, conflicts_with_all = ["rescue", "users", "settings"])]
+    #[arg(long, conflicts_with_all = ["rescue", "settings"])]
     follow: bool,
     /// Only compare source and target key by key, and exit 3 if they differ. With --follow, compare once caught up
-    #[arg(long, conflicts_with_all = ["rescue", "users", "settings"])]
+    #[arg(long, conflicts_with_all = ["rescue", "settings"])]
     verify: bool,
     /// With --follow or an AOF: allow deleting keys that the import did not write, in the databases that it fills
     #[arg(long)]
@@ -132,9 +137,12 @@ pub struct ImportArgs {
     /// Has no effect; scripts for 0.4.0 pass it
     #[arg(long, requires = "rescue", hide = true)]
     strict: bool,
-    /// Also restore the users saved by `piccolo export`, replacing those of the same names
+    /// Also copy the users of a server, or those saved by `piccolo export`, replacing those of the same names
     #[arg(long)]
     users: bool,
+    /// Do not exit 3 for users of a server that the target lacks
+    #[arg(long, conflicts_with = "users")]
+    skip_users: bool,
     /// Also restore the settings saved by `piccolo export`
     #[arg(long)]
     settings: bool,
@@ -319,7 +327,7 @@ impl Report {
 
 fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
     let target = Side::Target.of(args.node.target())?;
-    if args.verify && !args.follow && (args.replace || args.flush) {
+    if args.verify && !args.follow && (args.replace || args.flush || args.users) {
         bail!(
             "--verify without --follow only compares: run the import first, then --verify by itself"
         );
@@ -329,7 +337,11 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
         Some((seed, db)) if args.follow => return follow::follow(&seed, db, &target, args),
         Some((seed, db)) if args.verify => {
             let primaries = Side::Source.of(redis_cluster::primaries(&seed))?;
-            report.comparison = Some(verify::servers(&primaries, db, &target, None)?);
+            let mut comparison = verify::servers(&primaries, db, &target, None)?;
+            let extras = Vec::from_iter(primaries.iter().map(|_| Extras::default()));
+            let servers = primaries.iter().map(|it| &it.target).zip(&extras);
+            comparison.add_indexes(Side::Source.of(indexes::read_all(servers, db))?, &target)?;
+            report.comparison = Some(comparison);
             report.source = seed.to_string();
             return Ok(report);
         }
@@ -361,7 +373,15 @@ fn run_mode(args: &ImportArgs, transcode: Transcode<'_>) -> Result<Report> {
         Source::File(files) => &files.fields,
         Source::Server { .. } => &config::Fields::default(),
     };
-    let users = config::select(fields.users.as_deref(), args.users, "users")?;
+    let users = match source.servers() {
+        servers @ [_, ..] if !args.rescue => users::select(
+            servers.iter().map(|it| &it.target),
+            &target,
+            args,
+            report.tally(),
+        )?,
+        _ => config::select(fields.users.as_deref(), args.users, "users")?,
+    };
     let settings = config::select(fields.settings.as_deref(), args.settings, "settings")?;
     let settings = Side::Target.of(config::raise_databases(&target, settings))?;
     match &source {

@@ -14,6 +14,7 @@ use resp::client::request;
 
 use super::{Exported, count_key};
 use crate::control::Target;
+use crate::import::extras::Extras;
 use crate::import::source::{Source, Work};
 use crate::import::{News, indexes};
 use crate::link::{Link, Patience, may_pass};
@@ -58,7 +59,7 @@ pub(super) fn write(
         stop.store(true, Ordering::Relaxed);
         written.and(named.join().expect("no thread panics"))
     })?;
-    let listing = indexes::read(target)?;
+    let listing = indexes::read(target, &Extras::default())?;
     listing.warn(&mut Vec::new());
     let definitions = listing.definitions;
     writer.tally.join(listing.unread);

@@ -116,6 +116,8 @@ pub(super) struct Batches<'s> {
     pub(super) shards: Vec<ShardState>,
     /// The batch is the last one of an earlier run, which only some shards have. It keeps its number, so that those ignore it.
     pub(super) is_redo: bool,
+    /// When the source made its oldest write that the batch does not reach, at the latest. `None` for a file.
+    pub(super) behind_since: Option<Instant>,
     commands: Vec<Vec<u8>>,
     bytes: usize,
     scale: Scale,
@@ -143,6 +145,7 @@ impl<'s> Batches<'s> {
             token: format!("{token:016x}"),
             shards: Vec::new(),
             is_redo: false,
+            behind_since: None,
             commands: Vec::new(),
             bytes: 0,
             scale: Scale::up_to(SCALE_MAX),
@@ -297,6 +300,8 @@ impl<'s> Batches<'s> {
             true => (0, options.to_owned()),
             false => (1, format!("{options}s")),
         };
+        let lag = (self.behind_since).map(|since| since.elapsed().as_millis().to_string());
+        let options = options + &lag.unwrap_or_default();
         let sequences = || self.shards.iter().map(|shard| shard.sequence);
         let after = sequences().min().unwrap_or(0).to_string();
         let sequence = (sequences().max().unwrap_or(0) + step).to_string();
@@ -353,15 +358,20 @@ impl<'s> Batches<'s> {
     /// By reason: how much was not imported since the import started, and one key.
     pub(super) fn refusals(&self) -> BTreeMap<String, (u64, Vec<u8>)> {
         let mut all = BTreeMap::new();
-        for (reason, count, key) in self.shards.iter().flat_map(|shard| &shard.refusals) {
+        for (reason, count, key) in self.refusals_by_shard() {
             all.entry(reason.clone()).or_insert((0, key.clone())).0 += count;
         }
         all
     }
 
+    /// Each with a reason, a count and a key.
+    pub(super) fn refusals_by_shard(&self) -> impl Iterator<Item = &(String, u64, Vec<u8>)> {
+        self.shards.iter().flat_map(|shard| &shard.refusals)
+    }
+
     pub(super) fn report(&self, tally: &mut Tally) {
-        for (reason, (count, key)) in self.refusals() {
-            tally.refuse_many(&reason, count, &key);
+        for (reason, count, key) in self.refusals_by_shard() {
+            tally.refuse_many(reason, *count, key);
         }
     }
 

@@ -14,8 +14,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base::DbSet;
+use rdb::auxiliary::Pairs;
 
 use super::batches::Batches;
+use super::extras::Extras;
+use super::index_commands::Change;
 use super::memory::Evictions;
 use super::position::{Offset, Position, Redo};
 use super::redis_cluster::{self, Primary};
@@ -23,7 +26,7 @@ use super::replay::{Replay, scope_of};
 use super::replica::{Event, Replica};
 use super::verify;
 use super::writes::Decoder;
-use super::{ImportArgs, Report, Side, databases, indexes};
+use super::{ImportArgs, Report, Side, databases, indexes, unreplicated, users};
 use crate::admin::interrupt;
 use crate::bench::thousands;
 use crate::control::{Control, Target};
@@ -39,6 +42,10 @@ const IDLE: Duration = Duration::from_millis(50);
 const GRACE: Duration = Duration::from_secs(3);
 /// A greater lag is shown as this many intervals.
 const SAMPLES_MAX: usize = 100_000;
+/// The importer keeps up with constant writes once this many rounds in a row have each taken at most [`ROUND_BATCHES`] per stream.
+const SHORT_ROUNDS: usize = 8;
+const ROUND_BATCHES: usize = 2;
+const CHANGED_SINCE: &str = "not imported, or written to at the target, since the comparison";
 const BUFFER_BYTES: usize = 256 << 10;
 const RESHARDING: &str =
     "the source cluster is moving slots: run the command again when the resharding has finished";
@@ -62,10 +69,15 @@ struct Stream {
     control: Option<Control>,
     /// Offsets of the source that the target has not reached, each with the time when it was seen.
     samples: VecDeque<(u64, Instant)>,
+    /// Since when it has been without a decoder, and so has applied no writes.
+    detached_at: Instant,
+    /// Those of its last snapshot, until a write changes the search indexes.
+    extras: Extras,
 }
 
-struct Follower<'s> {
-    replay: Replay<'s>,
+/// Applies the streams of all primaries.
+pub(super) struct Follower<'s> {
+    pub(super) replay: Replay<'s>,
     streams: Vec<Stream>,
     /// Nodes through which the primaries of a Redis Cluster can be found again.
     seeds: Vec<Target>,
@@ -74,6 +86,8 @@ struct Follower<'s> {
     is_own: bool,
     has_attached: bool,
     is_signalled: Arc<AtomicBool>,
+    /// How many batches of writes it has committed.
+    batch_count: usize,
     committed_at: Instant,
     sampled_at: Instant,
     status: Status,
@@ -108,24 +122,35 @@ pub(super) fn follow(
     if is_whole {
         // Readers may move before the cut-over. Only the second pass is reported.
         let mut text = Vec::new();
-        (follower.copy_indexes(db, &mut warnings)?).write_refused(&mut text)?;
+        let mut tally = follower.copy_indexes(db, &mut warnings)?;
+        follower.users(args, &mut tally)?;
+        tally.write_refused(&mut text)?;
         for line in String::from_utf8_lossy(&text).lines() {
             progress::note(&format!("warning: not imported: {}", line.trim_start()));
         }
+        is_whole = follower.clear_backlog()?;
+    }
+    if is_whole && !follower.is_signalled.load(Ordering::Relaxed) {
         progress::note("caught up; to cut over, stop the source's writers, then press Ctrl-C");
     }
     if is_whole && args.verify {
+        unreplicated::repair(&mut follower, db)?;
+        let known = Vec::from_iter(follower.replay.batches.refusals_by_shard().cloned());
         let mut reach = |stream, offset| follower.reach(stream, offset);
-        let compared = verify::servers(&primaries, db, target, Some(&mut reach))?;
+        let mut compared = verify::servers(&primaries, db, target, Some(&mut reach))?;
+        compared.add_indexes(Side::Source.of(follower.list_indexes(db))?, target)?;
         progress::note(compared.to_string().trim_end());
-        comparison = Some(compared);
+        comparison = Some((compared, known));
     }
     while !follower.is_signalled.load(Ordering::Relaxed) {
         follower.step(None)?;
     }
     is_whole = is_whole && follower.catch_up()?;
+    let mut users = Pairs::new();
     if is_whole {
-        let tally = follower.copy_indexes(db, &mut warnings)?;
+        let mut tally = unreplicated::repair(&mut follower, db)?;
+        tally.join(follower.copy_indexes(db, &mut warnings)?);
+        users = follower.users(args, &mut tally)?;
         follower.replay.tally.join(tally);
     } else if follower.replay.has_indexes {
         let reason = "any search indexes that were not read before the source was lost";
@@ -143,6 +168,13 @@ pub(super) fn follow(
         replay.tally.refuse(reason, seed.to_string().as_bytes());
     }
     replay.batches.report(&mut replay.tally);
+    let comparison = comparison.map(|(mut compared, known)| {
+        let refusals = replay.batches.refusals_by_shard();
+        for (_, _, key) in refusals.filter(|it| !known.contains(it)) {
+            compared.add(CHANGED_SINCE, key);
+        }
+        compared
+    });
     let mut report = Report {
         source: seed.to_string(),
         tally: Some(replay.tally),
@@ -151,6 +183,7 @@ pub(super) fn follow(
         ..Report::default()
     };
     report.warn_of(&mut evictions)?;
+    report.configure(target, users, &Pairs::new())?;
     Ok(report)
 }
 
@@ -207,6 +240,8 @@ impl<'s> Follower<'s> {
             last_error: String::new(),
             control: None,
             samples: VecDeque::new(),
+            detached_at: now,
+            extras: Extras::default(),
         };
         let is_own = is_own(&position);
         replay.position = position;
@@ -223,6 +258,7 @@ impl<'s> Follower<'s> {
             is_signalled: interrupt::on_first_signal(
                 "applying the source's remaining writes; a second signal exits at once",
             )?,
+            batch_count: 0,
             committed_at: now,
             sampled_at: now,
             status: Status::every(progress::PLAIN_INTERVAL),
@@ -230,11 +266,26 @@ impl<'s> Follower<'s> {
         })
     }
 
+    /// As they are after any failovers.
+    pub(super) fn primaries(&self) -> Vec<Primary> {
+        self.streams.iter().map(|it| it.primary.clone()).collect()
+    }
+
+    /// See [`users::select`].
+    fn users(&self, args: &ImportArgs, tally: &mut Tally) -> Result<Pairs> {
+        let servers = self.streams.iter().map(|it| &it.primary.target);
+        users::select(servers, self.replay.batches.target, args, tally)
+    }
+
+    fn list_indexes(&self, db: Option<u64>) -> Result<Vec<indexes::Listing>> {
+        let servers = self.streams.iter();
+        indexes::read_all(servers.map(|it| (&it.primary.target, &it.extras)), db)
+    }
+
     /// Creates the source's search indexes that the target lacks. Equal ones count as imported.
     fn copy_indexes(&self, db: Option<u64>, warnings: &mut Vec<String>) -> Result<Tally> {
         let (mut tally, mut listings) = (Tally::default(), Vec::new());
-        let servers = self.streams.iter().map(|it| &it.primary.target);
-        match indexes::read_all(servers, db) {
+        match self.list_indexes(db) {
             Ok(read) => listings = read,
             Err(error) if self.replay.has_indexes => {
                 tally.refuse(&format!("search indexes: {error:#}"), b"all");
@@ -292,8 +343,47 @@ impl<'s> Follower<'s> {
         Ok(is_whole)
     }
 
+    /// Catches up in rounds until the source has no further write, or a signal arrives. False if it [gives up](Self::gives_up).
+    ///
+    /// Writers that never pause always leave some. Then it ends when they have left no more than in any of the last [`SHORT_ROUNDS`], which
+    /// a burst would exceed.
+    fn clear_backlog(&mut self) -> Result<bool> {
+        let mut short_rounds = VecDeque::new();
+        while !self.is_signalled.load(Ordering::Relaxed) {
+            let (backlog, before) = (self.backlog_bytes(), self.batch_count);
+            let is_steady = |bytes| {
+                short_rounds.len() == SHORT_ROUNDS && short_rounds.iter().all(|it| bytes <= *it)
+            };
+            if backlog.is_some_and(|bytes| bytes == 0 || is_steady(bytes)) {
+                break;
+            } else if !self.catch_up()? {
+                return Ok(false);
+            }
+            match backlog {
+                Some(bytes) if self.batch_count - before <= ROUND_BATCHES * self.streams.len() => {
+                    short_rounds.truncate(SHORT_ROUNDS - 1);
+                    short_rounds.push_front(bytes);
+                }
+                _ => short_rounds.clear(),
+            }
+        }
+        Ok(true)
+    }
+
+    /// What the source has written and the target lacks. `None` if a primary is not attached or does not answer.
+    fn backlog_bytes(&mut self) -> Option<u64> {
+        let count = self.streams.len();
+        let of_stream = |index: usize| {
+            let at = self.offset(index)?.offset;
+            let stream = &mut self.streams[index];
+            stream.decoder.as_ref()?;
+            Some(stream.source_offset()?.saturating_sub(at))
+        };
+        (0..count).map(of_stream).sum()
+    }
+
     /// Applies a stream up to this offset and no further. False if it got elsewhere, through a new connection.
-    fn reach(&mut self, index: usize, offset: u64) -> Result<bool> {
+    pub(super) fn reach(&mut self, index: usize, offset: u64) -> Result<bool> {
         let is_behind =
             |follower: &Self| follower.offset(index).is_none_or(|at| at.offset < offset);
         while is_behind(self) {
@@ -337,13 +427,7 @@ impl<'s> Follower<'s> {
             };
             is_busy |= self.apply(index, limit)? || self.connect(index)?;
         }
-        if self.committed_at.elapsed() > HEARTBEAT
-            && self.is_own
-            && self.redo.is_none()
-            && self.replay.position.has_offsets()
-        {
-            self.commit()?;
-        }
+        self.keep_alive()?;
         if self.sampled_at.elapsed() > INTERVAL {
             self.sample()?;
         }
@@ -353,16 +437,41 @@ impl<'s> Follower<'s> {
         Ok(())
     }
 
+    /// Commits an empty batch if one is due.
+    pub(super) fn keep_alive(&mut self) -> Result<()> {
+        if self.committed_at.elapsed() > HEARTBEAT
+            && self.is_own
+            && self.redo.is_none()
+            && self.replay.position.has_offsets()
+        {
+            self.commit()?;
+        }
+        Ok(())
+    }
+
+    /// The time up to which the target has all writes of the source, once the batch is committed.
+    fn behind_since(&self) -> Instant {
+        let of_stream = |(index, stream): (usize, &Stream)| {
+            let at = self.offset(index).map_or(0, |at| at.offset);
+            let unapplied = stream.samples.iter().find(|(offset, _)| *offset > at);
+            let detached_at = stream.decoder.is_none().then_some(stream.detached_at);
+            [unapplied.map(|it| it.1), detached_at, stream.lost_at]
+        };
+        let all = self.streams.iter().enumerate().flat_map(of_stream);
+        all.flatten().min().unwrap_or_else(Instant::now)
+    }
+
     /// Gives up all offsets.
     fn start_over(&mut self) {
         self.replay.position.streams.clear();
         self.redo = None;
         for stream in &mut self.streams {
-            (stream.replica, stream.decoder) = (None, None);
+            stream.detach();
         }
     }
 
     fn commit(&mut self) -> Result<()> {
+        self.replay.batches.behind_since = Some(self.behind_since());
         self.replay.commit(false)?;
         self.committed_at = Instant::now();
         for index in 0..self.streams.len() {
@@ -381,6 +490,7 @@ impl<'s> Follower<'s> {
             primary,
             replica: Some(replica),
             decoder: Some(decoder),
+            extras,
             ..
         } = &mut self.streams[index]
         else {
@@ -408,6 +518,9 @@ impl<'s> Follower<'s> {
                 if primary.slots.is_some() && write.1[0].eq_ignore_ascii_case(b"restore-asking") {
                     return self.stop_for_resharding();
                 }
+                if Change::of(&write.1).is_some() {
+                    *extras = Extras::default();
+                }
                 self.replay.write(write, primary.slots.as_deref())?;
             }
         }
@@ -419,6 +532,7 @@ impl<'s> Follower<'s> {
             (at.offset, at.db) = (offset, db);
         }
         self.replay.batches.is_redo = self.redo.take().is_some();
+        self.batch_count += 1;
         self.commit()?;
         Ok(true)
     }
@@ -478,7 +592,10 @@ impl<'s> Follower<'s> {
         self.replay.position.servers = self.servers();
         let stream = &mut self.streams[index];
         stream.decoder = Some(Decoder::new(at.offset, at.db));
+        // The source may have written since the stream was detached, which counts as lag until that is applied.
         stream.lost_at = None;
+        let backlog = stream.source_offset().map(|it| (it, stream.detached_at));
+        stream.samples.extend(backlog);
         stream.last_error.clear();
         self.replay
             .position
@@ -506,13 +623,8 @@ impl<'s> Follower<'s> {
         if text != stream.last_error {
             progress::note(&text);
         }
-        (
-            stream.replica,
-            stream.decoder,
-            stream.control,
-            stream.last_error,
-        ) = (None, None, None, text);
-        stream.samples.clear();
+        stream.detach();
+        (stream.control, stream.last_error) = (None, text);
         stream.retry_at = Instant::now() + stream.lost_at.map_or(Duration::ZERO, |_| INTERVAL);
         stream.lost_at.get_or_insert_with(Instant::now);
         let successor = |seed| redis_cluster::owner(seed, &stream.primary).ok().flatten();
@@ -554,12 +666,14 @@ impl<'s> Follower<'s> {
         ));
         self.status.clear();
         let mut progress = Progress::new(bytes);
-        self.replay.load(
+        self.replay.batches.behind_since = Some(self.behind_since());
+        let indexes = self.replay.load(
             BufReader::with_capacity(BUFFER_BYTES, file),
             &mut progress,
             0,
         )?;
         progress.clear();
+        self.streams[index].extras = Extras::of_indexes(indexes);
         Ok(())
     }
 
@@ -620,6 +734,15 @@ impl<'s> Follower<'s> {
 }
 
 impl Stream {
+    /// Ends its connection. The next may belong to another history, so the samples go too.
+    fn detach(&mut self) {
+        if self.decoder.take().is_some() {
+            self.detached_at = (self.samples.front()).map_or_else(Instant::now, |it| it.1);
+        }
+        self.replica = None;
+        self.samples.clear();
+    }
+
     /// The source's current offset, if it answers and is not a replica that has lost its master.
     fn source_offset(&mut self) -> Option<u64> {
         let mut ask = || -> Result<u64> {

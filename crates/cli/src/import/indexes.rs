@@ -1,17 +1,19 @@
 //! Search indexes and their aliases: reads their definitions from a source, and creates them on the target.
 //!
 //! A file of Piccolo has the exact arguments of `FT.CREATE`, and a running Piccolo sends them to a user who may run `SYNC`.
-//! Redis's files are decoded into such arguments. Otherwise `FT.INFO` describes each index, without its aliases and some
-//! options. An index of the target is never dropped: the new definition might then be refused.
+//! Redis's files and snapshots are decoded into such arguments. Otherwise `FT.INFO` describes each index, without its aliases and some
+//! options, which is reported. An index of the target is never dropped: the new definition might then be refused.
 
 use std::sync::atomic::AtomicBool;
 
 use anyhow::{Result, anyhow};
+use rdb::SearchIndexes;
 use rdb::auxiliary::Definitions;
 use resp::Value;
 use resp::client::request;
 
 use super::description;
+use super::extras::Extras;
 use super::files::Files;
 use crate::control::{Target, fields};
 use crate::export::snapshot::Download;
@@ -25,6 +27,15 @@ pub(super) const DENIED: &str = "search indexes, because the source's user may n
 const DIFFERENT: &str = "search indexes whose names the target uses for other definitions \
                          (run FT.DROPINDEX there, and import again)";
 
+const SETTINGS: &str = "search options that change results, and have other values on the target";
+/// The options of `FT.CONFIG` on which results depend, each with the value that Piccolo has unless it reports another.
+const OPTIONS: [(&str, &str); 4] = [
+    ("DEFAULT_DIALECT", "1"),
+    ("DEFAULT_SCORER", "BM25STD"),
+    ("MINSTEMLEN", "4"),
+    ("MIN_PHONETIC_TERM_LEN", "3"),
+];
+
 /// The search indexes of a file or a server.
 #[derive(Default)]
 pub(crate) struct Listing {
@@ -35,6 +46,8 @@ pub(crate) struct Listing {
     pub(super) is_denied: bool,
     /// The definitions come from `FT.INFO`.
     is_described: bool,
+    /// Those of [`OPTIONS`] that a server reports, with its values.
+    options: Vec<((&'static str, &'static str), Vec<u8>)>,
 }
 
 /// A connection for FT commands.
@@ -99,6 +112,16 @@ impl<'s> Engine<'s> {
         Ok(self.exact.as_ref().and_then(|it| it.as_ref().ok()))
     }
 
+    /// The value of an option of `FT.CONFIG`.
+    fn option(&mut self, name: &str) -> Result<Option<Vec<u8>>> {
+        Ok(match self.call(&[b"FT.CONFIG", b"GET", name.as_bytes()])? {
+            Ok(Value::Array(pairs)) => {
+                (pairs.iter()).find_map(|pair| description::word(description::entry(pair, name)?))
+            }
+            _ => None,
+        })
+    }
+
     /// The name of the index that has this name or alias.
     fn resolve(&mut self, name: &[u8]) -> Result<Option<Vec<u8>>> {
         let info = self.call(&[b"FT.INFO", name])?.ok();
@@ -127,9 +150,21 @@ impl<'s> Engine<'s> {
 ///
 /// # Errors
 /// It stays unavailable.
-pub(crate) fn read(server: &Target) -> Result<Listing> {
-    let (stop, mut listing) = (AtomicBool::new(false), Listing::default());
+pub(crate) fn read(server: &Target, extras: &Extras) -> Result<Listing> {
+    let stop = AtomicBool::new(false);
     let mut engine = Engine::connect(server, &stop)?;
+    let mut listing = list(&mut engine, extras)?;
+    for option in OPTIONS
+        .into_iter()
+        .filter(|_| !listing.definitions.is_empty())
+    {
+        (listing.options).extend(engine.option(option.0)?.map(|value| (option, value)));
+    }
+    Ok(listing)
+}
+
+fn list(engine: &mut Engine<'_>, extras: &Extras) -> Result<Listing> {
+    let mut listing = Listing::default();
     let names = match engine.call(&[b"FT._LIST"])? {
         Ok(names) => description::words(&names),
         Err(text) if text.starts_with("NOPERM") => None,
@@ -143,18 +178,40 @@ pub(crate) fn read(server: &Target) -> Result<Listing> {
         listing.definitions = definitions.clone();
         return Ok(listing);
     }
+    let count = engine.info(b"modules", "search_number_of_indexes")?;
+    if names.is_none() && count.as_deref() == Some("0") {
+        return Ok(listing);
+    }
+    // A snapshot is too expensive for a server that may have no query engine.
+    let found = match names.is_some() || count.is_some() {
+        true => extras.get(engine.server).map_err(String::as_str),
+        false => extras.known().ok_or(""),
+    };
+    let why = match found.map(|it| (&it.indexes, &it.indexes.failure)) {
+        Ok((all, None)) if names.iter().flatten().all(|it| is_among(all, it)) => {
+            return Ok(Listing::of(all));
+        }
+        Ok((_, failure)) => failure.as_deref().unwrap_or("it lacks some indexes"),
+        Err(why) => why,
+    };
     let Some(names) = names else {
-        match (engine.info(b"modules", "search_number_of_indexes")?).as_deref() {
-            Some("0") => {}
+        match count {
             Some(_) => listing.unread.refuse(DENIED, b"all"),
             None => listing.is_denied = true,
         }
         return Ok(listing);
     };
     listing.is_described = true;
+    let omitted = format!(
+        "any aliases, synonyms, EF_RUNTIME, PHONETIC and TEMPORARY of search indexes, which FT.INFO omits \
+         (no snapshot of the source shows them: {why})"
+    );
     for name in names {
         match engine.describe(&name)? {
-            Ok(args) => drop(listing.definitions.indexes.insert(name, args)),
+            Ok(args) => {
+                listing.unread.refuse(&omitted, &name);
+                listing.definitions.indexes.insert(name, args);
+            }
             Err(why) => {
                 let reason = format!("search indexes that FT.INFO does not describe ({why})");
                 listing.unread.refuse(&reason, &name);
@@ -164,18 +221,23 @@ pub(crate) fn read(server: &Target) -> Result<Listing> {
     Ok(listing)
 }
 
-/// The same for the masters of a cluster, each definition once. Indexes belong to database 0.
+fn is_among(all: &SearchIndexes, name: &[u8]) -> bool {
+    all.definitions.indexes.contains_key(name) || all.omitted.contains_key(name)
+}
+
+/// [`read`] for the masters of a cluster, each definition once. Indexes belong to database 0.
 pub(super) fn read_all<'t>(
-    servers: impl Iterator<Item = &'t Target>,
+    servers: impl Iterator<Item = (&'t Target, &'t Extras)>,
     db: Option<u64>,
 ) -> Result<Vec<Listing>> {
     let mut listings = Vec::<Listing>::new();
     // A version that is rescued key by key has no indexes.
-    for server in servers.filter(|it| db.unwrap_or(0) == 0 && !it.is_alone()) {
-        let mut listing = read(server)?;
+    for (server, extras) in servers.filter(|it| db.unwrap_or(0) == 0 && !it.0.is_alone()) {
+        let mut listing = read(server, extras)?;
         for earlier in &listings {
-            let earlier = &earlier.definitions.indexes;
-            (listing.definitions.indexes).retain(|name, args| earlier.get(name) != Some(args));
+            let (own, earlier) = (&mut listing.definitions, &earlier.definitions);
+            (own.indexes).retain(|name, args| earlier.indexes.get(name) != Some(args));
+            (own.aliases).retain(|alias, name| earlier.aliases.get(alias) != Some(name));
         }
         listings.push(listing);
     }
@@ -184,15 +246,21 @@ pub(super) fn read_all<'t>(
 
 impl Listing {
     pub(super) fn of_files(files: &Files) -> Listing {
-        let mut listing = Listing::default();
-        if files.only_db.unwrap_or(0) != 0 {
-            return listing;
+        match files.only_db.unwrap_or(0) {
+            0 => Listing::of(&files.indexes),
+            _ => Listing::default(),
         }
-        listing.definitions = files.indexes.definitions.clone();
-        for (name, reason) in &files.indexes.omitted {
+    }
+
+    fn of(indexes: &SearchIndexes) -> Listing {
+        let mut listing = Listing {
+            definitions: indexes.definitions.clone(),
+            ..Listing::default()
+        };
+        for (name, reason) in &indexes.omitted {
             listing.unread.refuse(reason, name);
         }
-        if let Some(why) = &files.indexes.failure {
+        if let Some(why) = &indexes.failure {
             let reason = format!(
                 "search indexes in a file of Redis ({why}; run FT.CREATE, or import from the running server)"
             );
@@ -203,15 +271,9 @@ impl Listing {
 
     /// Prints what may be missing and adds it to `warnings`, unless it is among them.
     pub(crate) fn warn(&self, warnings: &mut Vec<String>) {
-        let warning = if self.is_denied {
-            "any search indexes are left out, because the source's user may not run FT._LIST"
-        } else if self.is_described {
-            "search indexes are read with FT.INFO, which omits aliases, synonyms, EF_RUNTIME, PHONETIC and \
-             TEMPORARY: add any aliases with FT.ALIASADD. A Piccolo source omits nothing if its user has +sync +replconf"
-        } else {
-            return;
-        };
-        if !warnings.iter().any(|it| it == warning) {
+        let warning =
+            "any search indexes are left out, because the source's user may not run FT._LIST";
+        if self.is_denied && !warnings.iter().any(|it| it == warning) {
             eprintln!("warning: {warning}");
             warnings.push(warning.to_owned());
         }
@@ -228,6 +290,11 @@ impl Listing {
         }
         let (stop, mut accepted) = (AtomicBool::new(false), Vec::new());
         let mut engine = Engine::connect(target, &stop)?;
+        for ((name, fixed), value) in &self.options {
+            if *value != engine.option(name)?.unwrap_or_else(|| (*fixed).into()) {
+                tally.refuse(SETTINGS, &[name.as_bytes(), b" ", value].concat());
+            }
+        }
         for (name, args) in &self.definitions.indexes {
             let mut words: Vec<&[u8]> = vec![b"FT.CREATE", name];
             words.extend(args.iter().map(Vec::as_slice));

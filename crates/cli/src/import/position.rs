@@ -33,6 +33,9 @@ pub(super) struct Position {
     /// How many commands of a split batch are still to come.
     #[serde(default)]
     pub(super) pending: usize,
+    /// The [gaps](super::unreplicated::Gap) that the source's data has given no reason to check. Earlier importers leave it empty.
+    #[serde(default)]
+    pub(super) unused: BTreeSet<String>,
 }
 
 /// The rest of a batch that only some shards applied: the next batch must end exactly there.

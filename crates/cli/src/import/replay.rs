@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use base::{Db, DbSet};
-use rdb::{File, Foreign, Overflow, Part, TypeTag};
+use rdb::{File, Foreign, Overflow, Part, SearchIndexes, TypeTag};
 
 use super::batches::Batches;
 use super::clocks::{self, EARLY_FIELDS, EARLY_KEYS};
@@ -14,6 +14,7 @@ use super::memory::{Evictions, UNSETTLED};
 use super::position::Position;
 use super::source::{MEMBER_TTLS, library_name};
 use super::split::{is_large, split};
+use super::unreplicated::Gap;
 use super::writes::Write;
 use super::{ImportArgs, Side, indexes};
 use crate::progress::Progress;
@@ -128,6 +129,7 @@ impl<'s> Replay<'s> {
         }
         self.position.streams.clear();
         (self.position.merges, self.position.is_complete) = (merges, false);
+        self.position.unused = Gap::ALL.iter().map(|it| it.name().to_owned()).collect();
         self.restarts = true;
     }
 
@@ -180,19 +182,22 @@ impl<'s> Replay<'s> {
             ('m', self.position.merges),
             ('f', self.args.flush),
             ('e', is_last),
+            // A followed source can be resumed after its last batch.
+            ('g', self.args.follow || !is_last),
         ];
         let options = options.iter().filter(|(_, is_set)| *is_set);
         let options: String = options.map(|(letter, _)| letter).collect();
         self.batches.commit(&self.position, &options)
     }
 
-    /// Loads an RDB file and commits all of it. `before` is what the progress display has counted so far.
+    /// Loads an RDB file and commits all of it, except the search indexes that it returns. `before` is what the progress display has counted so far.
     pub(super) fn load(
         &mut self,
         input: impl Read,
         progress: &mut Progress,
         before: u64,
-    ) -> Result<()> {
+    ) -> Result<SearchIndexes> {
+        let mut indexes = SearchIndexes::default();
         let mut file = Side::Source.of(File::open(input).context("cannot read the snapshot"))?;
         super::source::keep_long_values(&mut file);
         file.keep_only_tags(super::types::is_known);
@@ -201,8 +206,10 @@ impl<'s> Replay<'s> {
         {
             match part {
                 Part::Functions(code) => self.load_library(&code),
-                // `--follow` asks the server for them, and those of an AOF were read when it was validated.
-                Part::SearchIndexes(_) => self.has_indexes = true,
+                Part::SearchIndexes(more) => {
+                    self.has_indexes = true;
+                    indexes.join(more);
+                }
                 Part::Module(name) => self
                     .batches
                     .refuse("what modules keep beside the keys", name.as_bytes()),
@@ -214,29 +221,12 @@ impl<'s> Replay<'s> {
                 }
                 Part::Entry(entry) => match self.storable(&entry.key, entry.value)? {
                     Err(foreign) => self.batches.refuse(&foreign.to_string(), &entry.key),
-                    Ok(value) if is_large(&value, &entry.overflow) => {
-                        self.load_large(
-                            entry.db as u8,
-                            &entry.key,
-                            &value,
-                            &entry.overflow,
-                            entry.expires_at,
-                        )?;
-                    }
-                    Ok(mut payload) => {
-                        self.count(&entry.key, &payload, &entry.overflow, entry.expires_at);
-                        rdb::seal(&mut payload, rdb::VERSION_READ);
-                        // Keys that have expired come along: a later write may extend them. 0 would mean no expiry.
-                        let expires_at = entry.expires_at.map_or(0, |at| at.max(1)).to_string();
-                        let words: [&[u8]; 6] = [
-                            b"RESTORE",
-                            &entry.key,
-                            expires_at.as_bytes(),
-                            &payload,
-                            b"REPLACE",
-                            b"ABSTTL",
-                        ];
-                        self.batches.push(entry.db as u8, &words);
+                    Ok(value) => {
+                        let (key, overflow) = (&entry.key, &entry.overflow);
+                        self.note_gap(Gap::of_value(&value));
+                        if self.put(entry.db as u8, key, (&value, overflow), entry.expires_at)? {
+                            self.count(key, &value, overflow, entry.expires_at);
+                        }
                     }
                 },
             }
@@ -246,7 +236,15 @@ impl<'s> Replay<'s> {
                 progress.show(&self.tally);
             }
         }
-        self.commit(false)
+        self.commit(false)?;
+        Ok(indexes)
+    }
+
+    /// Notes that the cut-over must check this gap.
+    fn note_gap(&mut self, gap: Option<Gap>) {
+        if let Some(gap) = gap {
+            self.position.unused.remove(gap.name());
+        }
     }
 
     /// The value, unless the target lacks its type.
@@ -277,15 +275,27 @@ impl<'s> Replay<'s> {
         }
     }
 
-    /// Needs no temporary key: batches apply once, and an interrupted snapshot starts over.
-    fn load_large(
+    /// Replaces a key. False if the value is damaged.
+    ///
+    /// A large value needs no temporary key: batches apply once, and an interrupted snapshot starts over.
+    pub(super) fn put(
         &mut self,
         db: u8,
         key: &[u8],
-        value: &[u8],
-        overflow: &Overflow,
+        (value, overflow): (&[u8], &Overflow),
         expires_at: Option<u64>,
-    ) -> Result<()> {
+    ) -> Result<bool> {
+        // Keys that have expired come along: a later write may extend them. 0 would mean no expiry.
+        let expires_at = expires_at.map(|at| at.max(1).to_string());
+        if !is_large(value, overflow) {
+            let mut payload = Vec::with_capacity(value.len() + rdb::FOOTER_BYTES);
+            payload.extend_from_slice(value);
+            rdb::seal(&mut payload, rdb::VERSION_READ);
+            let expires_at = expires_at.as_deref().unwrap_or("0").as_bytes();
+            let words: [&[u8]; 6] = [b"RESTORE", key, expires_at, &payload, b"REPLACE", b"ABSTTL"];
+            self.batches.push(db, &words);
+            return Ok(true);
+        }
         self.batches.push(db, &[b"UNLINK", key]);
         let split = split(key, value, overflow, &mut |words| {
             self.batches.push(db, words);
@@ -298,14 +308,12 @@ impl<'s> Replay<'s> {
             self.batches.push(db, &[b"UNLINK", key]);
             self.batches
                 .refuse(&format!("damaged values ({corrupt})"), key);
-            return Ok(());
+            return Ok(false);
         }
         if let Some(at) = expires_at {
-            self.batches
-                .push(db, &[b"PEXPIREAT", key, at.max(1).to_string().as_bytes()]);
+            self.batches.push(db, &[b"PEXPIREAT", key, at.as_bytes()]);
         }
-        self.count(key, value, overflow, expires_at);
-        Ok(())
+        Ok(true)
     }
 
     /// Adds a write of the primary that has these `slots`, or all.
@@ -362,6 +370,7 @@ impl<'s> Replay<'s> {
             (b"swapdb", ..) => self.batches.push(0, words),
             _ => self.batches.push(from as u8, words),
         }
+        self.note_gap(Gap::of_command(&name, words));
         if !self.can_settle && self.batches.clocks.sets_early_expiry(&name, words) {
             let reason = if name.starts_with(b"h") {
                 EARLY_FIELDS

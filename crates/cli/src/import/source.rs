@@ -13,6 +13,7 @@ use platform::temporary::{self, TemporaryFile};
 use rdb::{File, Overflow, Part};
 use resp::Value;
 
+use super::extras::Extras;
 use super::files::Files;
 use super::indexes::{self, Listing};
 use super::redis_cluster::{self, is_cluster};
@@ -96,6 +97,7 @@ pub(crate) struct Server {
     pub(crate) target: Target,
     keys: u64,
     state: ServerState,
+    extras: Extras,
 }
 
 /// What decides whether a scan of a server sees all of its keys.
@@ -130,6 +132,7 @@ impl Server {
         Ok(Server {
             keys: databases(&target, db)?.iter().map(|(_, keys)| keys).sum(),
             state: ServerState::of(&mut control)?,
+            extras: Extras::default(),
             target,
         })
     }
@@ -234,7 +237,7 @@ impl Source {
         match self {
             Source::File(files) => Ok(vec![Listing::of_files(files)]),
             Source::Server { servers, db, .. } => {
-                indexes::read_all(servers.iter().map(|it| &it.target), *db)
+                indexes::read_all(servers.iter().map(|it| (&it.target, &it.extras)), *db)
             }
         }
     }
@@ -247,16 +250,27 @@ impl Source {
         if let Source::File(files) = self {
             (files.gaps.iter()).for_each(|(gap, name)| tally.refuse(gap, name.as_bytes()));
         }
-        for Server { target, state, .. } in self.servers() {
+        for Server {
+            target,
+            state,
+            extras,
+            ..
+        } in self.servers()
+        {
             let now =
                 Control::connect(target).and_then(|mut control| ServerState::of(&mut control));
             let now = now.with_context(|| {
                 format!("cannot confirm that the source {target} was read completely")
             })?;
-            if state.is_keydb {
-                eprintln!(
-                    "warning: KeyDB's DUMP omits any TTLs of members on {target}; --follow or an RDB file lists their keys"
-                );
+            match state.is_keydb.then(|| extras.get(target)) {
+                Some(Ok(found)) => (found.member_ttls.iter())
+                    .filter(|(db, _)| self.has_database(*db))
+                    .for_each(|(_, key)| tally.refuse(MEMBER_TTLS, key)),
+                Some(Err(why)) => tally.refuse(
+                    &format!("any TTLs of members, which only a snapshot of KeyDB shows ({why})"),
+                    target.to_string().as_bytes(),
+                ),
+                None => {}
             }
             let reason = if state.is_detached || now.is_detached {
                 "any keys that a replica lacks while its link to the master is down"
@@ -268,6 +282,10 @@ impl Source {
             tally.refuse(reason, target.to_string().as_bytes());
         }
         Ok(())
+    }
+
+    fn has_database(&self, number: u64) -> bool {
+        !matches!(self, Source::Server { db: Some(only), .. } if *only != number)
     }
 
     /// How much there is to read: bytes of a file, keys of a server.

@@ -20,7 +20,7 @@ use super::batches::Batches;
 use super::content::Content;
 use super::files::Files;
 use super::follow::import_name;
-use super::indexes::{self, Listing};
+use super::indexes::Listing;
 use super::redis_cluster::Primary;
 use super::{databases, dumps, source};
 use crate::bench::thousands;
@@ -35,7 +35,7 @@ pub(super) const TOLERANCE_MILLIS: u64 = 2000;
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_KEYS_MAX: usize = 500;
 /// How often a key that keeps changing is read again.
-const ATTEMPTS: usize = 5;
+pub(super) const ATTEMPTS: usize = 5;
 /// How long to wait for an importer in another process.
 const LAG_MAX: Duration = Duration::from_secs(10);
 
@@ -59,7 +59,20 @@ impl Comparison {
         self.differences.is_empty()
     }
 
-    fn add(&mut self, difference: &'static str, key: &[u8]) {
+    /// Compares these search indexes with the target's.
+    pub(super) fn add_indexes(&mut self, listings: Vec<Listing>, target: &Target) -> Result<()> {
+        for source in listings {
+            for name in Side::Target.of(source.differences(target))? {
+                self.add(INDEXES, &name);
+            }
+            for several in source.unread.into_refused() {
+                self.differences.entry(INDEXES).or_default().join(several);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn add(&mut self, difference: &'static str, key: &[u8]) {
         self.differences.entry(difference).or_default().add(key);
     }
 
@@ -104,7 +117,11 @@ pub(super) fn now_millis() -> u64 {
 }
 
 /// How two sides differ, if they do. `slack` is the time that reading them took, in milliseconds.
-fn difference(source: Option<&Found>, target: Option<&Found>, slack: u64) -> Option<&'static str> {
+pub(super) fn difference(
+    source: Option<&Found>,
+    target: Option<&Found>,
+    slack: u64,
+) -> Option<&'static str> {
     let tolerance = TOLERANCE_MILLIS + slack;
     let cutoff = now_millis() + TOLERANCE_MILLIS;
     let content = |found: &Found| Content::of(found.value.as_ref()?, &found.overflow, cutoff).ok();
@@ -146,9 +163,18 @@ pub(super) struct Reader<'s> {
 }
 
 /// Keys as they were read, and the server's replication offsets before and after.
-struct Page {
-    found: Vec<Option<Found>>,
-    offsets: [u64; 2],
+pub(super) struct Page {
+    pub(super) found: Vec<Option<Found>>,
+    pub(super) offsets: [u64; 2],
+}
+
+impl Page {
+    /// How many keys the next page should have.
+    pub(super) fn next_keys(found: &[Option<Found>]) -> usize {
+        let values = found.iter().flatten().flat_map(|found| &found.value);
+        let bytes: usize = values.map(Vec::len).sum();
+        (PAGE_BYTES / (bytes / found.len().max(1) + 1)).clamp(1, PAGE_KEYS_MAX)
+    }
 }
 
 impl<'s> Reader<'s> {
@@ -190,7 +216,7 @@ impl<'s> Reader<'s> {
     }
 
     /// With `is_atomic`, the keys must be in one slot.
-    fn read(&mut self, db: u64, keys: &[Vec<u8>], is_atomic: bool) -> Result<Page> {
+    pub(super) fn read(&mut self, db: u64, keys: &[Vec<u8>], is_atomic: bool) -> Result<Page> {
         let marker: Vec<&[u8]> = match self.side {
             Side::Source => vec![b"INFO", b"replication"],
             Side::Target => vec![b"PING"],
@@ -300,7 +326,7 @@ struct Verifier<'s, 'r> {
     status: Status,
 }
 
-/// Compares running servers with the target. `reach` is given if this process follows them.
+/// Compares the keys and libraries of running servers with the target. `reach` is given if this process follows them.
 pub(super) fn servers(
     primaries: &[Primary],
     only: Option<u64>,
@@ -347,22 +373,7 @@ pub(super) fn servers(
     })?;
     let mut comparison = verifier.comparison;
     compare_libraries(&libraries, &mut verifier.target, &mut comparison)?;
-    let servers = primaries.iter().map(|it| &it.target);
-    for listing in Side::Source.of(indexes::read_all(servers, only))? {
-        compare_indexes(listing, target, &mut comparison)?;
-    }
     Ok(comparison)
-}
-
-fn compare_indexes(source: Listing, target: &Target, comparison: &mut Comparison) -> Result<()> {
-    for name in Side::Target.of(source.differences(target))? {
-        comparison.add(INDEXES, &name);
-    }
-    for several in source.unread.into_refused() {
-        let differences = comparison.differences.entry(INDEXES);
-        differences.or_default().join(several);
-    }
-    Ok(())
 }
 
 fn compare_libraries(
@@ -411,13 +422,7 @@ impl Verifier<'_, '_> {
             .filter(|page| !page.is_empty())
         {
             let (found, differences, is_exact) = self.attempt(index, db, page, false)?;
-            let bytes: usize = found
-                .iter()
-                .flatten()
-                .flat_map(|found| &found.value)
-                .map(Vec::len)
-                .sum();
-            self.page_keys = (PAGE_BYTES / (bytes / page.len() + 1)).clamp(1, PAGE_KEYS_MAX);
+            self.page_keys = Page::next_keys(&found);
             for ((key, found), difference) in page.iter().zip(found).zip(differences) {
                 let difference = match difference {
                     Some(_) if !is_exact => self.recheck(index, db, key, found.as_ref())?,
@@ -581,6 +586,6 @@ pub(super) fn file(files: &Files, target: &Target) -> Result<Comparison> {
             .insert(EXTRA, Several::counted(extra));
     }
     compare_libraries(&libraries, &mut reader, &mut comparison)?;
-    compare_indexes(Listing::of_files(files), target, &mut comparison)?;
+    comparison.add_indexes(vec![Listing::of_files(files)], target)?;
     Ok(comparison)
 }
