@@ -15,10 +15,12 @@ from support.cluster import Cluster
 from support.importing import Follower
 from support.machine import Machine, Unavailable
 from support.manifests import Engine
-from support.node import Node
+from support.node import Node, binary
 from support.redis_server import REFERENCE_SERVERS, RedisServer
 from support.releases import variable_of
 from support.shared_clusters import SharedClusters
+from support.standalone import Server
+from support.waiting import wait_until
 
 TEST_SECONDS = 240 + 2 * float(os.environ.get("PICCOLO_CHAOS_SECONDS", "0"))
 """No test takes longer; one that hangs fails and says where."""
@@ -68,6 +70,23 @@ def make_node(tmp_path):
 def node(make_node):
     """A node that serves."""
     return make_node().start()
+
+
+@pytest.fixture
+def serve(tmp_path):
+    """Starts a node like redis-server, in the test's directory."""
+    servers = []
+
+    def start(*words, program=None, waits=True):
+        servers.append(Server([program or binary(), *words], tmp_path, tmp_path / f"output{len(servers)}"))
+        if waits:
+            wait_until(servers[-1].is_ready, "the node is ready")
+        return servers[-1]
+
+    yield start
+    for server in servers:
+        server.process.kill()
+        server.process.wait()
 
 
 @pytest.fixture

@@ -14,54 +14,12 @@ import pytest
 import redis
 
 from support.certificates import connect
-from support.node import binary, environment, free_port, run
+from support.node import binary, free_port, run
 from support.redis_server import REFERENCE_SERVERS
 from support.resp import Closed, Connection, ReplyError
+from support.standalone import client
 from support.waiting import wait_until
 from support.web import fetch
-
-
-class Server:
-    """A process that is started as a fixture starts Redis, without any key of Piccolo."""
-
-    def __init__(self, words, directory, output):
-        self.output = output
-        with open(output, "wb") as file:
-            env = environment(PICCOLO_HTTP_BIND_PORT="")
-            self.process = subprocess.Popen(
-                list(map(str, words)), cwd=directory, env=env, stdin=subprocess.DEVNULL, stdout=file, stderr=file
-            )
-
-    @property
-    def log(self):
-        return self.output.read_text()
-
-    def is_ready(self):
-        assert self.process.poll() is None, self.log
-        return "Ready to accept connections" in self.log
-
-    def stop(self):
-        self.process.terminate()
-        assert self.process.wait(30) == 0
-
-
-@pytest.fixture
-def serve(tmp_path):
-    servers = []
-
-    def start(*words, program=None):
-        servers.append(Server([program or binary(), *words], tmp_path, tmp_path / f"output{len(servers)}"))
-        wait_until(servers[-1].is_ready, "the node is ready")
-        return servers[-1]
-
-    yield start
-    for server in servers:
-        server.process.kill()
-        server.process.wait()
-
-
-def client(port, **options):
-    return redis.Redis(**{"host": "127.0.0.1", "port": port, "decode_responses": True, "retry": None, **options})
 
 
 @pytest.mark.quick
