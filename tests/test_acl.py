@@ -136,3 +136,44 @@ def test_in_format_2_rules_can_name_exactly_its_commands(make_cluster, released)
         for name in set(new.call("COMMAND", "LIST")) - known:
             with pytest.raises(ReplyError, match="format 2; upgrade all nodes first"):
                 new.call("ACL", "SETUSER", "app", b"+" + name)
+
+
+WITHOUT_LASTING_EFFECT = """
+    acl|cat acl|genpass acl|whoami asking auth client|caching client|capa client|getname client|getredir client|id
+    client|import-source client|info client|no-touch client|reply client|setinfo client|setname client|tracking
+    client|trackinginfo cluster|countkeysinslot cluster|getkeysinslot cluster|info cluster|keyslot cluster|links
+    cluster|myid cluster|myshardid cluster|nodes cluster|replicas cluster|shards cluster|slaves cluster|slots clusterscan
+    command|count command|docs command|getkeys command|getkeysandflags command|info command|list discard echo exec
+    function|dump function|list function|stats hello memory|doctor memory|malloc-stats memory|purge memory|stats multi
+    piccolo|health ping psubscribe publish pubsub|channels pubsub|numpat pubsub|numsub pubsub|shardchannels
+    pubsub|shardnumsub punsubscribe quit readonly readwrite reset select spublish ssubscribe subscribe sunsubscribe time
+    trimslots unsubscribe unwatch wait waitaof watch"""
+"""A new command belongs here only if it changes no data, index, library, user or setting."""
+OF_SCRIPTS = """
+    eval evalsha fcall function|kill script|debug script|exists script|flush script|kill script|load script|show"""
+"""Each call of a script is checked. As in Redis, these users share the script cache."""
+
+
+@pytest.mark.quick
+def test_a_user_without_write_admin_and_dangerous_can_change_nothing(node):
+    with node.connect() as connection:
+        call = connection.call
+        call("ACL", "SETUSER", "viewer", "on", "nopass", "~*", "&*", "+@all", "-@write", "-@admin", "-@dangerous")
+        call("ACL", "SETUSER", "searcher", "on", "nopass", "~*", "+@search")
+        allowed = {}
+        for name, arity, flags, *_ in [leaf for it in call("COMMAND") for leaf in it[9] or [it]]:
+            words = name.split(b"|")
+            if call("ACL", "DRYRUN", "viewer", *words, *["1"] * (abs(arity) - len(words))) == "OK":
+                allowed[name.decode()] = flags
+        assert [name for name, flags in allowed.items() if "write" in flags or "admin" in flags] == []
+        others = {name for name, flags in allowed.items() if "readonly" not in flags and not name.endswith("|help")}
+        assert others == {*WITHOUT_LASTING_EFFECT.split(), *OF_SCRIPTS.split()}
+
+        call("AUTH", "searcher", "any")
+        changes = ["CREATE i SCHEMA a TAG", "ALTER i SCHEMA ADD b TAG", "ALIASADD j i", "ALIASUPDATE k i", "ALIASDEL k"]
+        assert [call(*f"FT.{it}".split()) for it in changes] == ["OK"] * len(changes)
+        call("AUTH", "viewer", "any")
+        assert call("FT.SEARCH", "j", "*") == [0]
+        for words in [*(f"FT.{it}".split() for it in changes), ["EVAL", "redis.call('set', 'a', 1)", 0]]:
+            with pytest.raises(ReplyError, match="NOPERM|can't run this command"):
+                call(*words)

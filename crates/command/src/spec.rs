@@ -282,13 +282,13 @@ impl Spec {
     /// The ACL categories, with those that follow from the flags.
     pub const fn acl_categories(&self) -> Categories {
         let mut all = self.categories;
-        // As in Redis, only some commands of the query engine are in `read` or `write`, and those say so.
-        let is_derived = !all.contains(Categories::SEARCH);
-        if is_derived && self.flags.contains(Flags::WRITE) {
+        // Without exception, because `-@write` must deny every change.
+        if self.flags.contains(Flags::WRITE) {
             all = all.with(Categories::WRITE);
         }
-        if is_derived
-            && self.flags.contains(Flags::READONLY)
+        // As in Redis, only some commands of the query engine are in `read`, and those say so.
+        if self.flags.contains(Flags::READONLY)
+            && !all.contains(Categories::SEARCH)
             && !all.contains(Categories::SCRIPTING)
         {
             all = all.with(Categories::READ);

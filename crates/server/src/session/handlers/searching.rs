@@ -74,9 +74,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "ft.dropindex",
             role: Role::DropIndex,
             arity: -2,
-            categories: Categories::SEARCH
-                .with(Categories::WRITE)
-                .with(SLOW_AND_DANGEROUS),
+            categories: Categories::SEARCH.with(SLOW_AND_DANGEROUS),
             summary: "Drops an index, and with DD deletes its documents.",
             complexity: "O(1), or O(N) for N deleted documents",
             syntax: "index [DD]",
@@ -226,9 +224,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             flags: WRITE.flags.with(Flags::NO_MULTI),
             role: Role::Plain,
             arity: -3,
-            categories: Categories::SEARCH
-                .with(Categories::WRITE)
-                .with(Categories::ADMIN),
+            categories: Categories::SEARCH.with(Categories::ADMIN),
             summary: "Deletes a key that has one of the prefixes of an index.",
             syntax: "index document [DD]",
         }
