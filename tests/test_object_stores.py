@@ -5,7 +5,7 @@ import ssl
 import stat
 import time
 from contextlib import ExitStack, closing
-from threading import Event
+from threading import Event, Lock
 
 import pytest
 
@@ -115,6 +115,37 @@ def test_a_burst_over_a_slow_link_is_uploaded_once(s3, start, assert_restores, b
     assert_restores(s3.archive(), node)
 
 
+def test_an_upload_that_a_slow_link_has_buffered_is_no_stall(s3, start, assert_restores, bounded):
+    bounded(700)
+    node = start(s3.archive())
+    s3.bytes_per_second, s3.is_buffered = 60 << 10, True
+    node.client().set("value", os.urandom(MIB))
+    wait_until(lambda: any(len(it) >= MIB for it in s3.objects.copy().values()), "the value is stored", 90)
+    # An upload that seems lost gets one copy, which this link would still have to carry.
+    s3.bytes_per_second = None
+    wait_for_point(node)
+    assert len([it for it in s3.seen("PUT", "-log-") if size(it) >= MIB]) <= 2
+    if FULL:
+        s3.bytes_per_second = 240 << 10
+        burst(node, 40)
+        wait_for_point(node, 400)
+        s3.bytes_per_second = None
+    assert "no answer" not in node.log_path.read_text()
+    assert_restores(s3.archive(), node)
+
+
+def test_a_download_that_waits_behind_others_is_no_stall(s3, start):
+    node = start(s3.archive())
+    burst(node, 12)
+    wait_for_point(node)
+    s3.bytes_per_second, s3.response_turn = 600 << 10, Lock()
+    target = node.folder / "restored.rdb"
+    node.stop()
+    s3.archive().run("restore", "--to", target)
+    names = [it.name for it in s3.seen("GET", "data/")]
+    assert len(names) == len(set(names)) and target.stat().st_size > 12 * MIB
+
+
 def test_a_refused_upload_does_not_repeat_the_stored_ones(s3, start, assert_restores):
     node = start(s3.archive())
     large = []
@@ -142,6 +173,21 @@ def test_a_put_without_an_answer_is_retried_within_seconds(s3, start, length):
     wait_for_point(node, 25)
     assert [it.status for it in s3.seen("PUT", lost[0].name)] == [None, 200]
     wait_until(lambda: lost[0].is_abandoned, "the node closes the connection")
+
+
+def test_a_large_put_is_retried_again_if_its_retry_is_lost(s3, start):
+    node, large = start(s3.archive()), []
+
+    def lose_two(request):
+        if request.matches("PUT", "-log-") and size(request) > 4 * MIB:
+            large.append(request)
+            return NO_ANSWER if len(large) <= 2 else None
+        return None
+
+    s3.fault = lose_two
+    node.client().set("value", os.urandom(4 * MIB))
+    wait_for_point(node, 120)
+    assert [it.status for it in large] == [None, None, 200]
 
 
 @pytest.mark.parametrize(("kind", "fault"), [("GET", NO_ANSWER), ("LIST", HALF_ANSWER)])

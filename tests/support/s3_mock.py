@@ -4,7 +4,7 @@ import base64
 import hashlib
 import re
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -51,6 +51,10 @@ class S3Mock(ThreadingHTTPServer):
         """Gets each request once its body is read. Returns None, NO_ANSWER, HALF_ANSWER, or a status and an error code."""
         self.bytes_per_second = None
         """The bandwidth that all connections share."""
+        self.is_buffered = False
+        """Whether the link has one unbounded queue, which takes each upload at once."""
+        self.response_turn = nullcontext()
+        """With a lock, the bodies of responses leave one after the other."""
         self.closed, self.lock, self.link_free_at = Event(), Lock(), 0
         Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
@@ -70,7 +74,7 @@ class S3Mock(ThreadingHTTPServer):
         self.closed.wait(seconds)
 
     def transmit(self, count):
-        if rate := self.bytes_per_second:
+        if count and (rate := self.bytes_per_second):
             with self.lock:
                 done = self.link_free_at = max(self.link_free_at, time.monotonic()) + count / rate
             self.delay(done - time.monotonic())
@@ -144,7 +148,8 @@ class Handler(BaseHTTPRequestHandler):
                 self.send_header("Location", f"{url.path}?moved")
             self.send_header("ETag", '"1"')
             self.end_headers()
-            self.write_body(content[: len(content) // 2] if fault == HALF_ANSWER else content)
+            with server.response_turn:
+                self.write_body(content[: len(content) // 2] if fault == HALF_ANSWER else content)
         if fault in (NO_ANSWER, HALF_ANSWER):
             # Until the client closes the connection.
             self.rfile.read()
@@ -158,8 +163,9 @@ class Handler(BaseHTTPRequestHandler):
             chunk = self.rfile.read(min(CHUNK_BYTES, length - len(body)))
             if not chunk:
                 raise ConnectionAbortedError
-            self.server.transmit(len(chunk))
+            self.server.transmit(0 if self.server.is_buffered else len(chunk))
             body += chunk
+        self.server.transmit(length if self.server.is_buffered else 0)
         return bytes(body)
 
     def write_body(self, content):

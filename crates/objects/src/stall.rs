@@ -5,6 +5,12 @@
 //! 1. The time that its buffered bytes may need, at its share of a slow link. A client cannot see them move.
 //! 2. The timeout of its [`Class`]. Like TCP's, it doubles with each stall, so a store that answers slowly still works.
 //! 3. Half the time for which it has made progress, since a restart would lose that.
+//!
+//! A proxy or the server may buffer a whole upload, so silence cannot tell a slow upload from a lost one. It is then only
+//! *suspect*, and goes on until all its bytes have had time at a far lower rate. A copy that is sent meanwhile ends the wait
+//! if the link is fast. If the original wins, the timeout of its class grows, so later uploads need no copy.
+//!
+//! A download may be queued behind others, so it does not stall while a large one progresses.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicUsize;
@@ -13,6 +19,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use hyper::Method;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
 /// The bounds of the second and third part together.
 const TIMEOUT_MIN: Duration = Duration::from_secs(4);
@@ -21,6 +29,12 @@ pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(120);
 const TICK: Duration = Duration::from_millis(250);
 /// A slow link: 64 KiB/s.
 const TICK_BYTES_MIN: usize = 16 << 10;
+/// The slowest link behind a buffer of unknown size: 16 KiB/s.
+const TICK_BYTES_HIDDEN: usize = 4 << 10;
+/// A copy may be lost too, but each one also burdens a slow link. So their number grows only with the logarithm of the wait.
+const COPY_TIME_FACTOR: u32 = 4;
+/// Smaller responses arrive all the time, and hold nothing up.
+const LARGE_DOWNLOAD_BYTES: usize = 128 << 10;
 /// On a faster link, a request is assumed to get at least an eighth of its fair share.
 const UNFAIRNESS: usize = 8;
 
@@ -39,9 +53,38 @@ pub(crate) struct Link {
     timeouts: Mutex<HashMap<Class, Duration>>,
     requests: AtomicUsize,
     bytes: AtomicUsize,
+    /// Counts the ticks in which a large download has progressed.
+    downloads: AtomicUsize,
+    /// Only one upload at a time gets a copy, because copies slow a slow link further.
+    copy: tokio::sync::Mutex<()>,
 }
 
 impl Link {
+    /// Sends copies while an upload is suspect, each for [`COPY_TIME_FACTOR`] times the upload's age. Only ends with the response
+    /// to one of them.
+    pub(crate) async fn race<T, F: Future<Output = Option<T>>>(
+        &self,
+        mut is_suspect: watch::Receiver<bool>,
+        copy: impl Fn() -> F,
+    ) -> T {
+        let began = Instant::now();
+        while is_suspect.wait_for(|it| *it).await.is_ok() {
+            let _turn = self.copy.lock().await;
+            // The upload that had the turn may have raised the timeout.
+            sleep(2 * TICK).await;
+            if !*is_suspect.borrow() {
+                continue;
+            }
+            let has_resumed = async { drop(is_suspect.wait_for(|it| !*it).await) };
+            tokio::select! {
+                Some(response) = copy() => return response,
+                () = has_resumed => {}
+                () = sleep(COPY_TIME_FACTOR * began.elapsed()) => {}
+            }
+        }
+        std::future::pending().await
+    }
+
     fn timeouts(&self) -> MutexGuard<'_, HashMap<Class, Duration>> {
         self.timeouts.lock().expect("no holder panics")
     }
@@ -65,6 +108,11 @@ pub(crate) struct Watchdog<'l> {
     pub(crate) progress: Progress,
     buffered_max: usize,
     buffered: usize,
+    /// The bytes of an upload that may still be in a buffer of unknown size.
+    hidden: usize,
+    pub(crate) is_suspect: watch::Sender<bool>,
+    /// [`Link::downloads`] at the last tick.
+    downloads: usize,
     /// The totals of the request and of the link at the last tick.
     bytes: usize,
     link_bytes: usize,
@@ -86,6 +134,9 @@ impl Watchdog<'_> {
             progress: Progress::default(),
             buffered_max,
             buffered: 0,
+            hidden: 0,
+            is_suspect: watch::Sender::new(false),
+            downloads: link.downloads.load(Relaxed),
             bytes: 0,
             link_bytes: link.bytes.load(Relaxed),
             age: Duration::ZERO,
@@ -121,18 +172,41 @@ impl Watchdog<'_> {
         self.age += TICK;
         let has_progressed = self.count_progress();
         let before = std::mem::replace(&mut self.link_bytes, self.link.bytes.load(Relaxed));
+        let (is_download, requests) = (
+            self.class.method == Method::GET,
+            self.link.requests.load(Relaxed),
+        );
+        if has_progressed && is_download && self.bytes > LARGE_DOWNLOAD_BYTES {
+            self.link.downloads.fetch_add(1, Relaxed);
+        }
+        let downloads = std::mem::replace(&mut self.downloads, self.link.downloads.load(Relaxed));
+        self.hidden = self
+            .hidden
+            .saturating_sub(TICK_BYTES_HIDDEN.div_ceil(requests));
         if has_progressed {
             self.buffered = self.bytes.min(self.buffered_max);
+            self.hidden = if self.class.method == Method::PUT {
+                self.bytes
+            } else {
+                0
+            };
             (self.progressed_at, self.silence) = (self.age, Duration::ZERO);
+        } else if is_download && downloads != self.downloads {
+            self.silence = Duration::ZERO;
         } else if self.buffered > 0 {
             let drained = TICK_BYTES_MIN.max(self.link_bytes.wrapping_sub(before) / UNFAIRNESS);
-            let share = drained.div_ceil(self.link.requests.load(Relaxed));
-            self.buffered = self.buffered.saturating_sub(share);
+            self.buffered = self.buffered.saturating_sub(drained.div_ceil(requests));
         } else {
             self.silence += TICK;
             self.silence_max = self.silence_max.max(self.silence);
         }
-        if self.silence < TIMEOUT_MAX.min(self.timeout + self.progressed_at / 2) {
+        let has_outlasted =
+            |timeout| self.silence >= TIMEOUT_MAX.min(timeout + self.progressed_at / 2);
+        let learned = self.link.timeouts().get(&self.class).copied();
+        let is_suspect =
+            self.hidden > 0 && has_outlasted(self.timeout.max(learned.unwrap_or_default()));
+        self.is_suspect.send_replace(is_suspect);
+        if self.hidden > 0 || !has_outlasted(self.timeout) {
             return Ok(());
         }
         self.set_timeout(|it| it.max(2 * self.timeout));
@@ -170,6 +244,11 @@ mod tests {
         stalled.unwrap().as_secs()
     }
 
+    fn seconds_until_suspect(watchdog: &mut Watchdog<'_>) -> u64 {
+        let mut is_suspect = |_: &_| watchdog.tick().is_ok() && *watchdog.is_suspect.borrow();
+        (1..10_000).find(&mut is_suspect).unwrap() / 4
+    }
+
     #[test]
     fn the_timeout_of_a_class_doubles_up_to_a_bound() {
         let link = Link::default();
@@ -184,10 +263,24 @@ mod tests {
         for (others, expected) in [(0, 6), (7, 20)] {
             let link = Link::default();
             let _others = Vec::from_iter((0..others).map(|_| watch(&link, Method::PUT)));
-            let watchdog = watch(&link, Method::PUT);
+            let mut watchdog = watch(&link, Method::PUT);
             watchdog.progress.add(4 << 20);
-            assert_eq!(seconds_until_stalled(watchdog), expected);
+            assert_eq!(seconds_until_suspect(&mut watchdog), expected);
+            assert_eq!(seconds_until_stalled(watchdog), 256 * (others + 1));
         }
+    }
+
+    #[test]
+    fn a_download_does_not_stall_behind_a_large_one() {
+        let link = Link::default();
+        let (mut large, mut queued) = (watch(&link, Method::GET), watch(&link, Method::GET));
+        large.progress.add(LARGE_DOWNLOAD_BYTES);
+        for _ in 0..1_000 {
+            large.progress.add(1);
+            large.tick().unwrap();
+            (0..4).for_each(|_| queued.tick().unwrap());
+        }
+        assert_eq!(seconds_until_stalled(queued), 1_003);
     }
 
     #[test]

@@ -30,6 +30,8 @@ use crate::stall::{Class, Link, Progress, Watchdog};
 
 const AGENT: &str = concat!("piccolo/", env!("CARGO_PKG_VERSION"));
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Probes find a dead connection while a buffered upload waits for its response.
+const KEEPALIVE: Duration = Duration::from_secs(15);
 const REDIRECTS_MAX: usize = 10;
 /// A server is down once all attempts have failed for this long without a response.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
@@ -57,16 +59,22 @@ impl HttpConnector for Connector {
             .tls_backend_preconfigured(self.tls.clone())
             .https_only(allows_http.as_deref() != Some("true"))
             .connect_timeout(CONNECT_TIMEOUT)
-            .http1_only()
-            .build();
-        let general = general.map_err(|error| object_store::Error::Generic {
-            store: "S3",
-            source: error.into(),
-        })?;
+            .http1_only();
+        // Its default of 30 s would end an upload to a proxy that empties a large buffer.
+        #[cfg(target_os = "linux")]
+        let general = general.tcp_user_timeout(crate::stall::TIMEOUT_MAX);
+        let general = general
+            .build()
+            .map_err(|error| object_store::Error::Generic {
+                store: "S3",
+                source: error.into(),
+            })?;
         let mut tcp = connect::HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        tcp.set_keepalive(Some(KEEPALIVE));
+        tcp.set_keepalive_interval(Some(KEEPALIVE));
         // Otherwise an abandoned connection could wait for ever to flush.
         #[cfg(target_os = "linux")]
         tcp.set_tcp_user_timeout(Some(crate::stall::TIMEOUT_MAX));
@@ -128,10 +136,21 @@ impl HttpService for Transport {
             true => BUFFERED_DEFAULT,
             false => BUFFERED_DOWNLOAD,
         };
-        let watchdog = Watchdog::new(&self.link, class, buffered_max);
-        let exchange = self.exchange(request, is_direct, watchdog.progress.clone());
-        let stalled = |it: Duration| Err(format!("no answer for {} s", it.as_secs()).into());
-        let outcome = watchdog.run(exchange).await.unwrap_or_else(stalled);
+        let watch = || Watchdog::new(&self.link, class.clone(), buffered_max);
+        let attempt = |watchdog| self.attempt(request.clone(), is_direct, watchdog);
+        // Only the original decides about a failure: the copy's signature may have expired.
+        let copy = || async {
+            attempt(watch())
+                .await
+                .ok()
+                .filter(|it| it.status().is_success())
+        };
+        let watchdog = watch();
+        let copy = self.link.race(watchdog.is_suspect.subscribe(), copy);
+        let outcome = tokio::select! {
+            outcome = attempt(watchdog) => outcome,
+            response = copy => Ok(response),
+        };
 
         let mut health = self.health.lock().expect("no holder panics");
         if outcome.is_ok() {
@@ -156,6 +175,17 @@ impl HttpService for Transport {
 }
 
 impl Transport {
+    async fn attempt(
+        &self,
+        request: HttpRequest,
+        is_direct: bool,
+        watchdog: Watchdog<'_>,
+    ) -> Result<HttpResponse, BoxError> {
+        let exchange = self.exchange(request, is_direct, watchdog.progress.clone());
+        let stalled = |it: Duration| Err(format!("no answer for {} s", it.as_secs()).into());
+        watchdog.run(exchange).await.unwrap_or_else(stalled)
+    }
+
     /// Reads the whole response, because `object_store` does not retry a listing whose body breaks off.
     async fn exchange(
         &self,
