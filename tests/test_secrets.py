@@ -1,13 +1,17 @@
 """Files and diagnostics do not expose data or secrets."""
 
 import os
+import socket
 import stat
+import subprocess
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
-from support.node import run
+from support.node import binary, free_port, run
 from support.resp import ReplyError
+from support.standalone import client
 
 SECRET_PARAMETERS = (
     "masterauth masteruser primaryauth primaryuser tls-key-file-pass tls-client-key-file-pass requirepass"
@@ -61,3 +65,41 @@ def test_the_slow_log_and_the_log_hide_what_redis_and_valkey_hide(node):
     node.stop()
     log = node.log_path.read_text()
     assert "hunter2" not in log and "ACL DELUSER ann bob" in log
+
+
+def command_line(process):
+    return Path(f"/proc/{process.pid}/cmdline").read_bytes().rstrip(b"\0").decode().split("\0")[1:]
+
+
+@pytest.mark.quick
+def test_ps_shows_no_secret_of_a_node(serve):
+    port = str(free_port())
+    words = ["--requirepass", "{}", "--masterauth={}", "--primaryauth {}", "--set", "discovery.secret={}"]
+    words += ["--set", "discovery.bind_port=" + (peer_port := str(free_port())), "--port", port]
+    words += ["--set", f"discovery.hosts=127.0.0.1:{peer_port}"]
+    server = serve(*(word.format("hunter2-hunter2-hunter2") for word in words))
+    assert command_line(server.process) == [word.format("*") for word in words]
+    assert client(port, password="hunter2-hunter2-hunter2").ping()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "status --address ADDRESS --password {}",
+        "export - -a{} -u ADDRESS",
+        "events --address redis://{}@ADDRESS",
+        "import redis://ADDRESS?password={} --pass={} --address ADDRESS",
+    ],
+)
+def test_ps_shows_no_secret_of_a_subcommand(line):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(30)
+        line = line.replace("ADDRESS", "{}:{}".format(*listener.getsockname()))
+        process = subprocess.Popen([binary(), *line.replace("{}", "hunter2").split()], stderr=subprocess.DEVNULL)
+        try:
+            with listener.accept()[0] as connection:
+                assert b"hunter2" in connection.recv(1000)
+                assert command_line(process) == line.replace("{}", "*").split()
+        finally:
+            process.kill()
+            process.wait()

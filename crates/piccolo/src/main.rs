@@ -15,6 +15,7 @@ mod logging;
 mod manual;
 mod node;
 mod pid_file;
+mod process_title;
 mod redis_files;
 mod security;
 mod signals;
@@ -48,12 +49,14 @@ const REFUSED: u8 = 4;
 fn main() -> ExitCode {
     allocator::configure();
     abort_on_panic();
-    let mut words = std::env::args_os().collect();
+    let given = Vec::from_iter(std::env::args_os());
+    let mut words = given.clone();
     let redis = match args::take_redis(&mut words) {
         Ok(redis) => redis,
         Err(error) => return refuse(error),
     };
     let redis = redis.as_ref();
+    process_title::hide_secrets(&given, redis.is_some());
     // Test fixtures check the version of the `redis-server` that they start.
     if redis.is_some_and(|it| it.has_redis_name)
         && matches!(&words[1..], [it] if it == "--version" || it == "-v")

@@ -3,6 +3,7 @@
 //! A measurement is `None` where the system does not offer it, and callers must work without it.
 
 mod clock;
+mod command_line;
 mod cpu;
 #[cfg(target_os = "macos")]
 mod macos;
@@ -13,6 +14,7 @@ mod socket;
 pub mod temporary;
 
 pub use clock::{Stopwatch, coarse_unix_time, monotonic};
+pub use command_line::replace_command_line;
 pub use cpu::cpu_limit;
 pub use memory::{cgroup_limit_bytes, ram_bytes};
 pub use process::{CpuTime, MachineTicks, Process, Thread};

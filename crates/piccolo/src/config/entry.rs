@@ -101,14 +101,13 @@ impl Entry {
             let key = option.split([' ', ':']).next().unwrap_or_default();
             return Err(Place::Option(format!("--set {key}")).finding("no `=`, expected KEY=VALUE"));
         };
-        // The key of a secret may be misspelt.
-        let is_secret = ["pas", "sec", "auth"]
-            .iter()
-            .any(|part| key.to_ascii_lowercase().contains(part));
-        let is_secret = is_secret && matches!(keys::kind(key), None | Some(Kind::Secret));
         let place = Place::Option(format!(
             "--set {key}={}",
-            if is_secret { "<redacted>" } else { raw }
+            if keys::is_secret(key) {
+                "<redacted>"
+            } else {
+                raw
+            }
         ));
         let (key, raw) = (key.trim(), raw.trim());
         let entry = |value| Entry::new(key, value, place.clone());

@@ -119,6 +119,15 @@ pub(super) fn kind(key: &str) -> Option<Kind> {
         .or_else(|| settings::by_key(key).map(|_| Kind::Text))
 }
 
+/// Whether the value of a key may be a secret. The name may be misspelt.
+pub(crate) fn is_secret(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let is_suspicious = ["pas", "sec", "auth"]
+        .iter()
+        .any(|part| name.contains(part));
+    kind(&name).map_or(is_suspicious, |kind| kind == Kind::Secret)
+}
+
 pub(super) fn tables() -> Vec<&'static str> {
     let mut tables: Vec<&str> = names().map(|key| split(key).0).collect();
     tables.dedup();
