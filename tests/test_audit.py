@@ -1,6 +1,7 @@
 """Administrative commands and failed logins in the log."""
 
 import json
+import time
 
 import pytest
 
@@ -72,6 +73,40 @@ def test_a_flood_of_failed_logins_is_counted_and_hides_no_action(node):
         return sum(event["count"] for event in events(node, "too many events to log each"))
 
     wait_until(lambda: logged + counted() == 2000, "the others are counted")
+
+
+CHANGES = ["FLUSHALL", "ACL SETUSER eve", "ACL DELUSER eve", "CONFIG SET timeout 900", "FT.CONFIG SET TIMEOUT 900"]
+CHANGES += ["PICCOLO REPLICAS 3", "PICCOLO REPLICAS 5"]
+
+
+@pytest.mark.parametrize(
+    "flood",
+    [
+        *("PSYNC ? {}", "FLUSHALL {}", "SWAPDB 0 {}", "CONFIG SET timeout x{}", "ACL SETUSER app{} wrong"),
+        *("CLIENT UNBLOCK {}", "FLUSHDB", "ACL SETUSER app", "CONFIG SET slowlog-max-len {}"),
+    ],
+)
+def test_no_flood_hides_a_flush_or_a_change_of_users_or_settings(node, flood):
+    lines = [flood.format(1000 + number) for number in range(300)]
+    with node.connect() as connection:
+        # In the log, a flood hides what follows it, and in the events what precedes it.
+        for _ in range(3):
+            pipeline(connection, lines + CHANGES + lines)
+        history = [it["message"] for it in json.loads(connection.call("PICCOLO", "EVENTS", 5000))["events"]]
+    node.stop()
+    logged = [event["command"] for event in events(node, "admin command")]
+    assert [it for it in logged if it in CHANGES] == CHANGES * 3
+    assert [change for it in history for change in CHANGES if it.endswith(f" sent {change}")] == CHANGES * 3
+
+
+def test_a_client_that_floods_the_log_with_changes_is_slowed_down_and_loses_no_line(node):
+    with node.connect() as connection:
+        began = time.monotonic()
+        # Over 3 MiB of lines.
+        assert pipeline(connection, ["MULTI", *["FLUSHDB"] * 16_000, "DISCARD"])[-1] == "OK"
+        assert time.monotonic() - began > 2
+    node.stop()
+    assert len(events(node, "admin command")) == 16_000
 
 
 def test_a_name_stays_on_its_line_of_a_text_log(make_node):

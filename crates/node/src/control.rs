@@ -112,7 +112,7 @@ pub use admin::AdminCommand;
 pub use clocks::ClockLimits;
 pub use conflict::ClusterSide;
 pub use health::Vitals;
-pub use input::{ControlConfig, ControlInput, HostState, HostView, PeerInfo, Restored};
+pub use input::{AuditClass, ControlConfig, ControlInput, HostState, HostView, PeerInfo, Restored};
 pub use resize::TaskOutcome;
 
 use balance::Balancer;
@@ -357,7 +357,7 @@ impl Control {
                 self.retry_pending(actions);
             }
             ControlInput::ShareEvents => self.share_events(actions),
-            ControlInput::Audited(text) => self.record_admin(&text),
+            ControlInput::Audited(class, text) => self.record_admin(class, &text),
             ControlInput::Map(map) => {
                 self.map_is_current |= map.epoch >= self.epoch();
                 self.applied_epoch = map.epoch;

@@ -30,9 +30,9 @@ pub mod wire;
 pub use archive::{ArchiveStatus, read_committed};
 pub use calls::Calls;
 pub use control::{
-    Action, AdminCommand, ClockLimits, ClusterSide, ClusterState, Control, ControlConfig,
-    ControlInput, HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder, TaskOutcome,
-    Vitals,
+    Action, AdminCommand, AuditClass, ClockLimits, ClusterSide, ClusterState, Control,
+    ControlConfig, ControlInput, HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder,
+    TaskOutcome, Vitals,
 };
 pub use eraser::{EraseError, EraseStep, Eraser, Obstacle};
 pub use interest::{Interest, SharedInterest};

@@ -14,6 +14,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::fmt::MakeWriter;
 
+use self::queue::Priority;
 pub(crate) use self::queue::{FLUSH_TIMEOUT, Output, flush};
 use crate::config::{Log, LogFormat};
 
@@ -78,13 +79,17 @@ pub(crate) fn start(log: &Log) -> anyhow::Result<()> {
 
 /// Prints a plain line in order with the log, without blocking.
 pub(crate) fn print(output: Output, line: &str) {
-    queue::push(output, format!("{line}\n").into_bytes(), true);
+    queue::push(
+        output,
+        format!("{line}\n").into_bytes(),
+        Priority::Important,
+    );
 }
 
 /// Queues each write, which is one whole event.
 #[derive(Default)]
 struct Queued {
-    is_important: bool,
+    priority: Priority,
 }
 
 impl MakeWriter<'_> for Queued {
@@ -98,15 +103,19 @@ impl MakeWriter<'_> for Queued {
         // The audit log's other levels are failures that anybody can cause.
         let is_admin_command =
             event.target() == server::AUDIT_TARGET && *event.level() == Level::INFO;
-        Queued {
-            is_important: is_admin_command || *event.level() == Level::ERROR,
-        }
+        let is_change = || event.fields().field(server::AUDIT_CHANGES_FIELD).is_some();
+        let priority = match is_admin_command {
+            true if is_change() => Priority::Essential,
+            false if *event.level() != Level::ERROR => Priority::Normal,
+            _ => Priority::Important,
+        };
+        Queued { priority }
     }
 }
 
 impl Write for Queued {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        queue::push(Output::Log, line.to_vec(), self.is_important);
+        queue::push(Output::Log, line.to_vec(), self.priority);
         Ok(line.len())
     }
 

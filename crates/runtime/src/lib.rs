@@ -53,7 +53,7 @@ pub use node::startup::{Dirs, OpenError as DataError};
 pub use node::tiering::{self, Stats as TieringStats};
 pub use node::transfer::Settings as TransferSettings;
 pub use node::wire::{Heard, Topics};
-pub use node::{AdminCommand, ClusterState, ControlConfig, Fsync, Order};
+pub use node::{AdminCommand, AuditClass, ClusterState, ControlConfig, Fsync, Order};
 pub use node::{ClusterView, Copies, Resource, SnapshotFailure};
 pub use scratch::Scratch;
 pub use shard::{Commands, Refusal, Response};

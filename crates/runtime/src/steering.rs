@@ -16,8 +16,8 @@ use meta::NodeStatus;
 use node::startup::Dirs;
 use node::wire::Kind;
 use node::{
-    AdminCommand, ClusterSide, ClusterView, ControlConfig, ControlInput, HostState, HostView, Io,
-    Supervisor, SupervisorError, dispatch,
+    AdminCommand, AuditClass, ClusterSide, ClusterView, ControlConfig, ControlInput, HostState,
+    HostView, Io, Supervisor, SupervisorError, dispatch,
 };
 use peer::{ClusterSummary, ForeignNode, HangUp, PeerState, Peers};
 use shard::Ticket;
@@ -107,9 +107,9 @@ impl Helm {
 
 impl Store {
     /// See [`ControlInput::Audited`].
-    pub fn note_audited(&self, text: String) {
+    pub fn note_audited(&self, class: AuditClass, text: String) {
         if let Some(helm) = self.traffic.helm.get() {
-            helm.tell(ControlInput::Audited(text));
+            helm.tell(ControlInput::Audited(class, text));
         }
     }
 }
@@ -450,7 +450,7 @@ impl Drop for Steering {
     fn drop(&mut self) {
         self.inputs.close();
         while let Ok(input) = self.inputs.try_recv() {
-            if matches!(&input, Input::Control(it) if matches!(**it, ControlInput::Audited(_))) {
+            if matches!(&input, Input::Control(it) if matches!(**it, ControlInput::Audited(..))) {
                 self.take(input);
             }
         }

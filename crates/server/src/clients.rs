@@ -84,6 +84,8 @@ pub(crate) struct Flags {
     pub(crate) revoked: Flag,
     /// It waits for the reply to a read of keys that it tracks.
     pub(crate) reading: Flag,
+    /// It has flooded the audit log, so its next command waits.
+    pub(crate) throttled: Flag,
     /// It sees all calls.
     pub(crate) monitoring: Flag,
 }

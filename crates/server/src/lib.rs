@@ -38,7 +38,7 @@ mod settings;
 mod shared;
 mod stats;
 
-pub use access::audit::TARGET as AUDIT_TARGET;
+pub use access::audit::{CHANGES_FIELD as AUDIT_CHANGES_FIELD, TARGET as AUDIT_TARGET};
 pub use commands::redis_version;
 pub use coordinator::acl::Password;
 pub use coordinator::sentinel::Endpoints;

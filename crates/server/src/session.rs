@@ -277,7 +277,7 @@ impl Session {
             since: self.calls.began,
             replied_from: 0,
             unanswered_from: None,
-            paused: self.shared.pause.state(|| self.shared.now()),
+            paused: self.paused(),
             held: false,
             is_loading,
             monitored: self.shared.monitors.any(),

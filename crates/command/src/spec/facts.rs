@@ -271,6 +271,8 @@ pub enum Role {
     Migrate,
     /// It changes the cluster's settings.
     SetConfig,
+    /// It changes a setting of the query engine.
+    SetSearchOption,
     /// It changes a user.
     SetUser,
     /// It deletes users.

@@ -10,7 +10,7 @@ use meta::{ClusterMap, NodeState, NodeStatus, ReplicaStatus, Role};
 use super::history::{Digest, Event, History, Kind};
 use super::message::Message;
 use super::spread::send_to_all;
-use super::{Action, Control, META, SECOND};
+use super::{Action, AuditClass, Control, META, SECOND};
 
 /// The time in which a member that is up connects, and in which all nodes notice that one is gone.
 const GRACE: Duration = Duration::from_secs(10);
@@ -83,7 +83,7 @@ impl Control {
         }
     }
 
-    pub(super) fn record_admin(&mut self, text: &str) {
+    pub(super) fn record_admin(&mut self, class: AuditClass, text: &str) {
         self.recorder.admin_commands += 1;
         let local = &self.config.local;
         let fact = [
@@ -91,8 +91,16 @@ impl Control {
             local.incarnation.0,
             self.recorder.admin_commands,
         ];
+        let kind = match class {
+            AuditClass::Data => Kind::AdminData,
+            AuditClass::Users => Kind::AdminUsers,
+            AuditClass::Settings => Kind::AdminSettings,
+            AuditClass::Cluster => Kind::AdminCluster,
+            AuditClass::Other => Kind::Admin,
+            AuditClass::Refused => Kind::AdminRefused,
+        };
         let event = Event::new(
-            Kind::Admin,
+            kind,
             ("command", &fact),
             &format!("on {}, {text}", local.name),
         );

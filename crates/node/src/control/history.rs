@@ -1,6 +1,7 @@
 //! A bounded set of events, which nodes merge in any order until all have the same (ADR 46).
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use base::layout::{Layout, List, OrZero, Plain};
 use base::{NodeId, ShardId, Timestamp, layout};
@@ -9,6 +10,10 @@ use super::message::Printable;
 
 /// Per kind, so that a storm of elections or admin commands displaces nothing else.
 pub(super) const EVENTS_MAX: usize = 200;
+/// Per [`Event::subject`] in [`REPEATING`], so that a client that repeats a command displaces no other command.
+pub(super) const REPEATS_MAX: usize = 20;
+/// Not the older kinds, on whose content this node must agree with those of earlier releases.
+const REPEATING: RangeInclusive<u8> = Kind::AdminData as u8..=Kind::AdminRefused as u8;
 pub(super) const MESSAGE_BYTES_MAX: usize = 512;
 /// Later versions may add kinds up to this number.
 const KINDS_MAX: u8 = 16;
@@ -28,10 +33,17 @@ pub(super) enum Kind {
     Script,
     /// Shown as `Node`, but counted apart: one partition of a large cluster has many.
     Outage,
+    /// These are shown as `Admin`, but counted apart; see [`AuditClass`](super::AuditClass).
+    AdminData,
+    AdminUsers,
+    AdminSettings,
+    AdminCluster,
+    AdminRefused,
 }
 
-const KIND_NAMES: [&str; 8] = [
-    "node", "leader", "replica", "resize", "mismatch", "admin", "script", "node",
+const KIND_NAMES: [&str; 13] = [
+    "node", "leader", "replica", "resize", "mismatch", "admin", "script", "node", "admin", "admin",
+    "admin", "admin", "admin",
 ];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,6 +106,14 @@ impl Event {
         Event { is_warning, ..self }
     }
 
+    /// Equal for the repeats of a command. A setting's value does not count.
+    fn subject(&self) -> &str {
+        match self.message.rsplit_once(' ') {
+            Some((setting, _)) if self.kind == Kind::AdminSettings as u8 => setting,
+            _ => &self.message,
+        }
+    }
+
     fn part(&self) -> usize {
         (self.id >> 32) as usize % Digest::default().len()
     }
@@ -135,7 +155,15 @@ impl History {
             None => {}
         }
         count(&event, u32::wrapping_add);
-        events.insert(events.partition_point(|it| *it < event), event);
+        let at = events.partition_point(|it| *it < event);
+        events.insert(at, event);
+        let subject = events[at].subject();
+        let mut repeats = (0..events.len()).filter(|it| events[*it].subject() == subject);
+        if REPEATING.contains(&events[at].kind)
+            && let Some(oldest) = repeats.nth_back(REPEATS_MAX)
+        {
+            count(&events.remove(oldest), u32::wrapping_sub);
+        }
         if events.len() > EVENTS_MAX {
             count(&events.remove(0), u32::wrapping_sub);
         }

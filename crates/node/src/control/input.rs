@@ -54,6 +54,23 @@ pub struct Restored {
     pub map: Option<ClusterMap>,
 }
 
+/// What an administrative command does. Each class has its own limits, so that a flood of one cannot hide another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditClass {
+    /// It flushes, swaps or replaces whole databases.
+    Data,
+    /// It changes users.
+    Users,
+    /// It changes settings.
+    Settings,
+    /// It is a `PICCOLO` command, such as the removal of a node.
+    Cluster,
+    /// Anything else.
+    Other,
+    /// Nothing: the node has refused it.
+    Refused,
+}
+
 /// Something happened.
 #[derive(Clone, Debug)]
 pub enum ControlInput {
@@ -82,7 +99,7 @@ pub enum ControlInput {
     /// The history of events may be sent and stored. Follows a tick.
     ShareEvents,
     /// A client has sent an administrative command: who, and which.
-    Audited(String),
+    Audited(AuditClass, String),
     /// The state of the continuous backup. Told each second, if this node has one.
     Archive(crate::ArchiveStatus),
     /// These requests keep spanning shards on some node.

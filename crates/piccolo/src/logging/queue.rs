@@ -9,10 +9,6 @@ use base::lock;
 use runtime::METRICS;
 use tracing::error;
 
-/// Further lines are dropped. The batch that is being written does not count.
-const QUEUE_BYTES: usize = 1 << 20;
-/// Extra space for important lines, so that a flood of others cannot displace them.
-const RESERVE_BYTES: usize = 1 << 20;
 /// How long a process that exits waits for its output.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -37,11 +33,32 @@ pub(crate) enum Output {
     Stderr,
 }
 
+/// Each has space that the lower ones cannot fill.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Priority {
+    #[default]
+    Normal,
+    /// Errors and admin commands.
+    Important,
+    /// Flushes, and changes of users, settings or the cluster.
+    Essential,
+}
+
+impl Priority {
+    /// A line is dropped if the queue holds this much. The batch that is being written does not count.
+    fn queue_bytes_max(self) -> usize {
+        match self {
+            Priority::Normal => 1 << 20,
+            Priority::Important => 2 << 20,
+            Priority::Essential => 6 << 20,
+        }
+    }
+}
+
 /// Queues a line, or counts it as dropped.
-pub(super) fn push(output: Output, line: Vec<u8>, is_important: bool) {
-    let limit = QUEUE_BYTES + if is_important { RESERVE_BYTES } else { 0 };
+pub(super) fn push(output: Output, line: Vec<u8>, priority: Priority) {
     let mut queue = lock(&QUEUE);
-    if queue.bytes >= limit {
+    if queue.bytes >= priority.queue_bytes_max() {
         return count_dropped();
     }
     queue.bytes += line.len();

@@ -1,22 +1,32 @@
 //! Logs administrative commands, failed logins and failed TLS handshakes.
 //!
-//! Each kind has its own budget, so a flood of failed logins cannot hide an administrator's action. Clients' text goes into
-//! string fields, which both log formats escape.
+//! Flushes and changes of users, settings or the cluster are always logged; a client that floods the log with them is slowed down.
+//! Every other kind has its own budget, so a flood of one cannot hide another. Clients' text goes into string fields, which
+//! both log formats escape.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use base::lock;
 use commands::{Categories, Flags, Role, Spec, Traits};
+use runtime::AuditClass;
+use tokio::sync::Notify;
 use tracing::{debug, info, warn};
 
+use crate::clients::Client;
 use crate::stats::redacted::{REDACTED, redacted};
 
 /// The `tracing` target of audit events. Operators filter the log by it (`docs/security.md`).
 pub const TARGET: &str = "server::audit";
+/// Only the events that must not be dropped have this field.
+pub const CHANGES_FIELD: &str = "changes";
+/// Beyond this many bytes of those per second, their clients wait for the next second, so that the log's queue does not overflow.
+const CHANGE_BYTES_MAX: usize = 1 << 20;
+/// About what a line takes beside its user and command.
+const LINE_BYTES: usize = 200;
 /// Lines per second.
 const COMMANDS_MAX: u64 = 100;
 const FAILURES_MAX: u64 = 10;
@@ -28,10 +38,54 @@ const REPEAT: Duration = Duration::from_secs(2);
 /// See the module.
 #[derive(Default)]
 pub(crate) struct Audit {
+    change_bytes: AtomicUsize,
+    renewed: Notify,
     commands: Budget<COMMANDS_MAX>,
+    refusals: Budget<COMMANDS_MAX>,
     logins: Budget<FAILURES_MAX>,
     handshakes: Budget<FAILURES_MAX>,
     last: Mutex<Option<(Request, Instant)>>,
+}
+
+/// A command that has passed the ACL check.
+pub(crate) struct Call<'c> {
+    pub(crate) spec: &'c Spec,
+    pub(crate) args: &'c [&'c [u8]],
+    pub(crate) user: &'c str,
+    pub(crate) client: &'c Client,
+    /// It waits for an EXEC.
+    pub(crate) is_queued: bool,
+    /// It is known to have no effect.
+    pub(crate) is_refused: bool,
+}
+
+impl Call<'_> {
+    fn class(&self) -> AuditClass {
+        let spec = self.spec;
+        match spec.role {
+            _ if self.is_refused => AuditClass::Refused,
+            Role::SetUser | Role::DeleteUsers => AuditClass::Users,
+            Role::SetConfig | Role::SetSearchOption => AuditClass::Settings,
+            _ if spec.has(Traits::OF_CLUSTER) => AuditClass::Cluster,
+            _ if spec.flags.contains(Flags::WRITE) && spec.is_audited.is_some() => AuditClass::Data,
+            _ => AuditClass::Other,
+        }
+    }
+}
+
+/// Whether it is a flush or swap that its shard will refuse. `is_database` knows the numbers that exist.
+pub(crate) fn is_malformed(
+    spec: &Spec,
+    args: &[&[u8]],
+    is_database: impl Fn(&[u8]) -> bool,
+) -> bool {
+    let is_mode =
+        |word: &[u8]| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
+    match spec.role {
+        Role::FlushAll | Role::FlushDb => args.len() > 2 || !args[1..].iter().all(|it| is_mode(it)),
+        Role::SwapDb => !args[1..].iter().all(|it| is_database(it)),
+        _ => false,
+    }
 }
 
 /// User, host and command.
@@ -71,36 +125,68 @@ fn is_action(spec: &Spec, args: &[&[u8]]) -> bool {
 impl Audit {
     /// To be called every second.
     pub(crate) fn renew(&self) {
+        self.change_bytes.store(0, Ordering::Relaxed);
+        self.renewed.notify_waiters();
         self.commands.renew("admin command");
+        self.refusals.renew("refused admin command");
         self.logins.renew("login failed");
         self.handshakes.renew("TLS handshake failed");
     }
 
-    /// A command has passed the ACL check; `queued` if it waits for an EXEC. `is_parameter` knows the names of `CONFIG SET`.
-    /// If it is logged, returns the text for the history of events.
+    /// `is_parameter` knows the names of `CONFIG SET`. If the call is logged, returns its event for the history.
     pub(crate) fn command(
         &self,
-        spec: &Spec,
-        args: &[&[u8]],
-        user: &str,
-        address: SocketAddr,
-        queued: bool,
+        call: &Call<'_>,
         is_parameter: fn(&[u8]) -> bool,
-    ) -> Option<String> {
-        if !is_action(spec, args) {
+    ) -> Option<(AuditClass, String)> {
+        let (spec, address, class) = (call.spec, call.client.address, call.class());
+        if !is_action(spec, call.args) {
             return None;
         }
-        let (user, command) = (word(user.as_bytes()), line(spec, args, is_parameter));
+        let (user, command) = (
+            word(call.user.as_bytes()),
+            line(spec, call.args, is_parameter),
+        );
         if spec.has(Traits::OF_CLUSTER)
             && self.is_repeated(&(user.clone(), address.ip(), command.clone()))
         {
             return None;
         }
-        self.commands.take().then(|| {
-            info!(target: TARGET, user, %address, command, queued = queued.then_some(true), "admin command");
-            let verb = if queued { "queued" } else { "sent" };
-            format!("user {user} at {} {verb} {command}", address.ip())
-        })
+        let changes = match class {
+            AuditClass::Data => Some("data"),
+            AuditClass::Users => Some("users"),
+            AuditClass::Settings => Some("settings"),
+            AuditClass::Cluster => Some("cluster"),
+            AuditClass::Other => self.commands.take().then_some(None)?,
+            AuditClass::Refused => self.refusals.take().then_some(None)?,
+        };
+        let queued = call.is_queued.then_some(true);
+        if let Some(changes) = changes {
+            info!(target: TARGET, user, %address, command, queued, changes, "admin command");
+            let bytes = LINE_BYTES + user.len() + command.len();
+            if self.change_bytes.fetch_add(bytes, Ordering::Relaxed) > CHANGE_BYTES_MAX {
+                call.client.flags.throttled.set(true);
+            }
+        } else {
+            info!(target: TARGET, user, %address, command, queued, "admin command");
+        }
+        let verb = if call.is_queued { "queued" } else { "sent" };
+        Some((
+            class,
+            format!("user {user} at {} {verb} {command}", address.ip()),
+        ))
+    }
+
+    /// Waits until a throttled client may send commands again.
+    pub(crate) async fn release(&self, client: &Client) {
+        // Registered before the check, so that the renewal is not missed.
+        let renewed = self.renewed.notified();
+        if client.flags.throttled.get()
+            && self.change_bytes.load(Ordering::Relaxed) > CHANGE_BYTES_MAX
+        {
+            renewed.await;
+        }
+        client.flags.throttled.set(false);
     }
 
     fn is_repeated(&self, request: &Request) -> bool {

@@ -257,6 +257,7 @@ impl Serving<'_, '_, '_> {
         let mut over = pin!(async {
             shared.loading.over().await;
             let _paused = client.pause();
+            shared.audit.release(client).await;
             shared.pause.over(shared.now()).await;
         });
         loop {

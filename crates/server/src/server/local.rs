@@ -392,6 +392,8 @@ async fn run(
                 let shared = &core.shared;
                 link.unless_closed(shared.loading.over()).await?;
                 let _paused = link.client.pause();
+                link.unless_closed(shared.audit.release(link.client))
+                    .await?;
                 link.unless_closed(shared.pause.over(shared.now())).await?;
             }
             Step::Close(_) => return Err(CallError::Closed),

@@ -7,6 +7,7 @@ use commands::{Flags, ScriptEvent, ScriptObserver, Spec, Traced};
 
 use super::Session;
 use super::handlers::{CATALOG, called, is_parameter};
+use crate::access::audit::Call;
 use crate::clients::Client;
 use crate::shared::Shared;
 
@@ -80,7 +81,7 @@ fn report(trace: &[u8], client: &Client, shared: &Shared) {
                     continue;
                 };
                 if spec.is_audited.is_some() && counts.calls > 0 {
-                    audit(spec, client, shared);
+                    audit(spec, counts.failed == counts.calls, client, shared);
                 }
                 let mut totals = totals();
                 let total = totals.commands.entry(spec.name).or_default();
@@ -96,11 +97,17 @@ fn report(trace: &[u8], client: &Client, shared: &Shared) {
 }
 
 /// Logs an administrative command that a script has called. A trace has no arguments.
-fn audit(spec: &Spec, client: &Client, shared: &Shared) {
+fn audit(spec: &Spec, is_refused: bool, client: &Client, shared: &Shared) {
     let (name, user) = (spec.name.to_uppercase(), client.described().user.clone());
-    let words = [name.as_bytes(), b"(in a script)"];
-    let logged = (shared.audit).command(spec, &words, &user, client.address, false, is_parameter);
-    if let Some(text) = logged {
-        shared.store().note_audited(text);
+    let call = Call {
+        spec,
+        args: &[name.as_bytes(), b"(in a script)"],
+        user: &user,
+        client,
+        is_queued: false,
+        is_refused,
+    };
+    if let Some((class, text)) = shared.audit.command(&call, is_parameter) {
+        shared.store().note_audited(class, text);
     }
 }

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use base::lock;
+use base::{Db, lock};
 use commands::{Categories, Flags, Role, Spec, Traits};
 use coordinator::Batch;
 use resp::Protocol;
 
 use super::Session;
 use super::handlers::{self, called};
+use crate::access::audit;
 use crate::access::log::Entry;
 use crate::clients::Client;
 use crate::clients::pause::Paused;
@@ -36,19 +37,31 @@ impl Session {
 
     /// Logs the call if it is an administrative action.
     #[cold]
-    pub(super) fn audit(&self, spec: &Spec, args: &[&[u8]]) {
-        let (user, address) = (self.state.access.user().name(), self.client.address);
-        let logged = self.shared.audit.command(
+    pub(super) fn audit(&self, spec: &Spec, args: &[&[u8]], is_refused: bool) {
+        let is_database = |word: &[u8]| {
+            let number = str::from_utf8(word).ok().and_then(|it| it.parse().ok());
+            number.is_some_and(|it: u64| Db::among(self.shared.settings.db_count(), it).is_some())
+        };
+        let call = audit::Call {
             spec,
             args,
-            user,
-            address,
-            self.in_transaction(),
-            handlers::is_parameter,
-        );
-        if let Some(text) = logged {
-            self.shared.store().note_audited(text);
+            user: self.state.access.user().name(),
+            client: &self.client,
+            is_queued: self.in_transaction(),
+            is_refused: is_refused || audit::is_malformed(spec, args, is_database),
+        };
+        if let Some((class, text)) = self.shared.audit.command(&call, handlers::is_parameter) {
+            self.shared.store().note_audited(class, text);
         }
+    }
+
+    /// The commands of this client that must wait.
+    #[inline]
+    pub(super) fn paused(&self) -> Paused {
+        if self.client.flags.throttled.get() {
+            return Paused::All;
+        }
+        self.shared.pause.state(|| self.shared.now())
     }
 
     /// Adds an entry to `ACL LOG`.

@@ -129,7 +129,14 @@ impl Taking<'_> {
                 session.show(args);
             }
             if audit::may_concern(spec) {
-                session.audit(spec, args);
+                session.audit(
+                    spec,
+                    args,
+                    outcome == Outcome::Replied && session.calls.failed,
+                );
+                if session.client.flags.throttled.get() {
+                    self.paused = Paused::All;
+                }
             }
         }
         outcome

@@ -5,8 +5,8 @@ use serde_json::Value;
 
 use super::network::Network;
 use crate::control::AdminCommand::{Events, NodeRemove, Status};
-use crate::control::ControlInput;
-use crate::control::history::{EVENTS_MAX, Event, History, Kind, MESSAGE_BYTES_MAX};
+use crate::control::history::{EVENTS_MAX, Event, History, Kind, MESSAGE_BYTES_MAX, REPEATS_MAX};
+use crate::control::{AuditClass, ControlInput};
 
 /// The messages that contain `text`, once all running nodes have the same history.
 fn agreed(network: &mut Network, text: &str) -> Vec<String> {
@@ -131,13 +131,26 @@ fn a_flood_of_admin_commands_displaces_only_its_own_kind() {
     for number in 0..3 * EVENTS_MAX {
         network.handle(
             number % 3,
-            ControlInput::Audited(format!("sent\n{}", "é".repeat(number))),
+            ControlInput::Audited(AuditClass::Other, format!("sent\n{}", "é".repeat(number))),
         );
     }
     let commands = agreed(&mut network, "sent\u{fffd}");
     assert_eq!(commands.len(), EVENTS_MAX);
     assert!(commands.iter().all(|it| it.len() <= MESSAGE_BYTES_MAX));
     assert_eq!(agreed(&mut network, "started").len(), 3);
+}
+
+#[test]
+fn all_nodes_keep_the_same_repeats_of_a_change_beside_an_earlier_one() {
+    let mut network = Network::started(3, 3, 1);
+    network.run(30);
+    let set = |text: &str| ControlInput::Audited(AuditClass::Settings, format!("SET {text}"));
+    network.handle(0, set("maxmemory 1"));
+    for number in 0..3 * EVENTS_MAX {
+        network.handle(number % 3, set(&format!("timeout {number}")));
+    }
+    assert_eq!(agreed(&mut network, "SET timeout").len(), 3 * REPEATS_MAX);
+    assert_eq!(agreed(&mut network, "SET maxmemory").len(), 1);
 }
 
 #[test]

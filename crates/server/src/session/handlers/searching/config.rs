@@ -1,6 +1,6 @@
 //! `FT.CONFIG`: the `search-*` settings under their earlier names.
 
-use commands::{Categories, Flags, Reply, Spec, glob};
+use commands::{Categories, Flags, Reply, Role, Spec, glob};
 
 use super::super::argument::{bulk, is, refusal};
 use super::super::{CONTAINER, SessionCommand, config, help_of, run_subcommand, specs};
@@ -35,6 +35,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "ft.config|set",
+            role: Role::SetSearchOption,
             arity: 4,
             flags: (Flags::ADMIN.with(Flags::MODULE))
                 .with(Flags::NOSCRIPT)
