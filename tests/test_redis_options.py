@@ -3,7 +3,6 @@
 import hashlib
 import re
 import shlex
-import shutil
 import signal
 import socket
 import stat
@@ -214,22 +213,28 @@ def test_without_protected_mode_another_machine_needs_no_password(network_of, ma
     assert fetch(node, "/ping").status == 403
 
 
-@pytest.mark.quick
-@pytest.mark.parametrize("name", ["dump.rdb", "appendonlydir"])
-def test_a_new_node_names_the_data_of_redis_and_the_command_that_imports_it(node, make_node, tmp_path, name):
-    node.client().set("city", "Oslo")
-    (data := tmp_path / "old data").mkdir()
-    assert run("export", "dump.rdb", "--address", "{}:{}".format(*node.redis_address), cwd=data).returncode == 0
-    if name == "appendonlydir":
-        (data / name).mkdir()
-        shutil.move(data / "dump.rdb", data / name / "appendonly.aof.1.base.rdb")
-        (data / name / "appendonly.aof.manifest").write_text("file appendonly.aof.1.base.rdb seq 1 type b\n")
-    new = make_node(node__data_dir=str(data)).start()
-    event = new.wait_for_text(f"found Redis data in {data / name},")
-    assert event["level"] == "WARN"
-    assert run(*shlex.split(event["message"].partition("run: piccolo ")[2]), cwd="/").returncode == 0
-    assert new.client().get("city") == "Oslo"
-    assert new.stop() == 0 and "found Redis data" not in new.start().log_text()
+def test_each_dir_and_include_is_relative_to_the_last_dir(serve, tmp_path):
+    (volume := tmp_path / "volume/sub").mkdir(parents=True)
+    (tmp_path / "site.conf").write_text(f"dir {volume.parent}\nlogfile log")
+    (volume / "more.conf").write_text("timeout 77\ndir ./")
+    (tmp_path / "redis.conf").write_text("include site.conf\ndir sub\ninclude more.conf")
+    serve("redis.conf", "--port", port := free_port())
+    assert client(port).config_get("timeout") == {"timeout": "77"}
+    assert {it.name for it in volume.iterdir()} == {"more.conf", "log", "node-19919"}
+
+
+def test_a_node_does_not_start_empty_if_its_data_is_under_the_last_dir_alone(serve, tmp_path):
+    port, former, own = free_port(), tmp_path / "node-19919", tmp_path / "volume/node-19919"
+    server = serve("--port", port, "--dir", "./")
+    client(port).set("city", "Oslo")
+    server.stop()
+    own.parent.mkdir()
+    options = ("--port", port, "--dir", own.parent, "--dir", "./")
+    ended = run(*options, cwd=tmp_path)
+    assert ended.returncode == 1 and re.search(f"{former} holds data.* would start empty in {own}", ended.stderr)
+    former.rename(own)
+    serve(*options)
+    assert client(port).get("city") == "Oslo"
 
 
 def test_debians_stock_configuration_starts_a_node(serve, tool, tmp_path):

@@ -72,6 +72,9 @@ pub(crate) fn open(config: &Config, wanted: u16, address: SocketAddr) -> anyhow:
     if standalone.is_some() && is_stopping(&path) {
         return Ok(Folder::Held(path));
     }
+    if let Some(former) = (config.redis_start.as_ref()).and_then(|it| it.former_data_dir.as_ref()) {
+        check_former_place(&former.join(path.file_name().unwrap_or_default()), &path)?;
+    }
     if !path.exists() {
         let is_new_expected = standalone.map_or(wanted == 0, |it| it.instance.is_some());
         check_for_unused_data(&config.node.data_dir, &path, is_new_expected)?;
@@ -91,13 +94,36 @@ pub(crate) fn open(config: &Config, wanted: u16, address: SocketAddr) -> anyhow:
     Ok(Folder::Opened(folder, identity))
 }
 
+/// A node has a log from the moment it belongs to a cluster.
+fn has_data(path: &Path) -> bool {
+    path.join("identity").exists() && path.join("log").exists()
+}
+
+/// Keeps a node from starting empty in `own` while its data is where version 0.4.0 put it.
+fn check_former_place(former: &Path, own: &Path) -> anyhow::Result<()> {
+    let shown = |path| std::path::absolute(path).unwrap_or_else(|_| PathBuf::from(path));
+    if !has_data(former) || fs::canonicalize(former).ok() == fs::canonicalize(own).ok() {
+        return Ok(());
+    }
+    let (former, own) = (shown(former), shown(own));
+    if own.exists() {
+        warn!(unused = %former.display(), "each `dir` is relative to the one before it, so the data that version 0.4.0 kept in this directory is not used");
+        return Ok(());
+    }
+    bail!(
+        "{former} holds data, but each `dir` is relative to the one before it, so this node would start empty in {own}. To use the \
+         data, move the first directory to the second, or give the last `dir` an absolute path. To start a new, empty node, \
+         create the directory {own} first",
+        former = former.display(),
+        own = own.display()
+    )
+}
+
 /// Keeps a node from starting empty in the new directory `own` beside data that is probably its own.
 ///
 /// The data is never adopted: it may belong to another node that is merely down. Where a running node shows that
 /// `data_dir` is shared, and where a new directory is expected, as with port 0, unused data only causes a warning.
 fn check_for_unused_data(data_dir: &Path, own: &Path, is_new_expected: bool) -> anyhow::Result<()> {
-    // A node has a log from the moment it belongs to a cluster.
-    let has_data = |path: &Path| path.join("identity").exists() && path.join("log").exists();
     if has_data(data_dir) {
         bail!(
             "{} is the directory of a single node, whose data would not be used: set node.data_dir to the \

@@ -6,6 +6,8 @@ mod reader;
 mod syntax;
 mod table;
 
+use std::path::PathBuf;
+
 use server::{ClusterSetting, Password};
 
 use super::entry::{Entry, Finding, Place};
@@ -36,6 +38,8 @@ pub(crate) struct RedisStart {
     pub(crate) has_default_http_port: bool,
     /// The settings that directives give, including `requirepass`.
     pub(crate) settings: Vec<&'static str>,
+    /// The last `dir` alone, if an earlier one changes its meaning. Version 0.4.0 kept the data there.
+    pub(crate) former_data_dir: Option<PathBuf>,
     data_files: Vec<String>,
 }
 
@@ -99,6 +103,10 @@ impl Translation {
                 .unwrap_or(default)
                 .to_owned()
         };
+        let last_dir = self.directives.value("dir").map(PathBuf::from);
+        let is_former = |last: &PathBuf| {
+            config.node.data_dir == self.directives.directory && *last != config.node.data_dir
+        };
         let redis = &config.redis;
         let endpoint = match (redis.plaintext, redis.tls_port, &redis.unix_socket) {
             (false, Some(port), _) => Some(port.to_string()),
@@ -109,6 +117,7 @@ impl Translation {
         let instance = dump.or(endpoint.filter(|_| !has_directory));
         RedisStart {
             instance: instance.filter(|_| self.start.is_standalone),
+            former_data_dir: last_dir.filter(is_former),
             data_files: DATA_FILES.map(name).into(),
             ..self.start.clone()
         }
@@ -174,7 +183,10 @@ impl Translation {
             {
                 self.ignore(name);
             }
-            ("dir", _) => self.set("node.data_dir", &value, place),
+            ("dir", _) => {
+                let directory = self.directives.directory.to_string_lossy().into_owned();
+                self.set("node.data_dir", &directory, place);
+            }
             _ if let Some(setting) = setting => self.set_setting(setting, &value, place)?,
             _ if let Some(key) = key => self.set_key(name, key, &value, place),
             _ => self.ignore(name),

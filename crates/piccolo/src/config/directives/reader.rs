@@ -17,7 +17,8 @@ const DIRECTIVES_MAX: usize = 10_000;
 pub(super) struct Directives {
     pub(super) all: Vec<(Directive, Place)>,
     pub(super) errors: Vec<Finding>,
-    /// Redis changes its working directory at `dir`, so other paths are relative to that.
+    /// Redis changes its working directory at `dir`, so a later `dir` or `include` is relative to that, and other paths to
+    /// the last one.
     pub(super) directory: PathBuf,
     files: usize,
     count: usize,
@@ -96,7 +97,10 @@ impl Directives {
             ("loadmodule" | "rename-command" | "user", ..) => {
                 return self.all.push((directive, place));
             }
-            ("dir", [path], _) => self.directory = path.into(),
+            ("dir", [path], _) if path.is_empty() || Path::new(path).starts_with("~") => {
+                self.directory = path.into();
+            }
+            ("dir", [path], _) => self.directory = self.directory.join(path).components().collect(),
             // A list in a Compose file passes the quotes on.
             ("save", values, _) if values.concat().trim_matches(['"', '\'']).is_empty() => {
                 directive.values = vec![String::new()];
