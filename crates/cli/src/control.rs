@@ -22,6 +22,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest answer that is taken.
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
 
+/// Makes a connection to the node that runs in this process.
+pub type Connect = Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sync>;
+
 /// One server and the way to log in to it.
 #[derive(Clone)]
 pub(crate) struct Endpoint {
@@ -41,6 +44,8 @@ pub(crate) struct Target {
     current: Arc<AtomicUsize>,
     /// Reads get what the node has by itself, though it may be old.
     is_alone: bool,
+    /// Replaces the addresses.
+    in_process: Option<Connect>,
 }
 
 impl fmt::Display for Target {
@@ -62,6 +67,25 @@ impl Target {
             endpoints,
             current: Arc::default(),
             is_alone: false,
+            in_process: None,
+        }
+    }
+
+    /// The node that runs in this process.
+    pub(crate) fn in_process(connect: Connect) -> Target {
+        let url = Url {
+            address: "this node".to_owned(),
+            ..Url::default()
+        };
+        let endpoint = Endpoint {
+            url,
+            tls: None,
+            is_source: false,
+            is_login_optional: false,
+        };
+        Target {
+            in_process: Some(connect),
+            ..Target::new(vec![endpoint])
         }
     }
 
@@ -112,9 +136,10 @@ impl Target {
 }
 
 impl Endpoint {
-    fn open(&self) -> Result<Control> {
+    fn open(&self, in_process: Option<&Connect>) -> Result<Control> {
         let address = self.url.address.clone();
         let socket: Socket = match self.url.scheme {
+            _ if let Some(connect) = in_process => connect()?.into(),
             Some(Scheme::Unix) => UnixStream::connect(&address)
                 .with_context(|| format!("cannot connect to the socket {address}"))?
                 .into(),
@@ -235,7 +260,7 @@ impl Control {
     }
 
     fn log_in(target: &Target, endpoint: &Endpoint) -> Result<Control> {
-        let mut control = endpoint.open()?;
+        let mut control = endpoint.open(target.in_process.as_ref())?;
         let (user, password) = (
             endpoint.url.user.as_deref(),
             endpoint.url.password.as_deref(),

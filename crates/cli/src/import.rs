@@ -13,6 +13,7 @@
 //! - `window`: how much is in flight. `ledger`, `clocks`, `memory`: keys that the target accepts and then loses.
 //! - `split`, `staging`, `dumps`: values that are too large for one `RESTORE` or `DUMP`. `types`: those that the target lacks.
 //! - `verify`, `content`: `--verify`. `rescue`: `--rescue`. `restore`: `piccolo restore`.
+//! - `startup`: a new node loads the file of a Redis.
 
 mod aof;
 mod batches;
@@ -46,6 +47,7 @@ pub(crate) mod source;
 mod split;
 mod spool;
 mod staging;
+pub mod startup;
 mod types;
 mod unreplicated;
 mod users;
@@ -451,10 +453,10 @@ fn copy(
     });
     if failure.is_some() && tally.arrived() > 0 {
         let told = tally.told();
-        eprintln!(
+        crate::progress::note(&format!(
             "imported at least {}, then {AFTERWARDS}; {again}",
             told.trim_end_matches(',')
-        );
+        ));
     }
     failure.map_or(Ok(tally), Err)
 }

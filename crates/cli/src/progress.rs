@@ -1,9 +1,9 @@
 //! Progress on standard error. `indicatif` draws it on a terminal; elsewhere a plain line is printed now and then.
 
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
-use indicatif::{MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 
 use crate::bench::thousands;
 use crate::tally::{Tally, per_second, size};
@@ -14,9 +14,20 @@ const REDRAW: Duration = Duration::from_millis(200);
 
 static DISPLAY: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
+static LOG: OnceLock<fn(&str)> = OnceLock::new();
+
+/// From now on nothing is drawn, and plain lines go to `log`.
+pub(crate) fn redirect(log: fn(&str)) {
+    DISPLAY.set_draw_target(ProgressDrawTarget::hidden());
+    LOG.get_or_init(|| log);
+}
+
 /// Prints a line that stays, above whatever is being drawn.
 pub(crate) fn note(text: &str) {
     use std::io::Write;
+    if let Some(log) = LOG.get() {
+        return log(text);
+    }
     // A closed standard error must not end a long import.
     DISPLAY.suspend(|| writeln!(std::io::stderr(), "{text}").ok());
 }

@@ -358,6 +358,7 @@ impl Control {
             }
             ControlInput::ShareEvents => self.share_events(actions),
             ControlInput::Audited(class, text) => self.record_admin(class, &text),
+            ControlInput::HoldJoins(is_held) => self.joining.is_held = is_held,
             ControlInput::Map(map) => {
                 self.map_is_current |= map.epoch >= self.epoch();
                 self.applied_epoch = map.epoch;

@@ -32,7 +32,7 @@ use peer::HostAddr;
 use serde::Deserialize;
 
 pub(crate) use bind_hosts::BindHosts;
-pub(crate) use directives::{RedisArguments, RedisStart};
+pub(crate) use directives::{RedisArguments, RedisFileNames, RedisStart};
 pub(crate) use keys::is_secret;
 pub(crate) use source::load;
 pub(crate) use values::{ByteSize, Endpoint, Host, Secret};

@@ -75,9 +75,14 @@ impl Admission {
         }
     }
 
+    /// Clients can connect from now on, and see that the node is loading.
+    pub(crate) fn accept(&self) {
+        self.accepting.send_replace(true);
+    }
+
     /// Clients are served from now on.
     pub(crate) fn open(&self) {
         self.server.set_loading(false);
-        self.accepting.send_replace(true);
+        self.accept();
     }
 }

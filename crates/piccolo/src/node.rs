@@ -12,7 +12,8 @@
 //! 7. the peers: accepting and dialling;
 //! 8. steering: founding or joining where there is no cluster, and from then on what
 //!    concerns the node as a whole;
-//! 9. the line "ready to serve", with the command that talks to it, once the node votes where it is needed.
+//! 9. on a new node, the data of a Redis in its directory (`redis_files.rs`);
+//! 10. the line "ready to serve", with the command that talks to it, once the node votes where it is needed.
 //!
 //! To stop, it hands over what it leads, then ends the cores, the log and the peers.
 
@@ -27,7 +28,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use base::{Clock, NodeId};
 use runtime::{Core, Helm, Steering, Store, SystemClock};
-use server::{Arrivals, Links, NodeFacts, Server};
+use server::{Arrivals, Links, Loader, NodeFacts, Server};
 use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
@@ -42,7 +43,7 @@ use crate::links;
 use crate::loading::Admission;
 use crate::logging::{self, Output};
 use crate::pid_file::PidFile;
-use crate::redis_files;
+use crate::redis_files::RedisFiles;
 use crate::security::{self, Warnings};
 use crate::signals::Stop;
 use crate::systemd::{self, State};
@@ -144,9 +145,7 @@ pub(crate) fn run(
     let redis_address = client_ports.address;
     let (http_listeners, http_address) = http::bind(&mut config)?.unzip();
     let _pid_file = config.node.pid_file.as_deref().and_then(PidFile::create);
-    if identity.cluster.is_none() {
-        redis_files::report(&config, folder.path(), &client_ports.cli_address());
-    }
+    let redis_files = RedisFiles::find(&config, &folder, &identity)?;
     let (failed, failure) = watch::channel(None);
     let store = Store::new(store_config(&config, identity.node, threads)?);
     if let Some((objects, url)) = archive.zip(config.backup.url.clone()) {
@@ -194,6 +193,9 @@ pub(crate) fn run(
     ));
     let (end_cores, end) = watch::channel(false);
     let (admission, opened) = Admission::new(server.clone(), Arc::clone(&store));
+    if redis_files.is_some() {
+        server.expect_import();
+    }
     let history = web::History::start(server.clone()).context("cannot start sampling the load")?;
     let http_stop = web::Stop::default();
     if let Some(listeners) = http_listeners {
@@ -207,7 +209,9 @@ pub(crate) fn run(
         )
         .context("cannot start the HTTP server")?;
     }
-    let (first_core, cores) = start_cores(&store, &server, ports, &opened, &end)?;
+    let (listener, arrivals) = server::Listener::new(ports, store.cores());
+    let redis_files = redis_files.map(|files| (files, listener.loader()));
+    let (first_core, cores) = start_cores(&store, &server, listener, arrivals, &opened, &end)?;
 
     let serving = runtime.spawn_local(first_core.serve());
     let load = {
@@ -218,6 +222,7 @@ pub(crate) fn run(
     };
     systemd::notify(State::Loading);
     let (steering, helm) = runtime.block_on(admission.load(stop.clone(), load))??;
+    helm.hold_joins(redis_files.is_some());
     let peers = {
         let _entered = runtime.enter();
         let (listener, store) = (
@@ -238,7 +243,7 @@ pub(crate) fn run(
         let steered = steering.run(peers.clone(), config.cluster.heartbeat);
         let (mut steered, mut failed) = (pin!(steered), pin!(failure_of(failure)));
         let outcome = tokio::select! {
-            outcome = live(&config, &store, &server, &helm, &client_ports, &admission, stop) => outcome,
+            outcome = live(&config, (&store, &server, &helm), &client_ports, &admission, redis_files, stop) => outcome,
             reason = &mut steered => Err(reason.into()),
             failure = &mut failed => return Err(anyhow!(failure)),
         };
@@ -284,22 +289,31 @@ async fn note_stopping(mut stop: Stop, folder: Arc<DataDir>) {
 /// waits for the signal to stop. Then others take over what this node leads.
 async fn live(
     config: &Config,
-    store: &Store,
-    server: &Server,
-    helm: &Helm,
+    (store, server, helm): (&Store, &Server, &Helm),
     ports: &ClientPorts,
     admission: &Admission,
+    redis_files: Option<(RedisFiles, Loader)>,
     mut stop: Stop,
 ) -> anyhow::Result<()> {
     systemd::notify(State::Joining);
     let mut patience = pin!(tokio::time::sleep(PATIENCE));
-    let mut view = helm.view();
+    let (mut view, may_load) = (helm.view(), redis_files.is_some());
     let ready = async {
         view.wait_for(|view| view.is_ready)
             .await
             .context("the cluster control task has stopped")?;
         store.serving().await;
         server.settings_initialized().await;
+        if let Some((files, loader)) = redis_files {
+            if view.borrow().members == 1 {
+                systemd::notify(State::Loading);
+                admission.accept();
+                files.load(loader).await?;
+            } else {
+                files.report(config, &ports.cli_address())?;
+            }
+            helm.hold_joins(false);
+        }
         anyhow::Ok(())
     };
     let mut ready = pin!(ready);
@@ -323,7 +337,11 @@ async fn live(
             }
             () = &mut patience, if !has_waited => {
                 has_waited = true;
-                admission.open();
+                if may_load {
+                    admission.accept();
+                } else {
+                    admission.open();
+                }
             }
             signal = stop.wait_for(Option::is_some) => {
                 signal.context("the signal handler has stopped")?;
@@ -512,11 +530,11 @@ fn new_runtime() -> std::io::Result<LocalRuntime> {
 fn start_cores(
     store: &Arc<Store>,
     server: &Server,
-    ports: Vec<server::Port>,
+    listener: server::Listener,
+    arrivals: Vec<Arrivals>,
     opened: &watch::Receiver<bool>,
     end: &watch::Receiver<bool>,
 ) -> anyhow::Result<(ServingCore, Vec<JoinHandle<anyhow::Result<()>>>)> {
-    let (listener, arrivals) = server::Listener::new(ports, store.cores());
     let mut listener = Some(listener);
     let cores = arrivals.into_iter().enumerate();
     let mut cores = cores.map(|(index, arrivals)| ServingCore {

@@ -1,31 +1,194 @@
-//! The data of a Redis that ran in the directory of a new node.
+//! The data of a Redis that ran in the directory of a new node (ADR 63).
+//!
+//! A node that bootstraps a cluster alone loads it before it serves. Until [`KeptFile::REDIS_LOAD`] says that the load is over,
+//! the node has served no client and admitted no other node, so a restart may discard what it has and begin again.
 
-use std::path::{Path, absolute};
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf, absolute};
+use std::sync::Arc;
+use std::time::SystemTime;
 
+use anyhow::{Context, Result, bail};
 use base::shell_word;
-use tracing::warn;
+use cli::import::startup::{self, Connect, RedisFile, Suspended};
+use server::Loader;
+use tokio::sync::oneshot;
+use tracing::{info, warn};
+use wal::{DataDir, Identity, KeptFile, RealDisk};
 
-use crate::config::{Config, Node};
+use crate::config::{Config, Node, RedisFileNames};
 use crate::logging::{self, Output};
 
-/// Logs each of Redis's data files with the command that imports it at `address`. `own` is the node's directory.
-pub(crate) fn report(config: &Config, own: &Path, address: &str) {
-    let mut directories = vec![&*config.node.data_dir, own];
-    // Redis's default is the working directory.
-    if config.node.data_dir == Node::default().data_dir {
-        directories.push(Path::new("."));
+/// The contents of [`KeptFile::REDIS_LOAD`]. The last one is stored, and the file not deleted, so that a copy of the directory
+/// that is brought up to date cannot keep an earlier one.
+const FOUND: &[u8] = b"found";
+const BEGUN: &[u8] = b"begun";
+const OVER: &[u8] = b"over";
+
+/// As in Redis, these do not apply to a load. Each has its value meanwhile.
+const SUSPENDED: [(&str, &str); 3] = [
+    ("maxmemory", "0"),
+    ("maxmemory-clients", "0"),
+    ("notify-keyspace-events", ""),
+];
+
+/// The files of a Redis, until the node has loaded them or has found that it belongs to a larger cluster.
+pub(crate) struct RedisFiles {
+    folder: Arc<DataDir>,
+    rdb: Option<PathBuf>,
+    /// A manifest, or a single file.
+    aof: Option<PathBuf>,
+    is_append_only: Option<bool>,
+    /// An earlier start may have loaded a part.
+    has_begun: bool,
+    suspended: Vec<Suspended>,
+}
+
+impl RedisFiles {
+    /// `None` unless the node is new and has such files, or an earlier start has not finished with them.
+    ///
+    /// # Errors
+    /// The node's directory cannot be read or written.
+    pub(crate) fn find(
+        config: &Config,
+        folder: &Arc<DataDir>,
+        identity: &Identity,
+    ) -> Result<Option<RedisFiles>> {
+        let state = KeptFile::REDIS_LOAD.load(&RealDisk, folder.path())?;
+        let is_unfinished = matches!(state.as_deref(), Some(FOUND | BEGUN));
+        if identity.cluster.is_some() && !is_unfinished {
+            return Ok(None);
+        }
+        let (names, data_dir) = (config.redis_file_names(), &*config.node.data_dir);
+        // Redis's default is the working directory.
+        let working = (data_dir == Node::default().data_dir).then_some(Path::new("."));
+        let mut directories = working.into_iter().chain([data_dir, folder.path()]);
+        let found = directories.find_map(|directory| {
+            let directory = absolute(directory).ok()?;
+            let rdb = Some(directory.join(&names.dump)).filter(|it| may_exist(it));
+            Some((rdb, aof_in(&directory, &names))).filter(|it| *it != (None, None))
+        });
+        if found.is_none() && !is_unfinished {
+            return Ok(None);
+        }
+        let (rdb, aof) = found.unwrap_or_default();
+        // With tiering, `maxmemory` decides when values spill, and drops no key.
+        let spills = crate::tiering::settings(config)?.disk_limit_bytes.is_some();
+        let suspended = SUSPENDED
+            .into_iter()
+            .filter(|it| !spills || it.0 != "maxmemory");
+        let suspended = suspended.filter_map(|(name, during)| {
+            let after = config.settings.get(name)?.clone();
+            Some(Suspended {
+                name,
+                during,
+                after,
+            })
+        });
+        let files = RedisFiles {
+            folder: Arc::clone(folder),
+            rdb,
+            aof,
+            is_append_only: names.is_append_only,
+            has_begun: state.as_deref() == Some(BEGUN),
+            suspended: suspended.collect(),
+        };
+        if !is_unfinished {
+            files.record(FOUND)?;
+        }
+        Ok(Some(files))
     }
-    let names = config.redis_data_files();
-    for directory in directories {
-        let paths = names.iter().flat_map(|name| absolute(directory.join(name)));
-        for (index, path) in paths.filter(|path| path.exists()).enumerate() {
-            let choice = if index == 0 {
-                ""
-            } else {
-                " instead, if Redis ran with `appendonly no`"
-            };
+
+    fn record(&self, state: &[u8]) -> Result<()> {
+        Ok(KeptFile::REDIS_LOAD.store(&RealDisk, self.folder.path(), state)?)
+    }
+
+    /// For the only node of a cluster. If the future is dropped, the load counts as interrupted.
+    ///
+    /// # Errors
+    /// The node would serve without some of Redis's data.
+    pub(crate) async fn load(self, loader: Loader) -> Result<()> {
+        let (done, loaded) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("redis-load".into());
+        let spawned = thread.spawn(move || drop(done.send(self.import(loader).map(|()| self))));
+        spawned.context("cannot start a thread")?;
+        loaded
+            .await
+            .context("the loading thread panicked")??
+            .record(OVER)
+    }
+
+    /// Opens the file that Redis would load, or else the only one. Refuses if that would probably lose the data of the other.
+    fn open(&self) -> Result<Option<(RedisFile, &Path)>> {
+        let (rdb, aof) = (self.rdb.as_deref(), self.aof.as_deref());
+        let takes_aof = aof.is_some() && self.is_append_only.unwrap_or(rdb.is_none());
+        let (chosen, other, instead) = match takes_aof {
+            true => (aof, rdb, "no"),
+            false => (rdb, aof, "yes"),
+        };
+        if let (Some(rdb), Some(aof), None) = (rdb, aof, self.is_append_only)
+            && written_at(aof) > written_at(rdb)
+        {
+            bail!(
+                "{} is newer than {}: start with `--appendonly yes` to load the first, or with `--appendonly no` to load the second",
+                aof.display(),
+                rdb.display()
+            );
+        }
+        let file = chosen.map(|path| {
+            info!(file = %path.display(), "loading Redis's data");
+            RedisFile::open(path, log).with_context(|| failed(path, self.folder.path()))
+        });
+        let file = file.transpose()?;
+        if let Some(other) = other {
+            if !file.as_ref().is_some_and(RedisFile::has_data)
+                && RedisFile::open(other, log).map_or(true, |it| it.has_data())
+            {
+                bail!(
+                    "this node would start empty beside {}: start it with `--appendonly {instead}` to load that file, or move the \
+                     file away",
+                    other.display()
+                );
+            }
+            info!(file = %other.display(), "not loaded: as in Redis, that needs `appendonly {instead}`");
+        }
+        Ok(file.zip(chosen))
+    }
+
+    fn import(&self, loader: Loader) -> Result<()> {
+        let Some((file, path)) = self.open()? else {
+            let own = self.folder.path().display();
+            if self.has_begun {
+                bail!(
+                    "{own} holds a part of Redis's data, whose file is gone: put the file back, or delete that directory to start empty"
+                );
+            }
+            return Ok(());
+        };
+        let connect: Connect = Arc::new(move || loader.connect());
+        // As after `piccolo recover` on a node that had joined a cluster and never became ready.
+        if !self.has_begun && startup::has_keys(&connect)? {
+            bail!(
+                "this node has keys of its own, which a load of {} would delete: move that file away",
+                path.display()
+            );
+        }
+        self.record(BEGUN)?;
+        let summary = file.load(connect, &self.suspended);
+        let summary = summary.with_context(|| failed(path, self.folder.path()))?;
+        info!(file = %path.display(), "loaded Redis's data: {summary}; later starts do not read the file");
+        Ok(())
+    }
+
+    /// For a node that shares its cluster with others: logs each file with the command that imports it at `address`.
+    ///
+    /// # Errors
+    /// The node's directory cannot be written.
+    pub(crate) fn report(self, config: &Config, address: &str) -> Result<()> {
+        for path in self.aof.iter().chain(&self.rdb) {
             let message = format!(
-                "found Redis data in {}, which a new node does not load; to import it{choice}, run: piccolo import {} --address {}",
+                "found Redis data in {}, which a node of a larger cluster does not load; to import it, run: piccolo import {} --address {}",
                 path.display(),
                 shell_word(&path.to_string_lossy()),
                 shell_word(address),
@@ -35,5 +198,67 @@ pub(crate) fn report(config: &Config, own: &Path, address: &str) {
                 logging::print(Output::Stderr, &format!("warning: {message}"));
             }
         }
+        self.record(OVER)
     }
+}
+
+/// Passes a line of the importer on.
+fn log(line: &str) {
+    match line.strip_prefix("warning: ") {
+        Some(warning) => warn!("{warning}"),
+        None => info!("{line}"),
+    }
+}
+
+fn failed(path: &Path, own: &Path) -> String {
+    format!(
+        "cannot load Redis's data from {}. Repair the cause and start again, or move Redis's files away and delete {} to start \
+         empty; `piccolo import` can then copy what is usable. The cause",
+        path.display(),
+        own.display()
+    )
+}
+
+/// The last write to a file, or to any of those beside a manifest.
+fn written_at(path: &Path) -> Option<SystemTime> {
+    let modified = |path: &Path| fs::metadata(path).ok()?.modified().ok();
+    if path.extension().is_none_or(|it| it != "manifest") {
+        return modified(path);
+    }
+    let parts = fs::read_dir(path.parent()?).ok()?.flatten();
+    parts.filter_map(|it| modified(&it.path())).max()
+}
+
+/// A broken link or a directory without permission is for the load to report.
+fn may_exist(path: &Path) -> bool {
+    !fs::symlink_metadata(path)
+        .is_err_and(|it| matches!(it.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
+}
+
+/// The manifest, or else the single file of Redis 6.
+fn aof_in(directory: &Path, names: &RedisFileNames) -> Option<PathBuf> {
+    let (parts, single) = (
+        directory.join(&names.aof_directory),
+        directory.join(&names.aof),
+    );
+    let manifest = parts.join(format!("{}.manifest", names.aof));
+    if may_exist(&manifest) {
+        return Some(manifest);
+    }
+    // Redis creates the file before its first write.
+    if may_exist(&single) && !fs::metadata(&single).is_ok_and(|it| it.len() == 0) {
+        return Some(single);
+    }
+    // The load reports that these have lost their manifest.
+    let is_part = |entry: fs::DirEntry| {
+        entry
+            .file_name()
+            .as_encoded_bytes()
+            .starts_with(names.aof.as_bytes())
+    };
+    fs::read_dir(parts)
+        .ok()?
+        .flatten()
+        .any(is_part)
+        .then_some(manifest)
 }

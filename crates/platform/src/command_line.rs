@@ -30,8 +30,8 @@ pub fn replace_command_line(words: &[Vec<u8>]) {
     unsafe {
         start
             .cast::<u8>()
-            .copy_from_nonoverlapping(line.as_ptr(), length);
-    }
+            .copy_from_nonoverlapping(line.as_ptr(), length)
+    };
 }
 
 /// `argv[0]`.

@@ -87,6 +87,11 @@ impl Helm {
         }
     }
 
+    /// See [`ControlInput::HoldJoins`].
+    pub fn hold_joins(&self, is_held: bool) {
+        self.tell(ControlInput::HoldJoins(is_held));
+    }
+
     pub(crate) fn tell(&self, input: ControlInput) {
         if self.inputs.send(Input::Control(Box::new(input))).is_err() {
             debug!("dropped a control event during shutdown");

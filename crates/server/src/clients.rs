@@ -86,6 +86,8 @@ pub(crate) struct Flags {
     pub(crate) reading: Flag,
     /// It has flooded the audit log, so its next command waits.
     pub(crate) throttled: Flag,
+    /// It is the importer with which this node loads the data of a Redis.
+    pub(crate) is_loader: Flag,
     /// It sees all calls.
     pub(crate) monitoring: Flag,
 }

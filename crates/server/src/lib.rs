@@ -46,7 +46,7 @@ pub use node::{AdminAnswer, ClusterFacts, Links, NodeFacts, PeerFacts, SentinelF
 pub use ports::open_files::{allow_clients, reserve_files};
 pub use ports::port::Port;
 pub use server::Server;
-pub use server::listener::{Arrivals, Listener, serve, start_turns};
+pub use server::listener::{Arrivals, Listener, Loader, serve, start_turns};
 pub use server::local::{CallError, CallLimits, Credentials, LocalClient};
 pub use server::statistics::{Load, Statistics};
 pub use session::export::StatesFile;

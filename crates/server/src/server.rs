@@ -42,6 +42,11 @@ impl Server {
         self.shared.loading.set(is_loading);
     }
 
+    /// Keeps the continuous backup from starting before the load has ended. To be called before the cores start.
+    pub fn expect_import(&self) {
+        self.shared.loading.expect_import();
+    }
+
     /// Stops serving blocking pops, and gives their clients time for the commands that follow one.
     pub async fn drain(&self) {
         self.shared.clients.drain().await;

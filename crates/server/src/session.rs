@@ -252,7 +252,7 @@ impl Session {
         server: &CoreServer,
         still_valid: fn(&ReadGuard<'_>) -> bool,
     ) -> Step {
-        let is_loading = self.shared.loading.is_on();
+        let is_loading = self.shared.loading.is_on() && !self.client.flags.is_loader.get();
         if !self.refresh_access() {
             return Step::Close("it has lost its access");
         }

@@ -343,6 +343,7 @@ impl Shared {
         for client in self.clients.list() {
             let waits = client.is_blocked_or_starting()
                 || client.flags.monitoring.get()
+                || client.flags.is_loader.get()
                 // Predis never returns to a Sentinel that has closed its connection.
                 || client.flags.looks_up.get()
                 || client.subscriptions() != [0; 3];

@@ -136,7 +136,7 @@ impl Files {
             };
             let damaged = || format!("{shown} cannot be read to the end, so nothing was imported");
             if file.metadata()?.len() > LARGE_BYTES {
-                eprintln!("validating {shown}");
+                crate::progress::note(&format!("validating {shown}"));
             }
             let (part, is_truncated) = files.validate(file, &mut is_base).with_context(damaged)?;
             let end = part.bytes;
@@ -154,7 +154,7 @@ impl Files {
                     "{}: {what}; --allow-truncated imports everything before it",
                     damaged()
                 );
-                eprintln!("warning: {shown}: {what}, which is left out");
+                crate::progress::note(&format!("warning: {shown}: {what}, which is left out"));
             }
             files.parts.push(part);
         }

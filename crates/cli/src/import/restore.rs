@@ -199,7 +199,7 @@ fn check_target(target: &Target, args: &RestoreArgs) -> Result<()> {
     Ok(())
 }
 
-fn flush(target: &Target) -> Result<()> {
+pub(super) fn flush(target: &Target) -> Result<()> {
     let stop = AtomicBool::new(false);
     let mut link = Link::new(target, &stop)?;
     link.call(0, &[b"FLUSHALL"])?;

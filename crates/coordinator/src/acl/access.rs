@@ -113,6 +113,11 @@ impl Access {
         self.unrestricted
     }
 
+    /// For a client within the node's own process, which stays the default user and needs no password.
+    pub fn waive_password(&mut self) {
+        self.authenticated = true;
+    }
+
     /// Switches to a user. Wrong credentials return false and change nothing.
     pub fn authenticate(&mut self, users: &Users, name: &str, password: &[u8]) -> bool {
         let Some(user) = users.get(name).filter(|user| user.accepts(password)) else {

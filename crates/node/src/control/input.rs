@@ -100,6 +100,8 @@ pub enum ControlInput {
     ShareEvents,
     /// A client has sent an administrative command: who, and which.
     Audited(AuditClass, String),
+    /// Whether this node keeps others from joining while it is the only member, because its data is incomplete.
+    HoldJoins(bool),
     /// The state of the continuous backup. Told each second, if this node has one.
     Archive(crate::ArchiveStatus),
     /// These requests keep spanning shards on some node.

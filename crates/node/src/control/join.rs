@@ -23,6 +23,8 @@ pub(super) struct Joining {
     refused: Option<String>,
     /// Nodes that asked this one, and wait for a map that has them.
     waiting: BTreeMap<NodeId, Founder>,
+    /// See [`ControlInput::HoldJoins`](super::ControlInput::HoldJoins).
+    pub(super) is_held: bool,
 }
 
 impl Control {
@@ -125,6 +127,10 @@ impl Control {
         if let Err(rejected) = map.clone().apply(&Change::Join(founder.clone())) {
             let forever = is_forever(&rejected);
             return self.refuse_join(from, start, forever, rejected.to_string(), actions);
+        }
+        if self.joining.is_held && map.nodes.keys().eq([&self.node()]) {
+            let why = "the contacted node is loading the data of a Redis".into();
+            return self.refuse_join(from, start, false, why, actions);
         }
         if node == from && (self.joining.waiting.len() < NODES_MAX) {
             self.joining.waiting.insert(node, founder.clone());

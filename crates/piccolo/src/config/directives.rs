@@ -17,13 +17,7 @@ use reader::Directives;
 pub(crate) use syntax::RedisArguments;
 use syntax::{Directive, stem};
 
-/// The directives that name Redis's data files, with their defaults. Redis prefers the earlier ones.
-const DATA_FILES: [(&str, &str); 3] = [
-    ("appenddirname", "appendonlydir"),
-    ("appendfilename", "appendonly.aof"),
-    DUMP_FILE,
-];
-const DUMP_FILE: (&str, &str) = ("dbfilename", "dump.rdb");
+const DUMP_FILE: &str = "dump.rdb";
 /// More errors than this are not reported: the file is probably another program's.
 const ERRORS_MAX: usize = 100;
 
@@ -40,7 +34,37 @@ pub(crate) struct RedisStart {
     pub(crate) settings: Vec<&'static str>,
     /// The last `dir` alone, if an earlier one changes its meaning. Version 0.4.0 kept the data there.
     pub(crate) former_data_dir: Option<PathBuf>,
-    data_files: Vec<String>,
+    file_names: RedisFileNames,
+}
+
+/// Where Redis would keep its data.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct RedisFileNames {
+    pub(crate) dump: String,
+    pub(crate) aof: String,
+    pub(crate) aof_directory: String,
+    /// The value of `appendonly`, if it is given.
+    pub(crate) is_append_only: Option<bool>,
+}
+
+impl RedisFileNames {
+    fn of(directives: &Directives) -> RedisFileNames {
+        let value = |name, default| directives.value(name).unwrap_or(default).to_owned();
+        RedisFileNames {
+            dump: value("dbfilename", DUMP_FILE),
+            aof: value("appendfilename", "appendonly.aof"),
+            aof_directory: value("appenddirname", "appendonlydir"),
+            is_append_only: directives
+                .value("appendonly")
+                .map(|it| it.eq_ignore_ascii_case("yes")),
+        }
+    }
+}
+
+impl Default for RedisFileNames {
+    fn default() -> RedisFileNames {
+        RedisFileNames::of(&Directives::default())
+    }
 }
 
 /// The result of translating.
@@ -97,12 +121,7 @@ impl Translation {
 
     /// Completes the description of the start. `has_directory` tells whether any source sets `node.data_dir`.
     pub(super) fn start(&self, config: &Config, has_directory: bool) -> RedisStart {
-        let name = |(directive, default)| {
-            self.directives
-                .value(directive)
-                .unwrap_or(default)
-                .to_owned()
-        };
+        let file_names = RedisFileNames::of(&self.directives);
         let last_dir = self.directives.value("dir").map(PathBuf::from);
         let is_former = |last: &PathBuf| {
             config.node.data_dir == self.directives.directory && *last != config.node.data_dir
@@ -113,12 +132,12 @@ impl Translation {
             (false, _, Some(path)) => Some(path.to_string_lossy().replace('/', "_")),
             _ => (redis.bind_port != REDIS_PORT).then(|| redis.bind_port.to_string()),
         };
-        let dump = Some(name(DUMP_FILE)).filter(|it| it != DUMP_FILE.1);
+        let dump = Some(file_names.dump.clone()).filter(|it| it != DUMP_FILE);
         let instance = dump.or(endpoint.filter(|_| !has_directory));
         RedisStart {
             instance: instance.filter(|_| self.start.is_standalone),
             former_data_dir: last_dir.filter(is_former),
-            data_files: DATA_FILES.map(name).into(),
+            file_names,
             ..self.start.clone()
         }
     }
@@ -166,10 +185,10 @@ impl Translation {
             ("databases", _) if matches!(word.parse::<u8>(), Ok(1..16)) => {
                 self.ignore("databases (there are at least 16)");
             }
-            ("dbfilename", _) if word.contains('/') => {
+            ("dbfilename" | "appendfilename" | "appenddirname", _) if word.contains('/') => {
                 return Err("expected a file name without a directory".into());
             }
-            ("dbfilename", _) if self.start.is_standalone && value != DUMP_FILE.1 => {}
+            ("dbfilename" | "appendfilename" | "appenddirname", _) => {}
             ("loglevel", _) => self.set("log.level", log_level(&word)?, place),
             ("port" | "tls-port", _) if word.parse::<u16>().is_err() => {
                 return Err("expected a number from 1 to 65535, or 0 to turn the port off".into());
@@ -255,11 +274,9 @@ impl Translation {
 
 impl Config {
     /// The names under which Redis would keep its data, given this configuration.
-    pub(crate) fn redis_data_files(&self) -> Vec<String> {
-        match &self.redis_start {
-            Some(start) => start.data_files.clone(),
-            None => DATA_FILES.map(|it| it.1.to_owned()).into(),
-        }
+    pub(crate) fn redis_file_names(&self) -> RedisFileNames {
+        let start = self.redis_start.as_ref();
+        start.map(|it| it.file_names.clone()).unwrap_or_default()
     }
 }
 

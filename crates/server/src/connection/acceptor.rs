@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use base::ShardId;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -24,6 +25,8 @@ pub(crate) type Cores = Vec<UnboundedSender<Arrival>>;
 pub(crate) enum Arrival {
     /// It was just accepted, as the connection of that number.
     New(Accepted, usize, OwnedSemaphorePermit),
+    /// It comes from this process; see [`Loader`](crate::Loader).
+    Loader(Accepted),
     /// Another core served it before.
     Moved(Box<Moving>),
 }
@@ -87,6 +90,35 @@ impl Acceptor {
         } else {
             self.serve(Connection::new(stream, number, session));
         }
+    }
+
+    /// Serves the importer of this process, which neither needs a password nor counts on `maxclients`.
+    pub(crate) fn start_loader(self: &Rc<Self>, accepted: Accepted) {
+        let (shared, address) = (&self.server.shared, accepted.address);
+        let stream = match accepted.stream.attach() {
+            Ok(stream) => stream,
+            Err(error) => return tracing::warn!(%error, "cannot register the importer's socket"),
+        };
+        let client = (shared.clients).add(
+            address,
+            address,
+            accepted.descriptor,
+            shared.now(),
+            usize::MAX,
+        );
+        let client = client.expect("there is no limit");
+        client.flags.is_loader.set(true);
+        let mut session = Session::new(Arc::clone(shared), client, Arc::clone(&self.server.stats));
+        session.detect_origin();
+        session.state.access.waive_password();
+        // Its `WAITAOF` must cover the writes of its other connections.
+        let shards = 0..shared.store().shards() as u32;
+        session.state.written.extend(shards.map(ShardId));
+        self.serve(Connection::new(
+            stream,
+            session.client().id as usize,
+            session,
+        ));
     }
 
     /// During its handshake, the client already counts against `maxclients` and can be killed.

@@ -18,6 +18,8 @@ pub(crate) const LOADING: Reply<'static> = Reply::Error(Cow::Borrowed(
 #[derive(Default)]
 pub(crate) struct Loading {
     is_on: AtomicBool,
+    /// The load may include an import, whose partial data must not become a restore point.
+    has_import: AtomicBool,
     changed: Notify,
 }
 
@@ -30,6 +32,17 @@ impl Loading {
     pub(crate) fn set(&self, is_on: bool) {
         self.is_on.store(is_on, Ordering::Release);
         self.changed.notify_waiters();
+    }
+
+    pub(crate) fn expect_import(&self) {
+        self.has_import.store(true, Ordering::Release);
+    }
+
+    /// As [`Loading::over`] if an import is expected.
+    pub(crate) async fn import_over(&self) {
+        if self.has_import.load(Ordering::Acquire) {
+            self.over().await;
+        }
     }
 
     /// Waits until the node is not loading.

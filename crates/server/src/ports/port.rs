@@ -3,13 +3,13 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use socket2::{SockRef, Socket, TcpKeepalive};
 use tls::Certificates;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tracing::debug;
 
 use crate::ports::stream::Detached;
@@ -81,7 +81,10 @@ impl OpenPort {
                 let (socket, address) = ready!(listener.poll_accept(context))?;
                 Accepted::tcp(socket, address, certificates.as_ref(), keepalive_seconds)
             }
-            OpenPort::Unix(listener) => Accepted::unix(ready!(listener.poll_accept(context))?.0),
+            OpenPort::Unix(listener) => ready!(listener.poll_accept(context))?
+                .0
+                .into_std()
+                .map(Accepted::unix),
         };
         match &accepted {
             Ok(Accepted { address, .. }) => debug!(%address, "accepted a client"),
@@ -116,12 +119,13 @@ impl Accepted {
         })
     }
 
-    fn unix(socket: UnixStream) -> io::Result<Accepted> {
-        Ok(Accepted {
+    /// The socket must not block.
+    pub(crate) fn unix(socket: UnixStream) -> Accepted {
+        Accepted {
             address: UNIX_ADDRESS.into(),
             local_address: UNIX_ADDRESS.into(),
             descriptor: socket.as_raw_fd(),
-            stream: Detached::new(Socket::from(socket.into_std()?).into(), None),
-        })
+            stream: Detached::new(Socket::from(socket).into(), None),
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! Accepting clients and spreading them over the cores.
 
 use std::future::poll_fn;
+use std::io;
+use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -13,7 +15,7 @@ use tracing::{debug, info, warn};
 
 use super::{Server, local, messages};
 use crate::connection::acceptor::{Acceptor, Arrival, Cores};
-use crate::ports::port::Port;
+use crate::ports::port::{Accepted, Port};
 use crate::settings::{Number, initial};
 use crate::shared::{CoreServer, Shared};
 
@@ -40,7 +42,31 @@ pub struct Arrivals {
     cores: Cores,
 }
 
+/// Connects the importer with which a new node loads the data of a Redis. Its connections are served while other clients get
+/// `LOADING`. They have no address, so only this process can make one.
+#[derive(Debug)]
+pub struct Loader(Cores);
+
+impl Loader {
+    /// A blocking connection that is logged in as the default user.
+    ///
+    /// # Errors
+    /// The process has too many open files, or the node has stopped.
+    pub fn connect(&self) -> io::Result<UnixStream> {
+        let (client, served) = UnixStream::pair()?;
+        served.set_nonblocking(true)?;
+        let sent = self.0[0].send(Arrival::Loader(Accepted::unix(served)));
+        sent.or(Err(io::ErrorKind::ConnectionRefused))?;
+        Ok(client)
+    }
+}
+
 impl Listener {
+    /// See [`Loader`].
+    pub fn loader(&self) -> Loader {
+        Loader(self.cores.clone())
+    }
+
     /// Takes the ports over. Gives what each core is to [`serve`], in the
     /// cores' order.
     pub fn new(ports: Vec<Port>, cores: usize) -> (Listener, Vec<Arrivals>) {
@@ -60,7 +86,7 @@ impl Listener {
     ///
     /// # Errors
     /// When the runtime does not take the listener.
-    pub async fn run(self, server: &Server) -> std::io::Result<()> {
+    pub async fn run(self, server: &Server) -> io::Result<()> {
         let mut ports = self
             .ports
             .into_iter()
@@ -139,6 +165,7 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
     while let Some(arrival) = arrivals.recv().await {
         match arrival {
             Arrival::New(accepted, number, permit) => acceptor.start(accepted, number, permit),
+            Arrival::Loader(accepted) => acceptor.start_loader(accepted),
             Arrival::Moved(moving) => acceptor.take_over(*moving),
         }
     }
@@ -167,7 +194,11 @@ fn start_tasks(server: &Rc<CoreServer>) {
         shared.password_survey.run(core, &shared.links).await;
     });
     tokio::task::spawn_local(runtime::repair_libraries(Rc::clone(&server.core)));
-    tokio::task::spawn_local(runtime::run_archiver(Rc::clone(&server.core)));
+    let (loading, core) = (Arc::clone(&server.shared.loading), Rc::clone(&server.core));
+    tokio::task::spawn_local(async move {
+        loading.import_over().await;
+        runtime::run_archiver(core).await;
+    });
     tokio::task::spawn_local(runtime::run_resizes(Rc::clone(&server.core)));
     tokio::task::spawn_local(runtime::recover_transactions(Rc::clone(&server.core)));
     spawn(server, async |shared, core| {

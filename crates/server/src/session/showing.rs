@@ -38,6 +38,9 @@ impl Session {
     /// Logs the call if it is an administrative action.
     #[cold]
     pub(super) fn audit(&self, spec: &Spec, args: &[&[u8]], is_refused: bool) {
+        if self.client.flags.is_loader.get() {
+            return;
+        }
         let is_database = |word: &[u8]| {
             let number = str::from_utf8(word).ok().and_then(|it| it.parse().ok());
             number.is_some_and(|it: u64| Db::among(self.shared.settings.db_count(), it).is_some())
@@ -61,7 +64,10 @@ impl Session {
         if self.client.flags.throttled.get() {
             return Paused::All;
         }
-        self.shared.pause.state(|| self.shared.now())
+        match self.shared.pause.state(|| self.shared.now()) {
+            paused if paused != Paused::Nothing && !self.client.flags.is_loader.get() => paused,
+            _ => Paused::Nothing,
+        }
     }
 
     /// Adds an entry to `ACL LOG`.
