@@ -215,16 +215,12 @@ features! {
     V5 {
         /// KEYS and the scans return an error for a pattern that takes too long, instead of leaving the name out.
         PatternErrors,
-        /// A read carries the term of the follower that sends it, which counts toward the majority that confirms it.
-        FollowerTerms,
         /// `BGREWRITEAOF` erases deleted values from the files of all nodes.
         Erasure,
         /// A running import notices the writes of other clients to its keys.
         ImportGuards,
         /// Shards record the lag of an import, and when it last reported.
         ImportProgress,
-        /// The commands that change search indexes and aliases are in the ACL category `@write`.
-        SearchCategories,
         /// A new node proves the cluster's password or secret before it joins.
         AuthenticatedJoins,
     }
