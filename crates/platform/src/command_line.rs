@@ -25,13 +25,10 @@ pub fn replace_command_line(words: &[Vec<u8>]) {
     let mut line = words.join(&0);
     line.truncate(length.saturating_sub(1));
     line.resize(length, 0);
+    let start = start.cast::<u8>();
     // SAFETY: these bytes hold the arguments, which are writable, and to which Rust keeps no reference. The last one stays null,
     // so every pointer into them still leads to a terminated string.
-    unsafe {
-        start
-            .cast::<u8>()
-            .copy_from_nonoverlapping(line.as_ptr(), length)
-    };
+    unsafe { start.copy_from_nonoverlapping(line.as_ptr(), length) };
 }
 
 /// `argv[0]`.

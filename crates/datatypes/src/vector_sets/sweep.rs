@@ -46,7 +46,7 @@ fn unswept(state: &ShardState, args: &[&[u8]], context: ReadContext) -> Reply<'s
             found.push(owned(entry.key()));
         }
     });
-    found[0] = owned(&next.to_le_bytes());
+    found[0] = owned(next.to_le_bytes());
     Reply::Array(found)
 }
 

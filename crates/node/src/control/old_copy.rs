@@ -183,7 +183,7 @@ impl Control {
             ControlInput::PeerCluster { .. }
             | ControlInput::Hosts(_)
             | ControlInput::RefusedAsCopy(_)
-            | ControlInput::Audited(_)
+            | ControlInput::Audited(..)
             | ControlInput::Admin { .. } => self.take_input(input, actions),
             _ => {}
         }

@@ -47,7 +47,7 @@ pub(super) async fn lasts(host: &impl Host, slots: &SlotMap, calls: Option<&Byte
             return;
         }
     }
-    pending().await
+    pending::<()>().await;
 }
 
 /// A command without keys counts for shard 0.
