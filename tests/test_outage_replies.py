@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 import redis
 
+from support.cluster import voters
 from support.preload import build_library
 from support.resp import command
 from support.slowness import SlowCluster
@@ -76,6 +77,30 @@ def test_a_write_that_pops_nothing_is_answered_within_the_clients_timeout(make_c
             for other in cluster.others(node):
                 other.resume()
         popping.result()
+
+
+def test_a_node_without_a_replica_knows_which_stored_scripts_pop(make_cluster):
+    cluster = make_cluster(4).start().wait_until_balanced()
+    status = cluster.status()
+    (node,) = (it for it in cluster.nodes if cluster.name(it) not in voters(status["shards"][0], status))
+    client = node.client(socket_timeout=5)
+    add, pop = client.script_load(INCREMENT), client.script_load("return redis.call('LPOP', KEYS[1])")
+    client.function_load(LIBRARY)
+    client.rpush("jobs", "first", "second")
+    assert [client.evalsha(pop, 1, "jobs"), client.evalsha(add, 1, "n"), client.fcall("add", 1, "n")] == ["first", "1", "2"]
+    assert client.get("n") == "2"
+    with node.connect(timeout=40) as worker, node.connect(timeout=5) as one, node.connect(timeout=5) as other:
+        for voter in cluster.others(node):
+            voter.pause()
+        try:
+            worker.send(command("EVALSHA", pop, 1, "jobs"))
+            one.send(command("EVALSHA", add, 1, "n"))
+            other.send(command("FCALL", "add", 1, "n"))
+            assert str(one.reply()).startswith("UNCERTAIN") and str(other.reply()).startswith("UNCERTAIN")
+        finally:
+            for voter in cluster.others(node):
+                voter.resume()
+        assert worker.reply() == b"second"
 
 
 def test_a_leader_is_elected_over_links_that_are_slower_than_the_election_timeout(make_node, tmp_path):

@@ -223,6 +223,8 @@ features! {
         ImportProgress,
         /// A new node proves the cluster's password or secret before it joins.
         AuthenticatedJoins,
+        /// A node without a replica asks the leader whether a stored script pops.
+        ScriptPops,
     }
 }
 

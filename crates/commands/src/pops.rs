@@ -1,76 +1,112 @@
 //! Which calls pop: their reply is the only copy of what they have taken, so it is worth waiting for through an outage.
 //!
-//! A transaction or a script pops if one of its commands does, or if it both reads elements and removes some. The commands of a script
-//! are those that its text names. The answer only decides how long a client waits, and never what a command does.
+//! A transaction or a script pops if one of its commands does. A transaction also pops if it reads a key and then removes from it, and
+//! a script if its text names commands that do both. The answer only decides how long a client waits, and never what a command does.
 
-use command::{Categories, Command, Flags, KeyFlags, Returns, Role};
+use std::collections::BTreeSet;
+
+use command::{
+    Categories, Command, Flags, Handler, KeyFlags, Loads, Reply, Returns, Role, Spec, internal,
+};
 use keyspace::ShardState;
 
 use crate::blocking::TAKE;
+use crate::log;
+use crate::scripts::{self, Source};
 use crate::table::by_name;
-use crate::{log, scripts};
 
-/// What the commands of a transaction or a script do together.
-#[derive(Default)]
-struct Effects {
-    pops: bool,
-    reads: bool,
-    removes: bool,
+/// Takes the name of a stored script, as [`may_pop`] gives it. Returns whether that pops, or null if the shard lacks it.
+pub static POPS: Command = internal(
+    952,
+    "script-pops",
+    2,
+    Handler::Read(|state, args, _| {
+        stored_pops(state, args[1]).map_or(Reply::Null, |it| Reply::Integer(it.into()))
+    }),
+)
+.loading(Loads::Nothing);
+
+fn has_key(spec: &Spec, flags: KeyFlags) -> bool {
+    spec.keys.iter().any(|key| key.flags.contains(flags))
 }
 
-impl Effects {
-    fn add(&mut self, command: &Command) {
-        let spec = &command.spec;
-        let has = |flags| spec.keys.iter().any(|key| key.flags.contains(flags));
-        if !spec.flags.contains(Flags::WRITE) {
-            self.reads |= has(KeyFlags::ACCESS);
-            return;
-        }
-        // RENAME and SMOVE take what their caller has named.
-        let is_named =
-            spec.categories.contains(Categories::KEYSPACE) || spec.role == Role::MoveMember;
-        self.pops |= has(KeyFlags::TAKE) && !is_named
+fn reads(spec: &Spec) -> bool {
+    !spec.flags.contains(Flags::WRITE) && has_key(spec, KeyFlags::ACCESS)
+}
+
+fn removes(spec: &Spec) -> bool {
+    spec.flags.contains(Flags::WRITE) && has_key(spec, KeyFlags::DELETE)
+}
+
+fn pops(spec: &Spec) -> bool {
+    // RENAME and SMOVE take what their caller has named.
+    let is_named = spec.categories.contains(Categories::KEYSPACE) || spec.role == Role::MoveMember;
+    spec.flags.contains(Flags::WRITE)
+        && (has_key(spec, KeyFlags::TAKE) && !is_named
             || spec.role == Role::ReadStreams
-            || spec.returns == Returns::Data;
-        self.removes |= has(KeyFlags::DELETE);
-    }
-
-    fn add_call(&mut self, command: &Command, args: &[&[u8]], state: Option<&ShardState>) {
-        if command.spec.queued.is_some() {
-            let (mut queued, mut args) = (args[2], Vec::new());
-            while let Ok((command, _)) = log::decode_logged(&mut queued, &mut args) {
-                self.add_call(command, &args, state);
-            }
-        } else if !command::spec::runs_script(&command.spec) {
-            self.pops |= command.id == TAKE.id;
-            self.add(command);
-        } else if command.handler.is_write() {
-            self.pops |= scripts::text_of(command, args, state).is_none_or(script_pops);
-        }
-    }
-
-    fn is_pop(&self) -> bool {
-        self.pops || self.reads && self.removes
-    }
+            || spec.returns == Returns::Data)
 }
 
 fn script_pops(text: &[u8]) -> bool {
-    let mut effects = Effects::default();
+    let named = text.split(|byte| b"'\"[]".contains(byte));
+    let named = Vec::from_iter(named.filter_map(by_name).map(|it| &it.spec));
     // A lock's release compares a string and deletes it, which takes no element.
-    let is_string_read =
-        |it: &&Command| !it.handler.is_write() && it.spec.categories.contains(Categories::STRING);
-    (text.split(|byte| b"'\"[]".contains(byte)))
-        .filter_map(by_name)
-        .filter(|command| !is_string_read(command))
-        .for_each(|command| effects.add(command));
-    effects.is_pop()
+    let reads_elements = |it: &&Spec| reads(it) && !it.categories.contains(Categories::STRING);
+    named.iter().any(|it| pops(it))
+        || named.iter().any(reads_elements) && named.iter().any(|it| removes(it))
 }
 
-/// Whether a call may pop. That is assumed of a script whose text neither the call nor `state` has.
-pub fn may_pop(command: &Command, args: &[&[u8]], state: Option<&ShardState>) -> bool {
-    let mut effects = Effects::default();
-    effects.add_call(command, args, state);
-    effects.is_pop()
+/// Whether the stored script of that name pops; `None` if `state` lacks it.
+pub fn stored_pops(state: &ShardState, name: &[u8]) -> Option<bool> {
+    scripts::stored_text(state, name).map(script_pops)
+}
+
+/// Visits a call, or those of a transaction.
+fn for_each_call(command: &Command, args: &[&[u8]], mut visit: impl FnMut(&Command, &[&[u8]])) {
+    if command.spec.queued.is_none() {
+        return visit(command, args);
+    }
+    let (mut queued, mut args) = (args[2], Vec::new());
+    while let Ok((command, _)) = log::decode_logged(&mut queued, &mut args) {
+        visit(command, &args);
+        args.clear();
+    }
+}
+
+/// The script of a call, if it may write.
+fn script_of<'a>(command: &Command, args: &[&'a [u8]]) -> Option<Source<'a>> {
+    let may_write = command::spec::runs_script(&command.spec) && command.handler.is_write();
+    may_write.then(|| scripts::source_of(command, args))?
+}
+
+/// Visits the names for which [`may_pop`] would ask.
+pub fn for_each_stored(command: &Command, args: &[&[u8]], mut visit: impl FnMut(Vec<u8>)) {
+    for_each_call(command, args, |command, args| {
+        if let Some(Source::Stored(name)) = script_of(command, args) {
+            visit(name);
+        }
+    });
+}
+
+/// Whether a call may pop. `stored` answers that for the name of a stored script.
+pub fn may_pop(command: &Command, args: &[&[u8]], mut stored: impl FnMut(&[u8]) -> bool) -> bool {
+    let (mut found, mut read) = (false, BTreeSet::new());
+    for_each_call(command, args, |command, args| {
+        let spec = &command.spec;
+        let mut keys = spec.key_positions(args).map(|at| args[at]);
+        found |= match script_of(command, args) {
+            Some(Source::Text(text)) => script_pops(text),
+            Some(Source::Stored(name)) => stored(&name),
+            None if command::spec::runs_script(spec) => false,
+            None if reads(spec) => return read.extend(keys.map(<[u8]>::to_vec)),
+            None => {
+                command.id == TAKE.id
+                    || pops(spec)
+                    || removes(spec) && keys.any(|key| read.contains(key))
+            }
+        };
+    });
+    found
 }
 
 #[cfg(test)]
@@ -80,21 +116,17 @@ mod tests {
     use super::*;
     use crate::transaction::EXEC;
 
-    fn pops(words: &[&str], state: Option<&ShardState>) -> bool {
+    fn call_pops(words: &[&str], state: &ShardState) -> bool {
         let args: Vec<_> = words.iter().map(|word| word.as_bytes()).collect();
-        may_pop(by_name(args[0]).unwrap(), &args, state)
+        let stored = |name: &[u8]| stored_pops(state, name).unwrap();
+        may_pop(by_name(args[0]).unwrap(), &args, stored)
     }
 
     #[test]
     fn the_commands_that_pop() {
-        let is_pop = |command: &&Command| {
-            let mut effects = Effects::default();
-            effects.add(command);
-            effects.is_pop()
-        };
         let mut names: Vec<_> = crate::COMMANDS
             .iter()
-            .filter(is_pop)
+            .filter(|it| pops(&it.spec))
             .map(|it| it.spec.name)
             .collect();
         names.sort_unstable();
@@ -106,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_pops_if_a_command_does_or_if_it_reads_and_removes() {
+    fn a_transaction_pops_if_a_command_does_or_if_it_removes_what_it_has_read() {
         for (calls, expected) in [
             ("incr n", false),
             ("incr n;get n;expire n 5", false),
@@ -114,6 +146,8 @@ mod tests {
             ("incr n;lpop q", true),
             ("lrange q 0 9;ltrim q 10 -1", true),
             ("get a;del a", true),
+            ("incr n;hget a f;del b", false),
+            ("zremrangebyscore w 0 5;zadd w 9 a;zrange w 0 -1", false),
             ("eval return(redis.call('incr','n')) 0", false),
             ("eval return(redis.call('lpop','q')) 0", true),
         ] {
@@ -128,7 +162,7 @@ mod tests {
                 );
             }
             assert_eq!(
-                may_pop(&EXEC, &[b"exec", b"", &queued], None),
+                may_pop(&EXEC, &[b"exec", b"", &queued], |_| unreachable!()),
                 expected,
                 "{calls}"
             );
@@ -155,15 +189,11 @@ mod tests {
                 true,
             ),
         ] {
-            assert_eq!(pops(&["eval", text, "0"], None), expected, "{text}");
             let (mut state, digest) = (ShardState::new(1), "ab".repeat(20));
-            assert!(pops(&["evalsha", &digest, "0"], Some(&state)), "unknown");
             state.scripts.keep_loaded([0xab; 20], text.as_bytes());
-            assert_eq!(
-                pops(&["evalsha", &digest, "0"], Some(&state)),
-                expected,
-                "{text}"
-            );
+            for call in [["eval", text, "0"], ["evalsha", &digest, "0"]] {
+                assert_eq!(call_pops(&call, &state), expected, "{call:?}");
+            }
         }
     }
 }

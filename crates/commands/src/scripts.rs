@@ -55,20 +55,31 @@ pub fn drop_compiled_scripts() {
     INTERPRETER.set(Interpreter::new());
 }
 
-/// The text of the script that a call runs, or of the library with its function. `None` if neither the call nor `state` has it.
-pub(crate) fn text_of<'a>(
-    command: &Command,
-    args: &[&'a [u8]],
-    state: Option<&'a ShardState>,
-) -> Option<&'a [u8]> {
-    match command.spec.role {
+/// Where the text of a call's script is.
+pub(crate) enum Source<'a> {
+    Text(&'a [u8]),
+    /// The argument for [`stored_text`].
+    Stored(Vec<u8>),
+}
+
+/// For a command that runs a script.
+pub(crate) fn source_of<'a>(command: &Command, args: &[&'a [u8]]) -> Option<Source<'a>> {
+    Some(match command.spec.role {
         Role::Guarded => {
             let call = &args[guarded::BEFORE..];
-            text_of(INDEX.by_name(call[0])?, call, state)
+            source_of(INDEX.by_name(call[0])?, call)?
         }
-        Role::Eval => Some(args[1]),
-        Role::EvalSha => state?.scripts.get(&digest(args[1])?).map(|text| &**text),
-        _ => functions::library_of(state?, args[1]),
+        Role::Eval => Source::Text(args[1]),
+        Role::EvalSha => Source::Stored([b"e", args[1]].concat()),
+        _ => Source::Stored([b"f", args[1]].concat()),
+    })
+}
+
+/// The script with a digest, or the library with a function.
+pub(crate) fn stored_text<'s>(state: &'s ShardState, name: &[u8]) -> Option<&'s [u8]> {
+    match name.split_first()? {
+        (b'e', hex) => state.scripts.get(&digest(hex)?).map(|text| &**text),
+        (_, function) => functions::library_of(state, function),
     }
 }
 

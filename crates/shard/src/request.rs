@@ -601,14 +601,14 @@ impl Commands {
         is_awaited && !self.caller.rediscovers && (self.waits || self.pops != Some(false))
     }
 
-    /// Notes once whether one of the writes [may pop](commands::pops). `state` has the texts of scripts.
-    pub fn find_pops(&mut self, state: &ShardState) {
+    /// Notes once whether one of the writes [may pop](commands::pops). `stored` answers that for a stored script.
+    pub fn find_pops(&mut self, stored: impl Fn(&[u8]) -> Option<bool>) {
         if self.pops.is_none() {
             let mut pops = false;
             self.for_each_write(|command, _, args| {
                 pops = pops
                     || command.id == protocol::DECIDE.id
-                    || commands::pops::may_pop(command, args, Some(state));
+                    || commands::pops::may_pop(command, args, |name| stored(name) == Some(true));
             });
             self.pops = Some(pops);
         }

@@ -78,6 +78,7 @@ pub(crate) static INTERNAL: &[&Command] = &[
     &searching::CURSOR,
     &sweep::UNSWEPT,
     &sweep::SWEEP,
+    &crate::pops::POPS,
 ];
 
 /// The command of that id that no table has.

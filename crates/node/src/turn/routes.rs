@@ -23,6 +23,7 @@
 mod inquiries;
 mod learning;
 mod parked;
+mod scripts;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -35,6 +36,7 @@ use shard::{Commands, Refusal, Request, Response, Ticket};
 
 use self::inquiries::Asking;
 pub(super) use self::parked::Leaving;
+use self::scripts::RemoteScripts;
 use crate::turn::TurnConfig;
 use crate::turn::guests::is_guest;
 use crate::wire::{Kind, Outbox, Outcome, Piece, Pieces};
@@ -96,6 +98,7 @@ pub(super) struct Routes {
     taken_here: BTreeMap<u64, Duration>,
     /// A resize has removed the shard.
     pub(super) is_removed: bool,
+    scripts: RemoteScripts,
 }
 
 #[derive(Debug)]
@@ -177,6 +180,7 @@ impl Routes {
             is_inquiry_due: false,
             taken_here: BTreeMap::new(),
             is_removed: false,
+            scripts: RemoteScripts::default(),
         }
     }
 
@@ -482,7 +486,7 @@ impl Routes {
             ..
         }) = taken
         else {
-            return;
+            return self.scripts.take_answer(id, &outcome);
         };
         match outcome {
             Err(Refusal::NotLeader { leader }) => {
@@ -664,6 +668,9 @@ impl Routes {
                 false => commands.encode_with_caller(out),
             }
         });
+        if followed.is_none() && writes && self.format.has(Feature::ScriptPops) {
+            self.ask_about_scripts(&waiting.request.commands, to, now, outbox);
+        }
         // Ticks do not reset the count of a probe that is in flight at each of them.
         waiting.hops = waiting.hops.saturating_add(1);
         let outstanding = Outstanding {

@@ -21,7 +21,8 @@ impl Shard {
     /// On a former leader, [finds the pops](crate::Commands::find_pops) among the requests that wait for their outcome.
     pub fn find_pops(&mut self, state: &keyspace::ShardState) {
         if !self.is_leader() {
-            (self.in_flight.requests_mut()).for_each(|it| it.commands.find_pops(state));
+            let stored = |name: &[u8]| commands::pops::stored_pops(state, name);
+            (self.in_flight.requests_mut()).for_each(|it| it.commands.find_pops(stored));
         }
     }
 

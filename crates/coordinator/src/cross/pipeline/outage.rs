@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base::{ShardId, SlotMap};
 use bytes::Bytes;
-use commands::pops::may_pop;
+use commands::pops::{may_pop, stored_pops};
 use commands::transaction::{self, EXEC};
 use keyspace::ShardState;
 
@@ -43,7 +43,7 @@ pub(super) async fn lasts(host: &impl Host, slots: &SlotMap, calls: Option<&Byte
                 led_at = host.monotonic();
             }
         }
-        if !any_pops(host, &shards, calls).await {
+        if !any_pops(host, calls).await {
             return;
         }
     }
@@ -64,16 +64,17 @@ fn add_shards(calls: &[u8], slots: &SlotMap, shards: &mut BTreeSet<ShardId>) {
     }
 }
 
-/// Any local replica of those shards may have the text of a script.
-async fn any_pops(host: &impl Host, shards: &BTreeSet<ShardId>, calls: &Bytes) -> bool {
+/// Any local replica may have the text of a stored script.
+async fn any_pops(host: &impl Host, calls: &Bytes) -> bool {
     let pops = |calls: &[u8], state: Option<&ShardState>| {
-        Call::all(calls).any(|call| may_pop(call.command, &call.args, state))
+        let stored = |name: &[u8]| state.and_then(|it| stored_pops(it, name)) == Some(true);
+        Call::all(calls).any(|call| may_pop(call.command, &call.args, stored))
     };
     let mut may = pops(calls, None);
-    for shard in shards {
+    for shard in (0..host.routing().shards()).map(ShardId) {
         let calls = calls.clone();
         let in_replica = move |state: &ShardState, _| Some(pops(&calls, Some(state)));
-        may = may && host.with_replica(*shard, in_replica).await != Some(false);
+        may = may || host.with_replica(shard, in_replica).await == Some(true);
     }
     may
 }

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use commands::blocking::found_nothing;
+use commands::pops::stored_pops;
 use commands::{Reply, ScriptEvent};
 use shard::{Commands, Effects, Response, Shard};
 
@@ -16,8 +17,9 @@ use super::{Outstanding, Routes, answered};
 impl Routes {
     /// [Finds the pops](Commands::find_pops) among the forwarded writes.
     pub(in crate::turn) fn find_pops(&mut self, state: &keyspace::ShardState) {
+        let stored = |name: &[u8]| stored_pops(state, name).or_else(|| self.scripts.pops(name));
         for write in self.outstanding.values_mut().filter(|it| it.may_write) {
-            write.waiting.request.commands.find_pops(state);
+            write.waiting.request.commands.find_pops(stored);
         }
     }
 
