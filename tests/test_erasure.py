@@ -5,6 +5,7 @@ import struct
 import pytest
 
 from support.archive import EACH_SECOND, Archive, wait_for_point
+from support.erasure import holders, rewrite
 from support.resp import ReplyError
 from support.tiering import COLD, check, fill, pipelined, segments, value
 from support.waiting import wait_until
@@ -20,30 +21,9 @@ def run_all(node, calls):
         assert not isinstance(reply, ReplyError), reply
 
 
-def holders(nodes, content=SECRET):
-    """The files that have these bytes."""
-    try:
-        paths = [path for node in nodes for path in node.data.rglob("*") if path.is_file()]
-        return [path for path in paths if content in path.read_bytes()]
-    except FileNotFoundError:
-        return holders(nodes, content)
-
-
-def rewrite(node):
-    """Runs BGREWRITEAOF as the manual says, and returns `INFO persistence`."""
-    client = node.client()
-    client.bgrewriteaof()
-
-    def finished():
-        info = client.info("persistence")
-        return info if (info["aof_rewrite_in_progress"], info["aof_rewrite_scheduled"]) == (0, 0) else None
-
-    return wait_until(finished, "the rewrite has finished", 90)
-
-
 def assert_erases(node, nodes, *contents):
     assert all(holders([each], content) for each in nodes for content in contents)
-    info = rewrite(node)
+    info = rewrite(node.client())
     assert [path for content in contents for path in holders(nodes, content)] == []
     assert info["aof_last_bgrewrite_status"] == "ok"
 
@@ -100,7 +80,7 @@ def test_no_file_keeps_a_deleted_value_of_any_type(make_cluster, size, env):
     run_all(first, WRITES)
     fill(first, range(20))
     for node in cluster.nodes if env else []:
-        wait_until(lambda node=node: set(holders([node])) & set(segments(node)), "a secret has spilled")
+        wait_until(lambda node=node: set(holders([node], SECRET)) & set(segments(node)), "a secret has spilled")
     first.client().save()
     run_all(first, DELETIONS)
     assert_erases(cluster.nodes[-1], cluster.nodes, SECRET, VECTOR)
@@ -147,17 +127,17 @@ def test_it_fails_while_a_node_may_keep_the_value(make_cluster):
     cluster.wait_until_caught_up()
     down.kill()
     asked.client().delete("key")
-    info = rewrite(asked)
+    info = rewrite(asked.client())
     assert (info["aof_last_bgrewrite_status"], info["rdb_last_bgsave_status"]) == ("err", "ok")
     assert f"node {cluster.name(down)}: it cannot be reached" in str(asked.wait_for_text("deleted data may be left"))
-    assert holders([asked, other]) == []
+    assert holders([asked, other], SECRET) == []
 
     down.start()
     cluster.wait_until_ok()
     (kept := other.data / "set-aside").mkdir()
     (kept / "old.snap").write_bytes(SECRET)
-    assert rewrite(asked)["aof_last_bgrewrite_status"] == "err"
-    assert holders(cluster.nodes) == [kept / "old.snap"]
+    assert rewrite(asked.client())["aof_last_bgrewrite_status"] == "err"
+    assert holders(cluster.nodes, SECRET) == [kept / "old.snap"]
     (kept / "old.snap").unlink()
-    info = rewrite(asked)
+    info = rewrite(asked.client())
     assert (info["aof_last_bgrewrite_status"], info["aof_rewrites"]) == ("ok", 1)

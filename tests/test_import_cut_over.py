@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
+from support.erasure import holders, rewrite
 from support.importing import imports, url
 from support.node import run
 from support.resp import Closed, Connection, ReplyError, command
@@ -100,6 +101,15 @@ def test_a_key_that_a_client_deletes_between_two_runs_is_named(make_redis, node,
     node.kill()
     output = follow(url(server), [node.start()], "--json").wait_for("caught up").stop(3)
     assert set(not_taken(output)) == {"deleted"}
+
+
+def test_an_erasure_covers_the_keys_that_an_import_would_name(make_redis, node, follow):
+    server = make_redis(*OPTIONS)
+    server.client().set("user:alice@example.com", 1)
+    follow(url(server), [node]).wait_for("caught up").stop(0)
+    node.client().delete("user:alice@example.com")
+    assert rewrite(node.client())["aof_last_bgrewrite_status"] == "ok"
+    assert holders([node], b"alice@example.com") == []
 
 
 def test_caught_up_follows_the_writes_that_arrive_while_it_catches_up(make_redis, node, follow):

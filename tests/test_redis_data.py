@@ -11,6 +11,7 @@ import redis
 
 from support.archive import EACH_SECOND, Archive, wait_for_point
 from support.certificates import connect
+from support.erasure import rewrite
 from support.node import free_port, run
 from support.resp import Connection, ReplyError, command
 from support.search_files import RECORDED
@@ -221,6 +222,19 @@ def test_the_load_needs_no_plaintext_port(serve, dump, ca, tmp_path):
     assert connect(("127.0.0.1", port), context).call("GET", "city") == b"Oslo"
     serve("--dir", "unix", "--port", 0, "--unixsocket", "s", "--requirepass", "secret")
     assert redis.Redis(unix_socket_path=str(tmp_path / "unix/s"), password="secret").get("city") == b"Oslo"
+
+
+def test_an_erasure_fails_until_the_loaded_files_are_deleted(serve, data):
+    write_aof(data / "appendonlydir", "SET city Oslo")
+    server = serve("--port", port := free_port(), "--dir", data)
+    node = client(port)
+    node.delete("city")
+    assert rewrite(node)["aof_last_bgrewrite_status"] == "err"
+    wait_until(lambda: "delete Redis's files" in server.log, "the log names the cause")
+    (data / "appendonlydir/appendonly.aof.manifest").unlink()
+    assert rewrite(node)["aof_last_bgrewrite_status"] == "err"
+    shutil.rmtree(data / "appendonlydir")
+    assert rewrite(node)["aof_last_bgrewrite_status"] == "ok"
 
 
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])

@@ -26,6 +26,8 @@ const GAPS_MAX: usize = 1 << 16;
 /// Precedes the state of format 4, and again that of format 5, in place of the length of a name. No name is that long.
 const EXTENSION: u8 = 0x7f;
 
+/// Takes the place of a key in a report.
+const ERASED: &[u8] = b"(erased)";
 const EVICTED: &[u8] = b"keys that the target evicted (see maxmemory)";
 const CONFLICTS: &[u8] =
     b"keys that clients also wrote to at the target, so that they may differ (16 per shard are counted)";
@@ -272,6 +274,13 @@ impl Imports {
                 import.refuse(EVICTED, key);
             }
         }
+    }
+
+    /// Drops the names of the keys that imports would report, and keeps their numbers.
+    pub fn erase_keys(state: &mut ShardState) {
+        state.keyspace.versions.guards.erase_keys();
+        let refusals = (state.imports.by_name.values_mut()).flat_map(|it| it.refusals.values_mut());
+        refusals.for_each(|(_, key)| *key = ERASED.to_vec());
     }
 
     /// No sweep removes anything before this time.

@@ -8,6 +8,7 @@
 //! It is done when none of those files is left. It never removes a file that a follower, an export or the backup needs, but waits.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use base::{Moment, ShardId, Timestamp};
@@ -55,6 +56,9 @@ pub enum EraseError {
     /// Only an operator removes those files.
     #[error("`{SET_ASIDE}` in its data directory holds old snapshots; delete them")]
     SetAside,
+    /// The node never changes Redis's files.
+    #[error("it has loaded {}, which may hold deleted data; delete Redis's files", .0.display())]
+    RedisFile(PathBuf),
     /// A file cannot be written or removed, or the node is stopping.
     #[error(transparent)]
     Failed(#[from] SnapshotFailure),
@@ -176,7 +180,11 @@ impl Eraser {
             // Its purge is not durable yet.
             None if holds_condemned => self.wait((Obstacle::Space, 0), now),
             None if snapshots.has_set_aside().map_err(disk_failure)? => Err(EraseError::SetAside),
-            None => Ok(EraseStep::Done(self.origins.clone())),
+            None => match snapshots.redis_file() {
+                Ok(None) => Ok(EraseStep::Done(self.origins.clone())),
+                Ok(Some(path)) => Err(EraseError::RedisFile(path)),
+                Err(error) => Err(SnapshotFailure::Disk(error.to_string()).into()),
+            },
         }
     }
 
@@ -237,9 +245,9 @@ impl Replica {
             let replies = &state.kept_replies;
             let kept = (self.kept).get_or_insert_with(|| replies.keys().copied().collect());
             kept.retain(|id| replies.contains_key(id));
-            if state.can_sweep(began) {
-                let next = state.next_expiry().map_or(0, Timestamp::millis);
-                return Some((Obstacle::Leftovers(id), next));
+            // An import or a lock may keep the sweep from them.
+            if let Some(next) = state.next_expiry().filter(|next| *next <= began) {
+                return Some((Obstacle::Leftovers(id), next.millis()));
             }
             if !kept.is_empty() || state.staging.bytes() > 0 {
                 let left = kept.len() + state.staging.bytes();

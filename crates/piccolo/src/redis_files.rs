@@ -1,6 +1,6 @@
 //! The data of a Redis that ran in the directory of a new node (ADR 63).
 //!
-//! A node that bootstraps a cluster alone loads it before it serves. Until [`KeptFile::REDIS_LOAD`] says that the load is over,
+//! A node that bootstraps a cluster alone loads it before it serves. Until its [`RedisLoad`] is over,
 //! the node has served no client and admitted no other node, so a restart may discard what it has and begin again.
 
 use std::fs;
@@ -15,16 +15,10 @@ use cli::import::startup::{self, Connect, RedisFile, Suspended};
 use server::Loader;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
-use wal::{DataDir, Identity, KeptFile, RealDisk};
+use wal::{DataDir, Identity, RealDisk, RedisLoad};
 
 use crate::config::{Config, Node, RedisFileNames};
 use crate::logging::{self, Output};
-
-/// The contents of [`KeptFile::REDIS_LOAD`]. The last one is stored, and the file not deleted, so that a copy of the directory
-/// that is brought up to date cannot keep an earlier one.
-const FOUND: &[u8] = b"found";
-const BEGUN: &[u8] = b"begun";
-const OVER: &[u8] = b"over";
 
 /// As in Redis, these do not apply to a load. Each has its value meanwhile.
 const SUSPENDED: [(&str, &str); 3] = [
@@ -55,8 +49,8 @@ impl RedisFiles {
         folder: &Arc<DataDir>,
         identity: &Identity,
     ) -> Result<Option<RedisFiles>> {
-        let state = KeptFile::REDIS_LOAD.load(&RealDisk, folder.path())?;
-        let is_unfinished = matches!(state.as_deref(), Some(FOUND | BEGUN));
+        let state = RedisLoad::load(&RealDisk, folder.path())?;
+        let is_unfinished = matches!(state, Some(RedisLoad::Found | RedisLoad::Begun));
         if identity.cluster.is_some() && !is_unfinished {
             return Ok(None);
         }
@@ -91,17 +85,17 @@ impl RedisFiles {
             rdb,
             aof,
             is_append_only: names.is_append_only,
-            has_begun: state.as_deref() == Some(BEGUN),
+            has_begun: state == Some(RedisLoad::Begun),
             suspended: suspended.collect(),
         };
         if !is_unfinished {
-            files.record(FOUND)?;
+            files.record(&RedisLoad::Found)?;
         }
         Ok(Some(files))
     }
 
-    fn record(&self, state: &[u8]) -> Result<()> {
-        Ok(KeptFile::REDIS_LOAD.store(&RealDisk, self.folder.path(), state)?)
+    fn record(&self, state: &RedisLoad) -> Result<()> {
+        Ok(state.store(&RealDisk, self.folder.path())?)
     }
 
     /// For the only node of a cluster. If the future is dropped, the load counts as interrupted.
@@ -113,10 +107,9 @@ impl RedisFiles {
         let thread = std::thread::Builder::new().name("redis-load".into());
         let spawned = thread.spawn(move || drop(done.send(self.import(loader).map(|()| self))));
         spawned.context("cannot start a thread")?;
-        loaded
-            .await
-            .context("the loading thread panicked")??
-            .record(OVER)
+        let files = loaded.await.context("the loading thread panicked")??;
+        let aof = files.aof.iter().flat_map(|it| parts_of(it));
+        files.record(&RedisLoad::Over(aof.chain(files.rdb.clone()).collect()))
     }
 
     /// Opens the file that Redis would load, or else the only one. Refuses if that would probably lose the data of the other.
@@ -174,7 +167,7 @@ impl RedisFiles {
                 path.display()
             );
         }
-        self.record(BEGUN)?;
+        self.record(&RedisLoad::Begun)?;
         let summary = file.load(connect, &self.suspended);
         let summary = summary.with_context(|| failed(path, self.folder.path()))?;
         info!(file = %path.display(), "loaded Redis's data: {summary}; later starts do not read the file");
@@ -198,7 +191,7 @@ impl RedisFiles {
                 logging::print(Output::Stderr, &format!("warning: {message}"));
             }
         }
-        self.record(OVER)
+        self.record(&RedisLoad::Over(Vec::new()))
     }
 }
 
@@ -219,14 +212,20 @@ fn failed(path: &Path, own: &Path) -> String {
     )
 }
 
-/// The last write to a file, or to any of those beside a manifest.
-fn written_at(path: &Path) -> Option<SystemTime> {
-    let modified = |path: &Path| fs::metadata(path).ok()?.modified().ok();
-    if path.extension().is_none_or(|it| it != "manifest") {
-        return modified(path);
+/// A file, or all those beside a manifest.
+fn parts_of(path: &Path) -> Vec<PathBuf> {
+    let is_manifest = path.extension().is_some_and(|it| it == "manifest");
+    let beside = (path.parent().filter(|_| is_manifest)).and_then(|it| fs::read_dir(it).ok());
+    match beside {
+        Some(parts) => parts.flatten().map(|it| it.path()).collect(),
+        None => vec![path.to_owned()],
     }
-    let parts = fs::read_dir(path.parent()?).ok()?.flatten();
-    parts.filter_map(|it| modified(&it.path())).max()
+}
+
+/// The last write to any of its [parts](parts_of).
+fn written_at(path: &Path) -> Option<SystemTime> {
+    let modified = |path| fs::metadata(path).ok()?.modified().ok();
+    parts_of(path).into_iter().filter_map(modified).max()
 }
 
 /// A broken link or a directory without permission is for the load to report.

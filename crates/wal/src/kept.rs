@@ -37,7 +37,7 @@ impl KeptFile {
     pub const HOLDS: KeptFile = KeptFile { name: "holds" };
     /// The cluster's map as it was last known: whom to ask after a restart. It can be done without.
     pub const MAP: KeptFile = KeptFile { name: "map" };
-    /// How far a node has come with the data files of a Redis that it found when it was new.
+    /// See [`RedisLoad`](crate::RedisLoad).
     pub const REDIS_LOAD: KeptFile = KeptFile { name: "redis-load" };
     /// The replicas that may have lost the end of their log.
     pub const SUSPECTS: KeptFile = KeptFile { name: "suspects" };

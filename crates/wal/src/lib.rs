@@ -39,6 +39,7 @@ mod read_only;
 mod record;
 mod records;
 mod recovery;
+mod redis_load;
 mod segment;
 mod snapshot;
 mod stock;
@@ -57,6 +58,7 @@ pub use read_only::{ReadOnlyDisk, ReadOnlyFile};
 pub use record::{Body, Record, RecordError};
 pub use records::Records;
 pub use recovery::{Progress, Recovery, TornTail};
+pub use redis_load::RedisLoad;
 pub use snapshot::{
     SET_ASIDE, SealedSnapshot, SegmentRef, SnapshotError, SnapshotId, SnapshotReader,
     SnapshotWriter, Snapshots, VALUES, segment_path,

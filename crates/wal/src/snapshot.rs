@@ -350,6 +350,14 @@ impl<D: Disk> Snapshots<D> {
         }
     }
 
+    /// One of [Redis's files](crate::RedisLoad::remaining_file) that the node has loaded, if it still exists.
+    ///
+    /// # Errors
+    /// The record of the load cannot be read.
+    pub fn redis_file(&self) -> Result<Option<PathBuf>, crate::DataDirError> {
+        crate::RedisLoad::remaining_file(&*self.disk, self.dir.parent().unwrap_or(&self.dir))
+    }
+
     /// Removes this replica's snapshots below `keep.index`.
     ///
     /// # Errors

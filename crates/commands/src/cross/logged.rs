@@ -60,6 +60,7 @@ pub(crate) static INTERNAL: &[&Command] = &[
     &super::reconcile::ASSIGN,
     &import::IMPORT,
     &import::IMPORTED,
+    &import::ERASE_KEYS,
     &super::atomic_import::OLDER,
     &super::atomic_import::APPLY,
     &blocking::TAKE,

@@ -45,6 +45,18 @@ pub static IMPORT: Command = Spec {
 }
 .command(370, flushes!(import, Kind::Plain));
 
+/// A step of an erasure: imports forget the keys that they would report. Returns null.
+pub static ERASE_KEYS: Command = command::internal(
+    953,
+    "import-erase-keys",
+    1,
+    Handler::Write(|state, _, _| {
+        keyspace::Imports::erase_keys(state);
+        Reply::Null
+    }),
+)
+.loading(Loads::Nothing);
+
 /// Reads the state of an import.
 pub static IMPORTED: Command = Spec {
     name: "piccolo|imported",

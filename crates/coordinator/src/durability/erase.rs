@@ -1,6 +1,6 @@
 //! `BGREWRITEAOF`: removes deleted data from the files of all nodes (ADR 61).
 //!
-//! 1. Vector sets drop their removed vectors, which are part of their values until then.
+//! 1. Vector sets drop their removed vectors, which are part of their values until then. Imports drop the keys that they would report.
 //! 2. A read barrier names an index for each shard that covers all acknowledged deletions.
 //! 3. Every node runs an [`Eraser`] up to those.
 //! 4. A replica may meanwhile have received the snapshot of a node that was not done yet. So the call is repeated, and such a node
@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{Db, Feature, NodeId, ShardId};
+use commands::import::ERASE_KEYS;
 use commands::sweep::{SWEEP, UNSWEPT};
 use commands::{Command, Reply};
 use node::{EraseError, EraseStep, Eraser, SnapshotFailure};
@@ -39,7 +40,7 @@ pub enum NotErased {
     /// Some node may not know the calls.
     #[error("erasure needs format 5; upgrade all nodes")]
     Format,
-    /// The vector sets of this shard were not swept.
+    /// The logged steps have not run on this shard.
     #[error("shard {} refuses requests, or its slots are moving; see PICCOLO STATUS", .0.0)]
     Refused(ShardId),
     /// The deletions of this shard are unknown.
@@ -66,6 +67,7 @@ pub async fn erase(
         return Err(NotErased::Format);
     }
     for shard in shards.clone() {
+        ask(host, (shard, Db::default()), &ERASE_KEYS, &[]).await?;
         for db in (0..=u8::MAX).take(host.db_count()).map(Db::new) {
             sweep_all(host, shard, db).await?;
         }
@@ -109,7 +111,7 @@ async fn sweep_all(host: &impl Host, shard: ShardId, db: Db) -> Result<(), NotEr
     const START: [u8; 8] = [0; 8];
     let mut cursor = START.to_vec();
     loop {
-        let Reply::Array(page) = ask(host, (shard, db), &UNSWEPT, &cursor).await? else {
+        let Reply::Array(page) = ask(host, (shard, db), &UNSWEPT, &[&cursor]).await? else {
             return Err(NotErased::Refused(shard));
         };
         let mut page = page.into_iter().filter_map(|it| match it {
@@ -131,7 +133,7 @@ async fn sweep_all(host: &impl Host, shard: ShardId, db: Db) -> Result<(), NotEr
 async fn sweep(host: &impl Host, place: (ShardId, Db), key: &[u8]) -> Result<(), NotErased> {
     let mut ended = 0;
     while ended < 2
-        && let Reply::Integer(has_ended) = ask(host, place, &SWEEP, key).await?
+        && let Reply::Integer(has_ended) = ask(host, place, &SWEEP, &[key]).await?
     {
         ended += has_ended;
     }
@@ -143,10 +145,11 @@ async fn ask(
     host: &impl Host,
     (shard, db): (ShardId, Db),
     command: &Command,
-    argument: &[u8],
+    arguments: &[&[u8]],
 ) -> Result<Reply<'static>, NotErased> {
+    let args = [&[command.spec.name.as_bytes()], arguments].concat();
     for _ in 0..ATTEMPTS {
-        let commands = Commands::at_once(command, db, &[command.spec.name.as_bytes(), argument]);
+        let commands = Commands::at_once(command, db, &args);
         match host
             .submit(shard, commands)
             .await

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use base::varint::{self, VarintError};
 use base::{Db, DbSet};
 
-use super::{TEXT_BYTES_MAX, put_dbs, take_dbs};
+use super::{ERASED, TEXT_BYTES_MAX, put_dbs, take_dbs};
 
 /// A guard with this many conflicts is disarmed, so clients soon stop paying for it after a cut-over.
 const CONFLICTS_MAX: usize = 16;
@@ -65,6 +65,11 @@ impl Guards {
     /// Drops a guard and its conflicts.
     pub(crate) fn remove(&mut self, name: &[u8]) {
         self.change(|all| _ = all.remove(name));
+    }
+
+    /// Keeps only the number of the conflicts.
+    pub(super) fn erase_keys(&mut self) {
+        self.change(|all| (all.values_mut()).for_each(|it| it.conflicts.fill(ERASED.to_vec())));
     }
 
     /// Gives each guard the databases of its import, and drops those that have no import.

@@ -23,7 +23,7 @@ use super::{Invariant, Violation, pubsub, violated};
 use crate::op::Words;
 
 /// The commands of the protocol that run no write of a client.
-const INTERNAL: [&str; 14] = [
+const INTERNAL: [&str; 15] = [
     "finds",
     "logged_ro",
     "batch-stage",
@@ -38,6 +38,7 @@ const INTERNAL: [&str; 14] = [
     "resolve",
     "forget",
     "vsweep",
+    "import-erase-keys",
 ];
 
 /// The log of a shard whose id was used before starts further than this after the end of the earlier one.
