@@ -12,7 +12,7 @@ import redis
 from support.archive import EACH_SECOND, Archive, wait_for_point
 from support.certificates import connect
 from support.erasure import rewrite
-from support.node import free_port, run
+from support.node import binary, free_port, run
 from support.resp import Connection, ReplyError, command
 from support.search_files import RECORDED
 from support.standalone import client
@@ -222,6 +222,21 @@ def test_the_load_needs_no_plaintext_port(serve, dump, ca, tmp_path):
     assert connect(("127.0.0.1", port), context).call("GET", "city") == b"Oslo"
     serve("--dir", "unix", "--port", 0, "--unixsocket", "s", "--requirepass", "secret")
     assert redis.Redis(unix_socket_path=str(tmp_path / "unix/s"), password="secret").get("city") == b"Oslo"
+
+
+def test_a_maxmemory_above_the_memory_guard_holds_during_the_load(serve, data):
+    """Under this limit, the guard is 283 MiB."""
+    write_aof(data / "appendonlydir", *(f"SETRANGE key:{number} 1000000 x" for number in range(320)))
+    options = ("--port", port := free_port(), "--dir", data, "--maxmemory", "400mb", "--set", "node.threads=2")
+    serve(f"--as={1000 << 20}", binary(), *options, program="prlimit")
+    assert client(port).dbsize() == 320
+
+
+def test_the_users_in_an_export_are_named(serve, make_node, data):
+    node = make_node().start()
+    node.client().acl_setuser("app", enabled=True, passwords=["+secret"])
+    assert run("export", data / "dump.rdb", "--address", "{}:{}".format(*node.redis_address), cwd="/").returncode == 0
+    assert "piccolo import --users" in serve("--port", free_port(), "--dir", data).log
 
 
 def test_an_erasure_fails_until_the_loaded_files_are_deleted(serve, data):

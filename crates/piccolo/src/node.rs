@@ -145,7 +145,7 @@ pub(crate) fn run(
     let redis_address = client_ports.address;
     let (http_listeners, http_address) = http::bind(&mut config)?.unzip();
     let _pid_file = config.node.pid_file.as_deref().and_then(PidFile::create);
-    let redis_files = RedisFiles::find(&config, &folder, &identity)?;
+    let redis_files = RedisFiles::find(&config, &folder, &identity, threads.get())?;
     let (failed, failure) = watch::channel(None);
     let store = Store::new(store_config(&config, identity.node, threads)?);
     if let Some((objects, url)) = archive.zip(config.backup.url.clone()) {

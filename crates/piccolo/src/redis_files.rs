@@ -12,6 +12,7 @@ use std::time::SystemTime;
 use anyhow::{Context, Result, bail};
 use base::shell_word;
 use cli::import::startup::{self, Connect, RedisFile, Suspended};
+use runtime::{MemoryLimit, data_limit_bytes};
 use server::Loader;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
@@ -21,8 +22,9 @@ use crate::config::{Config, Node, RedisFileNames};
 use crate::logging::{self, Output};
 
 /// As in Redis, these do not apply to a load. Each has its value meanwhile.
-const SUSPENDED: [(&str, &str); 3] = [
+const SUSPENDED: [(&str, &str); 4] = [
     ("maxmemory", "0"),
+    ("maxmemory-policy", "noeviction"),
     ("maxmemory-clients", "0"),
     ("notify-keyspace-events", ""),
 ];
@@ -48,6 +50,7 @@ impl RedisFiles {
         config: &Config,
         folder: &Arc<DataDir>,
         identity: &Identity,
+        cores: usize,
     ) -> Result<Option<RedisFiles>> {
         let state = RedisLoad::load(&RealDisk, folder.path())?;
         let is_unfinished = matches!(state, Some(RedisLoad::Found | RedisLoad::Begun));
@@ -67,11 +70,10 @@ impl RedisFiles {
             return Ok(None);
         }
         let (rdb, aof) = found.unwrap_or_default();
-        // With tiering, `maxmemory` decides when values spill, and drops no key.
-        let spills = crate::tiering::settings(config)?.disk_limit_bytes.is_some();
+        let keeps_maxmemory = keeps_maxmemory(config, cores)?;
         let suspended = SUSPENDED
             .into_iter()
-            .filter(|it| !spills || it.0 != "maxmemory");
+            .filter(|it| !keeps_maxmemory || it.0 != "maxmemory");
         let suspended = suspended.filter_map(|(name, during)| {
             let after = config.settings.get(name)?.clone();
             Some(Suspended {
@@ -193,6 +195,15 @@ impl RedisFiles {
         }
         self.record(&RedisLoad::Over(Vec::new()))
     }
+}
+
+/// With tiering, `maxmemory` decides when values spill. And without it the memory guard applies, which may be lower.
+fn keeps_maxmemory(config: &Config, cores: usize) -> Result<bool> {
+    let maxmemory = (config.settings.get("maxmemory")).and_then(|it| it.parse().ok());
+    let process_bytes = MemoryLimit::detect(cores).map_or(0, |it| it.bytes as usize);
+    let limit = |maxmemory| data_limit_bytes(maxmemory, process_bytes).unwrap_or(usize::MAX);
+    let spills = crate::tiering::settings(config)?.disk_limit_bytes.is_some();
+    Ok(spills || limit(maxmemory.unwrap_or(0)) > limit(0))
 }
 
 /// Passes a line of the importer on.

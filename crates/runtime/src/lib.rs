@@ -54,7 +54,7 @@ pub use node::tiering::{self, Stats as TieringStats};
 pub use node::transfer::Settings as TransferSettings;
 pub use node::wire::{Heard, Topics};
 pub use node::{AdminCommand, AuditClass, ClusterState, ControlConfig, Fsync, Order};
-pub use node::{ClusterView, Copies, Resource, SnapshotFailure};
+pub use node::{ClusterView, Copies, Resource, SnapshotFailure, data_limit_bytes};
 pub use scratch::Scratch;
 pub use shard::{Commands, Refusal, Response};
 pub use snapshots::saves::SaveStatus;

@@ -56,6 +56,14 @@ impl RedisFile {
         report.configure(&target, Pairs::new(), &during.collect())?;
         // An interrupted load starts over, because the file may have changed.
         restore::flush(&target)?;
+        let fields = &self.0.fields;
+        for (flag, field) in [("users", &fields.users), ("settings", &fields.settings)] {
+            if field.as_ref().is_some_and(|it| !it.is_empty()) {
+                progress::note(&format!(
+                    "warning: the {flag} in the file are not loaded; `piccolo import --{flag}` restores them"
+                ));
+            }
+        }
         let source = Source::File(self.0);
         match &source {
             Source::File(files) if files.has_commands => {
