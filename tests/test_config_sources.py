@@ -55,6 +55,9 @@ def test_a_bad_secret_file_is_reported_without_its_content(tmp_path, content, ca
     [
         ("PASSWORD", "REDIS_PASSWORD"),
         ("PORT", "REDIS_BIND_PORT"),
+        ("URL", "BACKUP_URL"),
+        ("REDIS_URL", "BACKUP_URL"),
+        ("HOSTS", "DISCOVERY_HOSTS"),
         ("MAXMEMORY", "SETTINGS_MAXMEMORY"),
     ],
 )

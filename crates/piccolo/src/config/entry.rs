@@ -138,7 +138,7 @@ impl Entry {
     fn unexpanded(&self) -> Finding {
         let name = variable(&self.key);
         self.finding(match self.kind {
-            Kind::Secret => format!("{NOT_EXPANDED}; set {name} to the secret itself, or put it in the file that {name}_FILE names"),
+            Kind::Secret => format!("{NOT_EXPANDED}; give the secret itself, or put one that looks like a variable in the file that {name}_FILE names"),
             _ => format!("{NOT_EXPANDED}; set {name} to the value itself"),
         })
     }

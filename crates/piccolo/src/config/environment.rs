@@ -32,6 +32,9 @@ const PROTECTIONS: &[&str] = &[
     "redis.password",
 ];
 
+/// Names without a table that can only mean one of those.
+const CLEAR_NAMES: &[&str] = &["requirepass", "data_dir"];
+
 pub(super) type Variables = BTreeMap<OsString, OsString>;
 
 /// The variables that may be meant for a node: their place, their name in lower case without the prefix, and their value.
@@ -119,9 +122,13 @@ pub(super) fn check_unknown(
                     .map(str::to_owned)
             }),
         };
+        // Applications that share the environment have variables such as `PICCOLO_URL` and `PICCOLO_REDIS_URL`.
+        let is_clear = |meant: &str| {
+            keys::split(meant).0 == keys::split(&key).0 || CLEAR_NAMES.contains(&&*bare)
+        };
         let ignored = "not a configuration key, so it is ignored";
         match meant {
-            Some(meant) if is_missing(&meant) && !value.is_empty() => {
+            Some(meant) if is_clear(&meant) && is_missing(&meant) && !value.is_empty() => {
                 return Err(place.finding(format!(
                     "not a configuration key, and {meant} is not set; rename it to {}, or remove it",
                     variable(&meant)
