@@ -162,6 +162,12 @@ def test_every_node_shows_the_lag_and_the_silence_of_an_import(make_redis, make_
     wait_until_all_show(lambda now: now == [], "its keys are gone")
 
 
+def test_a_source_that_has_renamed_acl_may_have_users(make_redis, node):
+    server = make_redis(*OPTIONS, "--rename-command", "ACL", "HIDDEN")
+    [reason] = not_taken(imports(url(server), node, "--json", code=3)).values()
+    assert "ACL LIST" in reason
+
+
 @pytest.mark.parametrize("follows", [False, True], ids=["copied", "followed"])
 def test_acl_users_are_copied_or_named(make_redis, node, follow, follows):
     server = make_redis(*OPTIONS)

@@ -72,7 +72,7 @@ struct Stream {
     /// Since when it has been without a decoder, and so has applied no writes.
     detached_at: Instant,
     /// Those of its last snapshot, until a write changes the search indexes.
-    extras: Extras,
+    extras: Arc<Extras>,
 }
 
 /// Applies the streams of all primaries.
@@ -138,7 +138,7 @@ pub(super) fn follow(
         let known = Vec::from_iter(follower.replay.batches.refusals_by_shard().cloned());
         let mut reach = |stream, offset| follower.reach(stream, offset);
         let mut compared = verify::servers(&primaries, db, target, Some(&mut reach))?;
-        compared.add_indexes(Side::Source.of(follower.list_indexes(db))?, target)?;
+        compared.add_indexes(Side::Source.of(follower.list_indexes(db)?)?, target)?;
         progress::note(compared.to_string().trim_end());
         comparison = Some((compared, known));
     }
@@ -148,8 +148,8 @@ pub(super) fn follow(
     is_whole = is_whole && follower.catch_up()?;
     let mut users = Pairs::new();
     if is_whole {
-        let mut tally = unreplicated::repair(&mut follower, db)?;
-        tally.join(follower.copy_indexes(db, &mut warnings)?);
+        let mut tally = follower.copy_indexes(db, &mut warnings)?;
+        tally.join(unreplicated::repair(&mut follower, db)?);
         users = follower.users(args, &mut tally)?;
         follower.replay.tally.join(tally);
     } else if follower.replay.has_indexes {
@@ -241,7 +241,7 @@ impl<'s> Follower<'s> {
             control: None,
             samples: VecDeque::new(),
             detached_at: now,
-            extras: Extras::default(),
+            extras: Arc::default(),
         };
         let is_own = is_own(&position);
         replay.position = position;
@@ -277,15 +277,28 @@ impl<'s> Follower<'s> {
         users::select(servers, self.replay.batches.target, args, tally)
     }
 
-    fn list_indexes(&self, db: Option<u64>) -> Result<Vec<indexes::Listing>> {
-        let servers = self.streams.iter();
-        indexes::read_all(servers.map(|it| (&it.primary.target, &it.extras)), db)
+    /// That may take a snapshot of the source, so writes are applied meanwhile. The outer error is that of a [step](Self::step).
+    fn list_indexes(&mut self, db: Option<u64>) -> Result<Result<Vec<indexes::Listing>>> {
+        let server = |it: &Stream| (it.primary.target.clone(), Arc::clone(&it.extras));
+        let (servers, own) = (
+            Vec::from_iter(self.streams.iter().map(server)),
+            thread::current(),
+        );
+        let reader = thread::spawn(move || {
+            let listings = indexes::read_all(servers.iter().map(|it| (&it.0, &*it.1)), db);
+            own.unpark();
+            listings
+        });
+        while !reader.is_finished() {
+            self.step(None)?;
+        }
+        reader.join().map_err(|_| anyhow!("a thread has panicked"))
     }
 
     /// Creates the source's search indexes that the target lacks. Equal ones count as imported.
-    fn copy_indexes(&self, db: Option<u64>, warnings: &mut Vec<String>) -> Result<Tally> {
+    fn copy_indexes(&mut self, db: Option<u64>, warnings: &mut Vec<String>) -> Result<Tally> {
         let (mut tally, mut listings) = (Tally::default(), Vec::new());
-        match self.list_indexes(db) {
+        match self.list_indexes(db)? {
             Ok(read) => listings = read,
             Err(error) if self.replay.has_indexes => {
                 tally.refuse(&format!("search indexes: {error:#}"), b"all");
@@ -519,7 +532,7 @@ impl<'s> Follower<'s> {
                     return self.stop_for_resharding();
                 }
                 if Change::of(&write.1).is_some() {
-                    *extras = Extras::default();
+                    *extras = Arc::default();
                 }
                 self.replay.write(write, primary.slots.as_deref())?;
             }
@@ -673,7 +686,7 @@ impl<'s> Follower<'s> {
             0,
         )?;
         progress.clear();
-        self.streams[index].extras = Extras::of_indexes(indexes);
+        self.streams[index].extras = Arc::new(Extras::of_indexes(indexes));
         Ok(())
     }
 

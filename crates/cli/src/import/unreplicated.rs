@@ -93,6 +93,7 @@ pub(super) fn repair(follower: &mut Follower<'_>, db: Option<u64>) -> Result<Tal
                 source: Reader::new(Side::Source, &primary.target, &stop)?,
                 target: Reader::new(Side::Target, target, &stop)?,
                 page_keys: 1,
+                failure: None,
                 tally: &mut tally,
             };
             repairer.check_type(gap, Side::Target.of(Link::new(target, &stop))?, db)?;
@@ -129,6 +130,8 @@ struct Repairer<'r, 's> {
     source: Reader<'r>,
     target: Reader<'r>,
     page_keys: usize,
+    /// Why the source could not be read. Each further attempt could wait for a timeout, while the writers are stopped.
+    failure: Option<String>,
     tally: &'r mut Tally,
 }
 
@@ -163,11 +166,16 @@ impl Repairer<'_, '_> {
 
     /// A value is copied only if the target is at exactly the offset at which it was read, so that later writes apply to it once.
     fn check(&mut self, db: u64, keys: &[Vec<u8>], attempts: usize) -> Result<()> {
-        let Page { found, offsets } = match self.source.read(db, keys, attempts < ATTEMPTS) {
+        let page = match self.failure.take() {
+            Some(reason) => Err(reason),
+            None => (self.source.read(db, keys, attempts < ATTEMPTS))
+                .map_err(|error| format!("{UNCOMPARED} ({})", error.root_cause())),
+        };
+        let Page { found, offsets } = match page {
             Ok(page) => page,
-            Err(error) => {
-                let reason = format!("{UNCOMPARED} ({})", error.root_cause());
+            Err(reason) => {
                 keys.iter().for_each(|key| self.tally.refuse(&reason, key));
+                self.failure = Some(reason);
                 return Ok(());
             }
         };

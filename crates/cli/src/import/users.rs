@@ -9,7 +9,7 @@ use resp::Value;
 use resp::client::request;
 
 use super::{ImportArgs, Side, description};
-use crate::control::Target;
+use crate::control::{Control, Target};
 use crate::link::{Link, Patience, may_pass};
 use crate::tally::Tally;
 
@@ -55,15 +55,22 @@ fn list(server: &Target) -> Result<Option<Users>> {
     request(&mut bytes, &[b"ACL", b"LIST"]);
     let lines = loop {
         match link.ask(0, &bytes, 1)?.replies.remove(0) {
-            Value::Error(text) if text.starts_with("NOPERM") => return Ok(None),
             Value::Error(text) if may_pass(&text) => {
                 patience.wait(anyhow!("{server} replied {text}"))?;
             }
-            // Servers before Redis 6 have no users.
+            // A later server may have renamed the command.
+            Value::Error(_) if has_users(server)? => return Ok(None),
             reply => break description::words(&reply).unwrap_or_default(),
         }
     };
     Ok(Some(lines.iter().filter_map(|line| parse(line)).collect()))
+}
+
+/// Servers before Redis 6 have none.
+fn has_users(server: &Target) -> Result<bool> {
+    let info = Control::connect(server)?.info("server").unwrap_or_default();
+    let major = (info.get("redis_version")).and_then(|it| it.split('.').next()?.parse().ok());
+    Ok(major.is_none_or(|it: u32| it >= 6))
 }
 
 /// A line of `ACL LIST` is `user NAME RULE...`.
@@ -74,5 +81,25 @@ fn parse(line: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let has = |rule: &str| words().any(|it| it == rule.as_bytes());
     let is_unrestricted =
         has("on") && has("~*") && has("+@all") && !words().any(|it| it.starts_with(b"-"));
-    (name != b"default" || !is_unrestricted).then(|| (name.to_vec(), rules.to_vec()))
+    // Redis 6.0 has no rules for channels, and allows all.
+    let has_channels = has("resetchannels") || words().any(|it| it.starts_with(b"&"));
+    let rules = [rules, if has_channels { b"" } else { b" &*" }].concat();
+    (name != b"default" || !is_unrestricted).then(|| (name.to_vec(), rules))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_without_rules_for_channels_keeps_all_of_them() {
+        for (rules, added) in [
+            ("on ~* +publish", " &*"),
+            ("on ~* resetchannels +publish", ""),
+            ("on ~* &news +publish", ""),
+        ] {
+            let (_, copied) = parse(format!("user app {rules}").as_bytes()).unwrap();
+            assert_eq!(copied, format!("{rules}{added}").as_bytes());
+        }
+    }
 }
