@@ -227,7 +227,7 @@ def test_the_load_needs_no_plaintext_port(serve, dump, ca, tmp_path):
 def test_a_maxmemory_above_the_memory_guard_holds_during_the_load(serve, data):
     """Under this limit, the guard is 283 MiB."""
     write_aof(data / "appendonlydir", *(f"SETRANGE key:{number} 1000000 x" for number in range(320)))
-    options = ("--port", port := free_port(), "--dir", data, "--maxmemory", "400mb")
+    options = ("--port", port := free_port(), "--dir", data, "--maxmemory", "400mb", "--threads", 2)
     serve(f"--as={1000 << 20}", binary(), *options, program="prlimit")
     assert client(port).dbsize() == 320
 
