@@ -173,6 +173,11 @@ impl Settings {
         }
     }
 
+    /// Whether a password would hold without `requirepass`.
+    pub(crate) fn has_configured_password(&self) -> bool {
+        self.file_password.is_some() || node_passwords::inherited(&self.known()).is_some()
+    }
+
     /// Whether the password that holds is the `redis.password` of other nodes.
     pub(crate) fn inherits_password(&self) -> bool {
         let known = self.known();

@@ -268,6 +268,7 @@ impl Shared {
                  from all nodes"
             );
         }
+        users.set_has_configured(settings.has_configured_password());
         let password = settings.password().map(|password| password.text());
         if let Some(before) = users.follow(newer, password.as_deref()) {
             revoke(
@@ -292,8 +293,8 @@ impl Shared {
         }
         if settings.overrules_file() && !overruled {
             tracing::warn!(
-                "redis.password in this node's configuration is ignored: CONFIG SET requirepass overrides it \
-                 for the cluster"
+                "redis.password in this node's configuration is ignored: CONFIG SET requirepass or ACL SETUSER \
+                 has overridden it for the cluster"
             );
         }
         let budget = settings.text_of("maxmemory-clients");

@@ -132,20 +132,15 @@ pub(super) fn restore(
     users.sort_by_key(|(name, _)| name == b"default");
     for (name, rules) in &users {
         let mut args: Vec<&[u8]> = vec![b"ACL", b"SETUSER", name];
+        let rules = || rules.split(|byte| *byte == b' ');
+        // An open source must not remove the target's password.
+        let keeps_password = name == b"default" && rules().any(|it| it == b"nopass");
+        args.extend((!keeps_password).then_some(&b"resetpass"[..]));
         // `reset` would also add the flag sanitize-payload.
-        args.extend(
-            [
-                "resetpass",
-                "resetkeys",
-                "resetchannels",
-                "clearselectors",
-                "-@all",
-            ]
-            .map(str::as_bytes),
-        );
-        args.extend(rules.split(|byte| *byte == b' '));
+        args.extend(["resetkeys", "resetchannels", "clearselectors", "-@all"].map(str::as_bytes));
+        args.extend(rules().filter(|it| !keeps_password || *it != b"nopass"));
         let count = set("users", &args)?;
-        if count > 0 && name == b"default" {
+        if count > 0 && name == b"default" && !keeps_password {
             eprintln!("the default user was restored: log in with the password that it had then");
         }
         restored.0 += count;

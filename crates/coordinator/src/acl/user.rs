@@ -122,6 +122,13 @@ impl User {
         Ok(())
     }
 
+    /// Whether a rule changes the passwords of a user.
+    pub(crate) fn sets_passwords(rule: &[u8]) -> bool {
+        let is = |word: &&str| rule.eq_ignore_ascii_case(word.as_bytes());
+        matches!(rule, [b'>' | b'#' | b'<' | b'!', ..])
+            || ["nopass", "resetpass", "reset"].iter().any(is)
+    }
+
     fn apply_one(&mut self, rule: &[u8], all_channels: bool) -> Result<(), UserError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         match rule {

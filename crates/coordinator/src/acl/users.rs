@@ -2,9 +2,10 @@
 //!
 //! They are kept among the settings of the cluster, each under a name of its own ([`setting_of`]), as the rules that make it. The
 //! default user is always there: while nobody has changed it, it may do everything, with the password that `requirepass` says.
+//! Until a command sets its password, that is the configured one, whatever its other rules are.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use keyspace::Settings;
@@ -35,6 +36,7 @@ pub struct Users {
     known: RwLock<Known>,
     /// Grows with each change.
     version: AtomicU64,
+    has_configured: AtomicBool,
 }
 
 impl Users {
@@ -44,6 +46,7 @@ impl Users {
             catalog,
             known: RwLock::default(),
             version: AtomicU64::new(0),
+            has_configured: AtomicBool::new(false),
         };
         users.follow(&Settings::default(), None);
         users
@@ -59,7 +62,14 @@ impl Users {
         // The default user also depends on the password.
         let users = names.chain([DEFAULT]).map(|name| {
             let user = match settings.get(&setting_of(name)) {
-                Some(rules) => Some(parse(name, rules, self.catalog)),
+                Some(rules) => {
+                    let mut user = parse(name, rules, self.catalog);
+                    let is_configured = name == DEFAULT && settings.get("requirepass").is_none();
+                    if let Some(password) = password.filter(|_| is_configured) {
+                        set_password(&mut user, Some(password));
+                    }
+                    Some(user)
+                }
                 None => (name == DEFAULT).then(|| default_user(password, self.catalog)),
             };
             (name, user)
@@ -86,11 +96,21 @@ impl Users {
     pub fn with_password(&self, password: &str) -> (String, Option<Vec<u8>>) {
         let password = Some(password).filter(|password| !password.is_empty());
         let mut user = User::clone(&self.default_user());
-        let rule = password.unwrap_or("nopass").as_bytes();
-        user.apply(&[b"resetpass", rule], true)
-            .expect("these are rules");
+        set_password(&mut user, password);
         let is_plain = user == default_user(password, self.catalog);
         (setting_of(DEFAULT), (!is_plain).then(|| user.describe()))
+    }
+
+    /// The change of `requirepass` itself. An empty one is stored only to override a configured password, and so does not disable one
+    /// that is configured later.
+    pub fn requirepass(&self, password: &str) -> (String, Option<Vec<u8>>) {
+        let is_stored = !password.is_empty() || self.has_configured.load(Ordering::Relaxed);
+        ("requirepass".to_owned(), is_stored.then(|| password.into()))
+    }
+
+    /// Notes whether this node has or inherits a `redis.password`.
+    pub fn set_has_configured(&self, has_configured: bool) {
+        self.has_configured.store(has_configured, Ordering::Relaxed);
     }
 
     /// Another number whenever a user may have changed.
@@ -150,6 +170,12 @@ fn parse(name: &str, rules: &[u8], catalog: &'static Catalog) -> User {
             User::new(name, false, catalog)
         }
     }
+}
+
+fn set_password(user: &mut User, password: Option<&str>) {
+    let rule = password.unwrap_or("nopass").as_bytes();
+    user.apply(&[b"resetpass", rule], true)
+        .expect("these are rules");
 }
 
 fn default_user(password: Option<&str>, catalog: &'static Catalog) -> User {

@@ -131,10 +131,9 @@ impl UserChange {
             return Err(Reply::error(format_args!("ERR {error}")));
         }
         let mut changes = vec![(setting_of(&self.name), Some(user.describe()))];
-        if self.name == DEFAULT {
+        if self.name == DEFAULT && rules.iter().any(|it| User::sets_passwords(it)) {
             let password = user.passwords().next().map(|hash| format!("#{hash}"));
-            let password = password.unwrap_or_default().into_bytes();
-            changes.push(("requirepass".to_owned(), Some(password)));
+            changes.push(users.requirepass(&password.unwrap_or_default()));
         }
         Ok((changes, base))
     }

@@ -304,9 +304,11 @@ impl Configure {
                     }
                     if setting.name == "requirepass" {
                         self.cluster.push(shared.users.with_password(&text));
+                        self.cluster.push(shared.users.requirepass(&text));
+                    } else {
+                        self.cluster
+                            .push((setting.name.to_owned(), Some(text.into_bytes())));
                     }
-                    self.cluster
-                        .push((setting.name.to_owned(), Some(text.into_bytes())));
                 }
                 return Ok(());
             }
