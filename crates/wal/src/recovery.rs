@@ -411,6 +411,13 @@ fn judge<D: Disk>(
     if durable <= end {
         return Ok(lost);
     }
+    if let Some(last) = segments
+        .last()
+        .filter(|it| it.header.end() < durable && place.is_none())
+    {
+        let next = (last.path).with_file_name(segment::file_name(last.header.sequence + 1));
+        return Err(WalError::corrupt(&next, 0, "the file is missing"));
+    }
     // Without a trace of what was there, its segment can still be told.
     let holds = |segment: &Segment<D>| durable <= segment.header.end();
     let (segment, from) = place.unwrap_or_else(|| match segments.iter().position(holds) {

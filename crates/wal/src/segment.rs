@@ -29,7 +29,7 @@ use crate::{Disk, DiskFile, WalError};
 ///
 /// The rest is zeros. Header, watermarks and blocks have pages of their own, so that no write which a
 /// power cut tears can touch another. The watermarks are written in turn, never both between two
-/// syncs: so one of them is always intact.
+/// syncs: so one of them is always intact. The last one lies in a later segment, whose loss it reveals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) recycled: bool,
@@ -261,6 +261,19 @@ impl<D: Disk> Segment<D> {
     /// durable.
     pub(crate) fn set_watermark(&mut self, position: LogPosition) -> Result<(), WalError> {
         let slot = usize::from(self.watermarks[1] < self.watermarks[0]);
+        self.write_watermark(slot, position)
+    }
+
+    /// Writes the last watermark of a full segment. No sync may have followed the higher one, so it replaces that, or a damaged one.
+    pub(crate) fn seal(mut self, position: LogPosition) -> Result<(), WalError> {
+        let slot = match self.watermarks {
+            [Some(first), Some(second)] => usize::from(second > first),
+            [first, _] => usize::from(first.is_some()),
+        };
+        self.write_watermark(slot, position)
+    }
+
+    fn write_watermark(&mut self, slot: usize, position: LogPosition) -> Result<(), WalError> {
         let bytes = encode_watermark(self.header.sequence, position);
         self.file
             .write_at(&bytes, watermark_offset(slot))

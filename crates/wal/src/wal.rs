@@ -70,6 +70,8 @@ pub struct Wal<D: Disk> {
     older: VecDeque<SegmentHeader>,
     /// Files before that of `current` that are not synced to their end, oldest first.
     unsynced: Vec<Unsynced<D>>,
+    /// The full segments that get their last watermark once a block behind them is durable.
+    unsealed: VecDeque<Segment<D>>,
     current: Segment<D>,
     /// Where in `current` the next block goes.
     offset: u64,
@@ -126,8 +128,7 @@ impl<D: Disk> Wal<D> {
     /// shortened segment and a damaged segment header are rot as well.
     ///
     /// What it cannot see: damage to the very last synced block while neither another block nor a
-    /// watermark ([`Wal::mark_synced`]) was written after it, and the loss of whole segment files at
-    /// either end.
+    /// watermark ([`Wal::mark_synced`]) was written after it, and the loss of the oldest segment files.
     ///
     /// # Errors
     /// [`WalError`]: nothing may be served then, and what the replay saw is void.
@@ -171,6 +172,7 @@ impl<D: Disk> Wal<D> {
             ledger,
             older,
             unsynced: Vec::new(),
+            unsealed: VecDeque::new(),
             offset: end.0 - current.header.start.0,
             current,
             end,
@@ -304,11 +306,12 @@ impl<D: Disk> Wal<D> {
         self.older.push_back(last.header);
         if self.synced < self.end {
             self.unsynced.push(Unsynced {
-                path: last.path,
-                file: last.file,
+                path: last.path.clone(),
+                file: Arc::clone(&last.file),
                 end: self.end,
             });
         }
+        self.unsealed.push_back(last);
         self.ledger.turn();
         self.offset = segment::HEADER_BYTES;
         let before = self.end;
@@ -415,6 +418,10 @@ impl<D: Disk> Wal<D> {
         self.synced = self.synced.max(upto);
         self.unsynced.retain(|file| file.end > upto);
         self.ledger.synced(upto);
+        while let Some(full) = self.unsealed.pop_front_if(|it| it.header.end() < upto) {
+            // A failure poisons the log, which the next call reports.
+            drop(self.stock.guard(full.seal(upto)));
+        }
     }
 
     /// Notes on disk that all is durable, when it is and that does not stand there yet: from then on

@@ -256,6 +256,19 @@ fn damage_before_the_last_segment_is_refused_with_its_place() {
 }
 
 #[test]
+fn a_log_without_its_newest_segments_is_refused() {
+    let victim = victim(40, 40);
+    let disk = Arc::new(victim.disk.duplicate());
+    for newest in (2..=victim.last).rev() {
+        wal::Disk::remove(&*disk, &segment(newest)).unwrap();
+        assert!(
+            matches!(open(&disk).err(), Some(WalError::Corrupt { path, .. }) if path == segment(newest))
+        );
+    }
+    assert!(victim.last > 2);
+}
+
+#[test]
 fn a_missing_or_misplaced_segment_is_refused() {
     let victim = victim(40, 40);
     let missing = Arc::new(victim.disk.duplicate());
