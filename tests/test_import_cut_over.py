@@ -3,6 +3,7 @@
 import json
 import socketserver
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -160,6 +161,25 @@ def test_every_node_shows_the_lag_and_the_silence_of_an_import(make_redis, make_
         assert now['piccolo_import_lag_seconds{import="follow"}'] >= 2
     cluster.nodes[0].client().flushall()
     wait_until_all_show(lambda now: now == [], "its keys are gone")
+
+
+def test_a_copy_of_a_source_that_takes_writes_is_incomplete(make_redis, node):
+    server = make_redis(*OPTIONS)
+    source, has_ended = server.client(), threading.Event()
+    source.mset({f"account:{number}": 100 for number in range(20_000)})
+
+    def write():
+        while not has_ended.is_set():
+            source.incr("account:1")
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(write)
+        try:
+            [reason] = not_taken(imports(url(server), node, "--json", code=3)).values()
+        finally:
+            has_ended.set()
+    assert "stop its writers" in reason
+    imports(url(server), node, "--replace")
 
 
 def test_a_source_that_has_renamed_acl_may_have_users(make_redis, node):

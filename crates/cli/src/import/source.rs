@@ -97,6 +97,7 @@ pub(crate) struct Server {
     pub(crate) target: Target,
     keys: u64,
     state: ServerState,
+    unsaved: Option<Unsaved>,
     extras: Extras,
 }
 
@@ -126,12 +127,40 @@ impl ServerState {
     }
 }
 
+/// How many changes a Redis has made since its last save, and the time of that.
+#[derive(Clone, Copy)]
+struct Unsaved {
+    changes: u64,
+    saved_at: u64,
+}
+
+impl Unsaved {
+    /// `None` if it does not report them. Piccolo counts log entries, which it also writes by itself.
+    fn of(control: &mut Control) -> Option<Unsaved> {
+        let is_piccolo =
+            (control.info("piccolo")).is_ok_and(|it| it.contains_key("piccolo_version"));
+        let info = control.info("persistence").ok().filter(|_| !is_piccolo)?;
+        let number = |name| info.get(name)?.parse().ok();
+        Some(Unsaved {
+            changes: number("rdb_changes_since_last_save")?,
+            saved_at: number("rdb_last_save_time")?,
+        })
+    }
+
+    fn has_writes_since(self, before: Unsaved) -> bool {
+        let is_saved = self.saved_at != before.saved_at;
+        self.changes > if is_saved { 0 } else { before.changes }
+    }
+}
+
 impl Server {
     fn open(target: Target, db: Option<u64>) -> Result<Server> {
         let mut control = Control::connect(&target)?;
         Ok(Server {
             keys: databases(&target, db)?.iter().map(|(_, keys)| keys).sum(),
             state: ServerState::of(&mut control)?,
+            // The other databases may stay in use.
+            unsaved: Unsaved::of(&mut control).filter(|_| db.is_none()),
             extras: Extras::default(),
             target,
         })
@@ -253,13 +282,14 @@ impl Source {
         for Server {
             target,
             state,
+            unsaved,
             extras,
             ..
         } in self.servers()
         {
-            let now =
-                Control::connect(target).and_then(|mut control| ServerState::of(&mut control));
-            let now = now.with_context(|| {
+            let now = Control::connect(target)
+                .and_then(|mut it| Ok((ServerState::of(&mut it)?, Unsaved::of(&mut it))));
+            let (now, unsaved_now) = now.with_context(|| {
                 format!("cannot confirm that the source {target} was read completely")
             })?;
             match state.is_keydb.then(|| extras.get(target)) {
@@ -276,6 +306,10 @@ impl Source {
                 "any keys that a replica lacks while its link to the master is down"
             } else if now != *state {
                 "any keys missed because a server restarted or its slots changed (run the import again)"
+            } else if (unsaved_now.zip(*unsaved))
+                .is_some_and(|(it, before)| it.has_writes_since(before))
+            {
+                "any writes that the source took meanwhile (stop its writers, or use --follow)"
             } else {
                 continue;
             };
