@@ -77,6 +77,9 @@ def test_a_variable_without_effect_is_a_warning(tmp_path, name, meant):
         ("DATA_DIR", "NODE_DATA_DIR", "node.data_dir = 'data'"),
         ("BACKUP_URI", "BACKUP_URL", "backup.url = 'file:///archive'"),
         ("BACKUP_KEYFILE", "BACKUP_KEY_FILE", None),
+        ("DISCOVERY_TSL", "DISCOVERY_TLS", None),
+        ("TLS_CLIENT_AUHT", "TLS_CLIENT_AUTH", None),
+        ("REDIS_PLAIN_TEXT", "REDIS_PLAINTEXT", None),
     ],
 )
 def test_a_misspelt_protection_stops_startup_unless_another_source_sets_it(tmp_path, name, meant, text):
@@ -115,6 +118,12 @@ def test_a_refused_password_variable_that_ends_in_a_newline_is_explained(make_no
 def test_a_variable_reference_stops_startup(tmp_path, text):
     result = check(tmp_path, text, HUNTER="2")
     assert result.returncode == 2 and "variables are not expanded" in result.stderr and "HUNTER" not in result.stderr
+
+
+def test_an_empty_variable_does_not_leave_a_backup_unencrypted(tmp_path):
+    assert check(tmp_path, PICCOLO_BACKUP_KEY_FILE="").returncode == 0
+    result = check(tmp_path, PICCOLO_BACKUP_KEY_FILE="", PICCOLO_BACKUP_URL="file:///archive")
+    assert result.returncode == 2 and "PICCOLO_BACKUP_KEY_FILE: the value is empty" in result.stderr
 
 
 def test_a_secret_file_may_hold_what_looks_like_a_variable_reference(tmp_path):

@@ -28,8 +28,12 @@ const PROTECTIONS: &[&str] = &[
     "backup.url",
     "discovery.hosts",
     "discovery.secret",
+    "discovery.tls",
+    "http.tls",
     "node.data_dir",
     "redis.password",
+    "redis.plaintext",
+    "tls.client_auth",
 ];
 
 /// Names without a table that can only mean one of those.
@@ -74,7 +78,8 @@ fn is_essential(key: &str, variables: &Variables) -> bool {
             .get(&OsString::from(variable(key)))
             .is_none_or(|value| value.is_empty())
     };
-    matches!(keys::kind(key), Some(Kind::Secret | Kind::Peers))
+    let encrypts = key == "backup.key" && !is_empty("backup.url");
+    (encrypts || matches!(keys::kind(key), Some(Kind::Secret | Kind::Peers)))
         && is_empty(key)
         && is_empty(&format!("{key}_file"))
 }
@@ -98,7 +103,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
 /// The warnings for variables that were probably meant as keys. `entries` are those of all sources.
 ///
 /// # Errors
-/// Ignoring one would leave the node without a secret, its hosts, its data directory, its backup or the backup's key.
+/// Ignoring one would leave the node without a secret, its hosts, its data directory, its backup, the backup's key or TLS.
 pub(super) fn check_unknown(
     variables: &Variables,
     entries: &[Entry],
