@@ -226,6 +226,8 @@ def test_a_subscription_streams_until_its_user_is_deleted(node):
         expected = b"data: subscribe,news,1\n\ndata: message,news,one\ndata:\ndata:two\n\n"
         assert redis.call("PUBLISH", "news", b"\xff") == 1
         expected += b'data: message,news,{"base64":"/w=="}\n\n'
+        assert redis.call("PUBLISH", "news", b"a\r\n") == 1
+        expected += b'data: message,news,{"base64":"YQ0K"}\n\n'
         assert stream.read(len(expected)) == expected
         redis.call("ACL", "DELUSER", "app")
         assert stream.read() == b""

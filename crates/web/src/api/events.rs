@@ -39,11 +39,7 @@ pub(super) fn stream(
 fn events(messages: &[u8]) -> Result<String, Failure> {
     let mut out = String::new();
     for message in reply::decode(messages)? {
-        for (index, line) in text(&message)
-            .replace("\r\n", "\n")
-            .split(['\r', '\n'])
-            .enumerate()
-        {
+        for (index, line) in text(&message).split('\n').enumerate() {
             // Upstash's client takes each "data: " line for a message, so a payload's further lines omit the optional space.
             let has_space = index == 0 || line.starts_with(' ');
             out.extend([if has_space { "data: " } else { "data:" }, line, "\n"]);
@@ -56,8 +52,11 @@ fn events(messages: &[u8]) -> Result<String, Failure> {
 fn text(value: &Value) -> String {
     match value {
         Value::Array(parts) => parts.iter().map(text).collect::<Vec<_>>().join(","),
-        Value::Bulk(bytes) => std::str::from_utf8(bytes)
-            .map_or_else(|_| reply::binary(bytes).to_string(), str::to_owned),
+        // An event cannot hold a carriage return.
+        Value::Bulk(bytes) => (std::str::from_utf8(bytes)
+            .ok()
+            .filter(|it| !it.contains('\r')))
+        .map_or_else(|| reply::binary(bytes).to_string(), str::to_owned),
         Value::Simple(text) => text.clone(),
         Value::Integer(number) => number.to_string(),
         _ => String::new(),
