@@ -353,10 +353,7 @@ async fn what_the_map_says_is_dialled_known_and_forgotten() {
     // An old copy of its folder.
     let old = Node::start(2, &[&one.host()]).await;
     let refused = |peers: &peer::Peers| match &peers.hosts()[0].state {
-        HostState::Failed { why } => {
-            why.contains("was an old copy of its data directory restored?")
-                && why.contains("move that directory aside")
-        }
+        HostState::Failed { why } => why.contains("which has seen newer data of this node"),
         _ => false,
     };
     old.until("refused", refused).await;

@@ -351,7 +351,7 @@ fn an_import_shows_its_progress_until_it_ends_or_is_flushed() {
     send(keyspace, "a 1 2 e", &[]);
     assert_eq!(shown(keyspace), []);
     send(keyspace, "a 2 3 -", &["set n 1"]);
-    assert_eq!(shown(&reloaded(keyspace)), [(5_000, None, 1)]);
+    assert_eq!(shown(&reloaded(keyspace)), [(5_000, None, 2)]);
     client(keyspace, "flushall");
-    assert_eq!(shown(keyspace), [(0, None, 1)]);
+    assert_eq!(shown(keyspace), [(0, None, 2)]);
 }

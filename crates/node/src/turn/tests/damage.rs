@@ -33,7 +33,6 @@ fn on_a_sole_copy_commands_name_the_key_and_change_nothing() {
     for (calls, key) in [
         ("incr n", "n"),
         ("getdel n", "n"),
-        ("get n;del none", "n"),
         ("multi;get n;del none", "n"),
         ("eval redis.call('hset','h','b',2) 1 h", "h"),
         ("eval redis.call('hset','h','b',2) 0", "h"),
@@ -58,6 +57,11 @@ fn on_a_sole_copy_commands_name_the_key_and_change_nothing() {
     }
     let mut it = Tiered::cold(1, &all_types());
     it.stores[0].damage_existing();
+    // The session then sends each half, so that only the read fails.
+    assert_eq!(
+        it.run("get n;del none"),
+        [commands::cross::Halt::Divide(1).reply()]
+    );
     assert_eq!(
         it.run("del h q;set n 5;incr n"),
         [Reply::Integer(2), Reply::Ok, Reply::Integer(6)]

@@ -442,7 +442,8 @@ fn whose_time_is_over_at_once_gets_what_is_there_all_the_same() {
     }
     world.nodes[leader].outside.is_held = false;
     world.pass(HEARTBEAT);
-    for (ticket, element) in [(first, "0"), (second, "1"), (third, "2")] {
+    // Both are called at once, and the call of the other node takes a round trip.
+    for (ticket, element) in [(first, "0"), (second, "2"), (third, "1")] {
         assert_eq!(world.replies(ticket), popped("q", element));
     }
 }
