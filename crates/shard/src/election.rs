@@ -7,6 +7,8 @@
 //!
 //! A new campaign abandons the votes of the last one. So a replica that has voted waits for longer than its own vote took to sync, and
 //! failed elections back off. Failed pre-votes do not: they need no disk, and leave the term as it is.
+//! If an answer to its vote comes too late, a candidate knows how slow the links are. It then waits that much longer, and the
+//! candidates take turns: random waits would split the votes until they far exceed a round trip.
 //!
 //! The first answers to a new leader take about as long as its votes did. It checks its quorum only after that time, however slow the links are.
 
@@ -38,8 +40,12 @@ pub(crate) struct Election {
     grace_until: Duration,
     /// When the last vote was cast and with which mark it is durable, until it is.
     unsynced_vote: Option<(Duration, Mark)>,
-    /// When this replica last voted, unless it has heard a leader or campaigned again since.
+    /// When this replica last voted, unless it has heard a leader since.
     voted_at: Option<Duration>,
+    /// It has campaigned again since that vote.
+    has_given_up: bool,
+    /// What a late answer has added to the wait after each vote.
+    extra_wait: Duration,
     /// When the first answers to this replica as a leader are due.
     answers_due: Duration,
     /// The votes cast since there last was a leader.
@@ -59,6 +65,8 @@ impl Election {
             grace_until: now,
             unsynced_vote: None,
             voted_at: None,
+            has_given_up: false,
+            extra_wait: Duration::ZERO,
             answers_due: now,
             votes: 0,
         };
@@ -84,14 +92,24 @@ impl Election {
     /// A leader was heard from.
     pub(crate) fn heard(&mut self, now: Duration) {
         (self.heard, self.unsynced_vote, self.votes) = (now, None, 0);
-        (self.has_lost_leader, self.voted_at) = (false, None);
+        (self.has_lost_leader, self.voted_at, self.extra_wait) = (false, None, Duration::ZERO);
         self.due = now.max(self.grace_until) + self.timeout + self.some_of(self.timeout);
     }
 
     /// This replica leads from now on.
     pub(crate) fn won(&mut self, now: Duration) {
-        let voted_at = self.voted_at.take().unwrap_or(now);
-        self.answers_due = now + now.saturating_sub(voted_at);
+        let voted_at = self.voted_at.take().filter(|_| !self.has_given_up);
+        self.answers_due = now + now.saturating_sub(voted_at.unwrap_or(now));
+        self.extra_wait = Duration::ZERO;
+    }
+
+    /// A voter has answered the last request for votes. `rank` is this replica's place among the voters.
+    pub(crate) fn vote_answered(&mut self, now: Duration, rank: usize) {
+        if let Some(voted_at) = self.voted_at.take_if(|_| self.has_given_up) {
+            // One of the two may have been paused instead.
+            let round_trip = now.saturating_sub(voted_at).min(4 * self.backoff());
+            self.extra_wait = round_trip + round_trip * 3 / 2 * rank as u32;
+        }
     }
 
     /// Whether a leader may expect answers by now, and so should step down without them.
@@ -120,16 +138,21 @@ impl Election {
     pub(crate) fn voted(&mut self, now: Duration, mark: Mark) {
         (self.unsynced_vote, self.due) = (Some((now, mark)), Duration::MAX);
         (self.votes, self.voted_at) = (self.votes.saturating_add(1), Some(now));
+        self.has_given_up = false;
     }
 
     /// Starts the wait for the result of an election, if the vote has become durable.
     pub(crate) fn note_persisted(&mut self, now: Duration, persisted: Mark) {
         if let Some((cast, _)) = self.unsynced_vote.take_if(|(_, mark)| *mark <= persisted) {
             let sync = now.saturating_sub(cast).min(self.timeout);
-            // One split vote is ordinary.
-            let backoff = self.timeout / 2 * (1 << self.votes.saturating_sub(2).min(DOUBLINGS_MAX));
-            self.due = now + sync + backoff + self.some_of(sync + backoff);
+            let wait = sync + self.backoff();
+            self.due = now + self.extra_wait + wait + self.some_of(wait);
         }
+    }
+
+    /// One split vote is ordinary.
+    fn backoff(&self) -> Duration {
+        self.timeout / 2 * (1 << self.votes.saturating_sub(2).min(DOUBLINGS_MAX))
     }
 
     /// Whether to vote for others.
@@ -143,7 +166,7 @@ impl Election {
             return false;
         }
         self.due = now + self.timeout / 2 + self.some_of(self.timeout / 2);
-        self.voted_at = None;
+        self.has_given_up = true;
         true
     }
 

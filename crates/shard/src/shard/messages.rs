@@ -56,6 +56,11 @@ impl Shard {
                 // Raft counts ticks to the same end, and has had none.
                 self.raft.raft.election_elapsed = self.config.election_ticks();
             }
+            MessageType::MsgRequestVoteResponse if message.term == self.term() => {
+                let voters = self.membership().voters();
+                let rank = voters.filter(|it| it.replica < self.config.replica).count();
+                self.election.vote_answered(now, rank);
+            }
             MessageType::MsgAppend => {
                 let is_marked = std::mem::take(&mut message.commit_term) != 0;
                 if !(self.takes_entries || is_marked && self.takes_marked_entries) {

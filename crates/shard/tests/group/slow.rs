@@ -29,7 +29,8 @@ fn an_election_ends_however_slow_the_disks_are() {
 
 #[test]
 fn an_election_ends_however_slow_the_links_are() {
-    for (voters, round_trip_ms) in [(3, 700), (5, 700), (3, 2_000), (5, 2_000), (3, 5_000)] {
+    let round_trips = (300..=1_000).step_by(50).chain([2_000, 3_000, 5_000]);
+    for (voters, round_trip_ms) in round_trips.flat_map(|it| [(3, it), (5, it)]) {
         let (mut world, leader) = World::led(voters);
         world.round_trip = Duration::from_millis(round_trip_ms);
         world.kill(leader);
