@@ -6,4 +6,5 @@ pub(crate) mod import;
 pub mod libraries;
 pub(crate) mod put;
 pub mod resize;
+pub(crate) mod script_pops;
 pub mod settings;

@@ -5,61 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use command::{
-    Categories, Command, Flags, Handler, KeyFlags, Loads, Reply, Returns, Role, Spec, internal,
-};
-use keyspace::ShardState;
+use command::Command;
 
 use crate::blocking::TAKE;
+pub use crate::internal::script_pops::{POPS, stored_pops};
+use crate::internal::script_pops::{pops, reads, removes, script_pops};
 use crate::log;
 use crate::scripts::{self, Source};
-use crate::table::by_name;
-
-/// Takes the name of a stored script, as [`may_pop`] gives it. Returns whether that pops, or null if the shard lacks it.
-pub static POPS: Command = internal(
-    952,
-    "script-pops",
-    2,
-    Handler::Read(|state, args, _| {
-        stored_pops(state, args[1]).map_or(Reply::Null, |it| Reply::Integer(it.into()))
-    }),
-)
-.loading(Loads::Nothing);
-
-fn has_key(spec: &Spec, flags: KeyFlags) -> bool {
-    spec.keys.iter().any(|key| key.flags.contains(flags))
-}
-
-fn reads(spec: &Spec) -> bool {
-    !spec.flags.contains(Flags::WRITE) && has_key(spec, KeyFlags::ACCESS)
-}
-
-fn removes(spec: &Spec) -> bool {
-    spec.flags.contains(Flags::WRITE) && has_key(spec, KeyFlags::DELETE)
-}
-
-fn pops(spec: &Spec) -> bool {
-    // RENAME and SMOVE take what their caller has named.
-    let is_named = spec.categories.contains(Categories::KEYSPACE) || spec.role == Role::MoveMember;
-    spec.flags.contains(Flags::WRITE)
-        && (has_key(spec, KeyFlags::TAKE) && !is_named
-            || spec.role == Role::ReadStreams
-            || spec.returns == Returns::Data)
-}
-
-fn script_pops(text: &[u8]) -> bool {
-    let named = text.split(|byte| b"'\"[]".contains(byte));
-    let named = Vec::from_iter(named.filter_map(by_name).map(|it| &it.spec));
-    // A lock's release compares a string and deletes it, which takes no element.
-    let reads_elements = |it: &&Spec| reads(it) && !it.categories.contains(Categories::STRING);
-    named.iter().any(|it| pops(it))
-        || named.iter().any(reads_elements) && named.iter().any(|it| removes(it))
-}
-
-/// Whether the stored script of that name pops; `None` if `state` lacks it.
-pub fn stored_pops(state: &ShardState, name: &[u8]) -> Option<bool> {
-    scripts::stored_text(state, name).map(script_pops)
-}
 
 /// Visits a call, or those of a transaction.
 fn for_each_call(command: &Command, args: &[&[u8]], mut visit: impl FnMut(&Command, &[&[u8]])) {
@@ -112,8 +64,10 @@ pub fn may_pop(command: &Command, args: &[&[u8]], mut stored: impl FnMut(&[u8]) 
 #[cfg(test)]
 mod tests {
     use base::Db;
+    use keyspace::ShardState;
 
     use super::*;
+    use crate::table::by_name;
     use crate::transaction::EXEC;
 
     fn call_pops(words: &[&str], state: &ShardState) -> bool {

@@ -60,14 +60,14 @@ fn option_of(word: &[u8], has_directives: bool) -> Option<(Value, usize)> {
         let start = if word.len() > 2 { 2 } else { 3 };
         return word.starts_with(b"-a").then_some((Value::Secret, start));
     };
-    let name = rest.split(|byte| b"= \t".contains(byte)).next()?;
-    let kind = match &*String::from_utf8_lossy(name).to_ascii_lowercase() {
+    let option = rest.split(|byte| b"= \t".contains(byte)).next()?;
+    let kind = match &*String::from_utf8_lossy(option).to_ascii_lowercase() {
         "set" => Value::Setting,
         "user" if has_directives => Value::Rules,
         name if name.contains("pass") || name.ends_with("auth") => Value::Secret,
         _ => Value::Plain,
     };
-    Some((kind, name.len() + 3))
+    Some((kind, option.len() + 3))
 }
 
 /// From the first to the last credential in a URL or a list of them. `WORD@HOST` may be a password too.

@@ -6,7 +6,7 @@ use command::{Command, CommandId};
 use datatypes::vector_sets::sweep;
 
 use crate::blocking;
-use crate::internal::{eviction, import, libraries, resize, settings};
+use crate::internal::{eviction, import, libraries, resize, script_pops, settings};
 use crate::scripts::watch;
 use crate::searching;
 use crate::table::{by_id, called_by_id};
@@ -79,7 +79,7 @@ pub(crate) static INTERNAL: &[&Command] = &[
     &searching::CURSOR,
     &sweep::UNSWEPT,
     &sweep::SWEEP,
-    &crate::pops::POPS,
+    &script_pops::POPS,
 ];
 
 /// The command of that id that no table has.
