@@ -280,7 +280,7 @@ def test_the_reads_of_scripts_are_tracked(make_node):
 
 
 def test_a_readonly_connection_reads_several_shards_without_their_leaders(make_cluster):
-    cluster = make_cluster(3, cluster__shards=SHARDS).start()
+    cluster = make_cluster(3, cluster__shards=SHARDS).start().wait_until_balanced()
     cluster.nodes[0].client().mset(dict.fromkeys(KEYS, 1))
     client = cluster.nodes[0].client(single_connection_client=True)
     client.readonly()

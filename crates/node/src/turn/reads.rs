@@ -13,7 +13,7 @@ const WINDOW_BYTES: usize = 64 << 20;
 pub(super) const MEMORY_RETRY: Duration = Duration::from_millis(1);
 
 impl Turn {
-    /// Moves the requests that `is_read` selects to the replica. Those that are confirmed already need no round of heartbeats.
+    /// Moves the requests that `is_read` selects to the replica. Those that are confirmed already, or may be stale, need no round of heartbeats.
     pub(super) fn begin_reads(
         &mut self,
         requests: &mut Vec<Request>,
@@ -22,6 +22,7 @@ impl Turn {
         let Some(shard) = &mut self.shard else { return };
         let is_confirmed = |request: &Request| match self.waits.is_confirmed(request.ticket) {
             Some(is_confirmed) => is_confirmed,
+            None if shard.may_read_stale(request) => true,
             None => (self.guests.sender_term(request.ticket))
                 .is_some_and(|(node, term)| shard.is_confirmed_by(node, term)),
         };
