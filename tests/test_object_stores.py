@@ -121,16 +121,17 @@ def test_an_upload_that_a_slow_link_has_buffered_is_no_stall(s3, start, assert_r
     s3.bytes_per_second, s3.is_buffered = 60 << 10, True
     node.client().set("value", os.urandom(MIB))
     wait_until(lambda: any(len(it) >= MIB for it in s3.objects.copy().values()), "the value is stored", 90)
-    # An upload that seems lost gets one copy, which this link would still have to carry.
+    assert "no answer" not in node.log_path.read_text()
+    # An upload that seems lost gets one copy. This link still carries it, so the next request may be retried.
     s3.bytes_per_second = None
     wait_for_point(node)
     assert len([it for it in s3.seen("PUT", "-log-") if size(it) >= MIB]) <= 2
     if FULL:
-        s3.bytes_per_second = 240 << 10
+        s3.bytes_per_second, retries = 240 << 10, node.log_path.read_text().count("no answer")
         burst(node, 40)
         wait_for_point(node, 400)
         s3.bytes_per_second = None
-    assert "no answer" not in node.log_path.read_text()
+        assert node.log_path.read_text().count("no answer") == retries
     assert_restores(s3.archive(), node)
 
 

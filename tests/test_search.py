@@ -334,12 +334,12 @@ def test_a_user_needs_all_keys_of_an_index(node):
             assert error(connection, *words).startswith("NOPERM"), words
 
 
-def test_the_categories_are_those_of_redis(node):
+def test_the_categories_are_those_of_redis_but_every_change_is_a_write(node):
     def commands(category):
         return " ".join(sorted(it[3:] for it in node.client().acl_cat(category) if it.startswith("ft.")))
 
     assert commands("read") == "aggregate cursor|del cursor|read get mget profile search tagvals"
-    assert commands("write") == "del dropindex"
+    assert commands("write") == "aliasadd aliasdel aliasupdate alter create del dropindex"
     assert commands("admin") == "_list config|get config|set del get mget"
     assert commands("dangerous") == "config|set dropindex tagvals"
 

@@ -94,6 +94,7 @@ def test_settings_are_kept_and_those_who_join_later_have_them(make_cluster):
     for node in cluster.nodes:
         node.spawn()
     cluster.nodes.append(late)
+    late.settings["redis.password"] = password
     late.spawn()
     for node in cluster.nodes:
         client = node.client(password=password)

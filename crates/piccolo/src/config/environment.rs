@@ -20,6 +20,7 @@ const NOT_KEYS: &[&str] = &[
     "PICCOLO_NODE_MODULES",
     "PICCOLO_REDIS_BENCHMARK",
     "PICCOLO_REDIS_CLI",
+    "PICCOLO_REDIS_RS",
 ];
 
 /// The keys whose default can expose or lose data, without any suffix `_file`.
