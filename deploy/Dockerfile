@@ -1,4 +1,4 @@
-# Build from the repository root: docker build -f deploy/Dockerfile -t piccolo:0.4.0 .
+# Build from the repository root: docker build -f deploy/Dockerfile -t piccolo:0.5.0 .
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .

@@ -119,7 +119,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: piccolo}
       initContainers:
         - name: reuse-volume
-          image: "piccolo:0.4.0"
+          image: "piccolo:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -183,7 +183,7 @@ spec:
             - {name: data, mountPath: /data}
       containers:
         - name: piccolo
-          image: "piccolo:0.4.0"
+          image: "piccolo:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
