@@ -39,7 +39,7 @@ def encoded(reply):
 @contextmanager
 def posing(node, snapshot, stream=b"", **replies):
     """Yields the URL of a stand-in for a KeyDB or a Redis with modules. It replicates these bytes, and the node answers the rest."""
-    sections = {"replication": b"master_repl_offset:%d" % len(stream), "piccolo": b""} | replies
+    sections = {"replication": b"master_repl_offset:%d" % len(stream), "piccolo": b"", "persistence": b""} | replies
 
     class Source(socketserver.BaseRequestHandler):
         def handle(self):

@@ -240,7 +240,11 @@ fn users_are_what_the_settings_say() {
         "she cannot be read"
     );
     keep("default", Some(b"on nopass ~* &* +@all"));
-    assert!(users.default_user().is_open());
+    assert!(!users.default_user().is_open(), "the configured one holds");
     keep("bob", None);
     assert!(users.get("bob").is_none() && users.all().len() == 2);
+    let removal = [("requirepass", Some(&b""[..]))];
+    keyspace.change_settings(&removal).unwrap();
+    users.follow(keyspace.settings(), None);
+    assert!(users.default_user().is_open());
 }
