@@ -16,7 +16,7 @@ from support.search_files import RECORDED
 from support.waiting import wait_until
 from support.web import metrics
 from test_import_accounting import answering, dump, millis, text
-from test_import_follow import OPTIONS, arrives
+from test_import_follow import LIBRARY, OPTIONS, arrives
 
 
 def report_in(output):
@@ -91,6 +91,33 @@ def test_keys_that_a_client_writes_at_the_target_are_named(make_redis, make_node
     # With four shards, the keys are in two of them.
     source.pipeline().sadd("b", 2).sunionstore("b", "a", "b").execute()
     assert set(not_taken(follower.stop(3))) == {"a"}
+
+
+def test_libraries_that_a_client_changes_at_the_target_are_named(make_redis, node, follow):
+    server = make_redis(*OPTIONS)
+    source, target = server.client(), node.client()
+    for name in ("kept", "deleted", "replaced", "dropped"):
+        source.function_load(LIBRARY.format(name))
+    follower = follow(url(server), [node], "--verify", "--json").wait_for("are equal")
+    source.function_delete("dropped")
+    source.function_load(LIBRARY.format("kept") + " -- newer", replace=True)
+    target.function_load(LIBRARY.format("own"))
+    target.function_load(LIBRARY.format("replaced") + " -- newer", replace=True)
+    target.function_delete("deleted")
+    output = follower.stop(3)
+    assert set(not_taken(output)) == {"deleted", "replaced"}
+    assert report_in(output)["verify"]["equal"] is False
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+def test_a_flush_lets_a_killed_import_start_over(make_redis, make_node, follow, shards):
+    server, node = make_redis(*OPTIONS), make_node(cluster__shards=shards).start()
+    server.client().set("imported", 1)
+    follow(url(server), [node]).wait_for("caught up").kill()
+    node.client().mset({f"own:{number}": 1 for number in range(20)})
+    node.client().flushall()
+    follow(url(server), [node]).wait_for("caught up").stop()
+    assert node.client().keys() == ["imported"]
 
 
 def test_a_key_that_a_client_deletes_between_two_runs_is_named(make_redis, node, follow):

@@ -64,6 +64,7 @@ pub(super) fn replay(
         replay.await_losses(&mut evictions)?;
         replay.position.is_complete = true;
         replay.commit(true)?;
+        replay.check_libraries()?;
     }
     replay.batches.report(&mut replay.tally);
     report.tally().join(replay.tally);

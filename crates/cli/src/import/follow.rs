@@ -159,9 +159,11 @@ pub(super) fn follow(
     let Follower {
         mut replay, redo, ..
     } = follower;
+    let mut changed_libraries = Vec::new();
     if redo.is_none() && !replay.position.streams.is_empty() {
         replay.await_losses(&mut evictions)?;
         replay.commit(true)?;
+        changed_libraries = replay.check_libraries()?;
     }
     if !is_whole {
         let reason = "any writes since the source became unreachable or lost its master";
@@ -172,6 +174,9 @@ pub(super) fn follow(
         let refusals = replay.batches.refusals_by_shard();
         for (_, _, key) in refusals.filter(|it| !known.contains(it)) {
             compared.add(CHANGED_SINCE, key);
+        }
+        for name in changed_libraries {
+            compared.add(CHANGED_SINCE, name.as_bytes());
         }
         compared
     });
@@ -205,10 +210,13 @@ impl<'s> Follower<'s> {
         let (position, _) = resume(&replay.batches);
         // The source may be reached at another address.
         let mut stored = replay.batches.shards.iter().flat_map(|it| &it.position);
-        if is_own(&position) || stored.any(Position::has_offsets) {
+        let was_followed = is_own(&position) || stored.any(Position::has_offsets);
+        // A flush removes the position only from the shards that had imported keys.
+        let may_be_flushed = replay.batches.shards.iter().any(|it| it.position.is_none());
+        let occupied = replay.batches.occupied()? & replay.scope;
+        if was_followed && !(may_be_flushed && occupied.is_empty()) {
             replay.check_no_cut_over()?;
         } else {
-            let occupied = replay.batches.occupied()?;
             replay.must_merge(occupied, true)?;
         }
         replay.batches.claim()?;

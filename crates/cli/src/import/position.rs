@@ -23,6 +23,9 @@ pub(super) struct Position {
     pub(super) streams: BTreeMap<String, Option<Offset>>,
     /// The function libraries that the import loaded.
     pub(super) libraries: BTreeSet<String>,
+    /// A hash of each one's code. Earlier importers leave it empty.
+    #[serde(default)]
+    pub(super) library_hashes: BTreeMap<String, u64>,
     /// The import started on top of existing keys.
     pub(super) merges: bool,
     /// An AOF was replayed to its end.

@@ -1,10 +1,11 @@
 //! Turns snapshots and writes of a source into batches for the target; shared by `--follow` and AOFs.
 
 use std::io::Read;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use base::{Db, DbSet};
+use base::{Db, DbSet, fnv1a};
 use rdb::{File, Foreign, Overflow, Part, SearchIndexes, TypeTag};
 
 use super::batches::Batches;
@@ -12,16 +13,18 @@ use super::clocks::{self, EARLY_FIELDS, EARLY_KEYS};
 use super::index_commands::{self, Change};
 use super::memory::{Evictions, UNSETTLED};
 use super::position::Position;
-use super::source::{MEMBER_TTLS, library_name};
+use super::source::{MEMBER_TTLS, libraries, library_name};
 use super::split::{is_large, split};
 use super::unreplicated::Gap;
 use super::writes::Write;
 use super::{ImportArgs, Side, indexes};
+use crate::link::Link;
 use crate::progress::Progress;
 use crate::tally::Tally;
 
 /// Held keys cannot be evicted once they have expired, so they are removed this often during the wait for evictions.
 const SETTLE_INTERVAL: Duration = Duration::from_secs(2);
+const CHANGED_LIBRARIES: &str = "function libraries that are missing or changed at the target";
 
 /// See the module.
 pub(super) struct Replay<'s> {
@@ -34,7 +37,7 @@ pub(super) struct Replay<'s> {
     /// The only database to import.
     db: Option<u64>,
     /// The databases that the import fills and may flush.
-    scope: DbSet,
+    pub(super) scope: DbSet,
     args: &'s ImportArgs,
     /// The next batch starts the import over.
     restarts: bool,
@@ -187,7 +190,9 @@ impl<'s> Replay<'s> {
         ];
         let options = options.iter().filter(|(_, is_set)| *is_set);
         let options: String = options.map(|(letter, _)| letter).collect();
-        self.batches.commit(&self.position, &options)
+        let position = &mut self.position;
+        (position.library_hashes).retain(|name, _| position.libraries.contains(name));
+        self.batches.commit(position, &options)
     }
 
     /// Loads an RDB file and commits all of it, except the search indexes that it returns. `before` is what the progress display has counted so far.
@@ -424,7 +429,25 @@ impl<'s> Replay<'s> {
         self.batches
             .push(0, &[b"FUNCTION", &b"LOAD"[..], b"REPLACE", code]);
         let name = String::from_utf8_lossy(library_name(code)).into_owned();
+        (self.position.library_hashes).insert(name.clone(), fnv1a(code.iter().copied()));
         self.tally.libraries += u64::from(self.position.libraries.insert(name));
+    }
+
+    /// After the last batch: lists the imported libraries that the target lacks or has with other code, and returns their names.
+    pub(super) fn check_libraries(&mut self) -> Result<Vec<String>> {
+        let mut changed = self.position.library_hashes.clone();
+        if !changed.is_empty() {
+            let stop = AtomicBool::new(false);
+            let link = Link::new(self.batches.target, &stop);
+            for code in Side::Target.of(link.and_then(|mut it| libraries(&mut it)))? {
+                let hash = fnv1a(code);
+                changed.retain(|_, loaded| *loaded != hash);
+            }
+        }
+        for name in changed.keys() {
+            self.tally.refuse(CHANGED_LIBRARIES, name.as_bytes());
+        }
+        Ok(changed.into_keys().collect())
     }
 
     fn flush_libraries(&mut self) {
