@@ -109,7 +109,7 @@ def test_settings_are_kept_and_those_who_join_later_have_them(make_cluster):
         assert client.object("encoding", "h") == "hashtable"
         assert config(client, "requirepass") == "(hidden)"
         with pytest.raises(redis.AuthenticationError):
-            node.client().ping()
+            node.client(password=None).ping()
     for node in cluster.nodes:
         assert password not in node.log_path.read_text()
         for path in node.data.rglob("*"):
@@ -209,12 +209,14 @@ def test_changes_in_a_transaction_apply_in_order_and_reply_with_their_outcome(no
 
 def test_the_voters_are_not_reduced_below_min_replicas_to_write(make_cluster):
     cluster = make_cluster(3).start()
+    for node in cluster.nodes:
+        with node.connect() as connection:
+            connection.call("CONFIG", "SET", "min-replicas-to-write", 1)
+            for words in ("REPLICAS", 1), ("NODE", "REMOVE", "n3"):
+                with pytest.raises(ReplyError, match="min-replicas-to-write is 1"):
+                    connection.call("PICCOLO", *words)
+            connection.call("CONFIG", "SET", "min-replicas-to-write", 0)
     with cluster.nodes[0].connect() as connection:
-        connection.call("CONFIG", "SET", "min-replicas-to-write", 1)
-        for words in ("REPLICAS", 1), ("NODE", "REMOVE", "n3"):
-            with pytest.raises(ReplyError, match="min-replicas-to-write is 1"):
-                connection.call("PICCOLO", *words)
-        connection.call("CONFIG", "SET", "min-replicas-to-write", 0)
         assert json.loads(connection.call("PICCOLO", "REPLICAS", 1))["replicas"] == 1
 
 

@@ -332,9 +332,7 @@ impl<D: Disk> Supervisor<D> {
         let mut actions = Vec::new();
         // Holds are stored before a status or an answer reports them.
         let reports = matches!(input, ControlInput::Status(_) | ControlInput::Admin { .. });
-        if reports {
-            self.control.newest_settings = self.settings.get();
-        }
+        self.control.newest_settings = self.settings.get();
         self.control.handle(now, input, &mut actions);
         if reports {
             self.store_holds();
