@@ -13,7 +13,9 @@ from support.slowness import SlowCluster
 from support.waiting import wait_until
 
 INCREMENT = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return redis.call('GET', KEYS[1])"
-LIBRARY = "#!lua name=counters\nredis.register_function('add', function(KEYS) " + INCREMENT + " end)"
+LIBRARY = f"""#!lua name=counters
+redis.register_function('add', function(KEYS) {INCREMENT} end)
+redis.register_function('take', function(KEYS) return redis.call('LPOP', KEYS[1]) end)"""
 
 
 def pipeline(client, keys, transaction):

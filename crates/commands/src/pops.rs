@@ -1,7 +1,8 @@
 //! Which calls pop: their reply is the only copy of what they have taken, so it is worth waiting for through an outage.
 //!
 //! A transaction or a script pops if one of its commands does. A transaction also pops if it reads a key and then removes from it, and
-//! a script if its text names commands that do both. The answer only decides how long a client waits, and never what a command does.
+//! a script if it names commands that do both. A function is judged by the code that it reaches, and not by its whole library.
+//! The answer only decides how long a client waits, and never what a command does.
 
 use std::collections::BTreeSet;
 
@@ -149,5 +150,42 @@ mod tests {
                 assert_eq!(call_pops(&call, &state), expected, "{call:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_function_pops_only_if_the_code_that_it_reaches_does() {
+        let library = "#!lua name=queue
+            local M, NAMES = {}, {take = 'lpop', put = 'rpush'}
+            local function call(name, key) return redis.call(name, key) end
+            local function again(keys) return keys[1] and again({}) or call(NAMES.take, 'q') end
+            function M.count(keys) return call('incr', keys[1]) end
+            function M.put(keys) M.count(keys) return call(NAMES.put, keys[1]) end
+            function M.take(keys) M.count(keys) return again(keys) end
+            redis.register_function('put', M.put)
+            redis.register_function('take', M.take)
+            redis.register_function('indirect', function(keys) return M.take(keys) end)
+            redis.register_function('inner', function() return pcall(function() redis.call('SPOP', 's') end) end)
+            redis.register_function('list', function(keys) return call('lrange', keys[1]) end)
+            redis.register_function('remove', function(keys) return call('lrem', keys[1]) end)
+            for at = 1, 2 do
+                local name = ({'rpop', 'rpush'})[at]
+                redis.register_function(name, function(keys) return call(name, keys[1]) end)
+            end";
+        let mut state = ShardState::new(1);
+        state.set_library(
+            b"queue",
+            Some(library.as_bytes().into()),
+            scripts::functions::function_names,
+        );
+        let names = [
+            "put", "take", "indirect", "inner", "list", "remove", "rpop", "rpush",
+        ];
+        let popping = names
+            .into_iter()
+            .filter(|name| call_pops(&["fcall", name, "0"], &state));
+        assert_eq!(
+            Vec::from_iter(popping),
+            ["take", "indirect", "inner", "rpop"]
+        );
     }
 }

@@ -22,6 +22,7 @@ pub(crate) mod trace;
 pub mod watch;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::Feature;
@@ -58,7 +59,7 @@ pub fn drop_compiled_scripts() {
 /// Where the text of a call's script is.
 pub(crate) enum Source<'a> {
     Text(&'a [u8]),
-    /// The argument for [`stored_text`].
+    /// The argument for [`stored_pops`].
     Stored(Vec<u8>),
 }
 
@@ -75,12 +76,21 @@ pub(crate) fn source_of<'a>(command: &Command, args: &[&'a [u8]]) -> Option<Sour
     })
 }
 
-/// The script with a digest, or the library with a function.
-pub(crate) fn stored_text<'s>(state: &'s ShardState, name: &[u8]) -> Option<&'s [u8]> {
+/// Whether a script pops, which `judge` decides by the strings in it. `None` if `state` lacks it.
+pub(crate) fn stored_pops(
+    state: &ShardState,
+    name: &[u8],
+    judge: fn(BTreeSet<&[u8]>) -> bool,
+) -> Option<bool> {
     match name.split_first()? {
-        (b'e', hex) => state.scripts.get(&digest(hex)?).map(|text| &**text),
-        (_, function) => functions::library_of(state, function),
+        (b'e', hex) => Some(judge(quoted(state.scripts.get(&digest(hex)?)?))),
+        (_, function) => functions::function_pops(state, function, judge),
     }
+}
+
+/// The parts of a text between quotes and brackets, which include its plain string literals.
+pub(crate) fn quoted(text: &[u8]) -> BTreeSet<&[u8]> {
+    text.split(|byte| b"'\"[]".contains(byte)).collect()
 }
 
 const EVAL: Spec = Spec {

@@ -1,6 +1,6 @@
 //! An interpreter that runs one script after another.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use base::{Feature, Format};
@@ -301,6 +301,11 @@ impl Interpreter {
         registered.map_err(|error| self.failure(error))?;
         let functions = self.machine.functions.iter();
         Ok(functions.map(|(function, _)| function.clone()).collect())
+    }
+
+    /// After [`Interpreter::load`]: the strings that the function at that position may use, such as the names of its commands.
+    pub fn strings_of(&self, function: usize) -> BTreeSet<&[u8]> {
+        crate::reach::strings(&self.machine.heap, self.machine.functions[function].1)
     }
 
     /// Loads a library and calls one of its functions. What that returns is on the [`Interpreter::heap`].

@@ -29,6 +29,7 @@ mod machine;
 mod number;
 mod parser;
 mod program;
+mod reach;
 mod reserve;
 mod sha1;
 mod store;

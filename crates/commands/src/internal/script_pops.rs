@@ -1,5 +1,7 @@
 //! Whether a command or a script [pops](crate::pops), and the command that asks a shard about its stored scripts.
 
+use std::collections::BTreeSet;
+
 use command::{
     Categories, Command, Flags, Handler, KeyFlags, Loads, Reply, Returns, Role, Spec, internal,
 };
@@ -41,8 +43,12 @@ pub(crate) fn pops(spec: &Spec) -> bool {
 }
 
 pub(crate) fn script_pops(text: &[u8]) -> bool {
-    let named = text.split(|byte| b"'\"[]".contains(byte));
-    let named = Vec::from_iter(named.filter_map(by_name).map(|it| &it.spec));
+    names_pop(scripts::quoted(text))
+}
+
+/// Whether the commands among these strings pop.
+fn names_pop(strings: BTreeSet<&[u8]>) -> bool {
+    let named = Vec::from_iter(strings.into_iter().filter_map(by_name).map(|it| &it.spec));
     // A lock's release compares a string and deletes it, which takes no element.
     let reads_elements = |it: &&Spec| reads(it) && !it.categories.contains(Categories::STRING);
     named.iter().any(|it| pops(it))
@@ -51,5 +57,5 @@ pub(crate) fn script_pops(text: &[u8]) -> bool {
 
 /// Whether the stored script of that name pops; `None` if `state` lacks it.
 pub fn stored_pops(state: &ShardState, name: &[u8]) -> Option<bool> {
-    scripts::stored_text(state, name).map(script_pops)
+    scripts::stored_pops(state, name, names_pop)
 }

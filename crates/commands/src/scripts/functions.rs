@@ -17,7 +17,7 @@ use command::{
     glob, help, reads, writes,
 };
 use keyspace::{Discarded, FunctionIndex, ShardState};
-use script::{FLAGS, Failure, Function, Limits, Run, sha1};
+use script::{FLAGS, Failure, Function, Interpreter, Limits, Run, sha1};
 
 use super::flags::ScriptFlags;
 use super::running::{Access, Caller, Running};
@@ -156,6 +156,8 @@ struct Loaded {
     format: Format,
     digest: [u8; 20],
     functions: Vec<Function>,
+    /// The results of [`function_pops`], by the position of the function.
+    pops: RefCell<BTreeMap<usize, bool>>,
 }
 
 thread_local! {
@@ -171,17 +173,13 @@ const NO_ROOM: Reply<'static> = Reply::refusal(
     "ERR libraries and cached scripts have reached the limit of 64 MiB; free space with FUNCTION DELETE or SCRIPT FLUSH",
 );
 
-/// The functions of a library.
-fn loaded(name: &[u8], text: &Arc<[u8]>, state: &ShardState) -> Result<Rc<Loaded>, Reply<'static>> {
-    let format = state.format();
-    let known = LOADED.with_borrow(|loaded| loaded.get(name).cloned());
-    if let Some(known) = known
-        && Arc::ptr_eq(&known.text, text)
-        && known.format == format
-    {
-        return Ok(known);
-    }
-    let digest = sha1(text);
+/// Runs the text of a library, and lets `read` look at its functions.
+fn register<T>(
+    digest: [u8; 20],
+    text: &[u8],
+    state: &ShardState,
+    read: impl FnOnce(&Interpreter, Vec<Function>) -> T,
+) -> Result<T, Failure> {
     let context = WriteContext {
         db: base::Db::default(),
         stamp: state.stamp(),
@@ -195,27 +193,46 @@ fn loaded(name: &[u8], text: &Arc<[u8]>, state: &ShardState) -> Result<Rc<Loaded
     );
     // The result is cached, so it must not depend on the settings.
     let limits = Limits {
-        format,
+        format: state.format(),
         ..SCRIPT_LIMITS
     };
-    let functions = INTERPRETER
-        .with_borrow_mut(|interpreter| interpreter.load(digest, text, limits, &mut running))
-        .map_err(|failure| match failure {
-            Failure::Syntax(why) => {
-                Reply::error(format_args!("ERR Error compiling function: {why}"))
-            }
-            Failure::Raised { text, .. } => {
-                Reply::error(format_args!("ERR Error registering functions: {text}"))
-            }
-            Failure::Time | Failure::Memory => {
-                Reply::refusal("ERR Error registering functions: ERR FUNCTION LOAD timeout")
-            }
-        })?;
+    INTERPRETER.with_borrow_mut(|interpreter| {
+        let functions = interpreter.load(digest, text, limits, &mut running)?;
+        Ok(read(interpreter, functions))
+    })
+}
+
+/// The functions of a library.
+fn loaded(name: &[u8], text: &Arc<[u8]>, state: &ShardState) -> Result<Rc<Loaded>, Reply<'static>> {
+    let format = state.format();
+    let known = LOADED.with_borrow(|loaded| loaded.get(name).cloned());
+    if let Some(known) = known
+        && Arc::ptr_eq(&known.text, text)
+        && known.format == format
+    {
+        return Ok(known);
+    }
+    let digest = sha1(text);
+    let functions =
+        register(digest, text, state, |_, functions| functions).map_err(
+            |failure| match failure {
+                Failure::Syntax(why) => {
+                    Reply::error(format_args!("ERR Error compiling function: {why}"))
+                }
+                Failure::Raised { text, .. } => {
+                    Reply::error(format_args!("ERR Error registering functions: {text}"))
+                }
+                Failure::Time | Failure::Memory => {
+                    Reply::refusal("ERR Error registering functions: ERR FUNCTION LOAD timeout")
+                }
+            },
+        )?;
     let loaded = Rc::new(Loaded {
         text: Arc::clone(text),
         format,
         digest,
         functions,
+        pops: RefCell::default(),
     });
     LOADED.with_borrow_mut(|all| {
         // Of what is gone, something may have stayed.
@@ -599,12 +616,21 @@ struct Call<'a> {
     args: &'a [&'a [u8]],
 }
 
-/// The text of the library that registers a function.
-pub(super) fn library_of<'s>(state: &'s ShardState, function: &[u8]) -> Option<&'s [u8]> {
-    let mut names = state
-        .function_index(function_names)
-        .libraries_with(function);
-    Some(&state.scripts.libraries()[names.next()?])
+/// Whether a function pops, which `judge` decides by the strings that it may use. `None` if there is no such function.
+pub(super) fn function_pops(
+    state: &ShardState,
+    function: &[u8],
+    judge: fn(BTreeSet<&[u8]>) -> bool,
+) -> Option<bool> {
+    let index = state.function_index(function_names);
+    let name = index.libraries_with(function).next()?;
+    let library = loaded(name, &state.scripts.libraries()[name], state).ok()?;
+    let at = (library.functions.iter()).position(|it| it.name.eq_ignore_ascii_case(function))?;
+    let mut known = library.pops.borrow_mut();
+    Some(*known.entry(at).or_insert_with(|| {
+        let pops = |interpreter: &Interpreter, _| judge(interpreter.strings_of(at));
+        register(library.digest, &library.text, state, pops) == Ok(true)
+    }))
 }
 
 /// The flags of the function that a call names.
