@@ -133,6 +133,8 @@ impl Sender {
     pub(super) async fn send(self, host: &impl ReadHost) {
         if self.requests.near_for.get() > 0 && self.previous.indexes.get().is_none() {
             within(host, HEDGE_AFTER, self.previous.indexes()).await;
+            // The reads that arrive while the previous readers reply can still join.
+            host.yield_now().await;
         }
         let (mut tallies, sent_at) = (self.request.tallies.take(), host.monotonic());
         self.ask(host, &mut tallies).await;
