@@ -74,8 +74,9 @@ cargo xtask COMMAND
   bench    Piccolo against Redis, Valkey and etcd, as tables for docs/benchmarks.md; needs an idle machine
              --only NAMES     subjects, separated by commas: speed, replicated, publish, lua, memory, peak,
                               latency, values, aof, mix, bullmq, keys (these together: overview), types,
-                              unions, disk, tls, restart, cluster, capacity, failover, slow, shared, regional,
-                              transfers, snapshots, backup, tiering, growth, search, vectors (only if named)
+                              unions, disk, tls, restart, cluster, reads, capacity, failover, slow, shared,
+                              regional, transfers, snapshots, backup, tiering, growth, search,
+                              vectors (only if named)
              --rounds N       rounds per comparison; the median is reported [default: 5]
              --seconds S      duration of a throughput round [default: 3]
              --keys N         number of keys [default: 1000000; memory, restart, snapshots: 5000000;
