@@ -127,6 +127,8 @@ pub struct Shard {
     answered: BTreeMap<u64, Duration>,
     /// The learner that is promoted if it answers before that time.
     promoting: Option<(ReplicaId, Duration)>,
+    /// The replica of the last membership change that this one has proposed.
+    last_changed: Option<ReplicaId>,
     /// For how long they refuse their votes, as they told.
     elections: BTreeMap<u64, Duration>,
     snapshots: snapshots::Snapshots,
@@ -251,6 +253,7 @@ impl Shard {
             routes: BTreeMap::new(),
             answered: BTreeMap::new(),
             promoting: None,
+            last_changed: None,
             elections: BTreeMap::new(),
             snapshots: snapshots::Snapshots::default(),
             unloaded: None,

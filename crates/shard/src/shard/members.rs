@@ -155,6 +155,7 @@ impl Shard {
                 }
             }
         }
+        self.last_changed = Some(change.replica());
         // What a leader refuses while it hands over is asked for again.
         self.raft
             .propose_conf_change(change.payload(), change.to_raft())
@@ -220,6 +221,10 @@ impl Shard {
         let voter = self.membership().get(to);
         if voter.is_none_or(|voter| voter.role != Role::Voter) {
             return Err(ChangeRefused::Unknown);
+        }
+        // A voter with a pending change is being removed. It would step down at once, and leave the shard to an election.
+        if self.last_changed == Some(to) && self.raft.raft.has_pending_conf() {
+            return Err(ChangeRefused::InProgress);
         }
         // It will be elected without regard to the lease, even if that takes long.
         self.offered_in = self.term();

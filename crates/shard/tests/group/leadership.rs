@@ -119,6 +119,18 @@ fn leadership_is_handed_over_without_an_election_timeout() {
 }
 
 #[test]
+fn leadership_goes_to_nobody_who_is_being_removed() {
+    let (mut world, leader) = World::led(3);
+    let replica = ReplicaId(*world.replicas.keys().find(|id| **id != leader).unwrap());
+    let shard = &mut world.replica(leader).shard;
+    let removal = shard::MemberChange::Remove { replica };
+    assert_eq!(shard.change_members(removal), Ok(()));
+    assert_eq!(shard.transfer(replica), Err(ChangeRefused::InProgress));
+    world.settle();
+    assert_eq!(world.leaders(), [leader]);
+}
+
+#[test]
 fn leadership_goes_to_nobody_who_does_not_vote() {
     let (mut world, leader) = World::led(3);
     let shard = &mut world.replica(leader).shard;
