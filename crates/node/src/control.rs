@@ -461,11 +461,7 @@ impl Control {
                 return;
             }
         };
-        let is_fellow = self.cluster.is_some_and(|cluster| {
-            self.peers
-                .get(from)
-                .is_some_and(|peer| peer.info.cluster == Some(cluster))
-        });
+        let is_fellow = self.peers.is_of_cluster(from, self.cluster);
         if self.awaits_reports() && !matches!(message, Message::NotJoined { .. }) {
             if is_fellow {
                 self.hear_waiting(from, message, actions);

@@ -253,7 +253,10 @@ impl Control {
         let waited = now.saturating_sub(*wait.since.get_or_insert(now));
         let is_awaited = |node: &NodeId| match wait.reports.get(node) {
             Some(report) => report.epoch > wait.map.epoch && waited < grace,
-            None if self.peers.is_alive(*node) => waited < CONNECTED_GRACES * grace,
+            // A member that has yet to finish its join has no data, and reports nothing.
+            None if self.peers.is_of_cluster(*node, self.cluster) => {
+                waited < CONNECTED_GRACES * grace
+            }
             None => *node != this && waited < grace,
         };
         if wait.map.nodes.keys().any(is_awaited) {

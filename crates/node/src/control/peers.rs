@@ -92,6 +92,11 @@ impl Peers {
         self.get(node).is_some()
     }
 
+    /// Whether the peer is connected, and has announced that cluster.
+    pub(super) fn is_of_cluster(&self, node: NodeId, cluster: Option<ClusterId>) -> bool {
+        cluster.is_some() && self.get(node).is_some_and(|it| it.info.cluster == cluster)
+    }
+
     /// When the peer was lost, if it is lost and remembered.
     pub(super) fn lost_at(&self, node: NodeId) -> Option<Duration> {
         self.0.get(&node)?.lost_at

@@ -103,6 +103,15 @@ fn a_member_that_is_connected_is_awaited_for_longer() {
 }
 
 #[test]
+fn a_member_that_is_still_joining_is_awaited_briefly() {
+    let (mut member, _) = sole_voter(0, false);
+    let mut info = member.control.peers.get(OTHER).unwrap().info.clone();
+    info.cluster = None;
+    member.hear(ControlInput::Greeted(info));
+    assert_eq!(wait(&mut member), Some(3));
+}
+
+#[test]
 fn a_member_is_sent_the_map_without_which_it_cannot_report() {
     let (mut member, _) = sole_voter(0, false);
     let info = member.control.peers.get(OTHER).unwrap().info.clone();
