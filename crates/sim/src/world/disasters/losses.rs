@@ -15,6 +15,7 @@ use crate::fault::Death;
 use crate::invariants::{Invariant, violated};
 use crate::network::Machine;
 use crate::plan::Disaster;
+use crate::world::Site;
 
 /// From its start until `recover` reports that it is done.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(20);
@@ -300,8 +301,10 @@ impl World {
     /// As `piccolo recover --yes`, once the survivors have noticed the loss. Returns its last answer.
     fn recover(&mut self, rng: &mut Rng) -> Checked<Value> {
         self.run_for(Duration::from_secs(3))?;
-        // A sole voter that has restarted waits as long for the lost machines.
-        self.await_within(Duration::from_millis(500), |world| {
+        // A sole voter that has restarted waits as long for the lost machines, and 2 s more if its election timeout is doubled.
+        let is_patient = |it: &Site| !it.is_gone && self.plan.patient.has(it.machine);
+        let extra = Duration::from_secs(2) * u32::from(self.sites.iter().any(is_patient));
+        self.await_within(Duration::from_millis(500) + extra, |world| {
             let is_up = world.sites.iter().any(|it| it.is_serving());
             Ok((!is_up).then(|| "no survivor serves".into()))
         })?;
