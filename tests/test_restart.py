@@ -150,7 +150,7 @@ def test_damage_elsewhere_stops_the_start_with_the_file(make_node):
     node, files = filled(make_node)
     assert len(files) > 1, files
     data = bytearray(files[0].read_bytes())
-    data[len(data) // 2] ^= 0x10
+    data[end_of_blocks(data) // 2] ^= 0x10
     files[0].write_bytes(data)
     node.spawn()
     assert node.wait() == 1
