@@ -254,8 +254,8 @@ impl Control {
         let is_awaited = |node: &NodeId| match wait.reports.get(node) {
             Some(report) => report.epoch > wait.map.epoch && waited < grace,
             // A member that has yet to finish its join has no data, and reports nothing.
-            None if self.peers.is_of_cluster(*node, self.cluster) => {
-                waited < CONNECTED_GRACES * grace
+            None if self.peers.is_alive(*node) => {
+                self.peers.is_of_cluster(*node, self.cluster) && waited < CONNECTED_GRACES * grace
             }
             None => *node != this && waited < grace,
         };

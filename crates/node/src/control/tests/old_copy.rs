@@ -103,12 +103,12 @@ fn a_member_that_is_connected_is_awaited_for_longer() {
 }
 
 #[test]
-fn a_member_that_is_still_joining_is_awaited_briefly() {
+fn a_member_that_is_still_joining_is_not_awaited() {
     let (mut member, _) = sole_voter(0, false);
     let mut info = member.control.peers.get(OTHER).unwrap().info.clone();
     info.cluster = None;
     member.hear(ControlInput::Greeted(info));
-    assert_eq!(wait(&mut member), Some(3));
+    assert_eq!(outcome(&mut member), "starts");
 }
 
 #[test]
