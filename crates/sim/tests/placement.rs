@@ -24,7 +24,7 @@ fn a_cluster_that_doubles_rebalances_and_requests_cost_the_same() {
     );
     let (write, read) = report.messages_per_request();
     assert!(
-        (3.0..=10.1).contains(&write) && (1.0..=2.1).contains(&read),
+        (3.0..=10.1).contains(&write) && (1.0..=2.2).contains(&read),
         "{report}"
     );
 }

@@ -74,7 +74,7 @@ fn a_resize_waits_for_full_disks_and_ends_once_they_are_enlarged() {
             shards: 2,
             newer: sim::fault::Machines(0),
             // The resize is accepted, and then the disks stay full.
-            disk_bytes: Some(43 << 10),
+            disk_bytes: Some(45 << 10),
             apply_allowance: None,
             apart: seconds(1),
             turmoil: (seconds(3), seconds(10)),

@@ -26,6 +26,8 @@ impl Plan {
         let mut rng = Rng::of(seed, 170);
         let mut plan = Plan {
             spares_majority: false,
+            // These pauses stand for a CPU quota, under which the clocks run.
+            stops_clocks: false,
             turmoil: (BEGIN, END),
             faults: Vec::new(),
             requests: Vec::new(),
