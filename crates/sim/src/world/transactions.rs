@@ -13,15 +13,11 @@ use crate::plan::Plan;
 use crate::process::Caller;
 use crate::scene::{Event, Scene};
 use crate::serializability::{self, Op, Outcome, Transaction};
-use crate::table::Request;
 use crate::workload::Work;
 use crate::workload::observe::Dialog;
 
 /// The timeout that the manual recommends for clients.
 const RESEND_AFTER: Duration = Duration::from_secs(5);
-/// The scripts of a pipeline run one after another, and each call across shards takes a round trip. Under contention on slow links,
-/// one can take this long.
-const SCRIPT_WITHIN: Duration = Duration::from_millis(1500);
 
 /// Work is named by its position in the plan.
 #[derive(Default)]
@@ -83,14 +79,10 @@ impl World {
     }
 
     fn send_work(&mut self, number: usize) {
-        let timeout = match &self.plan.work[number].work {
-            _ if self.plan.resends => RESEND_AFTER,
-            Work::Table(session) if self.scene.now() >= self.quiet_since() => {
-                let scripts =
-                    (session.requests.iter()).filter(|it| matches!(it, Request::Script(..)));
-                PATIENCE.max(SCRIPT_WITHIN * scripts.count() as u32)
-            }
-            _ => PATIENCE,
+        let timeout = if self.plan.resends {
+            RESEND_AFTER
+        } else {
+            PATIENCE
         };
         self.scene.after(timeout, Event::WorkTimeout(number));
         self.continue_work(number, Vec::new());
