@@ -1,5 +1,6 @@
 //! Turns snapshots and writes of a source into batches for the target; shared by `--follow` and AOFs.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -439,10 +440,9 @@ impl<'s> Replay<'s> {
         if !changed.is_empty() {
             let stop = AtomicBool::new(false);
             let link = Link::new(self.batches.target, &stop);
-            for code in Side::Target.of(link.and_then(|mut it| libraries(&mut it)))? {
-                let hash = fnv1a(code);
-                changed.retain(|_, loaded| *loaded != hash);
-            }
+            let codes = Side::Target.of(link.and_then(|mut it| libraries(&mut it)))?;
+            let present = BTreeSet::from_iter(codes.into_iter().map(fnv1a));
+            changed.retain(|_, hash| !present.contains(hash));
         }
         for name in changed.keys() {
             self.tally.refuse(CHANGED_LIBRARIES, name.as_bytes());
