@@ -268,6 +268,11 @@ impl Process {
             .filter_map(|host| Some((host.turn.shard()?, &host.keyspace)))
     }
 
+    /// Whether it has found replicas that [`Process::replicas`] lacks, because they wait for the reports of other nodes.
+    pub fn has_waiting_replicas(&self) -> bool {
+        self.opened.is_some()
+    }
+
     /// The map as this node knows it.
     pub fn map(&self) -> Option<&meta::ClusterMap> {
         self.supervisor.control().map()

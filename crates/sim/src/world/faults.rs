@@ -229,7 +229,7 @@ impl World {
         self.change_clock(machine, |clock| clock.set_rate(now, rate));
     }
 
-    fn change_clock(&mut self, machine: Machine, change: impl FnOnce(&mut MachineClock)) {
+    pub(super) fn change_clock(&mut self, machine: Machine, change: impl FnOnce(&mut MachineClock)) {
         self.note_clocks();
         let site = &mut self.sites[machine.index()];
         change(&mut site.clock);
@@ -343,6 +343,11 @@ impl World {
         let Some(node) = self.node_of(machine) else {
             return false;
         };
+        // Its shards wait only if it is the sole voter of one.
+        let process = self.sites[machine.index()].process.as_ref();
+        if process.is_some_and(crate::process::Process::has_waiting_replicas) {
+            return false;
+        }
         // Founding is not over everywhere.
         if self.sites.iter().any(|site| {
             let process = site.process.as_ref();
