@@ -225,6 +225,8 @@ features! {
         AuthenticatedJoins,
         /// A node without a replica asks the leader whether a stored script pops.
         ScriptPops,
+        /// A request can leave the confirmation of its leader to a later one, or bring its sender's term along.
+        SharedConfirmations,
     }
 }
 

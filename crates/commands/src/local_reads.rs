@@ -7,14 +7,62 @@
 use base::{Db, Timestamp};
 use command::estimate::transient::{SHORT_OF_MEMORY, limit, limit_again};
 use command::reply::NO_MEMORY;
-use command::{Categories, Command, Reply, Traits};
+use command::split::Split;
+use command::{Categories, Command, Handler, ReadContext, Reply, Traits};
 use datatypes::sort;
-use keyspace::Keyspace;
+use keyspace::{Keyspace, ShardState};
 
+use crate::cold_reads::{known_effort, try_read};
 use crate::cross;
 use crate::scripts::ENDED;
 use crate::scripts::guarded::LOGGED_RO;
 use crate::scripts::reply::TOO_LONG;
+use crate::transaction::WATCH;
+
+/// Whether it is a read of the keys that it names, and no script.
+#[inline]
+pub fn reads_named_keys(command: &Command) -> bool {
+    let spec = &command.spec;
+    matches!(command.handler, Handler::Read(_))
+        && matches!(spec.split, Split::Never | Split::ByKey(_))
+        && !spec.keys.is_empty()
+        && !cross::runs_script(spec)
+        && command.id != WATCH.id
+}
+
+/// Why a [`short_read`] has no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Declined {
+    /// It needs a value from the disk.
+    Cold,
+    /// It is long, its key is locked or has moved, or only an entry can judge its expiry.
+    NeedsShard,
+}
+
+/// Runs a read that [names its keys](reads_named_keys), if it need not wait for anything. Deducts its effort from `short_bytes`.
+///
+/// # Errors
+/// [`Declined`].
+#[inline]
+pub fn short_read<'s>(
+    state: &'s ShardState,
+    (command, args): (&Command, &[&'s [u8]]),
+    context: ReadContext,
+    short_bytes: &mut usize,
+) -> Result<Reply<'s>, Declined> {
+    let (Handler::Read(read), db) = (command.handler, context.db) else {
+        return Err(Declined::NeedsShard);
+    };
+    let effort = known_effort(command, args, state, db).ok_or(Declined::Cold)?;
+    if effort > *short_bytes
+        || cross::halts_local_read(state, command, args, false)
+        || hangs_on_clock(command, args, state, db, context.now)
+    {
+        return Err(Declined::NeedsShard);
+    }
+    *short_bytes -= effort;
+    try_read(state, (command, db, args), || read(state, args, context)).or(Err(Declined::Cold))
+}
 
 /// Whether a read at `now` would tell of a key what no stamp has said yet. `args[0]` is the name.
 #[inline]
@@ -109,7 +157,6 @@ mod tests {
 
     use command::WriteContext;
     use command::apply::apply;
-    use keyspace::ShardState;
 
     use super::*;
     use crate::table::by_name;

@@ -1,28 +1,61 @@
-//! Writes that change nothing: a pop from an absent key, and `SET NX` of a present one. A leader answers them like reads, without a
-//! log entry, so clients that poll a queue or a lock cause no syncs.
+//! Writes that change nothing: a pop from an absent key, `SET NX` of a present one, and a transaction of short reads. A leader answers
+//! them like reads, without a log entry, so clients that poll a queue or a lock cause no syncs.
 
 use base::{Db, Timestamp};
-use command::{Command, NoOp, Reply, apply};
-use keyspace::ShardState;
+use command::{Command, NoOp, ReadContext, Reply, Traits, apply};
+use keyspace::{NoTouch, ShardState};
 
-use crate::cross;
+use crate::local_reads::{is_lost, short_read};
+use crate::{cross, table};
 
-/// The reply to a write, if it would change nothing at any time from the shard's until `now`.
+/// How the reads of transactions run.
+pub struct Reading {
+    /// See [`ReadContext::now`].
+    pub now: Timestamp,
+    /// See [`ReadContext::random`].
+    pub random: u64,
+    /// They do not count as uses of their keys.
+    pub no_touch: bool,
+    /// How many more bytes they may look at and return.
+    pub short_bytes: usize,
+}
+
+/// The reply to a write, if it would change nothing at any time from the shard's until [`Reading::now`].
 pub fn reply(
     state: &ShardState,
     (command, db, args): (&Command, Db, &[&[u8]]),
-    now: Timestamp,
+    reading: &mut Reading,
 ) -> Option<Reply<'static>> {
     let no_op = (command.spec.no_op)(args)?;
     if cross::blocked(state, command, args).is_some() || apply::is_refused(state, command) {
         return None;
     }
     // Only a log entry decides that a key has expired.
-    match (no_op, state.entry(db, args[1])) {
-        (NoOp::IfAbsent(reply), None) => Some(reply()),
-        (NoOp::IfPresent(reply), Some(entry)) if entry.is_live(now) => Some(reply()),
-        _ => None,
+    let entry = || state.entry(db, args[1]);
+    match no_op {
+        NoOp::IfAbsent(reply) => entry().is_none().then(reply),
+        NoOp::IfPresent(reply) => entry()?.is_live(reading.now).then(reply),
+        NoOp::Reads => read_queued(state, args[2], reading),
     }
+}
+
+fn read_queued(
+    state: &ShardState,
+    mut queued: &[u8],
+    reading: &mut Reading,
+) -> Option<Reply<'static>> {
+    let (mut args, mut replies) = (Vec::new(), Vec::new());
+    while let Ok((command, db)) = table::decode_listed(&mut queued, &mut args) {
+        let _no_touch =
+            (reading.no_touch && !command.spec.has(Traits::TOUCHES)).then(NoTouch::begin);
+        let random = reading.random.wrapping_add(replies.len() as u64);
+        let (now, left) = (reading.now, &mut reading.short_bytes);
+        let context = ReadContext { db, now, random };
+        let reply = short_read(state, (command, &args), context, left).ok()?;
+        *left = left.checked_sub(reply.memory_bytes())?;
+        replies.push(Some(reply).filter(|it| !is_lost(it))?.into_owned());
+    }
+    Some(Reply::Array(replies))
 }
 
 #[cfg(test)]
@@ -33,6 +66,45 @@ mod tests {
 
     use super::*;
     use crate::table::by_name;
+
+    fn reading(now: u64) -> Reading {
+        Reading {
+            now: Timestamp::from_millis(now),
+            random: 1,
+            no_touch: false,
+            short_bytes: 1000,
+        }
+    }
+
+    #[test]
+    fn a_transaction_of_short_reads_needs_no_entry() {
+        let (db, stamp) = (Db::default(), Timestamp::from_millis(1000));
+        let (state, context) = (&mut ShardState::new(1), WriteContext { db, stamp, seed: 1 });
+        state.set_stamp(stamp);
+        let mut is_answered = |calls: &str, now| {
+            let mut queued = Vec::new();
+            for call in calls.split_terminator(';') {
+                let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
+                crate::log::encode(&mut queued, by_name(args[0]).unwrap().id, db, &args[1..]);
+            }
+            let (exec, args) = (&crate::transaction::EXEC, [&b"exec"[..], b"", &queued]);
+            let predicted = reply(state, (exec, db, &args), &mut reading(now));
+            let applied = apply(state, exec, &args, context).reply;
+            assert!(predicted.iter().all(|it| *it == applied), "{calls}");
+            predicted.is_some()
+        };
+        for logged in [
+            "set k v px 50;hset h f v;setrange long 2000 x;",
+            "get k;del none;",
+            "get long;",
+            "dbsize;",
+            "eval_ro return 0;",
+        ] {
+            assert!(!is_answered(logged, 1000), "{logged}");
+        }
+        assert!(is_answered("get k;hgetall h;get h;mget k none;", 1049));
+        assert!(!is_answered("hgetall h;get k;", 1051));
+    }
 
     #[test]
     fn the_reply_is_that_of_the_handler_which_changes_nothing() {
@@ -45,7 +117,7 @@ mod tests {
         let mut run = |call: &str, now| {
             let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
             let (command, version) = (by_name(args[0]).unwrap(), state.watch(db, args[1], stamp));
-            let predicted = reply(state, (command, db, &args), Timestamp::from_millis(now));
+            let predicted = reply(state, (command, db, &args), &mut reading(now));
             let applied = apply(state, command, &args, WriteContext { db, stamp, seed: 1 });
             if let Some(predicted) = &predicted {
                 assert_eq!(

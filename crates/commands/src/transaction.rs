@@ -21,8 +21,8 @@ use command::estimate::{cost, growth, transient};
 use command::reply::{LEAST_BYTES, NO_MEMORY, damaged};
 use command::spec::{Decode, runs_script};
 use command::{
-    Applied, Command, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Loads, Reach, ReadContext,
-    Reply, Returns, Spec, Traits, WriteContext, reads,
+    Applied, Command, CommandId, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Loads, NoOp,
+    Reach, ReadContext, Reply, Returns, Spec, Traits, WriteContext, reads,
 };
 use keyspace::{Discarded, Keyspace, Lookups, ShardState, Version};
 
@@ -54,6 +54,7 @@ pub static EXEC: Command = Spec {
     loads: Loads::Of(|args, state, _| Sequence::new(state, Run::Now).warm(args[2], DECODE)),
     returns: Returns::Data,
     queued: Some(DECODE),
+    no_op: |args| only_reads_keys(args).then_some(NoOp::Reads),
     ..Spec::EMPTY
 }
 .command(501, Handler::Flush(exec));
@@ -239,6 +240,24 @@ pub(crate) fn check(args: &[&[u8]]) -> Result<(), LogError> {
         table::decode_listed(&mut commands, &mut args)?;
     }
     Ok(())
+}
+
+/// Whether a transaction of these arguments watches nothing, and each of its commands reads the keys that it names.
+fn only_reads_keys(args: &[&[u8]]) -> bool {
+    let (mut commands, mut call) = (args[2], Vec::new());
+    // Most transactions begin with a write, which its id shows.
+    let is_plain = |mut next: &[u8]| {
+        let id = varint::take(&mut next)
+            .ok()
+            .and_then(|it| it.try_into().ok());
+        (id.and_then(|id| table::by_id(CommandId(id)))).is_some_and(crate::reads_named_keys)
+    };
+    while is_plain(commands) {
+        if table::decode_listed(&mut commands, &mut call).is_err() {
+            return false;
+        }
+    }
+    args[1].is_empty() && commands.is_empty() && !args[2].is_empty()
 }
 
 /// The key with which a transaction of these arguments begins, so that it can be brought nearer.

@@ -218,7 +218,11 @@ impl<'c, H> Context<'c, H> {
 impl<H> Context<'_, H> {
     /// A step before the decision. It stops waiting for a leader once the client has hung up, so that no write comes late.
     fn request(&self, command: &Command, argument: &[u8]) -> Commands {
-        let mut commands = request(command, argument);
+        self.tie(request(command, argument))
+    }
+
+    /// Ties a request to the client's connection.
+    fn tie(&self, mut commands: Commands) -> Commands {
         if let Some(client) = self.client {
             commands.set_hang_up(self.timed_out.as_ref().unwrap_or(&client.hang_up));
         }

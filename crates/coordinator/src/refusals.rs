@@ -63,7 +63,7 @@ pub const fn reply(refusal: Refusal) -> Reply<'static> {
              written. Writes are refused until there is space for a log segment; reads still work, and so do \
              deletions while their reserved space lasts; PICCOLO STATUS shows which disks are full",
         ),
-        Refusal::NotLeader { .. } => {
+        Refusal::NotLeader { .. } | Refusal::OtherTerm => {
             text("TRYAGAIN the shard's leader changed; nothing was done; try again")
         }
         Refusal::Unreachable => text(
@@ -107,6 +107,7 @@ pub(crate) const fn is_certain(refusal: Refusal) -> bool {
         | Refusal::DiskFull
         | Refusal::Busy
         | Refusal::ScriptBusy
+        | Refusal::OtherTerm
         | Refusal::Unreachable => true,
         Refusal::Uncertain => false,
     }
@@ -134,13 +135,14 @@ mod tests {
     use super::*;
     use crate::format1::reply_to_parts;
 
-    const ALL: [Refusal; 6] = [
+    const ALL: [Refusal; 7] = [
         Refusal::NotLeader { leader: None },
         Refusal::DiskFull,
         Refusal::Busy,
         Refusal::ScriptBusy,
         Refusal::Unreachable,
         Refusal::Uncertain,
+        Refusal::OtherTerm,
     ];
 
     fn word(reply: &Reply<'_>) -> String {

@@ -5,19 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use base::layout::OrZero;
-use base::{Db, NodeId, Timestamp};
+use base::{Db, NodeId};
 use bytes::Bytes;
 use commands::blocking::{Wait, may_serve};
 use commands::cross::commit::{RUN, SEAL};
 use commands::cross::{EXPECT, GUARD, protocol};
 use commands::log::{LogError, decode};
 use commands::messages::{PUBLISH, QUEUED, RELAY};
+use commands::no_op::Reading;
 use commands::watch::{ASK, Question};
 use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth, returned};
-use keyspace::{Keyspace, ShardState, tier};
+use keyspace::{Keyspace, Lookups, ShardState, tier};
 use thiserror::Error;
 
-use crate::Priority;
+use crate::{Confirmation, Priority};
 
 /// Tells a request from others; the driver chooses it and finds the waiting session by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -74,9 +75,11 @@ pub enum Refusal {
     /// The leader went away after it had taken the request: it may have taken effect, may do so later, or
     /// never.
     Uncertain,
+    /// The leader is not in the term that the request [is to confirm](Confirmation::Of). It had no effect.
+    OtherTerm,
 }
 
-// Kind 0 stands for replies in the outcome of a forwarded request. Kind 6 needs format 3.
+// Kind 0 stands for replies in the outcome of a forwarded request. Kind 6 needs format 3, and kind 7 format 5.
 base::tagged!(Refusal, "outcome", {
     1 => NotLeader { leader: OrZero },
     2 => DiskFull,
@@ -84,6 +87,7 @@ base::tagged!(Refusal, "outcome", {
     4 => Unreachable,
     5 => Uncertain,
     6 => ScriptBusy,
+    7 => OtherTerm,
 });
 
 /// Whether a client has closed its connection; shared between the connection and its requests on the same node.
@@ -160,6 +164,8 @@ const AT_ONCE: u8 = 4;
 const TRIAL: u8 = 5;
 /// In encoded commands, this byte comes before [`Commands::confirmed`].
 const KEPT: u8 = 6;
+/// In encoded commands, this byte comes before a [`Confirmation`].
+const CONFIRMATION: u8 = 7;
 
 /// A run of commands.
 ///
@@ -199,6 +205,8 @@ pub struct Fields {
     pub(crate) stale: bool,
     /// See [`Commands::keep_replies`].
     pub(crate) confirmed: Option<u64>,
+    /// How the leader is confirmed for them.
+    pub confirmation: Confirmation,
     hang_up: Option<HangUp>,
     pub(crate) caller: Caller,
     /// Present while a replica fetches values for a request that only reads.
@@ -221,6 +229,7 @@ impl Fields {
         no_touch: false,
         stale: false,
         confirmed: None,
+        confirmation: Confirmation::Own,
         hang_up: None,
         cold: None,
         caller: Caller {
@@ -466,16 +475,23 @@ impl Commands {
     }
 
     /// Their replies, if all are [no-ops](commands::no_op) in that state.
-    pub fn no_op_replies(&self, state: &ShardState, now: Timestamp) -> Option<Vec<Reply<'static>>> {
+    pub fn no_op_replies(
+        &self,
+        state: &ShardState,
+        reading: &mut Reading,
+    ) -> Option<Vec<Reply<'static>>> {
+        let before = Lookups::of_thread();
+        reading.no_touch = self.no_touch;
         let (mut writes, mut args, mut replies) = (&self.writes[..], Vec::new(), Vec::new());
         while self.may_be_no_ops()
             && let Ok((command, db)) = decode(&mut writes, &mut args)
         {
             replies.push(match command.id == GUARD.id {
                 true => Reply::Ok,
-                false => commands::no_op::reply(state, (command, db, &args), now)?,
+                false => commands::no_op::reply(state, (command, db, &args), reading)?,
             });
         }
+        (state.metrics).note_lookups(Lookups::of_thread().since(before));
         self.may_be_no_ops().then_some(replies)
     }
 
@@ -676,7 +692,7 @@ impl Commands {
     }
 
     /// The same for format 2. A 4 follows if a blocking command must not block, a 5 for a trial, and a 6 with
-    /// [`Commands::confirmed`] as 8 bytes if there is one. If the caller wants to learn anything, there follow a 3, [`Caller::tracks`] as a byte, and
+    /// [`Commands::confirmed`] as 8 bytes if there is one. A 7 precedes any [`Confirmation`] but the default. If the caller wants to learn anything, there follow a 3, [`Caller::tracks`] as a byte, and
     /// [`Caller::marks_writes`] or 0 as 8 bytes.
     pub fn encode_with_caller(&self, out: &mut Vec<u8>) {
         let caller = &self.caller;
@@ -694,6 +710,10 @@ impl Commands {
         if let Some(confirmed) = self.confirmed {
             out.push(KEPT);
             out.extend(confirmed.to_le_bytes());
+        }
+        if let Some(bytes) = self.confirmation.encode() {
+            out.push(CONFIRMATION);
+            out.extend(bytes);
         }
         if observer.is_some() || caller.marks_writes.is_some() {
             out.extend([CALLER, observer.is_some().into()]);
@@ -724,12 +744,20 @@ impl Commands {
         let writes = take_part(&mut bytes)?;
         let reads = take_part(&mut bytes)?;
         let mut caller = Caller::default();
-        let at = bytes.iter().position(|it| matches!(*it, KEPT | CALLER));
+        let at = bytes
+            .iter()
+            .position(|it| matches!(*it, KEPT | CONFIRMATION | CALLER));
         let (mut bytes, mut tail) = bytes.split_at(at.unwrap_or(bytes.len()));
         let mut confirmed = None;
         if let [KEPT, rest @ ..] = tail {
             let (id, rest) = rest.split_first_chunk().ok_or(CommandsError::Order)?;
             (confirmed, tail) = (Some(u64::from_le_bytes(*id)), rest);
+        }
+        let mut confirmation = Confirmation::Own;
+        if let [CONFIRMATION, rest @ ..] = tail {
+            let (bytes, rest) = rest.split_first_chunk().ok_or(CommandsError::Order)?;
+            confirmation = Confirmation::decode(*bytes).ok_or(CommandsError::Order)?;
+            tail = rest;
         }
         if !tail.is_empty() {
             let Ok([CALLER, tracks, id @ ..]) = <[u8; 10]>::try_from(tail) else {
@@ -789,6 +817,7 @@ impl Commands {
             no_touch: bytes.contains(&2),
             stale: false,
             confirmed,
+            confirmation,
             hang_up: None,
             cold: None,
             caller,
@@ -869,6 +898,7 @@ impl Commands {
         (it.pops, it.no_touch) = (None, false);
         it.stale = false;
         it.confirmed = None;
+        it.confirmation = Confirmation::Own;
         it.hang_up = None;
         it.cold = None;
         it.caller = Caller::default();
@@ -923,11 +953,13 @@ mod tests {
             for marks_writes in [None, Some(4 << 56)] {
                 commands.caller.marks_writes = marks_writes;
                 commands.keep_replies(waits.then_some(0x0306));
+                commands.confirmation = marks_writes.map_or(Confirmation::Later, Confirmation::Of);
                 let mut bytes = Vec::new();
                 commands.encode_with_caller(&mut bytes);
                 let decoded = Commands::decode(&bytes).unwrap();
                 assert_eq!(decoded.waits(), waits);
                 assert_eq!(decoded.confirmed, commands.confirmed);
+                assert_eq!(decoded.confirmation, commands.confirmation);
                 assert_eq!(decoded.caller.marks_writes, marks_writes);
             }
         }

@@ -1,7 +1,9 @@
 //! The round trips between nodes that a pipeline takes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use base::{ShardId, SlotMap};
 use commands::cross::runs_script;
 use commands::{Flags, Reply};
 use sim::network::Machine;
@@ -58,6 +60,29 @@ fn a_read_takes_one_round_trip_through_any_of_three_nodes() {
             let counts = machines.map(|it| most(cluster, &[it], &repeated(count, calls)));
             assert_eq!(counts, [1; 3], "{count} of {calls} on {shards} shards");
         }
+    }
+}
+
+/// The steps of a script across shards take no round of their own, so the end of the transaction must confirm their leader.
+#[test]
+fn a_deposed_leader_answers_no_script_from_its_old_state() {
+    let keys = Vec::from_iter((0..8).map(|at| format!("k{at}")));
+    let is_of_shard_0 = |key: &&String| SlotMap::even(2).owner_of_key(key.as_bytes()) == ShardId(0);
+    let (own, all) = (keys.iter().find(is_of_shard_0).unwrap(), keys.join(" "));
+    for call in ["eval_ro", "eval"] {
+        let cluster = &mut Cluster::new(3, 2).unwrap();
+        let [old, other] = [true, false].map(|lead| cluster.machines(lead)[0]);
+        let script = format!("{call} return~redis.call('get',KEYS[1]) 9 {own} {all};");
+        let ask = |cluster: &mut Cluster, machine, calls: &str| {
+            let (_, mut replies) = cluster.send(machine, &repeated(1, calls)).unwrap();
+            replies.remove(0)
+        };
+        ask(cluster, old, &format!("set {own} old;"));
+        assert_eq!(ask(cluster, old, &script), Reply::Bulk(b"old".into()));
+        cluster.freeze(old, Duration::from_secs(8));
+        assert!((0..3).any(|_| ask(cluster, other, &format!("set {own} new;")) == Reply::Ok));
+        let reply = ask(cluster, old, &script);
+        assert!(reply.is_error(), "{call}: {reply:?}");
     }
 }
 
@@ -240,7 +265,7 @@ fn a_write_without_effect_takes_no_commit() {
     for calls in ["lpop q;", "set lock b nx px 100;", "zpopmin z;spop s 2;"] {
         let counts =
             [true, false].map(|lead| most(cluster, &cluster.machines(lead), &repeated(1, calls)));
-        assert_eq!(counts, [0, 1], "{calls}");
+        assert_eq!(counts, [1, 1], "{calls}");
     }
 }
 

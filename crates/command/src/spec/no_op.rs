@@ -9,12 +9,14 @@ const TTL_MAX: i64 = 1 << 40;
 /// A function, so that a [`NoOp`] needs no drop: every write asks for one.
 type Answer = fn() -> Reply<'static>;
 
-/// When a call changes nothing, and its reply then. Its key is the first argument.
+/// When a call changes nothing, and its reply then.
 pub enum NoOp {
-    /// The key is absent.
+    /// The key in the first argument is absent.
     IfAbsent(Answer),
-    /// The key is present, with any type.
+    /// That key is present, with any type.
     IfPresent(Answer),
+    /// It is a transaction that only reads.
+    Reads,
 }
 
 impl NoOp {

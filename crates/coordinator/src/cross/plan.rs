@@ -4,6 +4,7 @@ mod bulk;
 mod import;
 mod steps;
 mod stretch;
+mod terms;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,7 +15,7 @@ use commands::cross::{self, Halt, SOURCE, STRETCH, Work};
 use commands::libraries::ADVANCE;
 use commands::split::Gather;
 use commands::{Command, Flags, Reply, Role, Traits, by_name, transaction};
-use shard::Refusal;
+use shard::{Confirmation, Refusal};
 
 pub(super) use self::bulk::only_shard;
 pub(super) use self::import::import_reply;
@@ -58,7 +59,10 @@ pub(super) enum Failure {
 impl From<Refusal> for Failure {
     /// For requests before the decision.
     fn from(refusal: Refusal) -> Failure {
-        Failure::Refused(refusals::without_effect(refusal))
+        match refusal {
+            Refusal::OtherTerm => Failure::Again,
+            refusal => Failure::Refused(refusals::without_effect(refusal)),
+        }
     }
 }
 
@@ -104,6 +108,10 @@ pub(super) struct Plan {
     chain: Chain,
     /// No command before this position is tried in bulk.
     bulk_from: usize,
+    /// [`Confirmation::Later`] if the commit confirms the steps.
+    pub(super) confirmation_of_steps: Confirmation,
+    /// The terms of the leaders that have answered steps unconfirmed.
+    unconfirmed: BTreeMap<ShardId, u64>,
 }
 
 impl Plan {
@@ -376,7 +384,7 @@ impl Plan {
             let requests = shards
                 .iter()
                 .map(|shard| (*shard, self.step(context, *shard, |_| {})));
-            for (shard, outcome) in send_all(context.host, requests.collect()).await {
+            for (shard, outcome) in self.take_steps(context.host, requests.collect()).await {
                 let progress = self.note(outcome?)?;
                 self.time = self.time.or(fixes_time.then_some(progress.time));
                 let Ok(Reply::Array(replies)) = progress.outcome else {
@@ -418,7 +426,7 @@ impl Plan {
     }
 }
 
-fn has<H>(context: &Context<'_, H>, feature: Feature) -> bool {
+pub(super) fn has<H>(context: &Context<'_, H>, feature: Feature) -> bool {
     context.client().format.is_some_and(|it| it.has(feature))
 }
 

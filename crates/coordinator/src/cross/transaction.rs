@@ -17,9 +17,9 @@ use commands::cross::{self, Halt, Outcome, Work};
 use commands::transaction::{self, EXEC};
 use commands::{Reply, ScriptEvent};
 use keyspace::{Claim, Mode, TransactionId};
-use shard::Refusal;
+use shard::{Commands, Confirmation, Refusal};
 
-use super::plan::{Failure, Plan};
+use super::plan::{Failure, Plan, has};
 use super::{Call, Context, ask_all, send_all};
 use crate::{Event, Host, libraries, refusals};
 
@@ -224,8 +224,7 @@ impl<'t> Transaction<'t> {
     }
 
     fn all_vote<H>(&self, context: &Context<'_, H>) -> bool {
-        let format = context.client().format;
-        !self.has_older_shard && format.is_some_and(|it| it.has(Feature::BatchCommit))
+        !self.has_older_shard && has(context, Feature::BatchCommit)
     }
 
     /// `body` is called once the attempt has its locks.
@@ -305,6 +304,9 @@ impl<'t> Transaction<'t> {
         }
         let mut plan = Plan::new(id.nonce, self.watched, &context.slots, locked_at);
         plan.hold(context.host, *id, &self.holding);
+        if has(context, Feature::SharedConfirmations) {
+            plan.confirmation_of_steps = Confirmation::Later;
+        }
         let (body, start) = (body(), context.host.monotonic());
         if self.is_shared && body.calls.is_empty() {
             return Err(Failure::Again);
@@ -340,8 +342,11 @@ impl<'t> Transaction<'t> {
         if plan.has_writes() {
             body.trace(context.host, *id);
         }
+        let is_valid = only_reads && plan.is_valid() && self.watched.is_empty();
+        let gets_proposal = |shard: &ShardId| !is_valid && plan.work.contains_key(shard);
+        plan.confirm_unless(context, gets_proposal).await?;
         let voted = match only_reads {
-            true if plan.is_valid() && self.watched.is_empty() => Ok(()),
+            true if is_valid => Ok(()),
             true => self.vote(context, &VALIDATE, *id, &mut plan).await,
             false if plan.work.len() > 1 && self.all_vote(context) => {
                 match !plan.has_writes() && self.holds_all(&plan) {
@@ -504,13 +509,14 @@ impl<'t> Transaction<'t> {
         Failure::Conflict
     }
 
-    fn proposal(
+    /// A request of that command with the [`Proposal`] for a shard.
+    fn proposal<H>(
         &self,
-        id: TransactionId,
+        context: &Context<'_, H>,
+        (command, id): (&commands::Command, TransactionId),
         plan: &Plan,
-        shard: ShardId,
-        others: &[ShardId],
-    ) -> Result<Vec<u8>, Failure> {
+        (shard, others): (ShardId, &[ShardId]),
+    ) -> Result<Commands, Failure> {
         let work: &Work = &plan.work[&shard];
         if work.size_bytes() > KEYS_MAX && work.claim().key_count() > KEYS_MAX {
             return Err(Failure::Error(TOO_MANY_KEYS));
@@ -525,7 +531,9 @@ impl<'t> Transaction<'t> {
         };
         let mut proposal = Proposal::encode(terms, others, work);
         proposal.extend(cross::belief(&plan.slots, shard));
-        Ok(proposal)
+        let mut request = context.request(command, &proposal);
+        plan.confirm_by(shard, &mut request);
+        Ok(request)
     }
 
     /// Sends [`VALIDATE`] to all participants, or [`PREPARE`] to all but the home.
@@ -543,8 +551,8 @@ impl<'t> Transaction<'t> {
             .keys()
             .filter(|shard| !prepares || **shard != id.home)
         {
-            let proposal = self.proposal(id, plan, *shard, &[])?;
-            requests.push((*shard, context.request(command, &proposal)));
+            let request = self.proposal(context, (command, id), plan, (*shard, &[]))?;
+            requests.push((*shard, request));
         }
         let mut result = Ok(());
         for (shard, vote) in ask_all(context.host, command, requests).await {
@@ -595,6 +603,6 @@ fn failure_of_vote<H>(context: &Context<'_, H>, refusal: Refusal) -> Failure {
             Failure::Refused(Refusal::Unreachable)
         }
         Refusal::Uncertain => Failure::Conflict,
-        refusal => Failure::Refused(refusal),
+        refusal => refusal.into(),
     }
 }

@@ -13,14 +13,12 @@
 use std::ops::{Deref, Range};
 
 use base::{Db, ShardId, SlotMap, Timestamp};
-use commands::cold_reads::{known_effort, try_read};
-use commands::cross::{halts_local_read, runs_script};
-use commands::split::{self, Gather, Part, Route, Split};
-use commands::{Command, Handler, ReadContext, Reply, SHORT_BYTES, hangs_on_clock};
+use commands::split::{self, Gather, Part, Route};
+use commands::{Command, Declined, ReadContext, Reply, SHORT_BYTES, reads_named_keys, short_read};
 use keyspace::{Keyspace, Located, Lookups, ShardState, Sought, Version};
 
 use super::prefetch::Prefetch;
-use super::read_index::{ReadHost, ReadIndex, ReadIndexes, Source, execute, needs_leader};
+use super::read_index::{ReadHost, ReadIndex, ReadIndexes, Source, needs_leader};
 use crate::host::join;
 use crate::round::no_touch;
 use crate::{Freshness, Host, Replicas, View};
@@ -80,13 +78,7 @@ impl<'b> Calls<'b> {
         while !bytes.is_empty() {
             let start = args.len();
             let (command, db) = commands::log::decode_logged(&mut bytes, &mut args).ok()?;
-            let spec = &command.spec;
-            let is_plain = matches!(command.handler, Handler::Read(_))
-                && matches!(spec.split, Split::Never | Split::ByKey(_))
-                && !spec.keys.is_empty()
-                && !runs_script(spec)
-                && command.id != commands::transaction::WATCH.id;
-            is_plain.then_some(())?;
+            reads_named_keys(command).then_some(())?;
             calls.push((command, db, start..args.len()));
         }
         Some(Calls { calls, args })
@@ -371,7 +363,7 @@ impl LocalReads {
             versions: &self.versions,
             no_touch: reads.no_touch,
             has_missed,
-            effort: 0,
+            short_bytes: SHORT_BYTES,
             reply_room: match views.len() {
                 1 => REPLY_BYTES,
                 _ => SHORT_BYTES,
@@ -450,7 +442,8 @@ struct Reader<'r> {
     no_touch: bool,
     /// The last read has met a cold value.
     has_missed: &'r mut bool,
-    effort: usize,
+    /// How many bytes may still be looked at.
+    short_bytes: usize,
     /// How many bytes of replies may still be copied.
     reply_room: usize,
 }
@@ -478,21 +471,11 @@ impl Reader<'_> {
         let Call { command, db, args } = call;
         let _no_touch = no_touch(self.no_touch, command);
         let now = now.max(keyspace.stamp());
-        let effort = known_effort(command, args, keyspace, db);
-        *self.has_missed = effort.is_none();
-        let spent = self.effort.saturating_add(effort?);
-        if spent > SHORT_BYTES
-            || halts_local_read(keyspace, command, args, false)
-            || hangs_on_clock(command, args, keyspace, db, now)
-        {
-            return None;
-        }
-        let read = || execute(keyspace, command, args, ReadContext { db, now, random });
-        let reply = try_read(keyspace, (command, db, args), read);
-        *self.has_missed = reply.is_err();
-        let reply = reply.ok()??;
+        let context = ReadContext { db, now, random };
+        let reply = short_read(keyspace, (command, args), context, &mut self.short_bytes);
+        *self.has_missed = matches!(reply, Err(Declined::Cold));
+        let reply = reply.ok()?;
         self.reply_room = self.reply_room.checked_sub(reply.size_bytes())?;
-        self.effort = spent;
         Some(reply.into_owned())
     }
 }

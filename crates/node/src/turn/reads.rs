@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use shard::{Job, Priority, Request, Shard};
+use commands::no_op::Reading;
+use shard::{Confirmation, Job, Priority, Refusal, Request, Shard};
 
 use super::routes::answered;
 use super::{Outputs, Outside, Turn, Worker};
@@ -26,9 +27,14 @@ impl Turn {
             None => (self.guests.sender_term(request.ticket))
                 .is_some_and(|(node, term)| shard.is_confirmed_by(node, term)),
         };
-        let (confirmed, others) = requests
-            .extract_if(.., |request| is_read(request))
-            .partition(|request| shard.is_leader() && is_confirmed(request));
+        let (mut confirmed, mut others) = (Vec::new(), Vec::new());
+        for mut request in requests.extract_if(.., |request| is_read(request)) {
+            let is_confirmed = shard.is_leader() && is_confirmed(&request);
+            match shard.defer_confirmation(&mut request.commands, is_confirmed) || is_confirmed {
+                true => confirmed.push(request),
+                false => others.push(request),
+            }
+        }
         shard.read_confirmed(confirmed);
         shard.read(others, &mut self.effects);
     }
@@ -40,25 +46,49 @@ impl Turn {
         requests: &mut Vec<Request>,
         outside: &mut impl Outside,
     ) {
-        let now = outside.now().wall;
+        let Some(shard) = &mut self.shard else { return };
+        let (now, random) = (outside.now(), outside.draw());
+        if now.monotonic >= shard.lease_until() && !shard.shows_all() {
+            return;
+        }
         let replies: Vec<_> = outside.read_keyspace(|state| {
-            let (all, now) = (requests.iter(), now.max(state.stamp()));
-            all.map(|it| it.commands.no_op_replies(state, now))
+            let mut reading = Reading {
+                now: now.wall.max(state.stamp()),
+                random,
+                no_touch: false,
+                short_bytes: self.config.short_read_bytes,
+            };
+            (requests.iter())
+                .map(|it| it.commands.no_op_replies(state, &mut reading))
                 .collect()
         });
-        let is_leased = |shard: &Shard| outside.now().monotonic < shard.lease_until();
-        let is_leased = self.shard.as_ref().is_some_and(is_leased);
-        let Some(shard) = self.shard.as_mut().filter(|it| is_leased || it.shows_all()) else {
-            return;
-        };
+        let is_leased = outside.now().monotonic < shard.lease_until();
         let mut is_answered = replies.iter().map(Option::is_some);
         let done = Vec::from_iter(requests.extract_if(.., |_| is_answered.next() == Some(true)));
         for (request, replies) in done.into_iter().zip(replies.into_iter().flatten()) {
-            match is_leased {
+            let is_confirmed = match (
+                request.commands.confirmation,
+                self.guests.origin(request.ticket),
+            ) {
+                (Confirmation::SenderIn(term), Some(from)) => {
+                    shard.is_confirmed_by(from.node, term)
+                }
+                _ => false,
+            };
+            match is_leased || is_confirmed {
                 true => self.effects.responses.push(answered(request, Ok(replies))),
                 false => shard.answer_when_confirmed(request, replies),
             }
         }
+    }
+
+    /// Refuses the requests that are to confirm another term than this leader's.
+    #[inline(never)]
+    pub(super) fn refuse_other_terms(&mut self, requests: &mut Vec<Request>) {
+        let Some(shard) = &self.shard else { return };
+        let is_other = |request: &mut Request| matches!(request.commands.confirmation, Confirmation::Of(term) if term != shard.term());
+        let refused = requests.extract_if(.., is_other).collect();
+        Shard::refuse(refused, Refusal::OtherTerm, &mut self.effects);
     }
 
     /// Answers the reads that may be answered.

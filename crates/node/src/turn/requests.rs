@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shard::{Priority, Refusal, Request, Shard};
+use shard::{Confirmation, Priority, Refusal, Request, Shard};
 
 use super::guests::is_guest;
 use super::outside::TurnClock;
@@ -106,8 +106,23 @@ impl Turn {
         out: &mut Outputs,
     ) {
         if self.must_wait(clock, outside) {
+            if !self.leads() {
+                // The successor is not elected yet. Only the routes drop the requests of clients that hang up meanwhile.
+                let is_own = |it: &mut Request| !is_guest(it.ticket) && !self.waits.has(it.ticket);
+                let mut own = requests.extract_if(.., is_own).collect();
+                self.pass_to_leader(&mut own, clock, outside, out);
+            }
             self.refuse_excess(requests, out);
             return;
+        }
+        let is_special = |Request { commands, .. }: &Request| {
+            commands.waits()
+                || commands.may_be_no_ops()
+                || commands.confirmation != Confirmation::Own
+        };
+        let has_special = requests.iter().any(is_special) && self.leads();
+        if has_special {
+            self.refuse_other_terms(requests);
         }
         if self.scripts.holds_writes && self.shard.is_some() {
             self.begin_reads(requests, |it| !Turn::is_held_by_script(it));
@@ -117,17 +132,14 @@ impl Turn {
             self.held = None;
         }
         self.refuse_late(requests);
-        if self.leads() && requests.iter().any(|request| request.commands.waits()) {
+        if has_special && requests.iter().any(|request| request.commands.waits()) {
             self.queue_waits(requests, outside, out);
-            if requests.is_empty() {
-                return;
-            }
         }
-        if self.leads() && requests.iter().any(|it| it.commands.may_be_no_ops()) {
+        if has_special && requests.iter().any(|it| it.commands.may_be_no_ops()) {
             self.answer_no_ops(requests, outside);
-            if requests.is_empty() {
-                return;
-            }
+        }
+        if has_special && requests.is_empty() {
+            return;
         }
         match &mut self.shard {
             Some(shard) if shard.holds_writes() => {
@@ -221,22 +233,31 @@ impl Turn {
                     &mut self.effects,
                 );
             }
-            _ => {
-                let now = clock.now(outside).monotonic;
-                for request in requests.drain(..) {
-                    if is_guest(request.ticket) || self.waits.has(request.ticket) {
-                        let leader = self.routes.leader();
-                        let refusal = Refusal::NotLeader { leader };
-                        self.effects.responses.push(refused(request, refusal));
-                    } else if let Some(shard) = &mut self.shard
-                        && shard.may_read_stale(&request)
-                    {
-                        shard.read_stale(request, clock.now(outside).wall);
-                    } else {
-                        self.routes
-                            .add(request, now, self.limit_bytes, &mut out.responses);
-                    }
-                }
+            _ => self.pass_to_leader(requests, clock, outside, out),
+        }
+    }
+
+    /// Takes requests while the replica here does not lead.
+    fn pass_to_leader(
+        &mut self,
+        requests: &mut Vec<Request>,
+        clock: &mut TurnClock,
+        outside: &mut impl Outside,
+        out: &mut Outputs,
+    ) {
+        let now = clock.now(outside).monotonic;
+        for request in requests.drain(..) {
+            if is_guest(request.ticket) || self.waits.has(request.ticket) {
+                let leader = self.routes.leader();
+                let refusal = Refusal::NotLeader { leader };
+                self.effects.responses.push(refused(request, refusal));
+            } else if let Some(shard) = &mut self.shard
+                && shard.may_read_stale(&request)
+            {
+                shard.read_stale(request, clock.now(outside).wall);
+            } else {
+                self.routes
+                    .add(request, now, self.limit_bytes, &mut out.responses);
             }
         }
     }

@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use base::{Feature, Format, NodeId, ShardId};
 use commands::{Reply, ScriptObserver};
-use shard::{Commands, Refusal, Request, Response, Ticket};
+use shard::{Commands, Confirmation, Refusal, Request, Response, Ticket};
 
 use self::inquiries::Asking;
 pub(super) use self::parked::Leaving;
@@ -660,6 +660,10 @@ impl Routes {
             self.outstanding.keys().next(),
         );
         commands.keep_replies(reported.map(|_| *oldest.unwrap_or(&id)));
+        if commands.may_be_no_ops() && self.format.has(Feature::SharedConfirmations) {
+            let sender = followed.map(|(term, _)| Confirmation::SenderIn(term));
+            commands.confirmation = sender.unwrap_or_default();
+        }
         let own_term = followed.filter(|_| !writes).map(|(term, _)| term);
         let until = last_term.or(own_term).unwrap_or(u64::MAX);
         outbox.put_forward(to, kind, self.shard, id, until, |out| {

@@ -269,6 +269,7 @@ fn refusals_and_news_of_blocked_commands_keep_their_bytes() {
         Refusal::Unreachable,
         Refusal::Uncertain,
         Refusal::ScriptBusy,
+        Refusal::OtherTerm,
     ];
     let encode = |outcome: Outcome| written(|out| outcome::encode(&outcome, out));
     check("refusals", refusals.map(Err).map(encode), |bytes| {

@@ -8,11 +8,12 @@ use commands::cross::Outcome;
 use keyspace::ShardState;
 
 use super::{Shard, is_sole_voter};
+use crate::Confirmation;
 use crate::apply::{effort, hang_on_clock, read_all};
 use crate::effects::Effects;
 use crate::job::{LongReads, LongReadsDone};
 use crate::reads::{Attempted, attempt};
-use crate::request::{Refusal, Request, Response};
+use crate::request::{Commands, Refusal, Request, Response};
 
 /// How long a leader holds a wait for locks before it reports that the wait is not over.
 const PARKED: Duration = Duration::from_millis(500);
@@ -27,7 +28,20 @@ impl Shard {
         }
     }
 
-    /// Takes reads for which a majority has confirmed this leader since they arrived.
+    /// Lets a read do without a round of heartbeats, if a [later request](Confirmation::Later) can confirm it. Returns whether it does.
+    pub fn defer_confirmation(&self, commands: &mut Commands, is_confirmed: bool) -> bool {
+        let (Confirmation::Later | Confirmation::Owed(_)) = commands.confirmation else {
+            return false;
+        };
+        let defers = !is_confirmed && self.shows_all() && self.now >= self.lease_until();
+        commands.confirmation = match defers {
+            true => Confirmation::Owed(self.term()),
+            false => Confirmation::Later,
+        };
+        defers
+    }
+
+    /// Takes reads for which a majority has confirmed this leader since they arrived, or [will](Shard::defer_confirmation).
     pub fn read_confirmed(&mut self, requests: Vec<Request>) {
         if !requests.is_empty() {
             self.reads.confirm(self.visible_index(), requests);
@@ -361,7 +375,7 @@ fn answered(mut request: Request, replies: Vec<Reply<'static>>) -> Response {
             [reply @ Reply::Error(_)] if *reply == commands::transient::SHORT_OF_MEMORY => {
                 Err(Refusal::Busy)
             }
-            _ => Ok(replies),
+            _ => Ok(request.commands.confirmation.mark(replies)),
         },
         commands: request.commands,
     }

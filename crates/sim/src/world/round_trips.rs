@@ -47,6 +47,19 @@ impl Cluster {
         sites.map(|site| site.machine).collect()
     }
 
+    /// Cuts a machine off for good, and pauses it together with its clocks for that time.
+    pub fn freeze(&mut self, machine: Machine, lasts: Duration) {
+        let (now, world) = (self.0.scene.now(), &mut self.0);
+        for other in world.sites.iter().map(|site| site.machine) {
+            if other != machine {
+                world.scene.network.block(machine, other);
+                world.scene.network.block(other, machine);
+            }
+        }
+        world.pause(machine, lasts);
+        world.change_clock(machine, |clock| clock.stop(now, lasts));
+    }
+
     /// Has each client repeat its command for so many round trips, with a pause of so many after each reply. Returns the round trips
     /// of each client's calls; the last may be unanswered.
     ///

@@ -11,7 +11,7 @@ use commands::split::{self, Route};
 use super::steps::is_on_keys;
 use super::{Failure, Plan, failure_of_step, has};
 use crate::Host;
-use crate::cross::{Call, Context, send_all};
+use crate::cross::{Call, Context};
 
 /// Fewer commands take their own steps.
 const CALLS_MIN: usize = 4;
@@ -93,7 +93,7 @@ impl Plan {
             (*shard, step)
         });
         let mut finished = BTreeMap::new();
-        for (shard, outcome) in send_all(context.host, requests.collect()).await {
+        for (shard, outcome) in self.take_steps(context.host, requests.collect()).await {
             match outcome? {
                 Reply::Array(each) => finished.insert(shard, each.into_iter()),
                 reply => return Err(failure_of_step(reply)),

@@ -19,7 +19,7 @@ use shard::Refusal;
 
 use super::{Failure, NOSCRIPT, Plan, TOO_LARGE, failure_of_step, has};
 use crate::Host;
-use crate::cross::{Call, Context, send, send_all};
+use crate::cross::{Call, Context};
 use crate::refusals::text;
 
 /// In format 2, how often one command may move on to another shard. The same holds for a client that may be gone.
@@ -173,7 +173,8 @@ impl Plan {
                         step.call = cursor.calls[0].bytes;
                         (step.record, step.script) = (&cursor.record, &cursor.script);
                     });
-                    self.note(send(context.host, shard, step).await?)?
+                    let reply = self.take_step(context.host, shard, step).await?;
+                    self.note(reply)?
                 }
             };
             self.time = Some(progress.time);
@@ -242,7 +243,7 @@ impl Plan {
                     }
                 }
             });
-            match send(context.host, shard, step).await? {
+            match self.take_step(context.host, shard, step).await? {
                 Reply::Null if kept.token != 0 => kept = Kept::default(),
                 reply => break reply,
             }
@@ -283,7 +284,8 @@ impl Plan {
             (step.mode, step.call) = (Mode::RunAhead(guesses, &burst.forecast), &calls);
             (step.record, step.script) = (&cursor.record, &cursor.script);
         });
-        self.note(send(context.host, shard, step).await?)
+        let reply = self.take_step(context.host, shard, step).await?;
+        self.note(reply)
     }
 
     /// Has all shards run the calls that a step has guessed. `None` ends the burst.
@@ -327,7 +329,7 @@ impl Plan {
             (*shard, step)
         });
         let mut failure = None;
-        for (shard, outcome) in send_all(context.host, requests.collect()).await {
+        for (shard, outcome) in self.take_steps(context.host, requests.collect()).await {
             match outcome {
                 Ok(reply @ Reply::Array(_)) => {
                     let results = self.note(reply)?.record;
@@ -370,7 +372,7 @@ impl Plan {
                 });
                 (shard, step)
             });
-        let outcomes = send_all(context.host, requests.collect()).await;
+        let outcomes = self.take_steps(context.host, requests.collect()).await;
         match outcomes.iter().any(|(_, outcome)| *outcome == Ok(KILLED)) {
             true => Err(Failure::Error(KILLED)),
             false => Ok(()),

@@ -10,7 +10,7 @@ use commands::{Reply, cross};
 use super::steps::GUESSES;
 use super::{Failure, Plan};
 use crate::Host;
-use crate::cross::{Call, Context, send};
+use crate::cross::{Call, Context};
 
 /// A stretch ends if it takes more rounds than these and two for each finished command, which would be faster by themselves.
 const FREE_ROUNDS: usize = 6;
@@ -35,7 +35,8 @@ impl Plan {
                 (step.record, step.script) = (&record, &scripts);
                 step.position += replies.len() as u32;
             });
-            let mut progress = self.note(send(context.host, shard, step).await?)?;
+            let reply = self.take_step(context.host, shard, step).await?;
+            let mut progress = self.note(reply)?;
             self.time = Some(progress.time);
             let stop = progress
                 .outcome

@@ -26,12 +26,8 @@ impl Transaction<'_> {
             .copied()
             .filter(|shard| *shard != id.home)
             .collect();
-        let of_client = |mut commands: shard::Commands| {
-            commands.set_caller(&context.client().caller);
-            commands
-        };
-        let decide =
-            of_client(context.request(&DECIDE, &self.proposal(id, plan, id.home, &others)?));
+        let mut decide = self.proposal(context, (&DECIDE, id), plan, (id.home, &others))?;
+        decide.set_caller(&context.client().caller);
         let time = match send(context.host, id.home, decide).await {
             Err(Refusal::Uncertain) => self.inquire(context, id, &others, plan).await?,
             outcome => {

@@ -31,7 +31,7 @@ impl Transaction<'_> {
         plan.time.get_or_insert(plan.until);
         let mut requests = Vec::new();
         for shard in plan.work.keys() {
-            let mut request = context.request(&DECIDE, &self.proposal(id, plan, *shard, &[])?);
+            let mut request = self.proposal(context, (&DECIDE, id), plan, (*shard, &[]))?;
             request.set_caller(&context.client().caller);
             requests.push((*shard, request));
         }

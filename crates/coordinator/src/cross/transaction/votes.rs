@@ -156,9 +156,9 @@ impl Transaction<'_> {
         await_silent(context, shards.iter().copied()).await?;
         let (mut requests, mut bytes) = (Vec::new(), 0);
         for shard in &shards {
-            let proposal = self.proposal(id, plan, *shard, &shards)?;
-            bytes += proposal.len();
-            requests.push((*shard, context.request(&PREPARE, &proposal)));
+            let request = self.proposal(context, (&PREPARE, id), plan, (*shard, &shards))?;
+            bytes += request.size_bytes();
+            requests.push((*shard, request));
         }
         let (votes, mut result) = self.ask_or_release(context, id, requests, bytes).await;
         let mut held = std::mem::take(&mut self.holding);

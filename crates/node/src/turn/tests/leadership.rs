@@ -1,9 +1,9 @@
 //! What happens to requests while leadership moves.
 
 use commands::Reply;
-use shard::Refusal;
+use shard::{HangUp, Refusal};
 
-use super::world::{ELECTION, HEARTBEAT, PATIENCE, World, node_id, replica_id};
+use super::world::{ELECTION, HEARTBEAT, PATIENCE, World, commands_of, node_id, replica_id};
 use crate::Order;
 
 #[test]
@@ -74,6 +74,27 @@ fn a_hand_over_that_fails_only_delays() {
     world.swallowed.clear();
     world.until("an answer", |world| world.answer(write).is_some());
     assert_eq!(world.replies(write), [Reply::ONE]);
+}
+
+#[test]
+fn a_write_that_waits_for_the_successor_ends_with_its_client() {
+    let (mut world, leader) = World::led(3, 3);
+    let wanted = world.follower();
+    // The successor begins its election, and gets no vote.
+    world.order(leader, Order::Lead(replica_id(wanted)));
+    world.turn(leader);
+    world.deliver();
+    world.swallowed.extend((0..3).map(|from| (from, wanted)));
+    world.settle();
+    assert!(world.leaders().is_empty());
+    let (mut commands, hang_up) = (commands_of(&[&["incr", "n"]]), HangUp::default());
+    commands.set_hang_up(&hang_up);
+    let write = world.submit(leader, commands);
+    world.pass(HEARTBEAT);
+    hang_up.set();
+    world.swallowed.clear();
+    world.until("an answer", |world| world.answer(write).is_some());
+    assert_eq!(world.refusal(write), Refusal::Unreachable);
 }
 
 #[test]
