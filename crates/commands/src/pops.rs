@@ -167,6 +167,8 @@ mod tests {
             redis.register_function('inner', function() return pcall(function() redis.call('SPOP', 's') end) end)
             redis.register_function('list', function(keys) return call('lrange', keys[1]) end)
             redis.register_function('remove', function(keys) return call('lrem', keys[1]) end)
+            local ENDS = {left = 'lpop', right = 'rpop'}
+            redis.register_function('chosen', function(keys, args) return call(ENDS[args[1]], keys[1]) end)
             for at = 1, 2 do
                 local name = ({'rpop', 'rpush'})[at]
                 redis.register_function(name, function(keys) return call(name, keys[1]) end)
@@ -178,14 +180,14 @@ mod tests {
             scripts::functions::function_names,
         );
         let names = [
-            "put", "take", "indirect", "inner", "list", "remove", "rpop", "rpush",
+            "put", "take", "indirect", "inner", "list", "remove", "rpop", "rpush", "chosen",
         ];
         let popping = names
             .into_iter()
             .filter(|name| call_pops(&["fcall", name, "0"], &state));
         assert_eq!(
             Vec::from_iter(popping),
-            ["take", "indirect", "inner", "rpop"]
+            ["take", "indirect", "inner", "rpop", "chosen"]
         );
     }
 }
