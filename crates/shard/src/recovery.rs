@@ -221,8 +221,7 @@ impl Recovery {
     /// The log is read to its end. For a sole voter, tells what is to be durable before it starts.
     ///
     /// It leads at once, with nobody to ask, in the term after the last one on its disk. Were that lost in a crash, it would lead in the same
-    /// term again, with other entries than those that its learners may have by then. So the term is one that no start before
-    /// has led in.
+    /// term again. So each start takes a new term, if the disk has room for that.
     ///
     /// # Errors
     /// [`RecoveryError::Gap`] or [`RecoveryError::Short`] when entries are gone.

@@ -475,7 +475,11 @@ impl Shard {
             let mut ready = self.raft.ready();
             effects.must_sync |= self.must_sync(&ready);
             let recorded_before = effects.records.len();
-            self.outgoing.extend(ready.take_messages());
+            // A sole voter leads before its term is durable. After a crash it could lead in the same term again, with other entries.
+            let is_early = |it: &mut Message| self.persisted == Mark(0) && !it.entries.is_empty();
+            let mut messages = ready.take_messages();
+            let mut held = Vec::from_iter(messages.extract_if(.., is_early));
+            self.outgoing.extend(messages);
             let installs = !ready.snapshot().is_empty();
             if installs {
                 self.restore(effects);
@@ -512,7 +516,7 @@ impl Shard {
             for state in ready.take_read_states() {
                 self.round_answered(&state);
             }
-            let held = ready.take_persisted_messages();
+            held.extend(ready.take_persisted_messages());
             self.queue_persisted(ready.take_committed_entries());
             let number = ready.number();
             self.raft.advance_append_async(ready);

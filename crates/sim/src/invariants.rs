@@ -313,6 +313,10 @@ impl Witness {
         }
         let key = key_of(shard);
         self.identities.seen(key, home)?;
+        if shard.is_leader() {
+            // Its last entry is the first of its new term.
+            self.matching.forget_lost(key, shard.last_index() - 1);
+        }
         let log = self.logs.entry(key).or_default();
         log.entries.split_off(&(shard.last_index() + 1));
         // A cut tail may have hidden older entries that it contradicted: what the replica has counts.

@@ -185,7 +185,7 @@ pub fn recover<D: Disk>(
 
     let maxmemory = fit.finish(&mut replicas)?;
     match wal.append([terms.as_slice()]) {
-        // What learners could make of it matters less than that a node starts whose disk is full.
+        // A node must start on a full disk. Its replicas send no entries until a record of theirs is durable.
         Err(WalError::NoRoom { .. }) => {}
         appended => drop(appended?),
     }

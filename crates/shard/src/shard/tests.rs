@@ -49,6 +49,26 @@ fn a_new_term_reads_nothing_before_its_first_entry_is_applied() {
 }
 
 #[test]
+fn a_sole_voter_sends_no_entries_before_its_term_is_durable() {
+    let members = [(1, Role::Voter), (2, Role::Learner)].map(|(id, role)| Member {
+        replica: ReplicaId(id),
+        node: NodeId(id),
+        role,
+    });
+    let (config, log) = (
+        sole_leader().config,
+        LogStore::new(1, 1, Membership::new(members)),
+    );
+    let mut shard = Shard::start(config, log, 1, Timestamp::ZERO, None, Duration::ZERO);
+    let mut effects = Effects::default();
+    shard.advance(&mut effects);
+    assert!(shard.is_leader() && effects.messages.is_empty());
+    shard.persisted(effects.mark.take().expect("the term is to be written"));
+    shard.advance(&mut effects);
+    assert!(!effects.messages.is_empty());
+}
+
+#[test]
 fn a_leader_that_is_removed_leads_no_more() {
     let mut shard = sole_leader();
     let mut keyspace = ShardState::new(0);

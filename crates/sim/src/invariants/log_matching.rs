@@ -18,6 +18,8 @@ struct Known {
     payload: u64,
     /// Unknown where the entry before stands in a snapshot.
     before: Option<u64>,
+    /// The replica that has had it, while there is only one.
+    only_at: Option<ReplicaKey>,
 }
 
 impl LogMatching {
@@ -34,7 +36,12 @@ impl LogMatching {
         let known = self
             .entries
             .entry((key.shard, index, term))
-            .or_insert(Known { payload, before });
+            .or_insert(Known {
+                payload,
+                before,
+                only_at: Some(key),
+            });
+        known.only_at.take_if(|it| *it != key);
         let differs_before = known.before.is_some() && before.is_some() && known.before != before;
         if known.payload != payload || differs_before {
             let what = if differs_before { "before it" } else { "in it" };
@@ -49,6 +56,11 @@ impl LogMatching {
         }
         known.before = known.before.or(before);
         Ok(())
+    }
+
+    /// A sole voter starts with a log that ends at that index. Later entries that no other replica has had are gone without a trace.
+    pub(super) fn forget_lost(&mut self, key: ReplicaKey, last_index: u64) {
+        (self.entries).retain(|(_, index, _), it| *index <= last_index || it.only_at != Some(key));
     }
 }
 
