@@ -22,6 +22,9 @@ const MESSAGE_BYTES: usize = 48;
 const ENTRY_BYTES: usize = 30;
 /// More than the payload of a release takes.
 const RELEASE_BYTES: usize = 80;
+/// The space for requests is measured in such steps, up to the size of the largest.
+const ROOM_STEP_BYTES: usize = 256;
+const REQUEST_BYTES_MAX: usize = 8 << 10;
 
 /// What a shard cannot do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +51,8 @@ struct Period {
 #[derive(Debug, Default)]
 pub(super) struct Shortages {
     periods: Vec<Period>,
+    /// By size, when a leader last lacked the space for a request, although its log was not full.
+    too_large: BTreeMap<usize, Duration>,
     /// How long resizes have waited for full disks.
     pub(super) resize_waited: Duration,
 }
@@ -72,6 +77,10 @@ impl Shortages {
 
     /// Whether these commands, sent to that machine, need a shard that could not serve them at `called` or later.
     pub(super) fn excuse(&self, machine: Machine, called: Duration, commands: &[Words]) -> bool {
+        let size: usize = commands.iter().flatten().map(|word| word.len() + 1).sum();
+        if (self.too_large.range(..size + ROOM_STEP_BYTES)).any(|(_, last)| *last >= called) {
+            return true;
+        }
         // Even a transaction that only reads takes locks after a conflict.
         let is_atomic = commands.iter().any(|words| words[0] == b"exec");
         commands.iter().any(|words| {
@@ -126,7 +135,20 @@ impl World {
     /// Records the present shortages. Call it after every event.
     pub(super) fn note_shortages(&mut self) {
         let now = self.scene.now();
-        if now < self.plan.turmoil.1 || !self.sites.iter().any(|site| self.is_full(site)) {
+        if now < self.plan.turmoil.1 {
+            return;
+        }
+        for process in self.sites.iter().filter_map(|site| site.process.as_ref()) {
+            let lacks = |bytes: &usize| !process.log_has_room(*bytes, Priority::Data);
+            if lacks(&REQUEST_BYTES_MAX)
+                && !process.log_is_full()
+                && process.replicas().any(|(it, _)| it.is_leader())
+            {
+                let mut sizes = (ROOM_STEP_BYTES..=REQUEST_BYTES_MAX).step_by(ROOM_STEP_BYTES);
+                (self.shortages.too_large).extend(sizes.find(lacks).map(|bytes| (bytes, now)));
+            }
+        }
+        if !self.sites.iter().any(|site| self.is_full(site)) {
             return;
         }
         let newest = self.newest_replicas();
