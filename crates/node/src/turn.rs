@@ -437,7 +437,7 @@ impl Turn {
             self.share_hot_keys(outside, out);
             self.log_end = (self.shard.as_ref()).and_then(|shard| log_end(shard, outside));
         }
-        if self.routes.has_waiting() && self.leads() {
+        if self.routes.has_waiting() && self.takes_routed(&mut clock, outside) {
             self.routes
                 .drop_abandoned(clock.now(outside).monotonic, &mut out.responses);
             self.routes.give_to_replica(&mut inputs.requests);
@@ -549,7 +549,7 @@ impl Turn {
         outside: &mut impl Outside,
         out: &mut Outputs,
     ) -> bool {
-        if self.routes.has_waiting() && self.leads() {
+        if self.routes.has_waiting() && self.takes_routed(clock, outside) {
             return true;
         }
         if requests.is_empty() || self.must_wait(clock, outside) || self.holds(requests) {

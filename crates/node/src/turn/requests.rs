@@ -55,17 +55,31 @@ impl Turn {
             && requests.iter().all(|request| request.commands.has_writes())
     }
 
+    /// Whether requests wait for the outcome of a hand-over.
+    #[inline]
+    fn awaits_successor(&mut self, clock: &mut TurnClock, outside: &mut impl Outside) -> bool {
+        self.hand_over.is_under_way()
+            && (self.shard.as_mut())
+                .is_some_and(|it| (self.hand_over).holds_requests(it, clock.now(outside).monotonic))
+    }
+
+    /// Whether the replica here takes the requests that wait for a leader.
+    pub(super) fn takes_routed(
+        &mut self,
+        clock: &mut TurnClock,
+        outside: &mut impl Outside,
+    ) -> bool {
+        self.leads() && !self.awaits_successor(clock, outside)
+    }
+
     /// Whether requests cannot be dealt with now, though later.
     pub(super) fn must_wait(&mut self, clock: &mut TurnClock, outside: &mut impl Outside) -> bool {
+        if self.awaits_successor(clock, outside) {
+            return true;
+        }
         let Some(shard) = &mut self.shard else {
             return false;
         };
-        if self.hand_over.is_under_way() {
-            let now = clock.now(outside).monotonic;
-            if self.hand_over.holds_requests(shard, now) {
-                return true;
-            }
-        }
         shard.is_leader()
             && (shard.is_applying()
                 || shard.has_trial()
@@ -106,9 +120,12 @@ impl Turn {
         out: &mut Outputs,
     ) {
         if self.must_wait(clock, outside) {
-            if !self.leads() {
-                // The successor is not elected yet. Only the routes drop the requests of clients that hang up meanwhile.
-                let is_own = |it: &mut Request| !is_guest(it.ticket) && !self.waits.has(it.ticket);
+            if self.hand_over.is_under_way() {
+                // The routes drop the writes of clients that hang up before there is a successor.
+                let is_own = |it: &mut Request| {
+                    let is_blocking = it.commands.waits() || self.waits.has(it.ticket);
+                    it.commands.has_writes() && !is_guest(it.ticket) && !is_blocking
+                };
                 let mut own = requests.extract_if(.., is_own).collect();
                 self.pass_to_leader(&mut own, clock, outside, out);
             }
@@ -237,7 +254,7 @@ impl Turn {
         }
     }
 
-    /// Takes requests while the replica here does not lead.
+    /// Takes requests while the replica here does not lead, or is handing over.
     fn pass_to_leader(
         &mut self,
         requests: &mut Vec<Request>,

@@ -1,7 +1,7 @@
 //! What happens to requests while leadership moves.
 
 use commands::Reply;
-use shard::{HangUp, Refusal};
+use shard::{Confirmation, HangUp, Refusal};
 
 use super::world::{ELECTION, HEARTBEAT, PATIENCE, World, commands_of, node_id, replica_id};
 use crate::Order;
@@ -95,6 +95,48 @@ fn a_write_that_waits_for_the_successor_ends_with_its_client() {
     world.swallowed.clear();
     world.until("an answer", |world| world.answer(write).is_some());
     assert_eq!(world.refusal(write), Refusal::Unreachable);
+}
+
+#[test]
+fn a_write_that_waits_for_a_failing_hand_over_ends_with_its_client() {
+    let (mut world, leader) = World::led(3, 3);
+    let wanted = world.follower();
+    world.swallowed.insert((leader, wanted));
+    world.order(leader, Order::Lead(replica_id(wanted)));
+    let (mut commands, hang_up) = (commands_of(&[&["incr", "n"]]), HangUp::default());
+    commands.set_hang_up(&hang_up);
+    let write = world.submit(leader, commands);
+    world.pass(HEARTBEAT);
+    hang_up.set();
+    world.until("an answer", |world| world.answer(write).is_some());
+    assert_eq!(world.refusal(write), Refusal::Unreachable);
+}
+
+#[test]
+fn a_leader_takes_a_request_only_in_the_term_that_it_is_to_confirm() {
+    let (mut world, leader) = World::led(3, 3);
+    let submit = |world: &mut World, at, call: &[&str], confirmation| {
+        let mut commands = commands_of(&[call]);
+        commands.confirmation = confirmation;
+        world.submit(at, commands)
+    };
+    let read = submit(&mut world, leader, &["get", "n"], Confirmation::Later);
+    // No message has been delivered.
+    world.turn(leader);
+    let term = Confirmation::Of(Confirmation::owed_for(world.replies(read)).unwrap());
+    let write = submit(&mut world, leader, &["incr", "n"], term);
+    world.settle();
+    assert_eq!(world.replies(write), [Reply::ONE]);
+    world.order(leader, Order::HandOver);
+    world.settle();
+    for at in 0..3 {
+        for call in [["incr", "n"], ["get", "n"]] {
+            let late = submit(&mut world, at, &call, term);
+            world.settle();
+            assert_eq!(world.refusal(late), Refusal::OtherTerm);
+        }
+    }
+    assert_eq!(world.number(leader, "n"), 1);
 }
 
 #[test]
