@@ -2,8 +2,8 @@
 //! them like reads, without a log entry, so clients that poll a queue or a lock cause no syncs.
 
 use base::{Db, Timestamp};
-use command::{Command, NoOp, ReadContext, Reply, Traits, apply};
-use keyspace::{NoTouch, ShardState};
+use command::{Command, NoOp, ReadContext, Reply, apply};
+use keyspace::ShardState;
 
 use crate::local_reads::{is_lost, short_read};
 use crate::{cross, table};
@@ -14,8 +14,6 @@ pub struct Reading {
     pub now: Timestamp,
     /// See [`ReadContext::random`].
     pub random: u64,
-    /// They do not count as uses of their keys.
-    pub no_touch: bool,
     /// How many more bytes they may look at and return.
     pub short_bytes: usize,
 }
@@ -46,8 +44,6 @@ fn read_queued(
 ) -> Option<Reply<'static>> {
     let (mut args, mut replies) = (Vec::new(), Vec::new());
     while let Ok((command, db)) = table::decode_listed(&mut queued, &mut args) {
-        let _no_touch =
-            (reading.no_touch && !command.spec.has(Traits::TOUCHES)).then(NoTouch::begin);
         let random = reading.random.wrapping_add(replies.len() as u64);
         let (now, left) = (reading.now, &mut reading.short_bytes);
         let context = ReadContext { db, now, random };
@@ -71,8 +67,7 @@ mod tests {
         Reading {
             now: Timestamp::from_millis(now),
             random: 1,
-            no_touch: false,
-            short_bytes: 1000,
+            short_bytes: 100_000,
         }
     }
 
@@ -94,7 +89,7 @@ mod tests {
             predicted.is_some()
         };
         for logged in [
-            "set k v px 50;hset h f v;setrange long 2000 x;",
+            "set k v px 50;hset h f v;setrange long 200000 x;",
             "get k;del none;",
             "get long;",
             "dbsize;",

@@ -14,7 +14,7 @@ pub enum Confirmation {
     /// The leader may answer this read unconfirmed. Then its term precedes the replies, and they count only after a later request
     /// [of that term](Confirmation::Of) has been answered.
     Later,
-    /// The leader does so, in this term.
+    /// The leader of this term answers such a read unconfirmed.
     Owed(u64),
     /// Only a leader of this term takes the request.
     Of(u64),

@@ -45,6 +45,7 @@ pub struct Response {
     pub ticket: Ticket,
     /// One reply for each command, in order, or why none of them was taken. A request of reads has fewer replies once they have
     /// grown over [`Response::LIMIT_BYTES`]. Before format 3, so has one with writes, all of which took effect even so.
+    /// A term precedes [unconfirmed](Confirmation::Later) replies.
     pub outcome: Result<Vec<Reply<'static>>, Refusal>,
     /// The request's commands, so that those that halted can be sent elsewhere, and their memory can be used again. They are
     /// emptied after any refusal but [`Refusal::NotLeader`] and [`Refusal::DiskFull`].
@@ -481,7 +482,6 @@ impl Commands {
         reading: &mut Reading,
     ) -> Option<Vec<Reply<'static>>> {
         let before = Lookups::of_thread();
-        reading.no_touch = self.no_touch;
         let (mut writes, mut args, mut replies) = (&self.writes[..], Vec::new(), Vec::new());
         while self.may_be_no_ops()
             && let Ok((command, db)) = decode(&mut writes, &mut args)

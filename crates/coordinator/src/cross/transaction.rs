@@ -321,7 +321,7 @@ impl<'t> Transaction<'t> {
                 claim.add(None, mode.unwrap_or(Mode::Shared));
             }
         }
-        built?;
+        plan.confirm_failure(context, built).await?;
         // Its votes take long too, and waiting for them is cheaper than speculating again.
         if plan.is_long() {
             let allowance = ALLOWANCE_MAX.min(context.host.monotonic().saturating_sub(start));
@@ -331,7 +331,8 @@ impl<'t> Transaction<'t> {
         let only_reads = !plan.has_writes() && locked_at.is_none();
         // Speculation has fixed the time, so all commands need their keys validated for it.
         if only_reads || plan.time.is_some() {
-            plan.evaluate(context).await?;
+            let evaluated = plan.evaluate(context).await;
+            plan.confirm_failure(context, evaluated).await?;
         }
         for shard in self.claims.keys() {
             plan.work.entry(*shard).or_default();

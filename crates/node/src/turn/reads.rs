@@ -55,7 +55,6 @@ impl Turn {
             let mut reading = Reading {
                 now: now.wall.max(state.stamp()),
                 random,
-                no_touch: false,
                 short_bytes: self.config.short_read_bytes,
             };
             (requests.iter())

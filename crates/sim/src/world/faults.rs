@@ -229,7 +229,11 @@ impl World {
         self.change_clock(machine, |clock| clock.set_rate(now, rate));
     }
 
-    pub(super) fn change_clock(&mut self, machine: Machine, change: impl FnOnce(&mut MachineClock)) {
+    pub(super) fn change_clock(
+        &mut self,
+        machine: Machine,
+        change: impl FnOnce(&mut MachineClock),
+    ) {
         self.note_clocks();
         let site = &mut self.sites[machine.index()];
         change(&mut site.clock);

@@ -4,6 +4,7 @@
 
 use base::ShardId;
 use commands::Reply;
+use commands::transient::is_lost;
 use shard::{Commands, Confirmation, Refusal};
 
 use super::{Failure, Plan};
@@ -69,8 +70,24 @@ impl Plan {
             context.host.submit(*shard, request)
         });
         for response in join_all(each).await {
-            response.outcome?;
+            match response.outcome {
+                // No other leader could take it.
+                Err(Refusal::NotLeader { .. }) => return Err(Failure::Again),
+                outcome => outcome?,
+            };
         }
         Ok(())
+    }
+
+    /// Confirms all steps if they have failed for the size of the data, which a later leader may have changed.
+    pub(in crate::cross) async fn confirm_failure<H: Host>(
+        &self,
+        context: &Context<'_, H>,
+        outcome: Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if matches!(&outcome, Err(Failure::Error(error)) if is_lost(error)) {
+            self.confirm_unless(context, |_| false).await?;
+        }
+        outcome
     }
 }
