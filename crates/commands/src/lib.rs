@@ -84,7 +84,7 @@ pub use datatypes::geo::with_one_destination;
 pub use datatypes::keys::{DB_OUT_OF_RANGE, keysizes, memory};
 pub use datatypes::vector_sets::sweep;
 pub use internal::{eviction, libraries, resize, settings};
-pub use local_reads::{Declined, hangs_on_clock, reads_named_keys, short_read};
+pub use local_reads::{Declined, hangs_on_clock, short_read};
 pub use script::redis_version;
 pub use scripts::attempt::{SuspendedScript, attempt_script};
 pub use scripts::guarded::{guard_of, logged as logged_script, unlogged as unlogged_script};

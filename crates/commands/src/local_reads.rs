@@ -7,7 +7,6 @@
 use base::{Db, Timestamp};
 use command::estimate::transient::{SHORT_OF_MEMORY, limit, limit_again};
 use command::reply::NO_MEMORY;
-use command::split::Split;
 use command::{Categories, Command, Handler, ReadContext, Reply, Traits};
 use datatypes::sort;
 use keyspace::{Keyspace, ShardState};
@@ -17,18 +16,6 @@ use crate::cross;
 use crate::scripts::ENDED;
 use crate::scripts::guarded::LOGGED_RO;
 use crate::scripts::reply::TOO_LONG;
-use crate::transaction::WATCH;
-
-/// Whether it is a read of the keys that it names, and no script.
-#[inline]
-pub fn reads_named_keys(command: &Command) -> bool {
-    let spec = &command.spec;
-    matches!(command.handler, Handler::Read(_))
-        && matches!(spec.split, Split::Never | Split::ByKey(_))
-        && !spec.keys.is_empty()
-        && !cross::runs_script(spec)
-        && command.id != WATCH.id
-}
 
 /// Why a [`short_read`] has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +26,7 @@ pub enum Declined {
     NeedsShard,
 }
 
-/// Runs a read that [names its keys](reads_named_keys), if it need not wait for anything. Deducts its effort from `short_bytes`.
+/// Runs a read that [names its keys](crate::transaction::reads_named_keys), if it need not wait for anything. Deducts its effort from `short_bytes`.
 ///
 /// # Errors
 /// [`Declined`].

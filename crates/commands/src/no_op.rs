@@ -5,8 +5,9 @@ use base::{Db, Timestamp};
 use command::{Command, NoOp, ReadContext, Reply, apply};
 use keyspace::ShardState;
 
+use crate::cross;
 use crate::local_reads::{is_lost, short_read};
-use crate::{cross, table};
+use crate::table;
 
 /// How the reads of transactions run.
 pub struct Reading {

@@ -20,6 +20,7 @@ use command::codec::LogError;
 use command::estimate::{cost, growth, transient};
 use command::reply::{LEAST_BYTES, NO_MEMORY, damaged};
 use command::spec::{Decode, runs_script};
+use command::split::Split;
 use command::{
     Applied, Command, CommandId, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Loads, NoOp,
     Reach, ReadContext, Reply, Returns, Spec, Traits, WriteContext, reads,
@@ -242,6 +243,17 @@ pub(crate) fn check(args: &[&[u8]]) -> Result<(), LogError> {
     Ok(())
 }
 
+/// Whether it is a read of the keys that it names, and no script.
+#[inline]
+pub fn reads_named_keys(command: &Command) -> bool {
+    let spec = &command.spec;
+    matches!(command.handler, Handler::Read(_))
+        && matches!(spec.split, Split::Never | Split::ByKey(_))
+        && !spec.keys.is_empty()
+        && !runs_script(spec)
+        && command.id != WATCH.id
+}
+
 /// Whether a transaction of these arguments watches nothing, and each of its commands reads the keys that it names.
 fn only_reads_keys(args: &[&[u8]]) -> bool {
     let (mut commands, mut call) = (args[2], Vec::new());
@@ -250,7 +262,7 @@ fn only_reads_keys(args: &[&[u8]]) -> bool {
         let id = varint::take(&mut next)
             .ok()
             .and_then(|it| it.try_into().ok());
-        (id.and_then(|id| table::by_id(CommandId(id)))).is_some_and(crate::reads_named_keys)
+        (id.and_then(|id| table::by_id(CommandId(id)))).is_some_and(reads_named_keys)
     };
     while is_plain(commands) {
         if table::decode_listed(&mut commands, &mut call).is_err() {

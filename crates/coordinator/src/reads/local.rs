@@ -14,7 +14,8 @@ use std::ops::{Deref, Range};
 
 use base::{Db, ShardId, SlotMap, Timestamp};
 use commands::split::{self, Gather, Part, Route};
-use commands::{Command, Declined, ReadContext, Reply, SHORT_BYTES, reads_named_keys, short_read};
+use commands::transaction::reads_named_keys;
+use commands::{Command, Declined, ReadContext, Reply, SHORT_BYTES, short_read};
 use keyspace::{Keyspace, Located, Lookups, ShardState, Sought, Version};
 
 use super::prefetch::Prefetch;
