@@ -248,7 +248,12 @@ impl Keyspace {
         discarded._databases.append(&mut self.leftovers);
         for db in self.dbs().collect::<DbSet>().iter() {
             if self.is_emptied(db) {
-                discarded._databases.push(self.databases.take(db));
+                let mut emptied = self.databases.take(db);
+                // Without these notes, the indexes would take it for a flush.
+                if let Some(changed) = emptied.changed.take() {
+                    self.databases[db].changed = Some(changed);
+                }
+                discarded._databases.push(emptied);
             }
         }
         discarded

@@ -171,6 +171,19 @@ fn a_flush_or_a_swap_has_it_built_again() {
 }
 
 #[test]
+fn an_index_outlasts_the_tables_of_an_emptied_database() {
+    let mut state = indexed();
+    tag(&mut state, "d:1", "a");
+    settle(&mut state);
+    assert!(state.remove(DB, b"d:1"));
+    drop(state.take_leftovers());
+    assert!(!state.has_leftovers());
+    tag(&mut state, "d:2", "a");
+    follow_in_transaction(&mut state);
+    assert_eq!(found(&state, "a"), "d:2");
+}
+
+#[test]
 fn keys_that_are_left_for_later_are_a_gap() {
     let mut state = indexed();
     (0..3).for_each(|it| tag(&mut state, &format!("d:{it}"), "a"));
