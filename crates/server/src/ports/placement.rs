@@ -103,8 +103,8 @@ struct Policy {
 
 /// A core that is this busy is short of time.
 const BUSY: f64 = 0.8;
-/// With less spare time than this, another thread gains less than it costs: each thread's reads need their own confirmations.
-const SPARE: f64 = 0.5;
+/// With less spare time than this, another thread would only get in the way of whoever has it.
+const SPARE: f64 = 0.3;
 /// So many looks in a row must say so; the system counts idle time coarsely.
 const SHORT_LOOKS: u32 = 3;
 /// Half of the cores are enough when they would be no busier than this.
