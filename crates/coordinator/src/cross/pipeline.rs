@@ -718,9 +718,13 @@ fn joint(scopes: &[Scope]) -> usize {
     scopes.iter().take_while(joins).count()
 }
 
-/// The number of commands up to the last write. The reads after it can run again, whatever became of them.
+/// The number of commands up to the last write. The reads after it can run again, whatever became of them, and so can a transaction of reads.
 fn written(calls: &[Call<'_>]) -> usize {
-    calls.iter().rposition(is_write).map_or(0, |last| last + 1)
+    let writes = |call: &Call<'_>| match call.command.id == EXEC.id {
+        true => Call::all(call.args[2]).any(|queued| is_write(&queued)),
+        false => is_write(call),
+    };
+    calls.iter().rposition(writes).map_or(0, |last| last + 1)
 }
 
 fn is_lost_read((reply, call): (&Reply<'_>, &Call<'_>)) -> bool {
@@ -739,4 +743,26 @@ fn is_write(call: &Call<'_>) -> bool {
 /// Whether a `READONLY` connection can get the reply from local replicas, without a transaction.
 fn is_local_read(call: &Call<'_>, slots: &SlotMap) -> bool {
     !is_write(call) && each::route_of_parts(call, slots).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transaction_of_reads_can_run_again() {
+        let encode = |calls: &[(&Command, &[&[u8]])]| {
+            let mut bytes = Vec::new();
+            for (command, args) in calls {
+                commands::log::encode(&mut bytes, command.id, Db::default(), args);
+            }
+            bytes
+        };
+        let [get, incr] = [&b"get"[..], b"incr"].map(|name| commands::by_name(name).unwrap());
+        for (queued, count) in [(get, 1), (incr, 2)] {
+            let queued = encode(&[(get, &[b"a"]), (queued, &[b"b"])]);
+            let bytes = encode(&[(incr, &[b"a"]), (&EXEC, &[b"", &queued])]);
+            assert_eq!(written(&Vec::from_iter(Call::all(&bytes))), count);
+        }
+    }
 }
