@@ -1,6 +1,7 @@
 //! Which shards lack disk space, judged by the logs of their voters and never by a refusal. A request may fail after the faults
 //! only if it needs such a shard, and a resize may wait only for one.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ const REQUEST_BYTES_MAX: usize = 8 << 10;
 /// What a shard cannot do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Shortage {
+    /// The log of its leader is not full, but lacks the space for a write of at least this size.
+    LargeWrites(Reverse<usize>),
     /// The disk of its leader is full, or those of a majority are.
     Writes,
     /// They cannot even append a new leader's first entry or the release of a lock. Or the shard holds a lock that only such a
@@ -51,8 +54,6 @@ struct Period {
 #[derive(Debug, Default)]
 pub(super) struct Shortages {
     periods: Vec<Period>,
-    /// By size, when a leader last lacked the space for a request, although its log was not full.
-    too_large: BTreeMap<usize, Duration>,
     /// How long resizes have waited for full disks.
     pub(super) resize_waited: Duration,
 }
@@ -78,9 +79,6 @@ impl Shortages {
     /// Whether these commands, sent to that machine, need a shard that could not serve them at `called` or later.
     pub(super) fn excuse(&self, machine: Machine, called: Duration, commands: &[Words]) -> bool {
         let size: usize = commands.iter().flatten().map(|word| word.len() + 1).sum();
-        if (self.too_large.range(..size + ROOM_STEP_BYTES)).any(|(_, last)| *last >= called) {
-            return true;
-        }
         // Even a transaction that only reads takes locks after a conflict.
         let is_atomic = commands.iter().any(|words| words[0] == b"exec");
         commands.iter().any(|words| {
@@ -90,10 +88,9 @@ impl Shortages {
                 b"watch" => (Shortage::Reads, args[1..].to_vec()),
                 _ => needs(&args),
             };
-            let shortage = if is_atomic {
-                Shortage::Writes
-            } else {
-                shortage
+            let shortage = match is_atomic || shortage == Shortage::Writes {
+                true => Shortage::LargeWrites(Reverse(size + ROOM_STEP_BYTES - 1)),
+                false => shortage,
             };
             self.since(shortage, called).any(|period| {
                 let is_owned = |key: &&[u8]| period.slots.owner_of_key(key) == period.shard;
@@ -105,7 +102,8 @@ impl Shortages {
 
     /// When shard 0 was last unable to change the cluster map.
     pub(super) fn last_of_map(&self) -> Option<Duration> {
-        let periods = self.periods.iter().filter(|it| it.shard == ShardId(0));
+        let periods = self.since(Shortage::Writes, Duration::ZERO);
+        let periods = periods.filter(|it| it.shard == ShardId(0));
         periods.map(|it| it.last).max()
     }
 }
@@ -140,12 +138,20 @@ impl World {
         }
         for process in self.sites.iter().filter_map(|site| site.process.as_ref()) {
             let lacks = |bytes: &usize| !process.log_has_room(*bytes, Priority::Data);
+            let mut sizes = (ROOM_STEP_BYTES..=REQUEST_BYTES_MAX).step_by(ROOM_STEP_BYTES);
             if lacks(&REQUEST_BYTES_MAX)
                 && !process.log_is_full()
-                && process.replicas().any(|(it, _)| it.is_leader())
+                && let Some(bytes) = sizes.find(lacks)
             {
-                let mut sizes = (ROOM_STEP_BYTES..=REQUEST_BYTES_MAX).step_by(ROOM_STEP_BYTES);
-                (self.shortages.too_large).extend(sizes.find(lacks).map(|bytes| (bytes, now)));
+                for (replica, keyspace) in process.replicas().filter(|it| it.0.is_leader()) {
+                    self.shortages.note(Period {
+                        shard: replica.id(),
+                        shortage: Shortage::LargeWrites(Reverse(bytes)),
+                        slots: keyspace.slots.map().clone(),
+                        cached_by: None,
+                        last: now,
+                    });
+                }
             }
         }
         if !self.sites.iter().any(|site| self.is_full(site)) {
@@ -325,6 +331,8 @@ mod tests {
             assert_eq!(is_excused(Shortage::Writes, text, 5), by_writes, "{text}");
             assert_eq!(is_excused(Shortage::Reads, text, 5), by_reads, "{text}");
             assert!(!is_excused(Shortage::Reads, text, 6), "{text}");
+            let large = |bytes| is_excused(Shortage::LargeWrites(Reverse(bytes)), text, 5);
+            assert_eq!([256, 512].map(large), [by_writes, false], "{text}");
         }
     }
 }
