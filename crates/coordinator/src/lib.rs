@@ -2,8 +2,8 @@
 //! multi-shard commands and cluster-wide changes.
 //!
 //! A front end keeps one [`Session`] per connection and repeats these steps:
-//! 1. Start a [`Round`] and pass it the commands that have arrived, each after [`acl::Access::check`]. Reads under a lease
-//!    return their reply at once; everything else is added to the round's [`Batch`].
+//! 1. Start a [`Round`] and pass it the commands that have arrived, each after [`acl::Access::check`]. Reads at the leader
+//!    return their reply at once, which may be [`Unconfirmed`]; everything else is added to the round's [`Batch`].
 //! 2. [`Batch::read_locally`] serves reads from followers, after [`Batch::await_read_indexes`]. [`Batch::submit`] sends each
 //!    shard its part of the rest and waits. A connection has at most one batch in flight, which keeps its commands in order.
 //! 3. [`Session::complete`] yields the replies in order. If a shard refused its part, the [`Fence`] refuses the rest of the
@@ -40,6 +40,7 @@ pub use batch::{Batch, Pool};
 pub use cross::{Batcher, Contenders, Cut, Recovery, settle_stopped};
 pub use durability::{capture, erase, replication, save};
 pub use host::{Event, Freshness, Host, NodeHost, Replicas, Timers, View};
+pub use reads::early::{Preview, Unconfirmed};
 pub use reads::{idle_time, key_counts, read_index};
 pub use resize::{moves, reconcile};
 pub use round::{COMMAND_BYTES, Round, Taken};

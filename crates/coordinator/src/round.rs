@@ -3,7 +3,7 @@
 //! A read runs at once if the replica holds a lease, as a sole voter always does, and no earlier command waits. Consecutive reads of a shard share one
 //! view, whose lease is checked again before any of their replies may be sent. If it has ended, the front end rewinds to the
 //! first of them, and they are batched instead. No two views are held at once: each shard may have a writer that waits for the
-//! other's reader.
+//! other's reader. A leader without a lease may [read early](crate::reads::early) instead.
 //!
 //! A read that meets a cold value ends the round. In the next one it begins a batch, which its shard answers when it has the values.
 
@@ -29,6 +29,8 @@ use crate::cross::Client;
 use crate::host::META;
 use crate::idle_time::IdleTime;
 use crate::pubsub::Messages;
+use crate::read_index::ReadIndexes;
+use crate::reads::early::{EarlyReads, Preview, Unconfirmed};
 use crate::refusals::{self, text};
 use crate::session::transaction::Transaction;
 use crate::{Batch, Freshness, LocalCall, Pool, Replicas, Session, View};
@@ -43,7 +45,7 @@ pub(crate) type Read = for<'k> fn(&'k ShardState, &[&[u8]], ReadContext) -> Repl
 /// The result of passing a command to a round.
 #[derive(Debug)]
 pub enum Taken<'r> {
-    /// Its reply. It must not be sent before [`Round::rewind`] has returned `None`.
+    /// Its reply. It must not be sent before [`Round::rewind`] has returned `None`, nor while it is [unconfirmed](Round::unconfirmed).
     Reply(Reply<'r>),
     /// Its reply comes from [`Session::complete`].
     Batched,
@@ -68,6 +70,7 @@ pub struct Round<'h, R: Replicas, M> {
     reading: Option<Reading<'h, R, M>>,
     rewind: Option<M>,
     may_read: bool,
+    early: EarlyReads<'h>,
     /// The batch has a read-only script, and there is one shard.
     has_read_script: bool,
     /// Once the batch has a blocking command, the most commands that it takes in all.
@@ -80,7 +83,8 @@ pub struct Round<'h, R: Replicas, M> {
 struct Reading<'h, R: Replicas + 'h, M> {
     shard: ShardId,
     view: View<'h, R>,
-    stale: bool,
+    /// The reads count only if the lease still holds after them.
+    is_leased: bool,
     since: M,
 }
 
@@ -103,11 +107,25 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             reading: None,
             rewind: None,
             may_read: true,
+            early: EarlyReads::default(),
             has_read_script: false,
             commands_max: None,
             effort: 0,
             validate,
         }
+    }
+
+    /// Lets a leader without a lease run the reads at once, if the input has nothing else. Call it before the first command, and
+    /// [`Round::unconfirmed`] after the last. Only the first round of a pipeline should, because each may cost a round trip.
+    #[inline]
+    pub fn allow_early_reads(&mut self, indexes: &'h ReadIndexes, preview: Preview<'h>) {
+        self.early.offer = Some((indexes, preview));
+    }
+
+    /// What must be confirmed before any reply of the round is sent. The round has no batch then.
+    #[inline]
+    pub fn unconfirmed(&mut self) -> Option<Unconfirmed> {
+        self.early.take()
     }
 
     /// Whether the round is over; no further command may be passed then.
@@ -157,10 +175,14 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if self.shards != 1 {
             return;
         }
+        let early = || {
+            let may_read = self.early.offer.is_some() && self.replicas.leads(META);
+            may_read.then(|| self.replicas.read(META, Freshness::Estimate))?
+        };
         let opened = self
             .reading
             .is_none()
-            .then(|| self.view(session, META))
+            .then(|| self.view(session, META).or_else(early))
             .flatten();
         if let Some(view) = self
             .reading
@@ -323,8 +345,11 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             let reading = self.reading.as_ref().expect("the read has begun");
             let _no_touch = no_touch(session.no_touch, command);
             if is_tiered {
-                return read_tiered(session, &reading.view, (command, read), args, context);
+                let taken = read_tiered(session, &reading.view, (command, read), args, context);
+                self.early.has_read |= matches!(taken, Taken::Reply(_));
+                return taken;
             }
+            self.early.has_read = true;
             return Taken::Reply(read(&reading.view, args, context));
         }
         if !self.end_reading() {
@@ -799,14 +824,17 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             .as_ref()
             .is_none_or(|reading| reading.shard != shard)
         {
-            if !self.end_reading() {
+            if !self.close_view() {
                 return None;
             }
-            let view = self.view(session, shard)?;
+            let (view, is_leased) = match self.view(session, shard) {
+                Some(view) => (view, !session.stale),
+                None => (self.early.open((self.replicas, &self.slots), shard)?, false),
+            };
             self.reading = Some(Reading {
                 shard,
                 view,
-                stale: session.stale,
+                is_leased,
                 since,
             });
         }
@@ -825,11 +853,17 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         }
     }
 
-    /// Closes the view. Returns false while a rewind is due.
+    /// Closes the view. Returns false while a rewind or a confirmation is due.
     #[inline]
     pub fn end_reading(&mut self) -> bool {
+        self.close_view() && !self.early.is_pending()
+    }
+
+    /// Returns false while a rewind is due.
+    #[inline]
+    fn close_view(&mut self) -> bool {
         if let Some(reading) = self.reading.take()
-            && !reading.stale
+            && reading.is_leased
             && !(self.validate)(&reading.view)
         {
             self.rewind = Some(reading.since);

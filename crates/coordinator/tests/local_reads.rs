@@ -15,7 +15,8 @@ use coordinator::idle_time;
 use coordinator::message::Message;
 use coordinator::read_index::{self, ReadHost, ReadIndexes};
 use coordinator::{
-    Batch, Batcher, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View,
+    Batch, Batcher, Freshness, Host, Pool, Preview, Replicas, Round, Session, Taken, Timers,
+    Unconfirmed, View,
 };
 use keyspace::tier::{self, testing::MemoryStore};
 use keyspace::{LogPosition, Settings, ShardState};
@@ -84,6 +85,24 @@ fn run(keyspace: &RefCell<ShardState>, call: &str) {
 
 fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {
     future.poll(&mut Context::from_waker(Waker::noop()))
+}
+
+fn show(reply: &Reply<'_>) -> String {
+    match reply {
+        Reply::Bulk(bytes) => String::from_utf8(bytes.to_vec()).unwrap(),
+        Reply::Integer(number) => number.to_string(),
+        Reply::Array(all) => all.iter().map(show).collect::<Vec<_>>().join(","),
+        other => format!("{other:?}"),
+    }
+}
+
+fn finish<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    let ready = |_| match poll(future.as_mut()) {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => None,
+    };
+    (0..100).find_map(ready).unwrap()
 }
 
 /// Pending so many times.
@@ -169,14 +188,6 @@ impl Cluster {
 
     /// The replies of the local replicas, up to the first command that needs a leader.
     async fn serve(&self, calls: &[&str]) -> String {
-        fn show(reply: &Reply<'_>) -> String {
-            match reply {
-                Reply::Bulk(bytes) => String::from_utf8(bytes.to_vec()).unwrap(),
-                Reply::Integer(number) => number.to_string(),
-                Reply::Array(all) => all.iter().map(show).collect::<Vec<_>>().join(","),
-                other => format!("{other:?}"),
-            }
-        }
         let (mut batch, mut shown) = (self.batch(calls, &Pool::default()), Vec::new());
         while batch.read_locally(self, &self.indexes) {
             batch.await_read_indexes(self, &self.indexes).await;
@@ -188,13 +199,30 @@ impl Cluster {
         shown.join(" ")
     }
 
+    /// The replies of one round that may read early, and what must confirm them.
+    fn read_early(&self, calls: &[&str]) -> (String, Option<Unconfirmed>) {
+        let calls = Vec::from_iter(calls.iter().map(|call| words(call)));
+        let command = |args: &[&[u8]]| commands::by_name(args[0]).unwrap();
+        let preview: Preview<'_> = &|test| calls.iter().all(|args| test(command(args), args));
+        let (pool, session, mut shown) = (Pool::default(), &mut Session::new(&USERS), Vec::new());
+        let mut round: Round<'_, _, ()> = Round::new(self, &pool, |_| true);
+        round.allow_early_reads(&self.indexes, preview);
+        for args in &calls {
+            shown.push(match round.execute(session, command(args), args, ()) {
+                Taken::Reply(reply) => show(&reply),
+                other => format!("{other:?}"),
+            });
+        }
+        assert!(round.rewind().is_none());
+        (shown.join(" "), round.unconfirmed())
+    }
+
+    fn confirms(&self, reads: Option<Unconfirmed>) -> bool {
+        finish(reads.unwrap().confirm(self, &self.indexes, 0))
+    }
+
     fn read_all(&self, calls: &[&str]) -> String {
-        let mut served = pin!(self.serve(calls));
-        let ready = |_| match poll(served.as_mut()) {
-            Poll::Ready(replies) => Some(replies),
-            Poll::Pending => None,
-        };
-        (0..100).find_map(ready).unwrap()
+        finish(self.serve(calls))
     }
 }
 
@@ -477,6 +505,65 @@ fn a_leader_asks_only_the_fastest_voter_until_that_hangs() {
         32 + 1,
         "one probe"
     );
+}
+
+#[test]
+fn a_leader_reads_first_and_asks_one_question_afterwards() {
+    let cluster = Cluster::of(3, true);
+    let (replies, reads) = cluster.read_early(&["get a", "get b", "exists a d"]);
+    assert_eq!((&replies[..], cluster.questions.get()), ("1 1 1", 0));
+    assert!(cluster.confirms(reads));
+    assert_eq!(cluster.questions.get(), 2, "one for each follower");
+}
+
+#[test]
+fn early_replies_are_dropped_once_a_majority_has_left_the_term() {
+    for (later, is_confirmed) in [(&[1][..], true), (&[1, 2], false)] {
+        let cluster = Cluster::of(3, true);
+        let (_, reads) = cluster.read_early(&["get a"]);
+        (later.iter()).for_each(|node| cluster.publish(*node, 2, false));
+        assert_eq!(cluster.confirms(reads), is_confirmed);
+        let (replies, _) = cluster.read_early(&["get a"]);
+        assert_eq!(replies, if is_confirmed { "1" } else { "Batched" });
+    }
+}
+
+#[test]
+fn only_a_leader_reads_early_and_only_if_nothing_else_follows() {
+    let unready = Cluster::of(3, true);
+    unready.publish(0, 1, false);
+    for (cluster, calls) in [
+        (Cluster::of(3, true), ["get a", "set a 2"]),
+        (Cluster::of(3, true), ["get a", "mget a b"]),
+        (Cluster::of(3, false), ["get a", "get a"]),
+        (unready, ["get a", "get a"]),
+    ] {
+        let (replies, reads) = cluster.read_early(&calls);
+        assert_eq!((&replies[..], reads.is_some()), ("Batched Batched", false));
+    }
+}
+
+#[test]
+fn a_read_that_needs_the_shard_waits_for_the_confirmation_of_those_before_it() {
+    let cluster = Cluster::of(3, true);
+    cluster.catch_up(cluster.write("set d 2 px 10"));
+    cluster.now.set(START + 20);
+    let (replies, reads) = cluster.read_early(&["get a", "get d"]);
+    assert_eq!(replies, "1 Later");
+    assert!(cluster.confirms(reads));
+    let (replies, reads) = cluster.read_early(&["get d", "get a"]);
+    assert_eq!((&replies[..], reads.is_some()), ("Batched Batched", false));
+}
+
+#[test]
+fn reads_wait_for_their_confirmation_while_large_replies_do() {
+    let cluster = Cluster::of(3, true);
+    let reads = cluster.read_early(&["get a"]).1.unwrap();
+    let mut large = Box::pin(reads.confirm(&cluster, &cluster.indexes, 4 << 20));
+    assert!(poll(large.as_mut()).is_pending());
+    assert_eq!(cluster.read_early(&["get a"]).0, "Batched");
+    assert!(finish(large));
+    assert_eq!(cluster.read_early(&["get a"]).0, "1");
 }
 
 #[test]

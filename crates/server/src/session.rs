@@ -9,6 +9,7 @@ mod access;
 mod asked;
 mod cluster;
 mod counting;
+mod early;
 pub(crate) mod export;
 pub(crate) mod handlers;
 mod listening;
@@ -26,10 +27,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::Clock;
-use commands::Reply;
 use commands::transient::SHORT_OF_MEMORY;
+use commands::{Command, Reply};
 use coordinator::message::Message;
-use coordinator::{Batch, Hold, Round, Taken};
+use coordinator::{Batch, Hold, NodeHost, Round, Taken};
 use keyspace::Lookups;
 use platform::Stopwatch;
 use resp::Parser;
@@ -46,6 +47,7 @@ use crate::stats::Stats;
 pub(crate) use asked::Asked;
 use asked::Pending;
 use counting::CallStats;
+pub(crate) use early::EarlyReplies;
 use handlers::SyncOptions;
 use origin::Origin;
 use render::{render, render_freeing};
@@ -65,6 +67,8 @@ pub(crate) enum Step {
     NeedsInput,
     /// Hand these to their shards, let [`Session::answer`] answer, and come again.
     Submit(Box<Batch>),
+    /// Send nothing before [`Session::confirm`] has said whether the input is done with, and come again.
+    Confirm(EarlyReplies),
     /// Send the output, hand this command to its shard, and let [`Session::answer`] answer once a key has something
     /// for it or the time is over.
     Wait {
@@ -87,6 +91,15 @@ pub(crate) enum Step {
     Pause,
     /// Send the output and end the connection, for the reason given.
     Close(&'static str),
+}
+
+/// How the reads of a round are known to be current.
+#[derive(Clone, Copy)]
+pub(crate) struct Reading {
+    /// The round begins a pipeline, and may end with [`Step::Confirm`].
+    pub(crate) may_be_early: bool,
+    /// Whether the lease has held during the reads under a guard.
+    pub(crate) still_valid: fn(&ReadGuard<'_>) -> bool,
 }
 
 /// The state of one client's session.
@@ -240,17 +253,21 @@ impl Session {
         output: &mut Vec<u8>,
         server: &CoreServer,
     ) -> Step {
-        self.take_commands_if(input, consumed, output, server, |guard| guard.still_valid())
+        let reading = Reading {
+            may_be_early: false,
+            still_valid: |guard| guard.still_valid(),
+        };
+        self.take_commands_if(input, consumed, output, server, reading)
     }
 
-    /// As [`Session::take_commands`]; `still_valid` says whether what was read under a guard is.
+    /// As [`Session::take_commands`], with a choice of how reads run.
     pub(crate) fn take_commands_if(
         &mut self,
         input: &[u8],
         consumed: &mut usize,
         output: &mut Vec<u8>,
         server: &CoreServer,
-        still_valid: fn(&ReadGuard<'_>) -> bool,
+        reading: Reading,
     ) -> Step {
         let is_loading = self.shared.loading.is_on() && !self.client.flags.is_loader.get();
         if !self.refresh_access() {
@@ -265,6 +282,9 @@ impl Session {
         self.replies.set_limit(self.shared.output_limit_bytes());
         let lookups = Lookups::of_thread();
         self.calls.began = Stopwatch::start();
+        let before = (output.len(), self.replies.silence);
+        let preview =
+            |test: &dyn Fn(&'static Command, &[&[u8]]) -> bool| early::all(input, server, test);
         let mut taking = Taking {
             server,
             output,
@@ -284,9 +304,12 @@ impl Session {
             silence: self.replies.silence,
             caching: false,
             last: None,
-            round: Round::new(&*server.core, &server.pool, still_valid),
+            round: Round::new(&*server.core, &server.pool, reading.still_valid),
         };
-        let step = loop {
+        if reading.may_be_early {
+            (taking.round).allow_early_reads(server.core.read_indexes(), &preview);
+        }
+        let mut step = loop {
             let step = taking.take_some(self, input);
             match taking.round.rewind() {
                 None => break step,
@@ -305,6 +328,10 @@ impl Session {
         self.calls
             .stats
             .note_lookups(Lookups::of_thread().since(lookups));
+        if let Some(reads) = taking.round.unconfirmed() {
+            self.calls.await_replied(&mut taking);
+            step = Step::Confirm(EarlyReplies { reads, before });
+        }
         self.calls.count_replied(&mut taking);
         server.buffers.give_calls(taking.replied);
         self.calls.unanswered_from = taking.unanswered_from.unwrap_or_default();
@@ -330,9 +357,19 @@ impl Session {
             }
             None if let Some(with_events) = self.pending.joins.take() => Step::Join(with_events),
             None if std::mem::take(&mut self.pending.prepares) => Step::Prepare,
-            None if taking.held => Step::Pause,
+            None if taking.held && !matches!(step, Step::Confirm(_)) => Step::Pause,
             None => step,
         }
+    }
+
+    /// Drops the replies to the reads since the output had that length, and the client wanted that.
+    fn drop_replies(&mut self, (bytes, silence): (usize, Silence), output: &mut Vec<u8>) {
+        output.truncate(bytes);
+        self.replies.silence = silence;
+        // One of the replies may have exceeded the output limit.
+        self.replies.closing = None;
+        // The parser may have seen a part of the next command.
+        self.parser = Parser::new();
     }
 
     #[inline(always)]

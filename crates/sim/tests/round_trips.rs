@@ -87,6 +87,20 @@ fn a_deposed_leader_answers_no_script_from_its_old_state() {
 }
 
 #[test]
+fn a_deposed_leader_sends_no_reply_that_it_has_read_early() {
+    let cluster = &mut Cluster::new(3, 1).unwrap();
+    let [old, other] = [true, false].map(|lead| cluster.machines(lead)[0]);
+    let ask = |cluster: &mut Cluster, machine, calls: &str| {
+        cluster.send(machine, &repeated(1, calls)).unwrap().1
+    };
+    ask(cluster, old, "set k old;");
+    cluster.freeze(old, Duration::from_secs(8));
+    assert!((0..3).any(|_| ask(cluster, other, "set k new;") == [Reply::Ok]));
+    let replies = ask(cluster, old, "get k;strlen k;");
+    assert!(replies.iter().all(Reply::is_error), "{replies:?}");
+}
+
+#[test]
 fn messages_share_the_commit_of_their_pipeline() {
     let cluster = &mut Cluster::new(3, 1).unwrap();
     for calls in [

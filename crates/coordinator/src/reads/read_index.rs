@@ -3,7 +3,7 @@
 //! A reader needs the leader's [`ReadIndex`], and a majority of the voters that were still in the leader's term after the read arrived.
 //! The module `confirmation` asks for both.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::{Deref, Range};
 use std::rc::Rc;
@@ -249,6 +249,8 @@ pub struct ReadIndexes {
     /// By leader.
     requests: RefCell<BTreeMap<NodeId, Rc<Requests>>>,
     pub(super) backoff: Backoff<ShardId>,
+    /// The size of the replies that are [unconfirmed](crate::Unconfirmed).
+    pub(super) held_bytes: Cell<usize>,
 }
 
 impl Default for ReadIndexes {
@@ -266,6 +268,7 @@ impl ReadIndexes {
             readers: Rc::default(),
             requests: RefCell::default(),
             backoff: Backoff::new(),
+            held_bytes: Cell::new(0),
         }
     }
 

@@ -35,6 +35,16 @@ impl Serving<'_, '_, '_> {
                 self.serve_blocking((batch, timeout), taken, session, output)
                     .await?;
             }
+            Step::Confirm(replies) => {
+                let request = &self.input[self.taken..][..consumed];
+                if !Box::pin(session.confirm(replies, request, output, self.server)).await {
+                    return Ok(Next::Take);
+                }
+                self.consume(consumed);
+                if let Some(why) = session.replies.closing {
+                    return Err(self.close_after(output, why).await);
+                }
+            }
             Step::Ask(asked) => {
                 let (request, from) = self.take_taken(consumed);
                 self.serve_asked(asked, (&request[from..], refusal), session, output)

@@ -109,6 +109,16 @@ impl CallStats {
         taking.replied_from = taking.consumed;
     }
 
+    /// What was answered at once counts when its replies are confirmed.
+    pub(super) fn await_replied(&mut self, taking: &mut Taking<'_>) {
+        std::mem::swap(&mut self.unanswered, &mut taking.replied);
+    }
+
+    /// All unanswered calls will be taken again.
+    pub(super) fn forget_all(&mut self) {
+        self.unanswered.clear();
+    }
+
     fn count_some_replied(&mut self, taking: &mut Taking<'_>) {
         let calls = taking.replied.len();
         self.client.counters.commands.add(calls as usize);

@@ -82,12 +82,7 @@ impl Taking<'_> {
     pub(super) fn rewind(&mut self, session: &mut Session, mark: &Mark) {
         self.consumed = mark.consumed;
         self.replied.truncate(mark.replied);
-        self.output.truncate(mark.replied_bytes);
-        session.replies.silence = mark.silence;
-        // One of the replies may have exceeded the output limit.
-        session.replies.closing = None;
-        // The parser may have seen a part of the next command.
-        session.parser = Parser::new();
+        session.drop_replies((mark.replied_bytes, mark.silence), self.output);
     }
 
     /// Takes one command, unless it has to wait, and counts it. `command` is the data command of its name.

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use base::Db;
 use commands::messages::Published;
-use commands::{Reply, Role, Spec};
+use commands::{Command, Reply, Role, Spec};
 use coordinator::acl::{Catalog, Users};
 use coordinator::searching::{Prepared, unprepared};
-use coordinator::{Batch, Hold, LocalCall, Pool, Round, Session, Taken};
+use coordinator::{Batch, Hold, LocalCall, Pool, Replicas, Round, Session, Taken};
 
 use super::host::Port;
 use super::reads::Local;
@@ -53,6 +53,10 @@ pub(super) struct Connection {
     /// Whether the client has hung up.
     pub(super) is_closed: bool,
     in_flight: Option<Task<Box<Batch>>>,
+    /// The confirmation of the replies from that position on.
+    confirming: Option<(usize, Task<bool>)>,
+    /// All commands had their replies when the next one arrived.
+    begins_pipeline: bool,
     /// The `FT` command in flight. Clients send these alone.
     search: Option<Task<Reply<'static>>>,
     /// The search of the open transaction while it is prepared, and of the one in flight.
@@ -83,6 +87,8 @@ impl Connection {
             delivered: 0,
             is_closed: false,
             in_flight: None,
+            confirming: None,
+            begins_pipeline: true,
             search: None,
             preparing: None,
             queued_search: None,
@@ -113,6 +119,16 @@ impl Connection {
                 };
                 self.session.queued_calls_mut()[0].prepared = Some(prepared);
                 self.preparing = None;
+            }
+            if let Some((position, task)) = &mut self.confirming {
+                let Poll::Ready(is_confirmed) = poll(task) else {
+                    return None;
+                };
+                if !is_confirmed {
+                    self.taken = *position;
+                    self.output.truncate(*position);
+                }
+                self.confirming = None;
             }
             if let Some(task) = &mut self.in_flight {
                 let Poll::Ready(batch) = poll(task) else {
@@ -148,6 +164,7 @@ impl Connection {
             }
             self.held_until = None;
             if is_silent {
+                self.begins_pipeline = true;
                 let hold = self.session.fence.hold(now, now - self.taken_at, false);
                 if let Hold::For(time) = hold {
                     self.held_until = Some(now + time);
@@ -192,7 +209,18 @@ impl Connection {
 
     fn round(&mut self, local: &Local<'_>, pool: &Pool) -> Option<Box<Batch>> {
         let (session, calls) = (&mut self.session, Some(&self.port.calls));
+        let (first, input) = (self.taken, &self.input);
+        let preview = |test: &dyn Fn(&'static Command, &[&[u8]]) -> bool| {
+            input[first..].iter().all(|words| {
+                let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+                commands::by_name(args[0]).is_some_and(|command| test(command, &args))
+            })
+        };
         let mut round = Round::new(local, pool, |view| view.still_valid());
+        // The HTTP front end never allows them.
+        if std::mem::take(&mut self.begins_pipeline) && !local.random().is_multiple_of(4) {
+            round.allow_early_reads(&self.port.read_indexes, &preview);
+        }
         loop {
             while let Some(words) = self.input.get(self.taken).filter(|_| !round.is_full()) {
                 let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
@@ -248,6 +276,11 @@ impl Connection {
                 self.taken += 1;
             }
             let Some(position) = round.rewind() else {
+                self.confirming = round.unconfirmed().map(|reads| {
+                    let port = self.port.clone();
+                    let task = async move { reads.confirm(&port, &port.read_indexes, 0).await };
+                    (first, Box::pin(task) as Task<bool>)
+                });
                 return round.finish(session);
             };
             self.taken = position;

@@ -108,7 +108,10 @@ impl DataNode {
                     &mut consumed,
                     &mut output,
                     &talk.core,
-                    still_valid,
+                    crate::session::Reading {
+                        may_be_early: false,
+                        still_valid,
+                    },
                 );
                 let (taken, rest) = input.split_at(consumed);
                 input = rest;
@@ -120,6 +123,7 @@ impl DataNode {
                     }
                     Step::Prepare => talk.session.prepare_searches(&talk.core).await,
                     Step::Flush => {}
+                    Step::Confirm(_) => unreachable!("early reads were not allowed"),
                     Step::Pause => {
                         let shared = &talk.core.shared;
                         shared.pause.over(shared.now()).await;
