@@ -136,6 +136,7 @@ impl World {
         if now < self.plan.turmoil.1 {
             return;
         }
+        let mut found = Vec::new();
         for process in self.sites.iter().filter_map(|site| site.process.as_ref()) {
             let lacks = |bytes: &usize| !process.log_has_room(*bytes, Priority::Data);
             let mut sizes = (ROOM_STEP_BYTES..=REQUEST_BYTES_MAX).step_by(ROOM_STEP_BYTES);
@@ -143,20 +144,19 @@ impl World {
                 && !process.log_is_full()
                 && let Some(bytes) = sizes.find(lacks)
             {
+                let shortage = Shortage::LargeWrites(Reverse(bytes));
                 for (replica, keyspace) in process.replicas().filter(|it| it.0.is_leader()) {
-                    self.shortages.note(Period {
-                        shard: replica.id(),
-                        shortage: Shortage::LargeWrites(Reverse(bytes)),
-                        slots: keyspace.slots.map().clone(),
-                        cached_by: None,
-                        last: now,
-                    });
+                    found.extend(self.periods(replica.id(), keyspace, shortage));
                 }
             }
         }
-        if !self.sites.iter().any(|site| self.is_full(site)) {
-            return;
+        if self.sites.iter().any(|site| self.is_full(site)) {
+            found.extend(self.periods_of_full_logs());
         }
+        (found.into_iter()).for_each(|period| self.shortages.note(period));
+    }
+
+    fn periods_of_full_logs(&self) -> Vec<Period> {
         let newest = self.newest_replicas();
         let own: BTreeMap<ShardId, Shortage> = (newest.iter())
             .filter_map(|(shard, (replica, _))| Some((*shard, self.shortage(replica)?)))
@@ -169,23 +169,30 @@ impl World {
                 .get(&shard)
                 .copied()
                 .max(is_locked.then_some(Shortage::Reads));
-            let Some(shortage) = worst else { continue };
-            let cached = self.sites.iter().filter_map(|site| {
-                let slots = site.process.as_ref()?.slot_map();
-                (slots != *keyspace.slots.map()).then_some((slots, Some(site.machine)))
-            });
-            let maps = cached.chain([(keyspace.slots.map().clone(), None)]);
-            found.extend(maps.map(|(slots, cached_by)| Period {
-                shard,
-                shortage,
-                slots,
-                cached_by,
-                last: now,
-            }));
+            found.extend(
+                worst
+                    .into_iter()
+                    .flat_map(|it| self.periods(shard, keyspace, it)),
+            );
         }
         found
-            .into_iter()
-            .for_each(|period| self.shortages.note(period));
+    }
+
+    /// A present shortage, with the shard's slots and with each other map by which a node routes.
+    fn periods(&self, shard: ShardId, keyspace: &ShardState, shortage: Shortage) -> Vec<Period> {
+        let cached = self.sites.iter().filter_map(|site| {
+            let slots = site.process.as_ref()?.slot_map();
+            (slots != *keyspace.slots.map()).then_some((slots, Some(site.machine)))
+        });
+        let maps = cached.chain([(keyspace.slots.map().clone(), None)]);
+        let period = |(slots, cached_by)| Period {
+            shard,
+            shortage,
+            slots,
+            cached_by,
+            last: self.scene.now(),
+        };
+        maps.map(period).collect()
     }
 
     /// If a resize needs full disks, counts `interval` as spent waiting. Once the clients are done, an operator enlarges them.
