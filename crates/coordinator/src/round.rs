@@ -355,6 +355,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if !self.end_reading() {
             return Taken::Later;
         }
+        session.has_missed = false;
         if self.shards == 1
             && !command.handler.is_write()
             && (cross::needs_all_slots(&command.spec) || cross::runs_script(&command.spec))

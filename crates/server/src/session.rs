@@ -38,6 +38,7 @@ use runtime::{ReadGuard, SystemClock};
 
 use crate::clients::Client;
 use crate::clients::memory::Buffer;
+use crate::clients::pause::Paused;
 use crate::messaging::monitors::Monitoring;
 use crate::messaging::pubsub::{Publications, Subscriptions};
 use crate::messaging::tracking::Tracked;
@@ -95,7 +96,7 @@ pub(crate) enum Step {
 
 /// How the reads of a round are known to be current.
 #[derive(Clone, Copy)]
-pub(crate) struct Reading {
+pub(crate) struct ReadChecks {
     /// The round begins a pipeline, and may end with [`Step::Confirm`].
     pub(crate) may_be_early: bool,
     /// Whether the lease has held during the reads under a guard.
@@ -253,11 +254,11 @@ impl Session {
         output: &mut Vec<u8>,
         server: &CoreServer,
     ) -> Step {
-        let reading = Reading {
+        let checks = ReadChecks {
             may_be_early: false,
             still_valid: |guard| guard.still_valid(),
         };
-        self.take_commands_if(input, consumed, output, server, reading)
+        self.take_commands_if(input, consumed, output, server, checks)
     }
 
     /// As [`Session::take_commands`], with a choice of how reads run.
@@ -267,7 +268,7 @@ impl Session {
         consumed: &mut usize,
         output: &mut Vec<u8>,
         server: &CoreServer,
-        reading: Reading,
+        checks: ReadChecks,
     ) -> Step {
         let is_loading = self.shared.loading.is_on() && !self.client.flags.is_loader.get();
         if !self.refresh_access() {
@@ -304,9 +305,14 @@ impl Session {
             silence: self.replies.silence,
             caching: false,
             last: None,
-            round: Round::new(&*server.core, &server.pool, reading.still_valid),
+            round: Round::new(&*server.core, &server.pool, checks.still_valid),
         };
-        if reading.may_be_early {
+        // A round that is repeated would show its commands twice, and use up CLIENT CACHING.
+        if checks.may_be_early
+            && !taking.monitored
+            && taking.paused == Paused::Nothing
+            && self.tracked.is_none()
+        {
             (taking.round).allow_early_reads(server.core.read_indexes(), &preview);
         }
         let mut step = loop {
@@ -329,6 +335,10 @@ impl Session {
             .stats
             .note_lookups(Lookups::of_thread().since(lookups));
         if let Some(reads) = taking.round.unconfirmed() {
+            assert!(
+                !taking.round.has_batch() && !taking.held && self.pending.publications.is_empty(),
+                "another step would send the replies"
+            );
             self.calls.await_replied(&mut taking);
             step = Step::Confirm(EarlyReplies { reads, before });
         }
@@ -357,7 +367,7 @@ impl Session {
             }
             None if let Some(with_events) = self.pending.joins.take() => Step::Join(with_events),
             None if std::mem::take(&mut self.pending.prepares) => Step::Prepare,
-            None if taking.held && !matches!(step, Step::Confirm(_)) => Step::Pause,
+            None if taking.held => Step::Pause,
             None => step,
         }
     }

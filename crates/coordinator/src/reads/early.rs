@@ -1,7 +1,7 @@
 //! Reads at a leader without a lease. They run at once, and their replies wait until a majority has confirmed the term. See ADR 59.
 //!
-//! If a majority is still in the leader's term after a read has run, no later leader was elected before it. So each read saw the current
-//! state of its shard, and the reads of several shards are in order. Otherwise the front end drops the replies and repeats the round.
+//! If a majority is still in the leader's term after a view was opened, no later leader was elected before that. So each view had the
+//! current state of its shard, and the reads of several shards are in order. Otherwise the front end drops the replies and repeats the round.
 //!
 //! Only a round that consists of such reads begins this way. Reads that share a pipeline with writes share their commit instead.
 
@@ -9,13 +9,14 @@ use std::cell::Cell;
 
 use base::{Feature, ShardId, SlotMap, Timestamp};
 use commands::split::{self, Route};
-use commands::{Command, Handler};
+use commands::transaction::reads_named_keys;
+use commands::{Command, Flags};
 
 use super::read_index::{ReadHost, ReadIndex, ReadIndexes, Source};
 use crate::{Freshness, Replicas, View};
 
 /// While the replies that wait on a thread have this size, further reads run after their confirmation.
-const HELD_BYTES: usize = 4 << 20;
+const WAITING_BYTES: usize = 4 << 20;
 
 /// Returns whether all commands of the round's input are data commands that pass the given test.
 pub type Preview<'h> = &'h dyn Fn(&dyn Fn(&'static Command, &[&[u8]]) -> bool) -> bool;
@@ -37,7 +38,7 @@ impl EarlyReads<'_> {
         !self.sources.is_empty() && self.has_read
     }
 
-    /// The shard's view, if reads may run on it before their confirmation.
+    /// The shard's view, if reads may run on it before their confirmation. After `None`, no further read runs early.
     #[inline(never)]
     pub(crate) fn open<'r, R: Replicas>(
         &mut self,
@@ -46,12 +47,13 @@ impl EarlyReads<'_> {
     ) -> Option<View<'r, R>> {
         let offer @ (indexes, preview) = self.offer.take()?;
         let is_early = |command: &'static Command, args: &[&[u8]]| {
-            matches!(command.handler, Handler::Read(_))
+            reads_named_keys(command)
+                && !command.spec.flags.contains(Flags::BLOCKING)
                 && (slots.shards() == 1 || is_led_here((replicas, slots), command, args))
         };
         if self.sources.is_empty()
             && !(replicas.leads(shard)
-                && indexes.held_bytes.get() < HELD_BYTES
+                && indexes.held_bytes.get() < WAITING_BYTES
                 && replicas.format().has(Feature::CrossShard)
                 && preview(&is_early))
         {

@@ -5,6 +5,7 @@ use coordinator::{NodeHost, Unconfirmed};
 use resp::Parser;
 
 use super::{Session, Silence};
+use crate::ports::buffers::KEPT_BYTES;
 use crate::shared::CoreServer;
 
 /// The replies of a round that only reads. They are in the output.
@@ -14,12 +15,15 @@ pub(crate) struct EarlyReplies {
     pub(super) before: (usize, Silence),
 }
 
-/// Whether all complete commands of the input are data commands that pass the test.
+/// Whether all complete commands of the input are data commands that pass the test. A long input would hold up the thread, and does not.
 pub(super) fn all(
     mut input: &[u8],
     server: &CoreServer,
     test: &dyn Fn(&'static Command, &[&[u8]]) -> bool,
 ) -> bool {
+    if input.len() > KEPT_BYTES {
+        return false;
+    }
     let (mut parser, mut args) = (Parser::new(), server.buffers.take_args());
     let limits = server.shared.limits(true);
     let passes = loop {

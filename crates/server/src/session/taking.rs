@@ -77,7 +77,7 @@ pub(super) struct Mark {
 }
 
 impl Taking<'_> {
-    /// Undoes the reads since `mark`, whose lease has ended. Nothing else has changed since.
+    /// Undoes the reads since `mark`, whose lease has ended. Only statistics and MONITOR keep a trace of them.
     #[cold]
     pub(super) fn rewind(&mut self, session: &mut Session, mark: &Mark) {
         self.consumed = mark.consumed;

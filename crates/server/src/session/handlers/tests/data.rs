@@ -108,7 +108,7 @@ impl DataNode {
                     &mut consumed,
                     &mut output,
                     &talk.core,
-                    crate::session::Reading {
+                    crate::session::ReadChecks {
                         may_be_early: false,
                         still_valid,
                     },

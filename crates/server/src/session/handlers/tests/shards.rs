@@ -7,9 +7,9 @@ use runtime::ReadGuard;
 
 use super::Talk;
 use super::data::DataNode;
-use crate::session::{Reading, Step};
+use crate::session::{ReadChecks, Step};
 
-const LEASE_ENDS: Reading = Reading {
+const LEASE_ENDS: ReadChecks = ReadChecks {
     may_be_early: false,
     still_valid: |_| false,
 };
