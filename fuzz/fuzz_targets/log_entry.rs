@@ -3,7 +3,7 @@
 #![no_main]
 
 use commands::log::{BatchHeader, decode, encode};
-use commands::{Growth, WriteContext, apply, growth};
+use commands::{Growth, Meter, WriteContext, apply, growth};
 use keyspace::ShardState;
 use libfuzzer_sys::fuzz_target;
 
@@ -27,11 +27,8 @@ fuzz_target!(|bytes: &[u8]| {
         {
             continue;
         }
-        let context = WriteContext {
-            db,
-            stamp: header.stamp,
-            seed: header.seed,
-        };
+        let meter = Meter::default();
+        let context = WriteContext::new(db, header.stamp, header.seed, &meter);
         apply(&mut keyspace, command, &args, context);
     }
 });

@@ -1,6 +1,6 @@
 //! The time and memory that a call takes.
 //!
-//! The first six modules predict it from the record, the arguments and the sizes of keys. Handlers call the last two as they run.
+//! The first six modules predict it from the record, the arguments and the sizes of keys. Handlers call the last one as they run.
 //!
 //! | module | measures | asked by | part of the format |
 //! | --- | --- | --- | --- |
@@ -11,7 +11,6 @@
 //! | [`returned`] | the reply to a write | the leader, to delay or refuse it; a shard that votes on a transaction | from format 3 |
 //! | [`filled`] | the keys that writes fill from others | the leader, for the reads behind them | no |
 //! | [`transient`] | copies and replies being built | handlers, transactions and scripts, to refuse with `OOM` | from format 3, within an entry |
-//! | [`work`] | the elements that a handler visits | scripts, which pay for them in steps | from format 2 |
 //!
 //! An estimate that is part of the format decides a result, so all replicas and versions must agree on it. It must follow from
 //! logical state alone: numbers and lengths of elements, never capacities, allocated sizes or the shape of a tree. Changing it
@@ -24,4 +23,3 @@ pub mod growth;
 pub mod reach;
 pub mod returned;
 pub mod transient;
-pub mod work;

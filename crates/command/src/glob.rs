@@ -10,7 +10,7 @@
 //! it is as good as any. So it takes at most the product of both lengths, and no memory. Where both are long that is too much still,
 //! and the match has no result.
 
-use crate::estimate::work;
+use crate::meter::Meter;
 use crate::reply::Reply;
 
 /// A match is abandoned after this many steps, which take some tenths of a second.
@@ -41,12 +41,17 @@ pub fn filter<T>(
 
 /// Whether all of `string` matches `pattern`; `None` if the match was abandoned.
 pub fn matches(pattern: &[u8], string: &[u8]) -> Option<bool> {
+    matches_metered(pattern, string, &Meter::default())
+}
+
+/// The same for a data command.
+pub fn matches_metered(pattern: &[u8], string: &[u8], meter: &Meter) -> Option<bool> {
     let mut left = STEPS_MAX;
     let matched = run(pattern, string, |steps| {
         left = left.saturating_sub(steps);
         left > 0
     });
-    work::add(STEPS_MAX - left, 1);
+    meter.add(STEPS_MAX - left, 1);
     (left > 0).then_some(matched)
 }
 

@@ -16,6 +16,7 @@
 //! | `getkeys` | `COMMAND GETKEYS` |
 //! | `routing` | the shards of a call's keys |
 //! | `spec` | records and handlers |
+//! | `meter` | the work of a request |
 //! | `split` | merging the replies of several shards |
 //! | `argument` | argument parsing and common errors |
 //! | `reply` | replies |
@@ -28,11 +29,13 @@ pub mod getkeys;
 pub mod glob;
 pub mod help;
 pub mod index;
+pub mod meter;
 pub mod reply;
 pub mod routing;
 pub mod spec;
 pub mod split;
 
+pub use meter::Meter;
 pub use reply::Reply;
 pub use spec::{
     Applied, Argument, ArgumentKind, Awaited, Begin, ByCall, Categories, Command, CommandId, Cost,

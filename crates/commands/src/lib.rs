@@ -75,8 +75,8 @@ pub use command::reply::damaged;
 pub use command::spec::unknown_command;
 pub use command::{
     Applied, Argument, ArgumentKind, Begin, ByCall, Categories, Command, CommandId, Cost, Estimate,
-    Find, Flags, Growth, Handler, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Role,
-    Shortcut, Spec, Steps, Traits, WriteContext, getkeys, glob, help,
+    Find, Flags, Growth, Handler, KeyFlags, KeySpec, Meter, Reach, ReadContext, Reply, Returns,
+    Role, Shortcut, Spec, Steps, Traits, WriteContext, getkeys, glob, help,
 };
 pub use cross::reconcile;
 pub use datatypes::dump::file::{ExportedConfig, RdbFile};

@@ -150,11 +150,8 @@ mod tests {
 
     fn run(keyspace: &mut ShardState, call: &str) {
         let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
-        let context = WriteContext {
-            db: Db::default(),
-            stamp: keyspace.stamp(),
-            seed: 0,
-        };
+        let meter = command::Meter::default();
+        let context = WriteContext::new(Db::default(), keyspace.stamp(), 0, &meter);
         let command = by_name(args[0]).expect("the command is known");
         apply(keyspace, command, &args, context);
     }

@@ -2,7 +2,7 @@
 //! them like reads, without a log entry, so clients that poll a queue or a lock cause no syncs.
 
 use base::{Db, Timestamp};
-use command::{Command, NoOp, ReadContext, Reply, apply};
+use command::{Command, Meter, NoOp, ReadContext, Reply, apply};
 use keyspace::ShardState;
 
 use crate::cross;
@@ -47,7 +47,8 @@ fn read_queued(
     while let Ok((command, db)) = table::decode_listed(&mut queued, &mut args) {
         let random = reading.random.wrapping_add(replies.len() as u64);
         let (now, left) = (reading.now, &mut reading.short_bytes);
-        let context = ReadContext { db, now, random };
+        let meter = Meter::default();
+        let context = ReadContext::new(db, now, random, &meter);
         let reply = short_read(state, (command, &args), context, left).ok()?;
         *left = left.checked_sub(reply.memory_bytes())?;
         replies.push(Some(reply).filter(|it| !is_lost(it))?.into_owned());
@@ -75,7 +76,8 @@ mod tests {
     #[test]
     fn a_transaction_of_short_reads_needs_no_entry() {
         let (db, stamp) = (Db::default(), Timestamp::from_millis(1000));
-        let (state, context) = (&mut ShardState::new(1), WriteContext { db, stamp, seed: 1 });
+        let (state, meter) = (&mut ShardState::new(1), Meter::default());
+        let context = WriteContext::new(db, stamp, 1, &meter);
         state.set_stamp(stamp);
         let mut is_answered = |calls: &str, now| {
             let mut queued = Vec::new();
@@ -114,7 +116,12 @@ mod tests {
             let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
             let (command, version) = (by_name(args[0]).unwrap(), state.watch(db, args[1], stamp));
             let predicted = reply(state, (command, db, &args), &mut reading(now));
-            let applied = apply(state, command, &args, WriteContext { db, stamp, seed: 1 });
+            let applied = apply(
+                state,
+                command,
+                &args,
+                WriteContext::new(db, stamp, 1, &Meter::default()),
+            );
             if let Some(predicted) = &predicted {
                 assert_eq!(
                     (predicted, state.watch(db, args[1], stamp)),

@@ -611,11 +611,8 @@ mod tests {
     }
 
     fn watch_key(keyspace: &ShardState, key: &str) -> Watched {
-        let context = ReadContext {
-            db: Db::default(),
-            now: keyspace.stamp(),
-            random: 0,
-        };
+        let meter = command::Meter::default();
+        let context = ReadContext::new(Db::default(), keyspace.stamp(), 0, &meter);
         let reply = watch(keyspace, &[b"watch", key.as_bytes()], context).unwrap();
         let mut watched = Watched::default();
         assert!(watched.push(context.db, &[key.into()], &reply));
@@ -634,11 +631,8 @@ mod tests {
         let (mut rest, mut args) = (bytes.as_slice(), Vec::new());
         let (command, db) = log::decode(&mut rest, &mut args).unwrap();
         assert!(rest.is_empty());
-        let context = WriteContext {
-            db,
-            stamp: keyspace.stamp(),
-            seed: 1,
-        };
+        let meter = command::Meter::default();
+        let context = WriteContext::new(db, keyspace.stamp(), 1, &meter);
         apply(keyspace, command, &args, context)
     }
 
@@ -672,11 +666,8 @@ mod tests {
             (0, "keys *"),
             (0, "spop s"),
         ]);
-        let context = WriteContext {
-            db: Db::default(),
-            stamp: Timestamp::from_millis(1_000),
-            seed: 7,
-        };
+        let meter = command::Meter::default();
+        let context = WriteContext::new(Db::default(), Timestamp::from_millis(1_000), 7, &meter);
         let args: [&[u8]; 3] = [b"exec", b"", &commands];
         let left = |reads: Option<&mut ReadBudget>| {
             let mut keyspace = keyspace();

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use base::{Db, Format, Rng, Timestamp};
 use commands::transaction::EXEC;
 use commands::{
-    Argument, ArgumentKind, COMMANDS, Command, Reply, WriteContext, apply, by_name, eviction, log,
+    Argument, ArgumentKind, COMMANDS, Command, Meter, Reply, WriteContext, apply, by_name,
+    eviction, log,
 };
 use keyspace::{Budget, ShardState};
 use peak_alloc::PeakAlloc;
@@ -33,11 +34,8 @@ const FILL: &str = "
     redis.call('xgroup', 'create', 'stream', 1, 0) redis.call('xreadgroup', 'group', 1, 1, 'streams', 'stream', '>')";
 
 fn run(keyspace: &mut ShardState, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
-    let context = WriteContext {
-        db: Db::default(),
-        stamp: Timestamp::ZERO,
-        seed: 1,
-    };
+    let meter = Meter::default();
+    let context = WriteContext::new(Db::default(), Timestamp::ZERO, 1, &meter);
     eviction::admit(keyspace, command, args, context);
     apply(keyspace, command, args, context).reply
 }

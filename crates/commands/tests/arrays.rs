@@ -2,7 +2,6 @@
 
 use base::{Db, Timestamp};
 use command::estimate::cost;
-use command::estimate::work::Meter;
 
 use crate::in_process::InProcess;
 
@@ -97,9 +96,9 @@ fn the_steps_of_calls_are_fixed() {
         ("ARDEL a 1 2", 432),
     ];
     let found = expected.map(|(line, _)| {
-        let meter = Meter::start();
+        let before = session.meter.steps();
         call(session, line);
-        (line, meter.steps())
+        (line, session.meter.steps() - before)
     });
     assert_eq!(found, expected);
 }

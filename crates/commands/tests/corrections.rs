@@ -4,7 +4,7 @@ use base::{Db, ShardId, Timestamp};
 use commands::cross::batch::{STAGE, Units};
 use commands::cross::commit::{RUN, Run};
 use commands::log::BatchHeader;
-use commands::{Command, Reply, WriteContext, apply, by_name};
+use commands::{Command, Meter, Reply, WriteContext, apply, by_name};
 use keyspace::{ShardState, TransactionId};
 
 const RIGHT: u64 = 1_000_000;
@@ -19,11 +19,8 @@ fn begin(state: &mut ShardState, millis: u64, corrects_time: bool) {
 }
 
 fn call(state: &mut ShardState, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
-    let context = WriteContext {
-        db: Db::default(),
-        stamp: state.stamp(),
-        seed: 0,
-    };
+    let meter = Meter::default();
+    let context = WriteContext::new(Db::default(), state.stamp(), 0, &meter);
     apply(state, command, args, context).reply
 }
 

@@ -3,7 +3,7 @@
 use base::Db;
 use commands::cost::of;
 use commands::transaction::EXEC;
-use commands::{Command, WriteContext, apply, by_name, log};
+use commands::{Command, Meter, WriteContext, apply, by_name, log};
 use keyspace::ShardState;
 
 fn parse(call: &str) -> (&'static Command, Vec<&[u8]>) {
@@ -15,11 +15,8 @@ fn parse(call: &str) -> (&'static Command, Vec<&[u8]>) {
 fn cost_follows_the_data_that_a_command_visits() {
     const LIMIT: usize = 10_000;
     let (mut keyspace, db) = (ShardState::new(1), Db::default());
-    let context = WriteContext {
-        db,
-        stamp: keyspace.stamp(),
-        seed: 0,
-    };
+    let meter = Meter::default();
+    let context = WriteContext::new(db, keyspace.stamp(), 0, &meter);
     for member in 0..5_000 {
         for add in ["sadd big", "rpush list", "zadd sorted 1", "xadd stream * f"] {
             let call = format!("{add} a-member-of-the-set-{member}");

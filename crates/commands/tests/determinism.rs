@@ -4,7 +4,7 @@
 use base::{Db, Timestamp};
 use commands::log::{self, BatchHeader};
 use commands::transaction::{EXEC, Watched};
-use commands::{Reply, WriteContext, apply, by_name, eviction};
+use commands::{Meter, Reply, WriteContext, apply, by_name, eviction};
 use keyspace::{Budget, ShardState, SnapshotLoader};
 
 use crate::random_calls::{Random, RandomCalls};
@@ -84,11 +84,8 @@ fn apply_entry(keyspace: &mut ShardState, mut entry: &[u8]) -> String {
     let mut seed = header.seed;
     while !entry.is_empty() {
         let (command, db) = log::decode(&mut entry, &mut args).unwrap();
-        let context = WriteContext {
-            db,
-            stamp: header.stamp,
-            seed,
-        };
+        let meter = Meter::default();
+        let context = WriteContext::new(db, header.stamp, seed, &meter);
         eviction::admit(keyspace, command, &args, context);
         let reply = apply(keyspace, command, &args, context).reply;
         replies.push_str(&format!("{reply:?}\n"));

@@ -1,7 +1,7 @@
 //! RESTORE and DUMP with the encodings after Redis 7.2. `tests/test_dumps.py` compares them with real servers.
 
 use base::{Db, Format, Timestamp};
-use commands::{Handler, ReadContext};
+use commands::{Handler, Meter, ReadContext};
 use keyspace::Classes;
 
 use crate::in_process::InProcess;
@@ -99,10 +99,7 @@ fn a_transaction_dumps_a_hash_as_of_its_own_time() {
     let Handler::Read(dump) = commands::by_name(b"dump").unwrap().handler else {
         panic!("DUMP is a read");
     };
-    let context = ReadContext {
-        db: Db::default(),
-        now: Timestamp::from_millis(100),
-        random: 0,
-    };
+    let meter = Meter::default();
+    let context = ReadContext::new(Db::default(), Timestamp::from_millis(100), 0, &meter);
     assert_eq!(dump(&session.keyspace, &args, context), before);
 }

@@ -2,7 +2,7 @@
 
 use base::{Db, Timestamp};
 use commands::growth::predict;
-use commands::{WriteContext, apply, by_name};
+use commands::{Meter, WriteContext, apply, by_name};
 use keyspace::ShardState;
 
 /// Format 2 logs replay differently if one of these numbers changes.
@@ -42,11 +42,8 @@ fn format_2_sizes_and_predictions_are_fixed() {
             predict(&keyspace, command, db, &args),
             keyspace.data_bytes(),
         );
-        let context = WriteContext {
-            db,
-            stamp: Timestamp::ZERO,
-            seed: 1,
-        };
+        let meter = Meter::default();
+        let context = WriteContext::new(db, Timestamp::ZERO, 1, &meter);
         apply(&mut keyspace, command, &args, context);
         (call, predicted, keyspace.data_bytes() - before)
     });

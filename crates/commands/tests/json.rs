@@ -1,7 +1,6 @@
 //! The limits, estimates and deliberate differences of the JSON commands, which Redis cannot confirm.
 
 use base::{Db, Timestamp};
-use command::estimate::work::Meter;
 use command::estimate::{cost, growth};
 use commands::cross::batch;
 use golden::Value;
@@ -255,9 +254,9 @@ fn the_steps_of_calls_are_fixed() {
         "ARRAPPEND k $ 1",
     ]
     .map(|line| {
-        let meter = Meter::start();
+        let before = session.meter.steps();
         call(session, &format!("JSON.{line}"));
-        meter.steps()
+        session.meter.steps() - before
     });
     assert_eq!(
         steps,

@@ -4,15 +4,12 @@ use base::{Db, Format, ShardId};
 use commands::cross::batch::{STAGE, Units};
 use commands::cross::commit::{NOT_KEPT, RUN, Run};
 use commands::cross::protocol::run_unread;
-use commands::{Command, Reply, WriteContext, apply, by_name};
+use commands::{Command, Meter, Reply, WriteContext, apply, by_name};
 use keyspace::{ShardState, TransactionId};
 
 fn write(state: &mut ShardState, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
-    let context = WriteContext {
-        db: Db::default(),
-        stamp: state.stamp(),
-        seed: 0,
-    };
+    let meter = Meter::default();
+    let context = WriteContext::new(Db::default(), state.stamp(), 0, &meter);
     apply(state, command, args, context).reply
 }
 

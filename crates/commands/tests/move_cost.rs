@@ -2,7 +2,7 @@
 
 use base::{Db, ShardId, Slot, Timestamp};
 use commands::cross::step::{Mode, Progress, STEP, Step, Stop};
-use commands::{Handler, ReadContext, Reply, by_name, effort, log};
+use commands::{Handler, Meter, ReadContext, Reply, by_name, effort, log};
 
 use crate::in_process::InProcess;
 
@@ -68,11 +68,7 @@ fn cost_of_lmove(length: usize) -> Cost {
         let reply = run(
             keyspace,
             &args,
-            ReadContext {
-                db,
-                now: NOW,
-                random: 1,
-            },
+            ReadContext::new(db, NOW, 1, &Meter::default()),
         );
         let progress = Progress::of(reply.into_owned()).unwrap();
         cost.steps += 1;

@@ -9,7 +9,7 @@ use commands::cross::handover::{
 };
 use commands::cross::protocol::{self, COMMIT, RESOLVE};
 use commands::cross::{EXPECT, GUARD, Guard, Halt, belief};
-use commands::{Command, Reply, WriteContext, apply, by_name, log};
+use commands::{Command, Meter, Reply, WriteContext, apply, by_name, log};
 use keyspace::{Budget, Keyspace, PageCursor, ShardState, TransactionId};
 
 use crate::determinism::{load, snapshot};
@@ -31,7 +31,7 @@ fn entry(keyspace: &mut ShardState, calls: &[(&Command, Db, &[&[u8]])]) -> Vec<R
                 keyspace,
                 command,
                 &decoded,
-                WriteContext { db, stamp, seed },
+                WriteContext::new(db, stamp, seed, &Meter::default()),
             )
             .reply
         });

@@ -4,7 +4,7 @@ use base::{Db, Format, ShardId, SlotMap, Timestamp};
 use commands::cross::protocol::{self, HOLDING, LOCK, PREPARE, Proposal, Terms};
 use commands::cross::{self, EXPECT, Halt, Work};
 use commands::transaction::WATCH;
-use commands::{Command, Reply, WriteContext, apply, by_name};
+use commands::{Command, Meter, Reply, WriteContext, apply, by_name};
 use keyspace::{ShardState, TransactionId};
 
 fn id(nonce: u64) -> TransactionId {
@@ -18,8 +18,15 @@ fn id(nonce: u64) -> TransactionId {
 fn run(keyspace: &mut ShardState, command: &'static Command, argument: &[u8]) -> Reply<'static> {
     let (args, db) = ([command.spec.name.as_bytes(), argument], Db::default());
     let (stamp, seed) = (keyspace.stamp(), 0);
-    cross::blocked(keyspace, command, &args)
-        .unwrap_or_else(|| apply(keyspace, command, &args, WriteContext { db, stamp, seed }).reply)
+    cross::blocked(keyspace, command, &args).unwrap_or_else(|| {
+        apply(
+            keyspace,
+            command,
+            &args,
+            WriteContext::new(db, stamp, seed, &Meter::default()),
+        )
+        .reply
+    })
 }
 
 /// Transaction 1 is prepared and reads, 2 is prepared and writes, and 3 has only its lock.

@@ -1,7 +1,7 @@
 //! The estimated time of reads.
 
 use base::Db;
-use commands::{WriteContext, apply, by_name, effort};
+use commands::{Meter, WriteContext, apply, by_name, effort};
 use keyspace::ShardState;
 
 const LIMIT: usize = 64 << 10;
@@ -15,11 +15,8 @@ fn is_long(keyspace: &ShardState, call: &str, limit: usize) -> bool {
 fn filled() -> ShardState {
     let mut keyspace = ShardState::new(1);
     let mut run = |args: &[&[u8]]| {
-        let context = WriteContext {
-            db: Db::default(),
-            stamp: keyspace.stamp(),
-            seed: 0,
-        };
+        let meter = Meter::default();
+        let context = WriteContext::new(Db::default(), keyspace.stamp(), 0, &meter);
         let command = by_name(args[0]).expect("the command is known");
         apply(&mut keyspace, command, args, context);
     };

@@ -4,7 +4,7 @@ use base::{Db, ShardId, Timestamp};
 use commands::cross::Outcome;
 use commands::cross::Work;
 use commands::cross::protocol::{self, COMMIT, PREPARE, Proposal, RELEASE, Terms};
-use commands::{Command, Reply, WriteContext, apply, by_name, eviction};
+use commands::{Command, Meter, Reply, WriteContext, apply, by_name, eviction};
 use keyspace::{Budget, ShardState, TransactionId};
 
 use crate::determinism::{load, snapshot};
@@ -27,11 +27,8 @@ fn run(keyspace: &mut ShardState, command: &'static Command, args: &[&[u8]]) -> 
         hard_bytes: 20 * MB,
         ..Budget::UNLIMITED
     });
-    let context = WriteContext {
-        db: Db::default(),
-        stamp: Timestamp::ZERO,
-        seed: 0,
-    };
+    let meter = Meter::default();
+    let context = WriteContext::new(Db::default(), Timestamp::ZERO, 0, &meter);
     eviction::admit(keyspace, command, args, context);
     apply(keyspace, command, args, context).reply
 }

@@ -4,7 +4,7 @@ use base::{Db, Format, ShardId, Timestamp};
 use commands::cross::Outcome;
 use commands::cross::Work;
 use commands::cross::protocol::{self, COMMIT, DECIDE, LOCK, PREPARE, Proposal, Terms};
-use commands::{Command, Reply, WriteContext, apply, by_name};
+use commands::{Command, Meter, Reply, WriteContext, apply, by_name};
 use keyspace::{Mode, ShardState, TransactionId};
 
 const NOW: u64 = 100;
@@ -38,11 +38,8 @@ impl Shard {
     }
 
     fn run(&mut self, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
-        let context = WriteContext {
-            db: Db::default(),
-            stamp: self.0.stamp(),
-            seed: 0,
-        };
+        let meter = Meter::default();
+        let context = WriteContext::new(Db::default(), self.0.stamp(), 0, &meter);
         let args = [&[command.spec.name.as_bytes()], args].concat();
         apply(&mut self.0, command, &args, context).reply
     }

@@ -12,7 +12,7 @@ use commands::cross::Halt;
 use commands::format1::next_cursor;
 use commands::split::{self, Gather, Route};
 use commands::transaction::WATCH;
-use commands::{Command, Reply};
+use commands::{Command, Meter, Reply};
 use shard::Refusal;
 
 use crate::batch::{Kind, Part};
@@ -329,7 +329,8 @@ impl<R: Replicas, M> Round<'_, R, M> {
     ) -> Option<Reply<'static>> {
         let read = self.local_read(command)?;
         let view = self.view(session, shard)?;
-        let context = self.context(session, &view);
+        let meter = Meter::default();
+        let context = self.context(session, &view, &meter);
         add_effort(0, session, command, args, &view, context)?;
         let _no_touch = no_touch(session.no_touch, command);
         let reply = try_read(&view, (command, context.db, args), || {

@@ -18,7 +18,9 @@ use commands::messages::{Published, QUEUED};
 use commands::split::{self, Part, Route};
 use commands::transaction::{EXEC, WATCH};
 use commands::watch::Question;
-use commands::{Command, Flags, Handler, ReadContext, Reply, SHORT_BYTES, Spec, hangs_on_clock};
+use commands::{
+    Command, Flags, Handler, Meter, ReadContext, Reply, SHORT_BYTES, Spec, hangs_on_clock,
+};
 use commands::{Role, Traits, cross};
 use keyspace::{NoTouch, ShardState};
 use shard::Refusal;
@@ -338,7 +340,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             return taken;
         }
         if let Some(read) = self.local_read(command)
-            && let Some(context) = self.begin_read(session, shard, command, args, mark)
+            && let meter = Meter::default()
+            && let Some(context) = self.begin_read(session, shard, command, args, mark, &meter)
             && let is_tiered = self.reading.as_ref().is_some_and(|it| it.view.tier.is_on())
             && !(is_tiered && std::mem::take(&mut session.has_missed))
         {
@@ -812,14 +815,15 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
 
     /// Opens or keeps the shard's view; `None` if the read cannot run locally.
     #[inline]
-    fn begin_read(
+    fn begin_read<'m>(
         &mut self,
         session: &Session,
         shard: ShardId,
         command: &Command,
         args: &[&[u8]],
         since: M,
-    ) -> Option<ReadContext> {
+        meter: &'m Meter,
+    ) -> Option<ReadContext<'m>> {
         if self
             .reading
             .as_ref()
@@ -840,18 +844,19 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             });
         }
         let view = &self.reading.as_ref()?.view;
-        let context = self.context(session, view);
+        let context = self.context(session, view, meter);
         self.effort = add_effort(self.effort, session, command, args, view, context)?;
         Some(context)
     }
 
     #[inline]
-    pub(crate) fn context(&self, session: &Session, view: &View<'h, R>) -> ReadContext {
-        ReadContext {
-            db: session.db,
-            now: view.now(),
-            random: self.replicas.random(),
-        }
+    pub(crate) fn context<'m>(
+        &self,
+        session: &Session,
+        view: &View<'h, R>,
+        meter: &'m Meter,
+    ) -> ReadContext<'m> {
+        ReadContext::new(session.db, view.now(), self.replicas.random(), meter)
     }
 
     /// Closes the view. Returns false while a rewind or a confirmation is due.

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use base::{Clock, Db, Format, NodeId, ShardId, SlotMap, Timestamp};
-use commands::{Reply, WriteContext, apply};
+use commands::{Meter, Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
 use coordinator::idle_time;
 use coordinator::message::Message;
@@ -77,7 +77,7 @@ fn run(keyspace: &RefCell<ShardState>, call: &str) {
         keyspace,
         command,
         &args,
-        WriteContext { db, stamp, seed: 1 },
+        WriteContext::new(db, stamp, 1, &Meter::default()),
     );
     let index = keyspace.position.map_or(0, |it| it.index) + 1;
     keyspace.position = Some(LogPosition { term: 1, index });

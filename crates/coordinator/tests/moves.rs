@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use base::{Clock, Format, KeyFilter, Prefix, Rng, ShardId, Slot, SlotMap, Timestamp};
 use commands::cross::{self, Guard};
-use commands::{Reply, WriteContext, apply};
+use commands::{Meter, Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
 use coordinator::moves::{Move, Pace, move_slots};
 use coordinator::{Batcher, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View};
@@ -179,7 +179,8 @@ impl Host for Node<'_> {
                 true => guard.check(keyspace, command, args),
                 false => cross::blocked(keyspace, command, args),
             };
-            let context = WriteContext { db, stamp, seed: 1 };
+            let meter = Meter::default();
+            let context = WriteContext::new(db, stamp, 1, &meter);
             let reply = halt.unwrap_or_else(|| apply(keyspace, command, args, context).reply);
             if is_write {
                 guard.note(command, args, &reply);

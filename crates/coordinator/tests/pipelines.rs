@@ -17,7 +17,7 @@ use std::time::Duration;
 use base::{Clock, Format, NodeId, Rng, ShardId, SlotMap, SlotRange, Timestamp};
 use commands::cross::{self, Guard};
 use commands::messages::Published;
-use commands::{Reply, WriteContext, apply, eviction};
+use commands::{Meter, Reply, WriteContext, apply, eviction};
 use coordinator::acl::{Catalog, Users};
 use coordinator::{
     Batcher, Contenders, Event, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers,
@@ -116,7 +116,8 @@ impl Cluster {
             } else {
                 self.rng.borrow_mut().draw()
             };
-            let context = WriteContext { db, stamp, seed };
+            let meter = Meter::default();
+            let context = WriteContext::new(db, stamp, seed, &meter);
             let halt = match is_write {
                 true => guard.check(keyspace, command, args),
                 false => cross::blocked(keyspace, command, args),

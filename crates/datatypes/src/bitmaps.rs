@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use base::{Feature, Format};
 use command::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
-use command::estimate::{growth, work};
+use command::estimate::growth;
 use command::{
-    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply,
+    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Meter, Reach, ReadContext, Reply,
     Shortcut, Spec, Steps, Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Expiry, Keyspace};
@@ -237,7 +237,9 @@ fn bitcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) ->
     let end = range.end.unwrap_or(-1);
     let span = span(range.start, end, range.counts_bits, string)
         .filter(|_| !is_reversed(range.start, end));
-    Ok(span.map_or(0, |span| count(string, span)).into())
+    Ok(span
+        .map_or(0, |span| count(string, span, context.meter))
+        .into())
 }
 
 /// Such a range is empty, although both ends may be clamped to the first index.
@@ -260,9 +262,9 @@ fn string_and_range<'k>(
     string.map(|string| Ok((string, range?))).transpose()
 }
 
-fn count(string: &[u8], span: Span) -> usize {
+fn count(string: &[u8], span: Span, meter: &Meter) -> usize {
     let (bytes, of_first, of_last) = span.cut(string);
-    work::bytes(bytes.len());
+    meter.bytes(bytes.len());
     let (words, rest) = bytes.as_chunks::<8>();
     let in_words = words
         .iter()
@@ -304,7 +306,9 @@ fn bitpos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
         return Ok(NONE);
     };
     let found = find(string, span, set);
-    work::bytes((found.unwrap_or(span.last) - span.first) / 8);
+    context
+        .meter
+        .bytes((found.unwrap_or(span.last) - span.first) / 8);
     Ok(match found {
         Some(at) => at.into(),
         // Past its end a string is zeros, unless the call says where to end.
@@ -378,10 +382,10 @@ fn bitop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
     }
     let others = named.into_values();
     let others = others.flat_map(|(string, times)| std::iter::repeat_n(string, times));
-    let others = others.inspect(|string| work::bytes(string.len()));
+    let others = others.inspect(|string| context.meter.bytes(string.len()));
     let result = combine(first, &others.collect::<Vec<_>>());
-    work::bytes(first.len());
-    work::bytes(result.len());
+    context.meter.bytes(first.len());
+    context.meter.bytes(result.len());
     if !result.is_empty() {
         keyspace.set(context.db, destination, &result, Expiry::Clear);
         keyspace.notify(Class::String, "set", context.db, destination);

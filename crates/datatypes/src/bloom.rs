@@ -9,11 +9,10 @@ use std::any::Any;
 
 use base::Db;
 use command::argument::{Outcome, is, owned, parse_integer, wrong_arity};
-use command::estimate::work;
 use command::reply::{LEAST_BYTES, NO_MEMORY};
 use command::{
-    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply, Spec, Traits,
-    WriteContext, estimates, reads, writes,
+    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Meter, ReadContext, Reply, Spec,
+    Traits, WriteContext, estimates, reads, writes,
 };
 use keyspace::{Class, Keyspace};
 use values::bloom::{Bloom, Header, Refusal};
@@ -183,7 +182,7 @@ fn probes(header: &Header) -> u64 {
 ///
 /// One of up to [`LEAST_BYTES`] needs no headroom; see [`Traits::UNRESERVED`]. That ends once the shard is so far above its ceiling,
 /// because nothing else stops the commands of a transaction across shards.
-fn admit(keyspace: &Keyspace, bytes: usize) -> Result<(), Reply<'static>> {
+fn admit(keyspace: &Keyspace, bytes: usize, meter: &Meter) -> Result<(), Reply<'static>> {
     if bytes > SMALL_BYTES && bytes >= keyspace.memory_headroom() {
         let excess = keyspace
             .data_bytes()
@@ -192,7 +191,7 @@ fn admit(keyspace: &Keyspace, bytes: usize) -> Result<(), Reply<'static>> {
             return Err(NO_MEMORY);
         }
     }
-    work::bytes(bytes);
+    meter.bytes(bytes);
     Ok(())
 }
 
@@ -280,12 +279,13 @@ fn loadchunk_growth(args: &[&[u8]], _: &Keyspace, _: Db) -> usize {
 
 fn create(
     keyspace: &mut Keyspace,
-    db: Db,
+    context: WriteContext,
     key: &[u8],
     header: Header,
     event: &'static str,
 ) -> Outcome<'static> {
-    admit(keyspace, header.data_bytes())?;
+    let db = context.db;
+    admit(keyspace, header.data_bytes(), context.meter)?;
     keyspace.put_value(db, key, None, Box::new(Bloom::new(header)));
     keyspace.notify(Class::Module, event, db, key);
     Ok(Reply::Ok)
@@ -295,13 +295,7 @@ fn reserve(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     let options = Options::of_reserve(args)?;
     match keyspace.value::<Bloom>(context.db, args[1], context.stamp)? {
         Some(_) => Err(Reply::refusal("ERR item exists")),
-        None => create(
-            keyspace,
-            context.db,
-            args[1],
-            options.header()?,
-            "bf.reserve",
-        ),
+        None => create(keyspace, context, args[1], options.header()?, "bf.reserve"),
     }
 }
 
@@ -335,7 +329,7 @@ fn add_items(
 ) -> Result<Vec<Reply<'static>>, Reply<'static>> {
     let add_all = |filter: &mut Bloom| {
         let replies = replies_of(items, |item| filter.add(item));
-        work::add(items.len(), probes(filter.header()) * 2);
+        context.meter.add(items.len(), probes(filter.header()) * 2);
         replies
     };
     let replies = match keyspace.value::<Bloom>(context.db, key, context.stamp)? {
@@ -345,7 +339,7 @@ fn add_items(
                 filter.header(),
                 replies_of(items, |item| filter.would_add(item)),
             );
-            work::add(items.len(), probes(header));
+            context.meter.add(items.len(), probes(header));
             let new = replies
                 .iter()
                 .filter(|it| matches!(it, Reply::Boolean(true)))
@@ -356,6 +350,7 @@ fn add_items(
             admit(
                 keyspace,
                 header.grown(new).data_bytes() - header.data_bytes(),
+                context.meter,
             )?;
             keyspace
                 .change_value(context.db, key, add_all)?
@@ -364,7 +359,11 @@ fn add_items(
         None => {
             let header = options.header()?;
             check_probes(&header, items.len())?;
-            admit(keyspace, header.grown(items.len()).data_bytes())?;
+            admit(
+                keyspace,
+                header.grown(items.len()).data_bytes(),
+                context.meter,
+            )?;
             let mut filter = Bloom::new(header);
             let replies = add_all(&mut filter);
             keyspace.put_value(context.db, key, None, Box::new(filter));
@@ -401,7 +400,7 @@ fn lookup(
     move |item| {
         let mut probes = 0;
         let is_found = filter.is_some_and(|it| it.probe(item, &mut probes));
-        work::add(probes, 2);
+        context.meter.add(probes, 2);
         left = left.checked_sub(probes).ok_or(TOO_MANY_ITEMS)?;
         Ok(Reply::Boolean(is_found))
     }
@@ -423,7 +422,9 @@ fn filter_at<'k>(
     context: ReadContext,
 ) -> Result<Option<&'k Bloom>, Reply<'static>> {
     let filter = keyspace.value::<Bloom>(context.db, key, context.now)?;
-    work::add(filter.map_or(0, |it| it.header().layers().len()), 1);
+    context
+        .meter
+        .add(filter.map_or(0, |it| it.header().layers().len()), 1);
     Ok(filter)
 }
 
@@ -489,7 +490,7 @@ fn debug<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     let header = filter_at(keyspace, args[1], context)?
         .ok_or(NOT_FOUND)?
         .header();
-    work::add(header.layers().len(), LINE_STEPS);
+    context.meter.add(header.layers().len(), LINE_STEPS);
     let mut lines = vec![owned(format!("size:{}", header.total(|it| it.items)))];
     lines.extend(header.layers().iter().map(|layer| {
         owned(format!(
@@ -518,7 +519,7 @@ fn scandump<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) ->
             .map(|it| (cursor + it.len() as i64, it)),
     };
     let (next, chunk) = found.unwrap_or_default();
-    work::bytes(chunk.len());
+    context.meter.bytes(chunk.len());
     Ok(Reply::Array(vec![Reply::Integer(next), owned(chunk)]))
 }
 
@@ -530,7 +531,7 @@ fn loadchunk(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> 
         parse_integer(args[2]).ok_or(Reply::refusal("ERR Second argument must be numeric"))?;
     let Some(filter) = filter_at(keyspace, key, context.for_read())? else {
         return match (cursor, Header::decode(chunk)) {
-            (1, Some((header, []))) => create(keyspace, db, key, header, "bf.loadchunk"),
+            (1, Some((header, []))) => create(keyspace, context, key, header, "bf.loadchunk"),
             (1, _) => Err(BAD_DATA),
             _ => Err(NOT_FOUND),
         };

@@ -5,10 +5,10 @@ mod options;
 
 use base::Rng;
 use command::argument::{Outcome, integer, owned, wrong_arity};
-use command::estimate::{transient, work};
+use command::estimate::transient;
 use command::{
-    Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Spec, Steps,
-    Traits, WriteContext, reads, writes,
+    Categories, Command, Flags, KeyFlags, KeySpec, Meter, Reach, ReadContext, Reply, Returns, Spec,
+    Steps, Traits, WriteContext, reads, writes,
 };
 use keyspace::{Absent, Element, Expiry, Hash, Keyspace};
 
@@ -219,7 +219,9 @@ fn whole_hash<'k>(
     context: ReadContext,
 ) -> Result<Option<Hash<'k>>, Reply<'static>> {
     let hash = hash(keyspace, args, context)?;
-    work::add(hash.map_or(0, |hash| hash.expired_len()), work::VISIT);
+    context
+        .meter
+        .add(hash.map_or(0, |hash| hash.expired_len()), Meter::VISIT);
     Ok(hash)
 }
 
@@ -424,7 +426,7 @@ fn hscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     let options = Options::parse(&args[3..], Some(keyspace::Kind::Hash), keyspace.format())?;
     let mut found = transient::Elements::new(keyspace);
     let next = hash.scan(cursor, options.count, &mut |(field, value)| {
-        if field.with_bytes(|field| options.wants(field)) {
+        if field.with_bytes(|field| options.wants(field, context.meter)) {
             found.push(field.into());
             if !options.names_only {
                 found.push(value.into());

@@ -10,9 +10,8 @@ use std::fmt::Write;
 
 use base::Feature;
 use command::argument::{Outcome, is, owned, string_of};
-use command::estimate::work;
 use command::{
-    Categories, Command, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, Steps, Traits,
+    Categories, Command, Flags, KeyFlags, KeySpec, Meter, ReadContext, Reply, Spec, Steps, Traits,
     WriteContext, reads, writes,
 };
 use keyspace::{Class, Expiry, Keyspace};
@@ -108,8 +107,8 @@ fn sketch(string: &[u8]) -> Result<Sketch<'_>, Reply<'static>> {
 }
 
 /// Counts a pass over all registers of a sketch.
-fn count_pass(sketch: Sketch<'_>) {
-    work::add(sketch.size_bytes() / 2, 1);
+fn count_pass(sketch: Sketch<'_>, meter: &Meter) {
+    meter.add(sketch.size_bytes() / 2, 1);
 }
 
 /// What a write finds at a key.
@@ -153,7 +152,7 @@ fn pfadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
     let sparse_bytes_max = keyspace.limits().hll_sparse_max_bytes;
     for (index, value) in registers {
         if sketch.view().is_sparse {
-            count_pass(sketch.view());
+            count_pass(sketch.view(), context.meter);
         }
         changed |= sketch.raise(index, value, sparse_bytes_max);
     }
@@ -176,17 +175,17 @@ fn pfcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
         let count = match sketch.noted_count() {
             Some(count) => count,
             None => {
-                count_pass(sketch);
+                count_pass(sketch, context.meter);
                 estimate::count(&sketch.histogram()?)
             }
         };
         return Ok(Reply::Integer(count as i64));
     }
     let mut registers = [0; REGISTERS];
-    work::add(REGISTERS / 2, 1);
+    context.meter.add(REGISTERS / 2, 1);
     for sketch in args[1..].iter().filter_map(find) {
         let sketch = sketch?;
-        count_pass(sketch);
+        count_pass(sketch, context.meter);
         sketch.merge_into(&mut registers)?;
     }
     let mut histogram = [0; 64];
@@ -198,11 +197,11 @@ fn pfcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
 
 fn pfmerge(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let mut registers = [0; REGISTERS];
-    work::add(REGISTERS / 2, 1);
+    context.meter.add(REGISTERS / 2, 1);
     let mut is_dense = false;
     for key in &args[1..] {
         if let Some(sketch) = current(keyspace, key, context)? {
-            count_pass(sketch);
+            count_pass(sketch, context.meter);
             sketch.merge_into(&mut registers)?;
             is_dense |= !sketch.is_sparse;
         }
@@ -216,7 +215,7 @@ fn pfmerge(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     for (index, value) in registers.into_iter().enumerate() {
         if value > 0 {
             if merged.view().is_sparse {
-                count_pass(merged.view());
+                count_pass(merged.view(), context.meter);
             }
             merged.raise(index, value, sparse_bytes_max);
         }
@@ -268,7 +267,7 @@ fn pfdebug(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
             String::from_utf8_lossy(subcommand)
         )));
     }
-    work::add(REGISTERS, 2);
+    context.meter.add(REGISTERS, 2);
     let mut registers = Vec::new();
     sketch.for_each(&mut |value, len| {
         let value = Reply::Integer(i64::from(value));
@@ -342,11 +341,8 @@ mod tests {
     use crate::tests::by_name;
 
     fn call(keyspace: &mut ShardState, args: &[&[u8]]) -> Reply<'static> {
-        let context = WriteContext {
-            db: Db::default(),
-            stamp: keyspace.stamp(),
-            seed: 0,
-        };
+        let meter = command::Meter::default();
+        let context = WriteContext::new(Db::default(), keyspace.stamp(), 0, &meter);
         apply(keyspace, by_name(args[0]).unwrap(), args, context).reply
     }
 

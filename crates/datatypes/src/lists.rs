@@ -11,11 +11,11 @@ use command::argument::{
     NO_SUCH_KEY, Outcome, SYNTAX, integer, is, length, negatable, non_negative, owned,
     parse_integer, wrong_arity,
 };
-use command::estimate::{cost, reach, transient, work};
+use command::estimate::{cost, reach, transient};
 use command::reply::LEAST_BYTES;
 use command::{
-    Categories, Command, Cost, Flags, KeyFlags, KeySpec, Loads, NoOp, Reach, ReadContext, Reply,
-    Returns, Shortcut, Spec, WriteContext, reads, writes,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, Loads, Meter, NoOp, Reach, ReadContext,
+    Reply, Returns, Shortcut, Spec, WriteContext, reads, writes,
 };
 use keyspace::{Absent, Class, End, Keyspace, List, NoTouch, WrongKind};
 
@@ -371,9 +371,9 @@ fn place(index: i64, len: usize) -> Option<usize> {
 }
 
 /// Counts the way to an index from the nearer end: past whole parts, then element by element.
-fn count_seek(index: usize, len: usize) {
+fn count_seek(index: usize, len: usize, meter: &Meter) {
     let distance = index.min(len - index);
-    work::add(distance / 256 + distance.min(256), 1);
+    meter.add(distance / 256 + distance.min(256), 1);
 }
 
 /// [`List::positions`], counting the elements that are compared.
@@ -382,6 +382,7 @@ fn search(
     sought: &[u8],
     from: End,
     most: usize,
+    meter: &Meter,
     mut visit: impl FnMut(usize) -> ControlFlow<()>,
 ) {
     let mut compared = most.min(list.len());
@@ -395,7 +396,7 @@ fn search(
         }
         next
     });
-    work::add(compared, 1 + sought.len() as u64 / 256);
+    meter.add(compared, 1 + sought.len() as u64 / 256);
 }
 
 fn lrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
@@ -403,7 +404,7 @@ fn lrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
     let mut elements = Vec::new();
     if let Some(list) = list(keyspace, args, context)? {
         let range = range(start, stop, list.len());
-        count_seek(range.start, list.len());
+        count_seek(range.start, list.len(), context.meter);
         transient::check(keyspace, range.len(), 0)?;
         transient::check_loaded(keyspace, || list.least_bytes(range.clone(), LEAST_BYTES))?;
         // Most clients want only the first page.
@@ -421,7 +422,7 @@ fn lindex<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
         return Ok(Reply::Null);
     };
     let place = place(integer(args[2])?, list.len());
-    count_seek(place.unwrap_or(0), list.len());
+    count_seek(place.unwrap_or(0), list.len(), context.meter);
     let element = place.and_then(|place| list.get(place));
     Ok(element.map_or(Reply::Null, Reply::from))
 }
@@ -430,7 +431,7 @@ fn lset(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     let list = present(keyspace, args, context)?.ok_or(NO_SUCH_KEY)?;
     let place = place(integer(args[2])?, list.len());
     let place = place.ok_or(Reply::refusal("ERR index out of range"))?;
-    count_seek(place, list.len());
+    count_seek(place, list.len(), context.meter);
     keyspace.change_list(context.db, args[1], Absent::Leave, |list| {
         list.set(place, args[3]);
     })?;
@@ -450,10 +451,17 @@ fn linsert(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         return Ok(Reply::ZERO);
     };
     let mut pivot = None;
-    search(list, args[3], End::Head, usize::MAX, |index| {
-        pivot = Some(index);
-        ControlFlow::Break(())
-    });
+    search(
+        list,
+        args[3],
+        End::Head,
+        usize::MAX,
+        context.meter,
+        |index| {
+            pivot = Some(index);
+            ControlFlow::Break(())
+        },
+    );
     let Some(pivot) = pivot else {
         return Ok(Reply::Integer(-1));
     };
@@ -484,7 +492,7 @@ fn lrem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
         return Ok(Reply::ZERO);
     };
     let (mut found, mut first_few) = (0, [0; REMOVED_BY_INDEX_MAX]);
-    search(list, args[3], from, usize::MAX, |index| {
+    search(list, args[3], from, usize::MAX, context.meter, |index| {
         if let Some(slot) = first_few.get_mut(found) {
             *slot = index;
         }
@@ -511,7 +519,7 @@ fn lrem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
                 list.remove(index..index + 1);
             }
         } else {
-            work::add(list.len() / 256, 1);
+            context.meter.add(list.len() / 256, 1);
             list.remove_equal(args[3], from, found, store.as_deref());
         }
     })?;
@@ -577,7 +585,7 @@ fn lpos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
     if let Some(list) = list(keyspace, args, context)? {
         let from = if rank < 0 { End::Tail } else { End::Head };
         let mut passed = rank.unsigned_abs() - 1;
-        search(list, args[2], from, all(most), |index| {
+        search(list, args[2], from, all(most), context.meter, |index| {
             if passed > 0 {
                 passed -= 1;
                 return ControlFlow::Continue(());

@@ -314,7 +314,7 @@ fn sscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     let options = Options::parse(&args[3..], Some(keyspace::Kind::Set), keyspace.format())?;
     let mut found = transient::Elements::new(keyspace);
     let next = set.scan(cursor, options.count, &mut |member| {
-        if member.with_bytes(|member| options.wants(member)) {
+        if member.with_bytes(|member| options.wants(member, context.meter)) {
             found.push(member.into());
         }
     });

@@ -9,12 +9,12 @@ use std::ops::Range;
 
 use base::{Db, Timestamp};
 use command::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
-use command::estimate::{transient, work};
+use command::estimate::transient;
 use command::reply::{LEAST_BYTES, TOO_LONG};
 use command::split::Split;
 use command::{
-    Begin, Categories, Command, Find, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply,
-    Spec, Traits, WriteContext, reads, writes,
+    Begin, Categories, Command, Find, Flags, Growth, KeyFlags, KeySpec, Meter, Reach, ReadContext,
+    Reply, Spec, Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Element, End, Keyspace, Kind, ShardState, tier};
 
@@ -193,10 +193,11 @@ pub fn selection(args: &[&[u8]]) -> Option<Vec<Vec<u8>>> {
 
 /// Where a value is looked up.
 #[derive(Clone, Copy)]
-struct Data<'k> {
+struct Data<'k, 'm> {
     keyspace: &'k Keyspace,
     db: Db,
     now: Timestamp,
+    meter: &'m Meter,
 }
 
 /// What a pattern gives for an element.
@@ -226,7 +227,7 @@ impl<'a> Pattern<'a> {
     }
 
     /// A copy of the key for an element, if its value must not stay in memory.
-    fn detached(&self, element: Element<'_>, data: Data<'_>) -> Option<Box<ShardState>> {
+    fn detached(&self, element: Element<'_>, data: Data<'_, '_>) -> Option<Box<ShardState>> {
         let (Pattern::Key(before, after, _), true) = (self, tier::keeps_no_copies(data.keyspace))
         else {
             return None;
@@ -235,15 +236,20 @@ impl<'a> Pattern<'a> {
         tier::detached(data.keyspace, data.db, &[&key])
     }
 
-    fn get<'k>(&self, element: Element<'k>, data: Data<'k>) -> Option<Element<'k>> {
-        let Data { keyspace, db, now } = data;
+    fn get<'k>(&self, element: Element<'k>, data: Data<'k, '_>) -> Option<Element<'k>> {
+        let Data {
+            keyspace,
+            db,
+            now,
+            meter,
+        } = data;
         let (before, after, field) = match *self {
             Pattern::Itself => return Some(element),
             Pattern::Constant => return None,
             Pattern::Key(before, after, field) => (before, after, field),
         };
         let key = element.with_bytes(|element| [before, element, after].concat());
-        work::element(Element::Bytes(&key), work::INSERT);
+        meter.element(Element::Bytes(&key), Meter::INSERT);
         match field {
             // Another kind of value is as good as none.
             Some(field) => keyspace.hash(db, &key, now).ok()??.get(field),
@@ -274,10 +280,11 @@ impl<'k> Weight<'k> {
         element: Element<'k>,
         by: Option<&Pattern<'_>>,
         alpha: bool,
-        data: Data<'k>,
+        data: Data<'k, '_>,
     ) -> Result<Weight<'k>, Reply<'static>> {
         let compared = by.map_or(Some(element), |pattern| pattern.get(element, data));
-        work::element(compared.unwrap_or(element), work::INSERT);
+        data.meter
+            .element(compared.unwrap_or(element), Meter::INSERT);
         Ok(match compared {
             compared if alpha => Weight::Text(compared),
             None => Weight::Number(0.0),
@@ -307,11 +314,16 @@ impl<'k> Weight<'k> {
 
 /// The elements that a call is about, in the order that it asks for.
 fn sorted<'k>(
-    data: Data<'k>,
+    data: Data<'k, '_>,
     key: &[u8],
     sorting: &Sorting<'_>,
 ) -> Result<Vec<Element<'k>>, Reply<'static>> {
-    let Data { keyspace, db, now } = data;
+    let Data {
+        keyspace,
+        db,
+        now,
+        meter,
+    } = data;
     let mut elements = Vec::new();
     let mut push = |element| elements.push(element);
     let check = |range: Range<usize>| transient::check(keyspace, range.len(), 0).map(|()| range);
@@ -348,7 +360,7 @@ fn sorted<'k>(
         }
         Some(_) => return Err(WRONG_TYPE),
     }
-    work::add(elements.len(), work::VISIT);
+    meter.add(elements.len(), Meter::VISIT);
     if sorting.as_it_stands && kind != Some(Kind::Set) {
         if sorting.descending {
             elements.reverse();
@@ -359,7 +371,7 @@ fn sorted<'k>(
 }
 
 fn sort_elements<'k>(
-    data: Data<'k>,
+    data: Data<'k, '_>,
     elements: Vec<Element<'k>>,
     sorting: &Sorting<'_>,
 ) -> Result<Vec<Element<'k>>, Reply<'static>> {
@@ -406,7 +418,7 @@ fn sort_elements<'k>(
 
 /// What a call answers with or stores: strings and nulls.
 fn results<'k>(
-    data: Data<'k>,
+    data: Data<'k, '_>,
     key: &[u8],
     sorting: &Sorting<'_>,
 ) -> Result<Vec<Reply<'k>>, Reply<'static>> {
@@ -452,14 +464,24 @@ fn stored<'r>(result: &'r Reply<'_>) -> &'r [u8] {
 fn sort_ro<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let ReadContext { db, now, .. } = context;
     let sorting = Sorting::parse(args, false)?;
-    let data = Data { keyspace, db, now };
+    let data = Data {
+        keyspace,
+        db,
+        now,
+        meter: context.meter,
+    };
     Ok(Reply::Array(results(data, args[1], &sorting)?))
 }
 
 fn sort(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let WriteContext { db, stamp: now, .. } = context;
     let sorting = Sorting::parse(args, true)?;
-    let data = Data { keyspace, db, now };
+    let data = Data {
+        keyspace,
+        db,
+        now,
+        meter: context.meter,
+    };
     let results = results(data, args[1], &sorting)?;
     // A damaged value behind a pattern looks like an absent one.
     if keyspace.tier.may_block && keyspace::tier::has_damage() {
@@ -480,7 +502,7 @@ fn sort(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
         return Ok(Reply::ZERO);
     }
     for element in &elements {
-        work::element(Element::Bytes(element), work::VISIT);
+        context.meter.element(Element::Bytes(element), Meter::VISIT);
     }
     let Ok(()) = keyspace.put_list(db, destination, None, |list| {
         list.push(End::Tail, &elements);

@@ -8,11 +8,11 @@ pub(crate) mod ranges;
 
 use std::convert::Infallible;
 
-use base::{Db, DoubleText, Feature, Rng};
+use base::{DoubleText, Feature, Rng};
 use command::argument::{Outcome, SYNTAX, is, owned, wrong_arity};
-use command::estimate::{transient, work};
+use command::estimate::transient;
 use command::{
-    Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Returns, Spec,
+    Categories, Command, Flags, KeyFlags, KeySpec, Meter, Reach, ReadContext, Reply, Returns, Spec,
     WriteContext, reads, writes,
 };
 use keyspace::{Absent, Class, Element, Keyspace, SortedSet};
@@ -200,7 +200,7 @@ fn members_reply<'k>(members: Scores<'k>, with_scores: bool) -> Reply<'k> {
 /// Puts these members in the place of whatever is at a key; how many they are.
 pub(crate) fn store(
     keyspace: &mut Keyspace,
-    db: Db,
+    WriteContext { db, meter, .. }: WriteContext,
     key: &[u8],
     members: &[(Vec<u8>, f64)],
     event: &'static str,
@@ -212,7 +212,7 @@ pub(crate) fn store(
     let Ok(()) = keyspace.put_sorted_set(db, key, None, |set| {
         for (member, score) in members {
             // Once by name, and once by score.
-            work::element(Element::Bytes(member), 2 * work::INSERT);
+            meter.element(Element::Bytes(member), 2 * Meter::INSERT);
             set.set(member, *score);
         }
         Ok::<_, Infallible>(())
@@ -501,7 +501,7 @@ fn zscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     };
     let mut found = transient::Elements::new(keyspace);
     let next = set.scan(cursor, options.count, &mut |member, score| {
-        if member.with_bytes(|member| options.wants(member)) {
+        if member.with_bytes(|member| options.wants(member, context.meter)) {
             found.push(member.into());
             if !options.names_only {
                 found.push(text(score));

@@ -229,7 +229,7 @@ fn add(
         ));
     }
     let stream = keyspace.stream(db, key, stamp)?;
-    let identity = idmp.map(|option| option.identity(rest));
+    let identity = idmp.map(|option| option.identity(rest, context.meter));
     if let Some(identity) = identity.as_ref().filter(|_| new_id == NewId::Next) {
         let first =
             stream.and_then(|stream| stream.find_idmp(identity.producer, &identity.iid, stamp));
@@ -254,11 +254,11 @@ fn add(
     let trimmed = keyspace.change_stream(db, key, absent, |stream| {
         stream.append(id, rest);
         match identity {
-            Some(identity) => identity.record(stream, id, stamp),
+            Some(identity) => identity.record(stream, id, stamp, context.meter),
             None => stream.expire_idmp(None, stamp),
         }
-        let cut = trimming.and_then(|rule| rule.plan(stream));
-        cut.map_or(0, |cut| cut.apply(stream))
+        let cut = trimming.and_then(|rule| rule.plan(stream, context.meter));
+        cut.map_or(0, |cut| cut.apply(stream, context.meter))
     })?;
     keyspace.notify(Class::Stream, "xadd", db, key);
     if trimmed > Some(0) {
@@ -348,12 +348,12 @@ fn trim(
         return Ok(Reply::ZERO);
     };
     let stream = keyspace.stream(context.db, args[1], context.stamp)?;
-    let Some(cut) = stream.and_then(|stream| rule.plan(stream)) else {
+    let Some(cut) = stream.and_then(|stream| rule.plan(stream, context.meter)) else {
         return Ok(Reply::ZERO);
     };
     let trimmed = keyspace.change_stream(context.db, args[1], Absent::Leave, |stream| {
         stream.expire_idmp(None, context.stamp);
-        cut.apply(stream)
+        cut.apply(stream, context.meter)
     })?;
     keyspace.notify(Class::Stream, "xtrim", context.db, args[1]);
     Ok(trimmed.unwrap_or(0).into())

@@ -210,7 +210,7 @@ fn set(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcom
     if let Some((comparison, argument)) = options.comparison {
         let entry = keyspace.entry(context.db, key);
         let string = entry.as_ref().map(string_of).transpose()?;
-        if !comparison.passes(string, argument)? {
+        if !comparison.passes(string, argument, context.meter)? {
             return Ok(before);
         }
     }

@@ -9,11 +9,11 @@ use std::ops::Bound;
 
 use base::Rng;
 use command::argument::{NO_SUCH_KEY, Outcome, is, owned, parse_integer, wrong_arity};
-use command::estimate::{reach, transient, work};
+use command::estimate::{reach, transient};
 use command::reply::NO_MEMORY;
 use command::{
-    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec,
-    Traits, WriteContext, estimates, reads, writes,
+    Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Meter, Reach, ReadContext, Reply,
+    Spec, Traits, WriteContext, estimates, reads, writes,
 };
 use keyspace::{Class, Keyspace};
 use values::vector_set::filter::WORK_MAX;
@@ -209,7 +209,7 @@ fn other_dimensions(given: usize, set: &VectorSet) -> Reply<'static> {
     ))
 }
 
-fn project(set: &VectorSet, input: &[f32]) -> Result<Vec<f32>, Reply<'static>> {
+fn project(set: &VectorSet, input: &[f32], meter: &Meter) -> Result<Vec<f32>, Reply<'static>> {
     if input.len() != set.inputs() {
         return Err(Reply::error(format_args!(
             "ERR Input dimension mismatch for projection - got {} but projection expects {}",
@@ -217,20 +217,25 @@ fn project(set: &VectorSet, input: &[f32]) -> Result<Vec<f32>, Reply<'static>> {
             set.inputs()
         )));
     }
-    work::add(input.len() * set.shape().dimensions / STEP_COST, 1);
+    meter.add(input.len() * set.shape().dimensions / STEP_COST, 1);
     Ok(set.project(input))
 }
 
-fn encode(set: &VectorSet, vector: &[f32]) -> Result<Embedding, Reply<'static>> {
+fn encode(set: &VectorSet, vector: &[f32], meter: &Meter) -> Result<Embedding, Reply<'static>> {
     if vector.len() != set.shape().dimensions {
         return Err(other_dimensions(vector.len(), set));
     }
-    work::add(vector.len(), 1);
+    meter.add(vector.len(), 1);
     set.encode(vector).ok_or(BAD_VECTOR)
 }
 
 /// The stored form of the vector of a `VADD`, if the call fits the set.
-fn admit(set: &VectorSet, add: &Add<'_>, input: &[f32]) -> Result<Embedding, Reply<'static>> {
+fn admit(
+    set: &VectorSet,
+    add: &Add<'_>,
+    input: &[f32],
+    meter: &Meter,
+) -> Result<Embedding, Reply<'static>> {
     let (shape, has_projection) = (set.shape(), set.inputs() > 0);
     let refusal = if shape.quantization != add.shape.quantization {
         "ERR asked quantization mismatch with existing vector set"
@@ -239,13 +244,13 @@ fn admit(set: &VectorSet, add: &Add<'_>, input: &[f32]) -> Result<Embedding, Rep
     } else if set.linked().ids() >= ELEMENTS_MAX {
         "ERR a vector set is limited to 2^31 elements"
     } else if has_projection && add.inputs > 0 && shape == add.shape {
-        return encode(set, &project(set, input)?);
+        return encode(set, &project(set, input, meter)?, meter);
     } else if has_projection || input.len() != shape.dimensions {
         return Err(other_dimensions(input.len(), set));
     } else if add.inputs > 0 {
         "ERR cannot add projection to existing set without projection"
     } else {
-        return encode(set, input);
+        return encode(set, input, meter);
     };
     Err(Reply::refusal(refusal))
 }
@@ -259,13 +264,13 @@ fn add(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcom
         if let Some(attribute) = add.attribute {
             set.set_attribute(id, attribute);
         }
-        charge(add.shape, distances);
-        work::add(1, 8 * work::INSERT);
+        charge(add.shape, distances, context.meter);
+        context.meter.add(1, 8 * Meter::INSERT);
         set.size() > size
     };
     let is_new = match set_at(keyspace, args, context.for_read())? {
         Some(set) => {
-            let embedding = admit(set, &add, &input)?;
+            let embedding = admit(set, &add, &input, context.meter)?;
             keyspace.change_value(db, key, |set| put(set, &embedding))? == Some(true)
         }
         None if add.inputs * add.shape.dimensions > WEIGHTS_MAX => {
@@ -275,8 +280,8 @@ fn add(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcom
         }
         None => {
             let mut set = VectorSet::new(add.shape, add.inputs);
-            work::add(add.inputs * add.shape.dimensions, 1);
-            let embedding = admit(&set, &add, &input)?;
+            context.meter.add(add.inputs * add.shape.dimensions, 1);
+            let embedding = admit(&set, &add, &input, context.meter)?;
             put(&mut set, &embedding);
             keyspace.put_value(db, key, None, Box::new(set));
             true
@@ -291,8 +296,10 @@ fn remove(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     if is_present {
         let spare_bytes = transient::limit(keyspace);
         keyspace.change_value(context.db, args[1], |set: &mut VectorSet| {
-            work::add(estimates::compaction_cost(set, spare_bytes) / STEP_COST, 1);
-            charge(set.shape(), set.remove(args[2], spare_bytes));
+            context
+                .meter
+                .add(estimates::compaction_cost(set, spare_bytes) / STEP_COST, 1);
+            charge(set.shape(), set.remove(args[2], spare_bytes), context.meter);
         })?;
         keyspace.notify_change(Class::Module, "vrem", context.db, args[1]);
     }
@@ -323,7 +330,9 @@ fn load_chunk(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
     if !transient::fits(keyspace, estimates::load_growth(args, keyspace, context.db)) {
         return Err(NO_MEMORY);
     }
-    work::add(load_cost(args, keyspace, context.db) / STEP_COST, 1);
+    context
+        .meter
+        .add(load_cost(args, keyspace, context.db) / STEP_COST, 1);
     for record in &args[2..] {
         loaded.load(record).ok_or(BAD_RECORD)?;
     }
@@ -346,11 +355,11 @@ fn similar<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
         (input.parse()?, rest)
     };
     if set.inputs() > 0 && vector.len() != set.shape().dimensions {
-        vector = project(set, &vector)?;
+        vector = project(set, &vector, context.meter)?;
     }
-    let (vector, mut filter) = (encode(set, &vector)?.vector, None);
+    let (vector, mut filter) = (encode(set, &vector, context.meter)?.vector, None);
     let query = Query::parse(rest, |text| {
-        work::add(text.len(), 2);
+        context.meter.add(text.len(), 2);
         options::compile(text).map(|it| filter = Some(it))
     })?;
     let filtering = Cell::new(0);
@@ -366,8 +375,8 @@ fn similar<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
     };
     transient::check(keyspace, query.search.count.min(set.size()), 0)?;
     let (mut found, distances) = set.nearest(&vector, query.search, &accepted);
-    charge(set.shape(), distances);
-    work::add(filtering.get() / STEP_COST, 1);
+    charge(set.shape(), distances, context.meter);
+    context.meter.add(filtering.get() / STEP_COST, 1);
     if filtering.get() > WORK_MAX {
         return Err(Reply::refusal(
             "ERR the FILTER expression needs too much work; shorten it, or lower FILTER-EF",
@@ -491,7 +500,11 @@ fn links<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     let vector = linked.vector(id);
     let scored = |id| (name(id), double(score(linked.distance(&vector, id)) as f32));
     let of_level = |ids: Vec<u32>| {
-        charge(set.shape(), usize::from(has_scores) * ids.len());
+        charge(
+            set.shape(),
+            usize::from(has_scores) * ids.len(),
+            context.meter,
+        );
         match has_scores {
             true => Reply::Map(ids.into_iter().map(scored).collect()),
             false => Reply::Array(ids.into_iter().map(name).collect()),

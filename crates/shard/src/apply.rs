@@ -14,8 +14,8 @@ use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
 use commands::transient::SHORT_OF_MEMORY;
 use commands::{
-    Applied, Command, Flags, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, Traits,
-    WriteContext, apply, attempt_script, cold, cost, eviction, transient, watch,
+    Applied, Command, Flags, Handler, Meter, ReadContext, Reply, ScriptObserver, SuspendedScript,
+    Traits, WriteContext, apply, attempt_script, cold, cost, eviction, transient, watch,
 };
 use keyspace::indexes;
 use keyspace::{
@@ -406,7 +406,8 @@ impl Batch {
                             return NOT_RUN;
                         }
                         let (now, random) = (keyspace.stamp(), self.header.seed);
-                        let context = ReadContext { db, now, random };
+                        let meter = Meter::default();
+                        let context = ReadContext::new(db, now, random, &meter);
                         let read = |keyspace: &mut ShardState| {
                             let (no_touch, can_wait) =
                                 (commands.no_touch, !is_pinned && keeps_replies);
@@ -490,11 +491,13 @@ impl Batch {
         } = decoder.decoded[decoder.next];
         let _reuse = decoder.located[decoder.next].reuse();
         decoder.next += 1;
-        let context = WriteContext {
+        let meter = Meter::default();
+        let context = WriteContext::new(
             db,
-            stamp: keyspace.stamp(),
-            seed: self.header.seed_at(self.position),
-        };
+            keyspace.stamp(),
+            self.header.seed_at(self.position),
+            &meter,
+        );
         let args = &decoder.args[args.clone()];
         if self.script.is_none() {
             let again = || {
@@ -685,7 +688,7 @@ pub(crate) fn read_all(
             command,
             &args,
             keyspace,
-            ReadContext { db, now, random },
+            ReadContext::new(db, now, random, &Meter::default()),
             commands.no_touch,
             true,
         );

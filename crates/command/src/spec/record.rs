@@ -4,6 +4,7 @@ use base::{Db, Format, Timestamp};
 use keyspace::{Discarded, ShardState};
 
 use super::{Cost, Estimate, Flags, Loads, Spec};
+use crate::meter::Meter;
 use crate::reply::Reply;
 
 /// A command's number in the log. It never changes and is never used again for another one.
@@ -148,33 +149,62 @@ macro_rules! estimates {
 
 /// What a read knows beside its arguments.
 #[derive(Clone, Copy, Debug)]
-pub struct ReadContext {
+pub struct ReadContext<'m> {
     /// The database.
     pub db: Db,
     /// The time at which expiry is judged: the later of the last stamp and the reader's clock.
     pub now: Timestamp,
     /// What picks for RANDOMKEY and its kin.
     pub random: u64,
+    /// That of the request.
+    pub meter: &'m Meter,
+}
+
+impl<'m> ReadContext<'m> {
+    /// From its fields.
+    #[inline]
+    pub fn new(db: Db, now: Timestamp, random: u64, meter: &'m Meter) -> ReadContext<'m> {
+        ReadContext {
+            db,
+            now,
+            random,
+            meter,
+        }
+    }
 }
 
 /// What a write knows beside its arguments.
 #[derive(Clone, Copy, Debug)]
-pub struct WriteContext {
+pub struct WriteContext<'m> {
     /// The database.
     pub db: Db,
     /// The stamp of the entry, which the keyspace has been told already.
     pub stamp: Timestamp,
     /// The seed of the entry, mixed with the command's place in it.
     pub seed: u64,
+    /// That of the request.
+    pub meter: &'m Meter,
 }
 
-impl WriteContext {
+impl<'m> WriteContext<'m> {
+    /// From its fields.
+    #[inline]
+    pub fn new(db: Db, stamp: Timestamp, seed: u64, meter: &'m Meter) -> WriteContext<'m> {
+        WriteContext {
+            db,
+            stamp,
+            seed,
+            meter,
+        }
+    }
+
     /// For a read within an entry, which sees the stamp as the time.
-    pub fn for_read(self) -> ReadContext {
+    pub fn for_read(self) -> ReadContext<'m> {
         ReadContext {
             db: self.db,
             now: self.stamp,
             random: self.seed,
+            meter: self.meter,
         }
     }
 }

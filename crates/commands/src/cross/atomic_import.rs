@@ -151,12 +151,12 @@ pub(crate) fn vote(state: &ShardState, mut ops: &[u8]) -> Result<(), Reply<'stat
 }
 
 /// If a write is speculated for an import, makes it run as it will at the commit, which is about `now`.
-pub(crate) fn as_on_replica(
+pub(crate) fn as_on_replica<'m>(
     state: &ShardState,
     (command, args): (&'static Command, &[&[u8]]),
-    context: WriteContext,
+    context: WriteContext<'m>,
     now: Timestamp,
-) -> (&'static Command, WriteContext) {
+) -> (&'static Command, WriteContext<'m>) {
     if context.stamp != TIME || !command.handler.is_write() {
         return (command, context);
     }

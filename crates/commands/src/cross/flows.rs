@@ -124,11 +124,7 @@ impl Call<'_, '_> {
     }
 
     fn on_scratch(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) -> Reply<'static> {
-        let context = WriteContext {
-            db,
-            stamp: self.run.time,
-            seed: self.run.seed,
-        };
+        let context = WriteContext::new(db, self.run.time, self.run.seed, self.run.meter);
         run_handler(&mut self.scratch, command, args, context).reply
     }
 

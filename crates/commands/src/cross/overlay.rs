@@ -9,7 +9,7 @@ use command::estimate::{growth, transient};
 use command::reply::{ELEMENT_BYTES, NO_MEMORY};
 use command::spec::spans_keyspace;
 use command::split::elements;
-use command::{Command, Handler, Reply, Role, Shortcut, WriteContext};
+use command::{Command, Handler, Meter, Reply, Role, Shortcut, WriteContext};
 use datatypes::keys::scan::parse_cursor;
 use keyspace::{Budget, Expiry, Keyspace, ShardState, TierBudget};
 
@@ -119,7 +119,7 @@ impl<'k> Overlay<&'k ShardState> {
             && !matches!(spec.role, Role::CountKeys | Role::ListKeys | Role::PickKey)
         {
             while let Some((key, value)) = self.deferred.pop_first() {
-                self.copy_deferred(&key, value)?;
+                self.copy_deferred(&key, value, context.meter)?;
             }
         }
         if let Handler::Read(_) = command.handler {
@@ -143,7 +143,7 @@ impl<'k> Overlay<&'k ShardState> {
         }
         for key in &large {
             if let Some(value) = self.deferred.remove(key) {
-                self.copy_deferred(key, value)?;
+                self.copy_deferred(key, value, context.meter)?;
             }
         }
         let reply = self.run_on_scratch(command, args, context)?;
@@ -215,13 +215,18 @@ impl<'k> Overlay<&'k ShardState> {
         self.check_memory(0)
     }
 
-    fn copy_deferred(&mut self, (db, key): &(Db, Vec<u8>), value: Deferred) -> Result<(), Stop> {
+    fn copy_deferred(
+        &mut self,
+        (db, key): &(Db, Vec<u8>),
+        value: Deferred,
+        meter: &Meter,
+    ) -> Result<(), Stop> {
         self.bytes = self.bytes.saturating_sub(value.size_bytes()) + value.copy_bytes;
         self.check_memory(0)?;
         let base = self.base;
         self.scratch().copy_from(base, value.from, *db, key);
         for write in value.writes {
-            self.run_on_scratch(write.command, &write.args(), write.context)?;
+            self.run_on_scratch(write.command, &write.args(), write.context(meter))?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use command::estimate::{growth, returned, transient};
 use command::reply::{ELEMENT_BYTES, NO_MEMORY, OOM};
 use command::spec::spans_keyspace;
 use command::split::Split;
-use command::{Command, Growth, Handler, Loads, Reach, Reply, Role, internal};
+use command::{Command, Growth, Handler, Loads, Meter, Reach, Reply, Role, internal};
 use keyspace::{Keyspace, Kind, NoTouch, ShardState};
 
 use super::overlay::Overlay;
@@ -94,7 +94,11 @@ fn rehearse(
     while let Some((command, db)) = decode(&mut rest, &mut args)
         && !rest.is_empty()
     {
-        let reply = overlay.run(command, &args, work::context(db, time, seed, position));
+        let reply = overlay.run(
+            command,
+            &args,
+            work::context(db, time, seed, position, &Meter::default()),
+        );
         if !command.handler.is_write()
             && reply.as_ref().map_or(true, transient::is_too_large)
             && work::writes_after(ops, position)

@@ -6,7 +6,7 @@ use base::{Db, Feature, Timestamp};
 use command::apply::run_within;
 use command::estimate::transient;
 use command::reply::{LEAST_BYTES, NO_MEMORY};
-use command::{Applied, Command, Flags, Reply};
+use command::{Applied, Command, Flags, Meter, Reply};
 use keyspace::{Budget, Keyspace, Located, ShardState, Sought, TransactionId};
 
 use super::{ops, work};
@@ -95,7 +95,8 @@ pub(super) fn run(
                 false => budget,
             });
         }
-        let context = work::context(db, time, id.nonce, all.len());
+        let meter = Meter::default();
+        let context = work::context(db, time, id.nonce, all.len(), &meter);
         let run =
             |state: &mut ShardState| run_within(state, command, args, context, transient::limit);
         let mut applied = run(state);

@@ -17,10 +17,11 @@ use std::mem::take;
 
 use base::{Db, Feature, Rng, ShardId, SlotMap, Timestamp, varint};
 use command::estimate::transient;
-use command::estimate::work::Meter;
 use command::spec::{runs_script, spans_keyspace};
 use command::split::{Gather, Split};
-use command::{Command, Flags, Handler, Reach, ReadContext, Reply, Role, Spec, WriteContext};
+use command::{
+    Command, Flags, Handler, Meter, Reach, ReadContext, Reply, Role, Spec, WriteContext,
+};
 use datatypes::geo;
 use keyspace::{Keyspace, ShardState};
 
@@ -110,6 +111,7 @@ impl<'a> Step<'a> {
             time,
             now: context.now,
             random: context.random,
+            meter: context.meter,
         };
         if self.mode != Mode::Alone && state.speculations.is_killed(self.seed) {
             state.speculations.remove(self.seed);
@@ -150,6 +152,7 @@ struct Place<'k> {
     /// See [`Progress::now`].
     now: Timestamp,
     random: u64,
+    meter: &'k Meter,
 }
 
 /// The progress of a step, or the reply that takes its place.
@@ -176,7 +179,9 @@ fn effort(bytes: &[u8], state: &ShardState) -> Option<usize> {
 pub(super) struct Pending {
     pub(super) command: &'static Command,
     args: Vec<Vec<u8>>,
-    pub(super) context: WriteContext,
+    pub(super) db: Db,
+    stamp: Timestamp,
+    seed: u64,
 }
 
 impl Pending {
@@ -185,8 +190,14 @@ impl Pending {
         Pending {
             command,
             args,
-            context,
+            db: context.db,
+            stamp: context.stamp,
+            seed: context.seed,
         }
+    }
+
+    pub(super) fn context<'m>(&self, meter: &'m Meter) -> WriteContext<'m> {
+        WriteContext::new(self.db, self.stamp, self.seed, meter)
     }
 
     pub(super) fn args(&self) -> Vec<&[u8]> {
@@ -223,6 +234,7 @@ impl<'k> Staged<&'k ShardState> {
 pub(crate) struct Speculation<'k> {
     pub(crate) base: &'k ShardState,
     pub(crate) slots: &'k SlotMap,
+    pub(crate) meter: &'k Meter,
     /// A call has used slots that this shard does not own.
     is_misrouted: bool,
     pub(super) staged: Staged<&'k ShardState>,
@@ -284,6 +296,7 @@ impl<'k> Speculation<'k> {
         let mut run = Speculation {
             base: place.state,
             slots: place.slots,
+            meter: place.meter,
             is_misrouted: false,
             bytes: (staged.size_bytes, record.len()),
             staged,
@@ -465,23 +478,23 @@ impl<'k> Speculation<'k> {
         if self.depends_on_pending(command, args) {
             self.catch_up(None)?;
         }
-        let (context, meter) = (self.context(command, db), Meter::start());
+        let (context, before) = (self.context(command, db), self.meter.steps());
         let reply = self.execute(command, args, context)?;
         if command.handler.is_write() {
             self.push(shard, command, db, args);
             self.staged.position += 1;
         }
-        self.note(command, args, meter.steps(), &reply)?;
+        self.note(command, args, self.meter.steps() - before, &reply)?;
         Ok(reply)
     }
 
     /// That of the next call on this shard. A write gets the same one at the commit.
-    fn context(&mut self, command: &Command, db: Db) -> WriteContext {
+    fn context(&mut self, command: &Command, db: Db) -> WriteContext<'k> {
         let seed = match command.handler.is_write() {
             true => self.seed,
             false => self.picks.draw(),
         };
-        work::context(db, self.time, seed, self.staged.position)
+        work::context(db, self.time, seed, self.staged.position, self.meter)
     }
 
     /// Adds a write whose reply does not matter, without going to its shard.
@@ -534,7 +547,7 @@ impl<'k> Speculation<'k> {
 
     fn defer(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) {
         let staged = &mut self.staged;
-        let context = work::context(db, self.time, self.seed, staged.position);
+        let context = work::context(db, self.time, self.seed, staged.position, self.meter);
         staged
             .pending
             .push_back(Pending::new(command, args, context));
@@ -566,7 +579,11 @@ impl<'k> Speculation<'k> {
                 return Err(Stop::NoMemory);
             }
             if reply_limit.is_some() || pending.command.handler.is_write() {
-                let reply = self.execute(pending.command, &pending.args(), pending.context)?;
+                let reply = self.execute(
+                    pending.command,
+                    &pending.args(),
+                    pending.context(self.meter),
+                )?;
                 if reply_limit.is_some() {
                     bytes += reply.size_bytes();
                     memory_bytes += reply.memory_bytes();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::{Db, Timestamp, varint};
 use command::estimate::cost;
 use command::spec::spans_keyspace;
-use command::{Command, Flags, WriteContext, codec};
+use command::{Command, Flags, Meter, WriteContext, codec};
 use keyspace::{Claim, Mode, ShardState, Version};
 
 use super::atomic_import::APPLY;
@@ -214,9 +214,15 @@ pub(super) fn cost_of(ops: &[u8], state: &ShardState) -> usize {
 }
 
 /// The context of the command at `position`, which is the same in speculation and at the commit.
-pub(super) fn context(db: Db, stamp: Timestamp, seed: u64, position: usize) -> WriteContext {
+pub(super) fn context(
+    db: Db,
+    stamp: Timestamp,
+    seed: u64,
+    position: usize,
+    meter: &Meter,
+) -> WriteContext<'_> {
     let seed = seed.wrapping_add((position as u64).wrapping_mul(0xd134_2543_de82_ef95));
-    WriteContext { db, stamp, seed }
+    WriteContext::new(db, stamp, seed, meter)
 }
 
 /// Whether a write follows the command at that position.

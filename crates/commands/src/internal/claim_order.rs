@@ -4,8 +4,7 @@
 //! order, so a restored stream has them in the order of their ids.
 
 use base::{Db, varint};
-use command::estimate::work;
-use command::{Command, Flags, Handler, KeyFlags, KeySpec, ReadContext, Reply, Spec};
+use command::{Command, Flags, Handler, KeyFlags, KeySpec, Meter, ReadContext, Reply, Spec};
 use keyspace::{Absent, Keyspace, StreamId};
 
 /// Takes a key. Returns an argument for [`PUT`](super::put::PUT), or null if a payload loses nothing.
@@ -38,7 +37,7 @@ fn encode(keyspace: &Keyspace, key: &[u8], context: ReadContext) -> Reply<'stati
         if ids.is_empty() {
             continue;
         }
-        work::add(ids.len(), work::VISIT);
+        context.meter.add(ids.len(), Meter::VISIT);
         varint::put_bytes(&mut out, group.name());
         varint::put(&mut out, ids.len() as u64);
         for id in ids {

@@ -112,11 +112,8 @@ mod tests {
         command: &'static Command,
         argument: &[u8],
     ) -> Reply<'static> {
-        let context = WriteContext {
-            db: Db::default(),
-            stamp: Timestamp::ZERO,
-            seed: 1,
-        };
+        let meter = command::Meter::default();
+        let context = WriteContext::new(Db::default(), Timestamp::ZERO, 1, &meter);
         command::apply::apply(keyspace, command, &[b"name", argument], context).reply
     }
 

@@ -126,11 +126,8 @@ mod tests {
         codec::encode(&mut bytes, command.id, Db::default(), args);
         let (mut rest, mut args) = (bytes.as_slice(), Vec::new());
         let (command, db) = logged::decode(&mut rest, &mut args).unwrap();
-        let context = WriteContext {
-            db,
-            stamp: Timestamp::ZERO,
-            seed: 1,
-        };
+        let meter = command::Meter::default();
+        let context = WriteContext::new(db, Timestamp::ZERO, 1, &meter);
         apply(keyspace, command, &args, context).reply
     }
 

@@ -13,8 +13,8 @@ use base::{Feature, Format};
 use command::argument::{Outcome, is, owned, parse_integer};
 use command::split::{Gather, Split};
 use command::{
-    Applied, Command, Cost, Flags, ReadContext, Reply, Role, Spec, WriteContext, apply, flushes,
-    glob, help, reads, writes,
+    Applied, Command, Cost, Flags, Meter, ReadContext, Reply, Role, Spec, WriteContext, apply,
+    flushes, glob, help, reads, writes,
 };
 use keyspace::{Discarded, FunctionIndex, ShardState};
 use script::{FLAGS, Failure, Function, Interpreter, Limits, Run, sha1};
@@ -180,11 +180,8 @@ fn register<T>(
     state: &ShardState,
     read: impl FnOnce(&Interpreter, Vec<Function>) -> T,
 ) -> Result<T, Failure> {
-    let context = WriteContext {
-        db: base::Db::default(),
-        stamp: state.stamp(),
-        seed: 0,
-    };
+    let meter = Meter::default();
+    let context = WriteContext::new(base::Db::default(), state.stamp(), 0, &meter);
     let mut running = Running::new(
         Access::Read(state),
         context,

@@ -53,7 +53,7 @@ pub(super) fn may_halt(state: &ShardState) -> bool {
 /// See the module.
 pub(crate) struct Running<'k> {
     access: Access<'k>,
-    context: WriteContext,
+    context: WriteContext<'k>,
     flags: ScriptFlags,
     /// It has changed something: what it does after that finds room in a full shard, so that it is not left half done.
     has_written: bool,
@@ -94,7 +94,8 @@ pub(super) enum Limit {
 
 /// The fields of [`Running`] that executed calls change.
 pub(super) struct Progress {
-    context: WriteContext,
+    db: Db,
+    seed: u64,
     has_written: bool,
     published_bytes: usize,
     shown_bytes: usize,
@@ -244,7 +245,7 @@ const NOTE_BYTES: usize = 128;
 impl<'k> Running<'k> {
     pub(crate) fn new(
         access: Access<'k>,
-        context: WriteContext,
+        context: WriteContext<'k>,
         flags: ScriptFlags,
         caller: Caller<'k>,
     ) -> Running<'k> {
@@ -273,12 +274,12 @@ impl<'k> Running<'k> {
     /// For a script that runs as a read.
     pub(super) fn of_read(
         state: &'k ShardState,
-        context: ReadContext,
+        context: ReadContext<'k>,
         flags: ScriptFlags,
         caller: Caller<'k>,
     ) -> Running<'k> {
         let (db, stamp, seed) = (context.db, context.now, context.random);
-        let context = WriteContext { db, stamp, seed };
+        let context = WriteContext::new(db, stamp, seed, context.meter);
         Running::new(Access::Read(state), context, flags, caller)
     }
 
@@ -335,7 +336,8 @@ impl<'k> Running<'k> {
 
     pub(super) fn suspend(&mut self) -> Progress {
         Progress {
-            context: self.context,
+            db: self.context.db,
+            seed: self.context.seed,
             has_written: self.has_written,
             published_bytes: self.published_bytes,
             shown_bytes: self.shown_bytes,
@@ -347,7 +349,8 @@ impl<'k> Running<'k> {
 
     pub(super) fn restore(&mut self, progress: Progress) {
         Progress {
-            context: self.context,
+            db: self.context.db,
+            seed: self.context.seed,
             has_written: self.has_written,
             published_bytes: self.published_bytes,
             shown_bytes: self.shown_bytes,

@@ -1,11 +1,10 @@
 //! What a script pays for a command: its arguments, and the work that the command did.
 //!
-//! Handlers count their searches with [`command::estimate::work`]. The interpreter charges for the reply as it allocates it.
+//! Handlers count their searches with the [`Meter`]. The interpreter charges for the reply as it allocates it.
 
 use base::Feature;
-use command::estimate::work::{INSERT, Meter, VISIT};
 use command::reply::{LEAST_BYTES, NO_MEMORY, TOO_LONG};
-use command::{Reply, Spec, Steps, WriteContext};
+use command::{Meter, Reply, Spec, Steps, WriteContext};
 use keyspace::{Keyspace, Kind, ShardState};
 
 use crate::format1;
@@ -19,7 +18,8 @@ pub(super) struct Charge {
     steps: u64,
     /// The size of a string that the command may pad with zeros.
     unpadded: Option<u64>,
-    meter: Meter,
+    /// The steps of the meter before the command.
+    before: u64,
 }
 
 impl Charge {
@@ -36,7 +36,7 @@ impl Charge {
             let of_arguments = args[1..].iter().map(|arg| ARGUMENT + arg.len() as u64 / 16);
             let of_value = match spec.steps {
                 Steps::Fixed(steps) => steps,
-                Steps::Copying => value_steps(args[1], VISIT, state, context),
+                Steps::Copying => value_steps(args[1], Meter::VISIT, state, context),
                 // A string is stored with its key, so it moves. The parts of a collection are shared.
                 Steps::Moving(per_element) => value_steps(args[1], per_element, state, context) / 4,
                 Steps::Float => 200 + format1::hidden(spec.name, args, state, context),
@@ -48,7 +48,7 @@ impl Charge {
         Charge {
             steps,
             unpadded: pads.then(|| value_steps(args[1], 1, state, context)),
-            meter: Meter::start(),
+            before: context.meter.steps(),
         }
     }
 
@@ -68,7 +68,7 @@ impl Charge {
             return self.steps + padding;
         }
         let built = match (spec.steps, reply) {
-            (Steps::Restoring, Reply::Ok) => value_steps(args[1], INSERT, keyspace, context),
+            (Steps::Restoring, Reply::Ok) => value_steps(args[1], Meter::INSERT, keyspace, context),
             (Steps::Restoring, _) => args[3].len() as u64,
             (_, Reply::Error(_)) if *reply == TOO_LONG => Reply::OWNED_BYTES_MAX as u64 / 32,
             (_, Reply::Error(_))
@@ -78,7 +78,7 @@ impl Charge {
             }
             _ => 0,
         };
-        self.steps + padding + built + self.meter.steps()
+        self.steps + padding + built + (context.meter.steps() - self.before)
     }
 }
 

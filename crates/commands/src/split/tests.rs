@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use base::{Db, Timestamp};
 use command::apply::apply;
 use command::split::elements;
-use command::{Handler, ReadContext, WriteContext};
+use command::{Handler, Meter, ReadContext, WriteContext};
 use keyspace::ShardState;
 use proptest::prelude::*;
 
@@ -51,18 +51,12 @@ impl Shards {
         let command = by_name(args[0]).unwrap();
         let db = Db::default();
         if let Handler::Read(run) = command.handler {
-            let context = ReadContext {
-                db,
-                now: NOW,
-                random: SEED,
-            };
+            let meter = Meter::default();
+            let context = ReadContext::new(db, NOW, SEED, &meter);
             return run(keyspace, args, context).into_owned();
         }
-        let context = WriteContext {
-            db,
-            stamp: NOW,
-            seed: SEED,
-        };
+        let meter = Meter::default();
+        let context = WriteContext::new(db, NOW, SEED, &meter);
         apply(keyspace, command, args, context).reply
     }
 

@@ -53,7 +53,8 @@ fn scans_keep_nothing() {
     for call in calls.split(',') {
         let args: Vec<_> = call.split_whitespace().map(str::as_bytes).collect();
         let (db, stamp, state) = (Db::default(), pair.cold.now, &mut pair.cold.keyspace);
-        let context = commands::WriteContext { db, stamp, seed: 0 };
+        let meter = commands::Meter::default();
+        let context = commands::WriteContext::new(db, stamp, 0, &meter);
         let reply = match by_name(args[0]).unwrap().handler {
             commands::Handler::Read(run) => run(state, &args, context.for_read()),
             commands::Handler::Write(run) => run(state, &args, context),

@@ -1,7 +1,7 @@
 //! The memory that one entry may take for values that spill whole.
 
 use base::{Db, Format};
-use commands::{Handler, ReadContext, by_name};
+use commands::{Handler, Meter, ReadContext, by_name};
 use keyspace::{Budget, Expiry, TierBudget};
 
 use super::{Pair, estimates};
@@ -138,8 +138,13 @@ fn a_sort_that_gets_fields_keeps_few_of_their_hashes() {
     let Handler::Read(run) = by_name(args[0]).unwrap().handler else {
         panic!("it is a read");
     };
-    let [hot, cold] = [&pair.hot, &pair.cold]
-        .map(|it| run(&it.keyspace, &args, ReadContext { db, now, random: 1 }));
+    let [hot, cold] = [&pair.hot, &pair.cold].map(|it| {
+        run(
+            &it.keyspace,
+            &args,
+            ReadContext::new(db, now, 1, &Meter::default()),
+        )
+    });
     assert_eq!(cold, hot);
     assert!(pair.store.reads() >= 70);
     assert!(pair.cold.keyspace.tier.loaded_bytes() < 20 << 20);

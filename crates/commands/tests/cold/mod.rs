@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use base::{Db, Timestamp};
 use command::estimate::{cold, cost, growth, returned};
-use commands::{Command, Handler, ReadContext, by_name};
+use commands::{Command, Handler, Meter, ReadContext, by_name};
 use golden::{Action, Value};
 use keyspace::tier::testing::MemoryStore;
 use keyspace::tier::{Fetch, attempt, take_damage};
@@ -104,7 +104,11 @@ impl Pair {
                 let read = |state| {
                     format!(
                         "{:?}",
-                        run(state, &args, ReadContext { db, now, random: 1 })
+                        run(
+                            state,
+                            &args,
+                            ReadContext::new(db, now, 1, &Meter::default())
+                        )
                     )
                 };
                 let (reply, _) = converge(store, || read(state));

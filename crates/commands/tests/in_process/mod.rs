@@ -5,7 +5,8 @@ use base::{Db, DoubleText, Timestamp};
 use commands::log::{self, BatchHeader};
 use commands::transaction::EXEC;
 use commands::{
-    Applied, Flags, Handler, ReadContext, Reply, WriteContext, apply, by_name, unknown_command,
+    Applied, Flags, Handler, Meter, ReadContext, Reply, WriteContext, apply, by_name,
+    unknown_command,
 };
 use golden::Value;
 use keyspace::ShardState;
@@ -19,6 +20,8 @@ pub(crate) struct InProcess {
     /// The version of the protocol, 2 or 3.
     pub(crate) protocol: u8,
     calls: u64,
+    /// That of all calls.
+    pub(crate) meter: Meter,
 }
 
 impl InProcess {
@@ -30,6 +33,7 @@ impl InProcess {
             db: Db::default(),
             protocol: 2,
             calls: 0,
+            meter: Meter::default(),
         }
     }
 
@@ -57,11 +61,7 @@ impl InProcess {
         }
         if let Handler::Read(run) = command.handler {
             let now = self.now.max(self.keyspace.stamp());
-            let context = ReadContext {
-                db: self.db,
-                now,
-                random: self.calls,
-            };
+            let context = ReadContext::new(self.db, now, self.calls, &self.meter);
             return run(&self.keyspace, args, context);
         }
         let mut entry = Vec::new();
@@ -104,11 +104,7 @@ impl InProcess {
         let mut args = Vec::new();
         let (command, db) = log::decode(&mut entry, &mut args).unwrap();
         assert!(entry.is_empty(), "decoding takes all that encoding wrote");
-        let context = WriteContext {
-            db,
-            stamp: header.stamp,
-            seed: header.seed,
-        };
+        let context = WriteContext::new(db, header.stamp, header.seed, &self.meter);
         let Applied { reply, .. } = apply(&mut self.keyspace, command, &args, context);
         reply
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use base::{Db, Format, Timestamp};
-use commands::{Handler, ReadContext, Reply, WriteContext, apply, by_name};
+use commands::{Handler, Meter, ReadContext, Reply, WriteContext, apply, by_name};
 use keyspace::ShardState;
 use rdb::{File, Part, Value};
 
@@ -51,21 +51,15 @@ const CALLS: &[&str] = &[
 fn call(keyspace: &mut ShardState, args: &[&[u8]]) -> Reply<'static> {
     let command = by_name(args[0]).unwrap();
     if let Handler::Read(run) = command.handler {
-        let context = ReadContext {
-            db: Db::default(),
-            now: Timestamp::ZERO,
-            random: 0,
-        };
+        let meter = Meter::default();
+        let context = ReadContext::new(Db::default(), Timestamp::ZERO, 0, &meter);
         return match run(keyspace, args, context) {
             Reply::Bulk(bytes) => Reply::Bulk(bytes.into_owned().into()),
             _ => Reply::Null,
         };
     }
-    let context = WriteContext {
-        db: Db::default(),
-        stamp: Timestamp::ZERO,
-        seed: 0,
-    };
+    let meter = Meter::default();
+    let context = WriteContext::new(Db::default(), Timestamp::ZERO, 0, &meter);
     apply(keyspace, command, args, context).reply
 }
 

@@ -194,7 +194,12 @@ pub fn settle_stopped(
         };
         let (db, stamp) = (Db::default(), state.stamp());
         let args = [command.spec.name.as_bytes(), &argument];
-        commands::apply(state, command, &args, WriteContext { db, stamp, seed: 0 });
+        commands::apply(
+            state,
+            command,
+            &args,
+            WriteContext::new(db, stamp, 0, &commands::Meter::default()),
+        );
     }
     state.reset_format();
 }
@@ -332,11 +337,8 @@ mod tests {
             let mut keyspace = ShardState::new(1);
             keyspace.set_format(Format::V2);
             let lock = protocol::lock_argument(id(1), timeout_ms, &Claim::default());
-            let context = WriteContext {
-                db: Db::default(),
-                stamp: Timestamp::ZERO,
-                seed: 0,
-            };
+            let meter = commands::Meter::default();
+            let context = WriteContext::new(Db::default(), Timestamp::ZERO, 0, &meter);
             commands::apply(&mut keyspace, &protocol::LOCK, &[b"lock", &lock], context);
             Node(keyspace, Lease::default(), true, false)
         }

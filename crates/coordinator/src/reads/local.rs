@@ -15,7 +15,7 @@ use std::ops::{Deref, Range};
 use base::{Db, ShardId, SlotMap, Timestamp};
 use commands::split::{self, Gather, Part, Route};
 use commands::transaction::reads_named_keys;
-use commands::{Command, Declined, ReadContext, Reply, SHORT_BYTES, short_read};
+use commands::{Command, Declined, Meter, ReadContext, Reply, SHORT_BYTES, short_read};
 use keyspace::{Keyspace, Located, Lookups, ShardState, Sought, Version};
 
 use super::prefetch::Prefetch;
@@ -472,7 +472,8 @@ impl Reader<'_> {
         let Call { command, db, args } = call;
         let _no_touch = no_touch(self.no_touch, command);
         let now = now.max(keyspace.stamp());
-        let context = ReadContext { db, now, random };
+        let meter = Meter::default();
+        let context = ReadContext::new(db, now, random, &meter);
         let reply = short_read(keyspace, (command, args), context, &mut self.short_bytes);
         *self.has_missed = matches!(reply, Err(Declined::Cold));
         let reply = reply.ok()?;

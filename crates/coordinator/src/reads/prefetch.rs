@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::{ShardId, SlotMap};
 use commands::cold_reads::{read_ahead, with_other_keys};
 use commands::split::{self, Route};
-use commands::{ReadContext, SHORT_BYTES, effort};
+use commands::{Meter, ReadContext, SHORT_BYTES, effort};
 use keyspace::NoTouch;
 use keyspace::tier::{self, Fetch, Miss};
 use shard::Commands;
@@ -56,7 +56,13 @@ impl Prefetch {
         let result = tier::try_read(|| {
             self.effort = (self.effort).saturating_add(effort(&command.spec, args, &view, db));
             (self.effort <= SHORT_BYTES && !tier::has_missed(&view)).then_some(())?;
-            execute(&view, command, args, ReadContext { db, now, random }).map(drop)
+            execute(
+                &view,
+                command,
+                args,
+                ReadContext::new(db, now, random, &Meter::default()),
+            )
+            .map(drop)
         });
         let Err(Miss::Cold(misses)) = result else {
             return result.ok()?;

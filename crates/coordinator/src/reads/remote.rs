@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::{Db, NodeId, ShardId};
 use commands::cross::batch::READ;
-use commands::{ReadContext, Reply, wire};
+use commands::{Meter, ReadContext, Reply, wire};
 use keyspace::{Lookups, ShardState};
 
 use super::read_index::{Backoff, Source, execute, needs_leader};
@@ -102,7 +102,12 @@ pub(crate) async fn serve(host: &impl NodeHost, shard: ShardId, argument: &[u8])
             let (db, now) = (Db::default(), index.now.max(state.stamp()));
             let (args, mut out) = ([READ.spec.name.as_bytes(), &argument], vec![1]);
             let before = Lookups::of_thread();
-            let reply = execute(state, &READ, &args, ReadContext { db, now, random })?;
+            let reply = execute(
+                state,
+                &READ,
+                &args,
+                ReadContext::new(db, now, random, &Meter::default()),
+            )?;
             (state.metrics).note_lookups(Lookups::of_thread().since(before));
             wire::encode(&reply, &mut out);
             Some(out)

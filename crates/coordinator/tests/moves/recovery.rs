@@ -37,11 +37,8 @@ fn node(cluster: &Cluster) -> Node<'_> {
 }
 
 fn run(state: &mut ShardState, command: &'static commands::Command, argument: &[u8]) {
-    let context = WriteContext {
-        db: base::Db::default(),
-        stamp: NOW,
-        seed: 1,
-    };
+    let meter = commands::Meter::default();
+    let context = WriteContext::new(base::Db::default(), NOW, 1, &meter);
     assert!(
         !apply(state, command, &[b"name", argument], context)
             .reply

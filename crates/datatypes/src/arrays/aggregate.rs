@@ -4,8 +4,7 @@ use std::cmp::Ordering;
 
 use base::Db;
 use command::argument::{Outcome, is, owned, wrong_arity};
-use command::estimate::work;
-use command::{ReadContext, Reply};
+use command::{Meter, ReadContext, Reply};
 use keyspace::{Keyspace, ShardState};
 use values::array::as_double;
 
@@ -40,8 +39,8 @@ fn operation<'a>(args: &[&'a [u8]]) -> Result<Operation<'a>, Reply<'static>> {
     }
 }
 
-fn number(value: &[u8]) -> Option<Extended> {
-    work::add(1, work::VISIT);
+fn number(value: &[u8], meter: &Meter) -> Option<Extended> {
+    meter.add(1, Meter::VISIT);
     // Redis holds some decimals as doubles, which shows in the last digits of a result.
     let double = as_double(value).map(Extended::from_double);
     double.or_else(|| Extended::parse_short(value)).or_else(|| {
@@ -52,14 +51,14 @@ fn number(value: &[u8]) -> Option<Extended> {
                 && str::from_utf8(value).is_ok_and(|it| it.parse::<f64>().is_ok())
         };
         let charged = number.or_else(|| is_out_of_range().then_some(Extended::MAX));
-        work::add(1, charged.map_or(0, Extended::steps));
-        work::add(value.len().min(TEXT_BYTES_MAX), 4);
+        meter.add(1, charged.map_or(0, Extended::steps));
+        meter.add(value.len().min(TEXT_BYTES_MAX), 4);
         number
     })
 }
 
-fn number_reply(number: Extended) -> Reply<'static> {
-    work::add(1, number.steps());
+fn number_reply(number: Extended, meter: &Meter) -> Reply<'static> {
+    meter.add(1, number.steps());
     owned(number.to_significant_digits())
 }
 
@@ -70,12 +69,14 @@ pub(super) fn arop<'k>(
 ) -> Outcome<'k> {
     let ((from, to), operation) = (bounds(args)?, operation(args)?);
     let array = array(keyspace, args, context)?;
-    work::add(2, SEEK);
+    context.meter.add(2, SEEK);
     let values = array.scan(from, to).map(|(_, value)| {
-        work::add(1, work::VISIT);
-        work::bytes(value.len());
+        context.meter.add(1, Meter::VISIT);
+        context.meter.bytes(value.len());
         value
     });
+    let number = |value| number(value, context.meter);
+    let number_reply = |number| number_reply(number, context.meter);
     let reply = match operation {
         Operation::Used => Some(array.measure(between((from, to))).count.into()),
         Operation::Match(wanted) => Some(values.filter(|it| *it == wanted).count().into()),

@@ -5,8 +5,7 @@ use std::borrow::Cow;
 use base::Db;
 use command::argument::{Outcome, SYNTAX, is};
 use command::estimate::transient::Elements;
-use command::estimate::work::{self, Meter};
-use command::{ReadContext, Reply, glob};
+use command::{Meter, ReadContext, Reply, glob};
 use keyspace::{Keyspace, ShardState};
 use memchr::memmem::Finder;
 use values::array::Array;
@@ -111,7 +110,7 @@ impl<'a> Query<'a> {
         }
     }
 
-    fn compile(&self) -> Result<Vec<Predicate<'a>>, Reply<'static>> {
+    fn compile(&self, meter: &Meter) -> Result<Vec<Predicate<'a>>, Reply<'static>> {
         let mut size_left = regex::SIZE_MAX;
         let compile = |&(kind, pattern): &(Kind, &'a [u8])| {
             Ok(match kind {
@@ -120,9 +119,12 @@ impl<'a> Query<'a> {
                     Predicate::Substring(Box::new(Finder::new(&self.fold(pattern)).into_owned()))
                 }
                 Kind::Glob => Predicate::Glob(self.fold(pattern)),
-                Kind::Regex => {
-                    Predicate::Regex(Regex::compile(pattern, self.ignores_case, &mut size_left)?)
-                }
+                Kind::Regex => Predicate::Regex(Regex::compile(
+                    pattern,
+                    self.ignores_case,
+                    &mut size_left,
+                    meter,
+                )?),
             })
         };
         self.patterns.iter().map(compile).collect()
@@ -139,7 +141,7 @@ enum Predicate<'a> {
 impl Predicate<'_> {
     /// The most steps that a value of this length takes. A glob also counts its own.
     fn steps(&self, len: usize) -> u64 {
-        work::VISIT
+        Meter::VISIT
             + match self {
                 Predicate::Regex(regex) => (len as u64 + 1) * regex.size,
                 Predicate::Glob(pattern) => (len + pattern.len()) as u64 / 8,
@@ -147,11 +149,13 @@ impl Predicate<'_> {
             }
     }
 
-    fn matches(&self, value: &[u8], folded: &[u8]) -> Result<bool, Reply<'static>> {
+    fn matches(&self, value: &[u8], folded: &[u8], meter: &Meter) -> Result<bool, Reply<'static>> {
         Ok(match self {
             Predicate::Exact(wanted) => **wanted == *folded,
             Predicate::Substring(finder) => finder.find(folded).is_some(),
-            Predicate::Glob(pattern) => glob::matches(pattern, folded).ok_or(TOO_SLOW)?,
+            Predicate::Glob(pattern) => {
+                glob::matches_metered(pattern, folded, meter).ok_or(TOO_SLOW)?
+            }
             Predicate::Regex(regex) => regex.is_match(value),
         })
     }
@@ -163,20 +167,23 @@ pub(super) fn argrep<'k>(
     context: ReadContext,
 ) -> Outcome<'k> {
     let query = Query::parse(args)?;
-    let (predicates, array) = (query.compile()?, array(keyspace, args, context)?);
+    let (predicates, array) = (
+        query.compile(context.meter)?,
+        array(keyspace, args, context)?,
+    );
     let ((from, to), mut found) = (query.bounds(array), Elements::new(keyspace));
-    let (meter, mut budget) = (Meter::start(), BASE_STEPS);
-    work::add(2, SEEK);
+    let mut budget = context.meter.steps() + BASE_STEPS;
+    context.meter.add(2, SEEK);
     for (index, value) in array.scan(from, to) {
         budget += BYTE_STEPS * (value.len() + ELEMENT_EFFORT) as u64;
         let (folded, mut is_match) = (query.fold(value), false);
         for predicate in &predicates {
             let steps = predicate.steps(value.len());
-            if meter.steps() + steps > budget {
+            if context.meter.steps() + steps > budget {
                 return Err(TOO_SLOW);
             }
-            work::add(1, steps);
-            is_match = predicate.matches(value, &folded)?;
+            context.meter.add(1, steps);
+            is_match = predicate.matches(value, &folded, context.meter)?;
             if is_match != query.needs_all {
                 break;
             }

@@ -5,13 +5,12 @@ use std::ops::RangeInclusive;
 
 use base::Db;
 use command::argument::integer;
-use command::estimate::work;
-use command::{ReadContext, Reply};
+use command::{Meter, ReadContext, Reply};
 use keyspace::{Keyspace, WrongKind};
 use values::array::{Array, Element, INDEX_MAX, Size};
 
 /// The steps of finding an index in the tree.
-pub(super) const SEEK: u64 = 6 * work::VISIT;
+pub(super) const SEEK: u64 = 6 * Meter::VISIT;
 /// The effort of reading an element, beside its bytes.
 pub(super) const ELEMENT_EFFORT: usize = 32;
 

@@ -5,8 +5,7 @@
 
 use base::Db;
 use command::argument::{NO_SUCH_KEY, Outcome, SYNTAX, is};
-use command::estimate::work;
-use command::{ReadContext, Reply};
+use command::{Meter, ReadContext, Reply};
 use keyspace::{Keyspace, ShardState};
 use values::array::{Array, INDEX_MAX};
 
@@ -31,11 +30,11 @@ struct Slices {
 }
 
 /// The dense and the sparse slices, and the number of blocks.
-fn survey(array: &Array) -> (Slices, Slices, u64) {
+fn survey(array: &Array, meter: &Meter) -> (Slices, Slices, u64) {
     let (mut dense, mut sparse) = (Slices::default(), Slices::default());
     let (mut blocks, mut block, mut next) = (0, None, Some(0));
     while let Some((first, _)) = next.and_then(|from| array.scan(from, INDEX_MAX).next()) {
-        work::add(6, SEEK);
+        meter.add(6, SEEK);
         let end = first | (SLICE - 1);
         let elements = array.measure(first..=end).count as u64;
         let (slices, capacity) = if elements <= SPARSE_MAX {
@@ -67,7 +66,7 @@ pub(super) fn arinfo<'k>(
         _ => return Err(SYNTAX),
     };
     let array = array(keyspace, args, context)?;
-    let (dense, sparse, blocks) = survey(array);
+    let (dense, sparse, blocks) = survey(array, context.meter);
     let (directory, blocks) = match array.end() {
         0 => return Err(NO_SUCH_KEY),
         end @ ..=BLOCK => (end.div_ceil(SLICE), 0),

@@ -3,8 +3,7 @@
 use base::Db;
 use command::argument::{Outcome, SYNTAX, is, parse_integer, wrong_arity};
 use command::estimate::transient::{self, Elements};
-use command::estimate::work;
-use command::{ReadContext, Reply};
+use command::{Meter, ReadContext, Reply};
 use keyspace::{Keyspace, ShardState};
 use values::array::{Array, INDEX_MAX};
 
@@ -43,8 +42,8 @@ pub(super) fn arnext<'k>(
     })
 }
 
-fn get<'k>(array: &'k Array, arg: &[u8]) -> Outcome<'k> {
-    work::add(1, SEEK);
+fn get<'k>(array: &'k Array, arg: &[u8], meter: &Meter) -> Outcome<'k> {
+    meter.add(1, SEEK);
     Ok(array.get(index(arg)?).map_or(Reply::Null, Reply::bulk))
 }
 
@@ -53,7 +52,7 @@ pub(super) fn arget<'k>(
     args: &[&[u8]],
     context: ReadContext,
 ) -> Outcome<'k> {
-    get(array(keyspace, args, context)?, args[2])
+    get(array(keyspace, args, context)?, args[2], context.meter)
 }
 
 pub(super) fn armget<'k>(
@@ -62,7 +61,7 @@ pub(super) fn armget<'k>(
     context: ReadContext,
 ) -> Outcome<'k> {
     let array = array(keyspace, args, context)?;
-    let values = args[2..].iter().map(|arg| get(array, arg));
+    let values = args[2..].iter().map(|arg| get(array, arg, context.meter));
     values.collect::<Result<_, _>>().map(Reply::Array)
 }
 
@@ -71,10 +70,11 @@ fn values<'k>(
     keyspace: &Keyspace,
     array: &'k Array,
     ranges: &[(u64, u64)],
+    meter: &Meter,
 ) -> Result<Vec<Reply<'k>>, Reply<'static>> {
     let len = |&(from, to): &(u64, u64)| from.abs_diff(to) as usize + 1;
     let count = ranges.iter().map(len).sum();
-    work::add(2 * ranges.len(), SEEK);
+    meter.add(2 * ranges.len(), SEEK);
     transient::check(keyspace, count, 0)?;
     let (mut values, mut start) = (vec![Reply::Null; count], 0);
     for range @ &(from, to) in ranges {
@@ -97,7 +97,7 @@ pub(super) fn argetrange<'k>(
             "ERR range exceeds maximum of {RANGE_INDEXES_MAX} items"
         )));
     }
-    values(keyspace, array, &[(from, to)]).map(Reply::Array)
+    values(keyspace, array, &[(from, to)], context.meter).map(Reply::Array)
 }
 
 pub(super) fn range_padding(args: &[&[u8]]) -> usize {
@@ -123,11 +123,11 @@ pub(super) fn arscan<'k>(
         [_, _] => return Err(SYNTAX),
         _ => return Err(wrong_arity("arscan")),
     };
-    work::add(2, SEEK);
+    context.meter.add(2, SEEK);
     let elements = array(keyspace, args, context)?.scan(from, to).take(limit);
     let pairs = elements
         .map(pair_reply)
-        .inspect(|_| work::add(1, work::VISIT));
+        .inspect(|_| context.meter.add(1, Meter::VISIT));
     Elements::collect(keyspace, pairs).map(Reply::Array)
 }
 
@@ -164,7 +164,7 @@ pub(super) fn arlastitems<'k>(
         _ => return Err(wrong_arity("arlastitems")),
     };
     let array = array(keyspace, args, context)?;
-    let mut values = values(keyspace, array, &last_ranges(array, count))?;
+    let mut values = values(keyspace, array, &last_ranges(array, count), context.meter)?;
     if !is_newest_first {
         values.reverse();
     }

@@ -3,8 +3,7 @@
 //! `regex-syntax` reads another dialect, so this parser builds its tree, and `regex-automata` matches in linear time. Limits and steps
 //! count the pattern's own size, so they do not change with the version of either library.
 
-use command::Reply;
-use command::estimate::work;
+use command::{Meter, Reply};
 use regex_automata::meta;
 use regex_syntax::hir::{Class, ClassBytes, ClassBytesRange, Hir, Look, Repetition};
 
@@ -44,11 +43,12 @@ impl Regex {
         pattern: &[u8],
         ignores_case: bool,
         size_left: &mut u64,
+        meter: &Meter,
     ) -> Parsed<Regex> {
-        work::add(pattern.len(), UNIT_STEPS);
+        meter.add(pattern.len(), UNIT_STEPS);
         let Tree { hir, size, .. } = parse(pattern, ignores_case)?;
         *size_left = size_left.checked_sub(size).ok_or(TOO_COMPLEX)?;
-        work::add(1, COMPILE_STEPS + size * UNIT_STEPS);
+        meter.add(1, COMPILE_STEPS + size * UNIT_STEPS);
         let config = meta::Config::new()
             .utf8_empty(false)
             .nfa_size_limit(None)

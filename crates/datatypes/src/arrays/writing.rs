@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 
 use base::Db;
 use command::argument::{Outcome, parse_integer, wrong_arity};
-use command::estimate::{cost, work};
-use command::{Reply, WriteContext};
+use command::estimate::cost;
+use command::{Meter, Reply, WriteContext};
 use keyspace::{Class, Keyspace, ShardState, WrongKind};
 use values::array::{Array, INDEX_MAX};
 
@@ -18,11 +18,11 @@ const CHANGE: u64 = 3 * SEEK;
 /// Changes the array at a key, or a new one, and reports the event.
 fn change<R>(
     keyspace: &mut Keyspace,
-    (db, key): (Db, &[u8]),
+    (WriteContext { db, meter, .. }, key): (WriteContext, &[u8]),
     event: &'static str,
     change: impl Fn(&mut Array) -> R,
 ) -> Result<R, WrongKind> {
-    work::add(1, CHANGE);
+    meter.add(1, CHANGE);
     let result = keyspace.change_value(db, key, &change)?.unwrap_or_else(|| {
         let mut array = Array::EMPTY;
         let result = change(&mut array);
@@ -53,7 +53,7 @@ pub(super) fn arset(
         return Err(Reply::refusal("ERR array index overflow"));
     }
     let set = |array: &mut Array| set_from(array, first, values);
-    Ok(change(keyspace, (context.db, args[1]), "arset", set)?.into())
+    Ok(change(keyspace, (context, args[1]), "arset", set)?.into())
 }
 
 pub(super) fn armset(
@@ -68,9 +68,9 @@ pub(super) fn armset(
         .iter()
         .map(|[at, value]| index(at).map(|at| (at, *value)));
     let elements = elements.collect::<Result<Vec<_>, _>>()?;
-    work::add(elements.len() - 1, CHANGE);
+    context.meter.add(elements.len() - 1, CHANGE);
     let set = |array: &mut Array| array.set(&elements);
-    Ok(change(keyspace, (context.db, args[1]), "armset", set)?.into())
+    Ok(change(keyspace, (context, args[1]), "armset", set)?.into())
 }
 
 pub(super) fn arinsert(
@@ -82,7 +82,7 @@ pub(super) fn arinsert(
     let Some(end) = first.checked_add(values.len() as u64) else {
         return Err(Reply::refusal("ERR insert index overflow"));
     };
-    change(keyspace, (context.db, args[1]), "arinsert", |array| {
+    change(keyspace, (context, args[1]), "arinsert", |array| {
         set_from(array, first, values);
         array.cursor = end;
     })?;
@@ -97,7 +97,7 @@ pub(super) fn arseek(
     let cursor = unsigned(args[2]).ok_or(INVALID)?;
     let exists = current(keyspace, args, context.db)?.end() > 0;
     if exists {
-        change(keyspace, (context.db, args[1]), "arseek", |array| {
+        change(keyspace, (context, args[1]), "arseek", |array| {
             array.cursor = cursor;
         })?;
     }
@@ -110,7 +110,7 @@ fn is_resized(array: &Array, len: u64) -> bool {
 }
 
 /// Moves the newest `len` elements to the start, oldest first, and drops the rest. A hole ends the search for them.
-fn resize(array: &mut Array, len: u64) {
+fn resize(array: &mut Array, len: u64, meter: &Meter) {
     let last = array.end() - 1;
     let newest = array
         .cursor
@@ -128,8 +128,8 @@ fn resize(array: &mut Array, len: u64) {
     }
     array.renumber(kept);
     array.cursor = array.end();
-    work::add(array.size().count, work::INSERT);
-    work::bytes(array.size().bytes);
+    meter.add(array.size().count, Meter::INSERT);
+    meter.bytes(array.size().bytes);
 }
 
 fn ring_len(arg: &[u8]) -> Result<u64, Reply<'static>> {
@@ -149,9 +149,9 @@ pub(super) fn arring(
     // The call itself would overwrite the others.
     let skipped = args[3..].len().saturating_sub(len as usize);
     let values = &args[3 + skipped..];
-    let last = change(keyspace, (context.db, args[1]), "arring", |array| {
+    let last = change(keyspace, (context, args[1]), "arring", |array| {
         if is_resized(array, len) {
-            resize(array, len);
+            resize(array, len, context.meter);
         }
         let first = (array.cursor % len + skipped as u64) % len;
         let (before_wrap, wrapped) = values.split_at(values.len().min((len - first) as usize));
@@ -189,12 +189,12 @@ pub(super) fn delete(
     width: usize,
 ) -> Outcome<'static> {
     let (mut ranges, array) = (ranges(args, width)?, current(keyspace, args, context.db)?);
-    work::add(ranges.len(), CHANGE);
+    context.meter.add(ranges.len(), CHANGE);
     ranges.retain(|range| array.measure(range.clone()).count > 0);
     if ranges.is_empty() {
         return Ok(Reply::ZERO);
     }
-    let removed: usize = change(keyspace, (context.db, args[1]), event, |array| {
+    let removed: usize = change(keyspace, (context, args[1]), event, |array| {
         ranges.iter().map(|range| array.remove(range.clone())).sum()
     })?;
     Ok(removed.into())

@@ -1,5 +1,7 @@
 //! Areas around a position: what lies in them, and the cells that cover them.
 
+use command::Meter;
+
 use std::f64::consts::PI;
 
 use super::cell::{Cell, Extent, Position, STEPS};
@@ -47,7 +49,7 @@ fn along_meridian(one: Position, other: Position) -> f64 {
 
 impl Area<'_> {
     /// How far a position in the area is from its centre, in metres; none for those outside.
-    pub(super) fn distance_to(&self, position: Position) -> Option<f64> {
+    pub(super) fn distance_to(&self, position: Position, meter: &Meter) -> Option<f64> {
         match *self.shape {
             Shape::Circle { radius } => {
                 let distance = distance(self.center, position);
@@ -63,7 +65,7 @@ impl Area<'_> {
                 is_in.then(|| distance(self.center, position))
             }
             Shape::Polygon(ref polygon) => polygon
-                .contains(position)
+                .contains(position, meter)
                 .then(|| distance(self.center, position)),
         }
     }

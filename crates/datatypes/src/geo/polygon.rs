@@ -1,9 +1,8 @@
 //! Polygons whose edges are straight in longitude and latitude, for Valkey's `BYPOLYGON`.
 
-use command::estimate::work;
-
 use super::area::{RADIAN, distance};
 use super::cell::{Extent, Position};
+use command::Meter;
 
 /// At least three vertices; the last one is joined to the first.
 #[derive(Clone, Debug)]
@@ -54,8 +53,8 @@ impl Polygon {
     }
 
     /// The even-odd rule: a ray to the east from inside crosses an odd number of edges.
-    pub(super) fn contains(&self, point: Position) -> bool {
-        work::add(self.0.len(), 1);
+    pub(super) fn contains(&self, point: Position, meter: &Meter) -> bool {
+        meter.add(self.0.len(), 1);
         let edges = self.0.iter().cycle().skip(1).zip(&self.0);
         let crossed = edges.filter(|(one, other)| {
             let spans = (one.latitude > point.latitude) != (other.latitude > point.latitude);

@@ -1,11 +1,11 @@
 //! What is in an area: GEOSEARCH, what stores its result, and the older GEORADIUS and GEORADIUSBYMEMBER.
 
-use base::{Db, Feature, Format, Timestamp};
+use base::{Db, Feature, Format};
 use command::argument::{Outcome, SYNTAX, integer, is, small_integer};
-use command::estimate::{transient, work};
+use command::estimate::transient;
 use command::{
-    Begin, Command, Find, Flags, Growth, KeyFlags, KeySpec, ReadContext, Reply, Spec, Traits,
-    WriteContext, estimates, reads, writes,
+    Begin, Command, Find, Flags, Growth, KeyFlags, KeySpec, Meter, ReadContext, Reply, Spec,
+    Traits, WriteContext, estimates, reads, writes,
 };
 use keyspace::{Element, Keyspace, SortedSet, View};
 
@@ -439,8 +439,7 @@ struct Found<'k> {
 
 fn find<'a, 'k>(
     keyspace: &'k Keyspace,
-    db: Db,
-    now: Timestamp,
+    ReadContext { db, now, meter, .. }: ReadContext,
     form: Form,
     args: &[&'a [u8]],
 ) -> Result<(Search<'a>, Vec<Found<'k>>), Reply<'static>> {
@@ -453,15 +452,15 @@ fn find<'a, 'k>(
     let mut found = Vec::new();
     for cell in area.cells() {
         let (from, to) = cell.scores();
-        work::add(1, work::INSERT);
+        meter.add(1, Meter::INSERT);
         let start = set.count_before(|_, score| score < from);
         set.visit(start..set.len(), false, &mut |member, score| {
             if score >= to {
                 return false;
             }
-            work::add(1, 3 * work::VISIT);
+            meter.add(1, 3 * Meter::VISIT);
             let position = Position::of_score(score);
-            if let Some(distance) = area.distance_to(position) {
+            if let Some(distance) = area.distance_to(position, meter) {
                 found.push(Found {
                     member,
                     score,
@@ -523,7 +522,7 @@ fn read<'k>(
     context: ReadContext,
     form: Form,
 ) -> Outcome<'k> {
-    let (search, found) = find(keyspace, context.db, context.now, form, args)?;
+    let (search, found) = find(keyspace, context, form, args)?;
     let parts = 1
         + usize::from(search.with_distance)
         + usize::from(search.with_hash)
@@ -539,7 +538,7 @@ fn write(
     form: Form,
     event: &'static str,
 ) -> Outcome<'static> {
-    let (search, found) = find(keyspace, context.db, context.stamp, form, args)?;
+    let (search, found) = find(keyspace, context.for_read(), form, args)?;
     transient::check_copy(keyspace, found.iter().map(|found| found.member))?;
     let Some(destination) = search.destination else {
         return Ok(answer(&search, found).into_owned());
@@ -556,7 +555,7 @@ fn write(
     let members: Vec<(Vec<u8>, f64)> = found.into_iter().map(scored).collect();
     Ok(sorted_sets::store(
         keyspace,
-        context.db,
+        context,
         destination,
         &members,
         event,

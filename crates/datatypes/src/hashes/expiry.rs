@@ -2,11 +2,11 @@
 
 use base::Timestamp;
 use command::argument::Outcome;
-use command::estimate::{transient, work};
+use command::estimate::transient;
 use command::reply::TOO_LONG;
 use command::{
-    Command, Flags, KeyFlags, KeySpec, ReadContext, Reply, Spec, Traits, WriteContext, reads,
-    writes,
+    Command, Flags, KeyFlags, KeySpec, Meter, ReadContext, Reply, Spec, Traits, WriteContext,
+    reads, writes,
 };
 use keyspace::{Absent, Element, Expiry, Hash, Keyspace};
 
@@ -187,13 +187,15 @@ fn change_fields(
     if rest.is_empty() {
         return Ok(Reply::Array(replies));
     }
-    work::add(rest.len(), work::INSERT);
+    context.meter.add(rest.len(), Meter::INSERT);
     let mut changed = keyspace.events.field_names();
     keyspace.change_hash(context.db, key, Absent::Leave, |hash| {
         for field in rest {
             let found = hash.read().get_with_expiry(field);
             // Gaining or losing an expiry copies the value.
-            work::bytes(found.map_or(0, |(value, _)| value.len()));
+            context
+                .meter
+                .bytes(found.map_or(0, |(value, _)| value.len()));
             let (reply, changes) = decide(found);
             replies.push(reply);
             if !changes {
@@ -356,7 +358,7 @@ fn hsetex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     })?;
     notice_pairs(keyspace, "hset", key, pairs, context);
     if let Expiry::At(at) = expiry {
-        work::add(pairs.len(), work::INSERT);
+        context.meter.add(pairs.len(), Meter::INSERT);
         let event = Change::expire_at(at, context).event();
         notice_pairs(keyspace, event, key, pairs, context);
         keyspace.notify_if_gone(db, key);

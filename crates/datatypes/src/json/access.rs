@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use base::{Db, Timestamp};
 use command::argument::parse_integer;
-use command::estimate::{transient, work};
+use command::estimate::transient;
 use command::reply::NO_MEMORY;
-use command::{ReadContext, Reply};
+use command::{Meter, ReadContext, Reply};
 use json::codec::{Parsed, text};
 use json::{Error, Location, Node, Path, View, Work};
 use keyspace::Keyspace;
@@ -70,22 +70,24 @@ fn document<'k>(
 }
 
 /// The work and the memory that a call has left. A script pays for the work when this is dropped.
-pub(super) struct Allowance {
+pub(super) struct Allowance<'m> {
     pub(super) work: Work,
     pub(super) left_bytes: usize,
+    meter: &'m Meter,
 }
 
-impl Drop for Allowance {
+impl Drop for Allowance<'_> {
     fn drop(&mut self) {
-        work::add(self.work.steps(), 1);
+        self.meter.add(self.work.steps(), 1);
     }
 }
 
-impl Allowance {
-    pub(super) fn new(keyspace: &Keyspace) -> Allowance {
+impl<'m> Allowance<'m> {
+    pub(super) fn new(keyspace: &Keyspace, meter: &'m Meter) -> Allowance<'m> {
         Allowance {
             work: Work::default(),
             left_bytes: transient::reply_limit(keyspace),
+            meter,
         }
     }
 

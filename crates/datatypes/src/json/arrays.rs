@@ -47,7 +47,7 @@ fn add(
     values: &[&[u8]],
     position: impl Fn(usize) -> Option<usize>,
 ) -> Checked<Results<Reply<'static>>> {
-    let (allowance, mut new) = (&mut Allowance::new(keyspace), Vec::new());
+    let (allowance, mut new) = (&mut Allowance::new(keyspace, context.meter), Vec::new());
     for json in values {
         let value = allowance.value(json)?;
         update.depth = update.depth.max(1 + value.depth);
@@ -87,7 +87,7 @@ pub(super) fn pop(
             "Legacy paths are supported only with FORMAT STRINGS",
         ));
     }
-    let allowance = &mut Allowance::new(keyspace);
+    let allowance = &mut Allowance::new(keyspace, context.meter);
     let update = Update::of(args[1], path, Kind::Array, "json.arrpop");
     let results = update.run(keyspace, context, allowance, |array, allowance| {
         let at = clamp(index, array.len());
@@ -118,7 +118,7 @@ pub(super) fn trim(
     context: WriteContext,
 ) -> Outcome<'static> {
     let (start, stop) = (integer(args[3])?, integer(args[4])?);
-    let allowance = &mut Allowance::new(keyspace);
+    let allowance = &mut Allowance::new(keyspace, context.meter);
     let update = Update::of(args[1], args[2], Kind::Array, "json.arrtrim");
     let results = update.run(keyspace, context, allowance, |array, _| {
         let len = array.len();

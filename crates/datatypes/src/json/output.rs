@@ -170,7 +170,7 @@ impl<'a> Get<'a> {
     }
 
     fn run<'k>(&self, keyspace: &'k Keyspace, key: &[u8], context: ReadContext) -> Outcome<'k> {
-        let allowance = &mut Allowance::new(keyspace);
+        let allowance = &mut Allowance::new(keyspace, context.meter);
         let Some(root) = allowance.open(keyspace, context.db, key, context.now)? else {
             return Ok(Reply::Null);
         };
@@ -240,7 +240,10 @@ pub(super) fn mget<'k>(
     args: &[&[u8]],
     context: ReadContext,
 ) -> Outcome<'k> {
-    let (text, allowance) = (args[args.len() - 1], &mut Allowance::new(keyspace));
+    let (text, allowance) = (
+        args[args.len() - 1],
+        &mut Allowance::new(keyspace, context.meter),
+    );
     let (path, mut seen) = (allowance.valid_path(text)?, BTreeSet::new());
     let replies = args[1..args.len() - 1].iter().map(|key| {
         let found = match (

@@ -49,7 +49,7 @@ impl Query {
         read: impl Fn(View<'_>, &mut Allowance) -> Outcome<'static>,
     ) -> Outcome<'static> {
         let (allowance, is_legacy) = (
-            &mut Allowance::new(keyspace),
+            &mut Allowance::new(keyspace, context.meter),
             Path::is_legacy(path_of(args)),
         );
         let Some(root) = allowance.open(keyspace, context.db, args[1], context.now)? else {
@@ -159,7 +159,7 @@ pub(super) fn index_of(
     if args.len() > 6 {
         return Err(wrong_arity("json.arrindex"));
     }
-    let sought = Allowance::new(keyspace).operand(args[3])?;
+    let sought = Allowance::new(keyspace, context.meter).operand(args[3])?;
 
     let mismatch = Reply::refusal("WRONGTYPE wrong type of path value - expected array");
     let query = Query {

@@ -120,7 +120,7 @@ pub(super) fn set(
     merges: bool,
 ) -> Outcome<'static> {
     let (key, path, options) = (args[1], args[2], Options::parse(&args[4..], merges)?);
-    let allowance = &mut Allowance::new(keyspace);
+    let allowance = &mut Allowance::new(keyspace, context.meter);
     let root = allowance.open(keyspace, context.db, key, context.stamp)?;
     let value = options.decode(args[3], allowance)?;
     let plan = match root {
@@ -243,7 +243,7 @@ pub(super) fn mset(
         keyspace,
         args,
         context.for_read(),
-        &mut Allowance::new(keyspace),
+        &mut Allowance::new(keyspace, context.meter),
     );
     let mut drafts = drafts.map_err(|(_, error)| error)?;
     for key in drafts.changed {
@@ -260,7 +260,7 @@ pub(super) fn check_mset(
     args: &[&[u8]],
     context: ReadContext,
 ) -> Outcome<'static> {
-    let mut allowance = Allowance::new(keyspace);
+    let mut allowance = Allowance::new(keyspace, context.meter);
     // The write gets at least this much, however full the shard is by then.
     allowance.left_bytes = LEAST_BYTES;
     Ok(match Drafts::new(keyspace, args, context, &mut allowance) {

@@ -22,7 +22,7 @@ pub(super) fn delete(
     args: &[&[u8]],
     context: WriteContext,
 ) -> Outcome<'static> {
-    let (key, allowance) = (args[1], &mut Allowance::new(keyspace));
+    let (key, allowance) = (args[1], &mut Allowance::new(keyspace, context.meter));
     let Some(root) = allowance.open(keyspace, context.db, key, context.stamp)? else {
         return Ok(Reply::ZERO);
     };
@@ -64,7 +64,7 @@ pub(super) fn clear(
         Kind::Object if !view.is_empty() => Some(Node::EMPTY_OBJECT),
         _ => (view.number()?.to_f64() != 0.0).then(|| Number::Integer(0).into()),
     };
-    let allowance = &mut Allowance::new(keyspace);
+    let allowance = &mut Allowance::new(keyspace, context.meter);
     let root = allowance
         .open(keyspace, context.db, args[1], context.stamp)?
         .ok_or(NO_KEY)?;
@@ -87,7 +87,7 @@ pub(super) fn toggle(
     args: &[&[u8]],
     context: WriteContext,
 ) -> Outcome<'static> {
-    let (path, allowance) = (args[2], &mut Allowance::new(keyspace));
+    let (path, allowance) = (args[2], &mut Allowance::new(keyspace, context.meter));
     let update = Update::of(args[1], path, Kind::Boolean, "json.toggle");
     let results = update.run(keyspace, context, allowance, |old, _| {
         let new = old.boolean() == Some(false);
@@ -113,7 +113,7 @@ pub(super) fn calculate(
 ) -> Outcome<'static> {
     const NO_NUMBER: Reply<'static> =
         Reply::refusal("ERR Path does not exist or does not contains a number");
-    let allowance = &mut Allowance::new(keyspace);
+    let allowance = &mut Allowance::new(keyspace, context.meter);
     // A bad operand is an error only if the path has a number.
     let operand = allowance
         .operand(args[3])
@@ -159,7 +159,7 @@ pub(super) fn append_string(
     context: WriteContext,
 ) -> Outcome<'static> {
     let (path, json) = args.get(3).map_or((ROOT, args[2]), |json| (args[2], json));
-    let allowance = &mut Allowance::new(keyspace);
+    let allowance = &mut Allowance::new(keyspace, context.meter);
     let suffix = allowance.operand(json);
     let update = Update::of(args[1], path, Kind::String, "json.strappend");
     let results = update.run(keyspace, context, allowance, |old, allowance| {

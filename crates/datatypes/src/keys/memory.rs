@@ -61,11 +61,8 @@ mod tests {
         let mut keyspace = ShardState::new(1);
         keyspace.set(Db::default(), b"k", &[b'x'; 1000], Expiry::Clear);
         let ask = |args: &[&[u8]]| {
-            let context = ReadContext {
-                db: Db::default(),
-                now: Timestamp::ZERO,
-                random: 1,
-            };
+            let meter = command::Meter::default();
+            let context = ReadContext::new(Db::default(), Timestamp::ZERO, 1, &meter);
             usage(&keyspace, args, context).unwrap_or_else(|refusal| refusal)
         };
         let Reply::Integer(bytes) = ask(&[b"memory", b"usage", b"k"]) else {

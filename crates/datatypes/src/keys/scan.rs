@@ -4,9 +4,11 @@ use std::cell::Cell;
 
 use base::{Feature, Format};
 use command::argument::{Outcome, SYNTAX, integer, is, owned};
-use command::estimate::{transient, work};
+use command::estimate::transient;
 use command::split::{Gather, Split};
-use command::{Categories, Command, Flags, Reach, ReadContext, Reply, Role, Spec, glob, reads};
+use command::{
+    Categories, Command, Flags, Meter, Reach, ReadContext, Reply, Role, Spec, glob, reads,
+};
 use keyspace::{Keyspace, Kind, ShardState};
 
 const GENERIC: Spec = Spec {
@@ -104,11 +106,11 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    fn wants(&self, name: &[u8]) -> bool {
+    fn wants(&self, name: &[u8], meter: &Meter) -> bool {
         // Only `*` matches the empty name.
         self.text == b"*"
             || !self.has_failed.get()
-                && glob::matches(self.text, name).unwrap_or_else(|| {
+                && glob::matches_metered(self.text, name, meter).unwrap_or_else(|| {
                     self.has_failed.set(self.can_fail);
                     false
                 })
@@ -184,9 +186,9 @@ impl<'a> Options<'a> {
     }
 
     /// Whether a key or an element is wanted.
-    pub(crate) fn wants(&self, name: &[u8]) -> bool {
-        work::add(1, work::VISIT);
-        self.pattern.wants(name)
+    pub(crate) fn wants(&self, name: &[u8], meter: &Meter) -> bool {
+        meter.add(1, Meter::VISIT);
+        self.pattern.wants(name, meter)
     }
 
     /// The reply after a walk that has asked [`Options::wants`].
@@ -207,7 +209,9 @@ pub fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> 
     let cursor = cursor(args[1])?;
     let options = Options::parse(&args[2..], None, state.format())?;
     // The walk also passes expired keys, which it does not show.
-    work::add(options.count.min(state.len(context.db)), work::VISIT);
+    context
+        .meter
+        .add(options.count.min(state.len(context.db)), Meter::VISIT);
     let mut found = transient::Elements::new(state);
     let next = state.scan(
         context.db,
@@ -216,7 +220,9 @@ pub fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> 
         context.now,
         &mut |entry| {
             let kind = options.kind;
-            if options.wants(entry.key()) && kind.is_none_or(|kind| is(kind, entry.type_name())) {
+            if options.wants(entry.key(), context.meter)
+                && kind.is_none_or(|kind| is(kind, entry.type_name()))
+            {
                 found.push(owned(entry.key()));
             }
         },
@@ -226,10 +232,10 @@ pub fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> 
 
 fn keys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let pattern = Pattern::new(args[1], keyspace.format());
-    work::add(keyspace.len(context.db), work::VISIT);
+    context.meter.add(keyspace.len(context.db), Meter::VISIT);
     let mut found = transient::Elements::new(keyspace);
     keyspace.for_each(context.db, context.now, &mut |entry| {
-        if pattern.wants(entry.key()) {
+        if pattern.wants(entry.key(), context.meter) {
             found.push(owned(entry.key()));
         }
     });
@@ -240,7 +246,7 @@ fn keys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
 fn randomkey<'k>(keyspace: &'k Keyspace, _args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let entry = keyspace.random(context.db, context.random, context.now);
     if entry.is_none() {
-        work::add(keyspace.len(context.db), work::VISIT);
+        context.meter.add(keyspace.len(context.db), Meter::VISIT);
     }
     Ok(entry.map_or(Reply::Null, |entry| Reply::bulk(entry.key())))
 }

@@ -5,10 +5,10 @@ use std::convert::Infallible;
 
 use base::{Db, Feature, Timestamp};
 use command::argument::{Outcome, SYNTAX, is, non_negative, positive};
-use command::estimate::{transient, work};
+use command::estimate::transient;
 use command::{
-    Command, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec, Traits,
-    WriteContext, reads, writes,
+    Command, Flags, Growth, KeyFlags, KeySpec, Meter, Reach, ReadContext, Reply, Role, Spec,
+    Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Distinct, Element, Keyspace, Set};
 
@@ -124,17 +124,21 @@ fn sets<'k>(
     Ok(sets)
 }
 
-fn contains(set: &Set<'_>, member: Element<'_>) -> bool {
-    work::element(member, work::VISIT);
+fn contains(set: &Set<'_>, member: Element<'_>, meter: &Meter) -> bool {
+    meter.element(member, Meter::VISIT);
     member.with_bytes(|member| set.contains(member))
 }
 
 /// A way to make one set of several.
-type Combine = for<'k> fn(&Keyspace, &[Option<Set<'k>>]) -> Combined<'k>;
+type Combine = for<'k> fn(&Keyspace, &[Option<Set<'k>>], &Meter) -> Combined<'k>;
 type Combined<'k> = Result<Vec<Element<'k>>, Reply<'static>>;
 
 /// Visits the members that all sets have, until it is told to stop by `false`.
-fn visit_common<'k>(sets: &[Option<Set<'k>>], visit: &mut dyn FnMut(Element<'k>) -> bool) {
+fn visit_common<'k>(
+    sets: &[Option<Set<'k>>],
+    meter: &Meter,
+    visit: &mut dyn FnMut(Element<'k>) -> bool,
+) {
     let present: Option<Vec<Set<'k>>> = sets.iter().copied().collect();
     let Some(mut present) = present else { return };
     present.sort_by_key(Set::len);
@@ -142,28 +146,28 @@ fn visit_common<'k>(sets: &[Option<Set<'k>>], visit: &mut dyn FnMut(Element<'k>)
         return;
     };
     smallest.visit(&mut |member| {
-        work::add(1, work::VISIT);
-        let everywhere = others.iter().all(|set| contains(set, member));
+        meter.add(1, Meter::VISIT);
+        let everywhere = others.iter().all(|set| contains(set, member, meter));
         !everywhere || visit(member)
     });
 }
 
-fn intersection<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
+fn intersection<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>], meter: &Meter) -> Combined<'k> {
     let mut common = Vec::new();
-    visit_common(sets, &mut |member| {
+    visit_common(sets, meter, &mut |member| {
         common.push(member);
         true
     });
     transient::check(keyspace, common.len(), 0).map(|()| common)
 }
 
-fn union<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
+fn union<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>], meter: &Meter) -> Combined<'k> {
     transient::check(keyspace, sets.iter().flatten().map(Set::len).sum(), 0)?;
     let largest = sets.iter().flatten().map(Set::len).max().unwrap_or(0);
     let for_each = |visit: &mut dyn FnMut(Element<'k>)| {
         for set in sets.iter().flatten() {
             set.for_each(&mut |member| {
-                work::element(member, work::INSERT);
+                meter.element(member, Meter::INSERT);
                 visit(member);
             });
         }
@@ -180,32 +184,32 @@ fn union<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
     Ok(all.into_elements())
 }
 
-fn difference<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
+fn difference<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>], meter: &Meter) -> Combined<'k> {
     let Some((Some(first), others)) = sets.split_first() else {
         return Ok(Vec::new());
     };
     let others: Vec<&Set<'k>> = others.iter().flatten().collect();
     let mut rest = Vec::new();
-    work::add(first.len(), work::VISIT);
+    meter.add(first.len(), Meter::VISIT);
     // Either each member is looked for in each set, or all that is in the others is gathered once.
     let gathered: usize = others.iter().map(|set| set.len()).sum();
     if gathered < first.len().saturating_mul(others.len()) / 2 {
         let mut taken = Distinct::with_capacity(keyspace, 0);
         for set in others {
             set.for_each(&mut |member| {
-                work::element(member, work::INSERT);
+                meter.element(member, Meter::INSERT);
                 taken.insert(member);
             });
         }
         first.for_each(&mut |member| {
-            work::element(member, work::VISIT);
+            meter.element(member, Meter::VISIT);
             if !taken.contains(member) {
                 rest.push(member);
             }
         });
     } else {
         first.for_each(&mut |member| {
-            let is_in = |set: &&Set<'k>| contains(set, member);
+            let is_in = |set: &&Set<'k>| contains(set, member, meter);
             if !others.iter().any(is_in) {
                 rest.push(member);
             }
@@ -222,7 +226,7 @@ fn give<'k>(
 ) -> Outcome<'k> {
     let sets = sets(keyspace, context.db, &args[1..], context.now)?;
     Ok(Reply::Set(
-        combine(keyspace, &sets)?
+        combine(keyspace, &sets, context.meter)?
             .into_iter()
             .map(Reply::from)
             .collect(),
@@ -237,7 +241,7 @@ fn store(
     combine: Combine,
 ) -> Outcome<'static> {
     let sets = sets(keyspace, context.db, &args[2..], context.stamp)?;
-    let members = combine(keyspace, &sets)?.into_iter();
+    let members = combine(keyspace, &sets, context.meter)?.into_iter();
     transient::check_copy(keyspace, members.as_slice().iter().copied())?;
     // The destination may be one of the sets.
     let members: Vec<Vec<u8>> = members
@@ -254,7 +258,7 @@ fn store(
             set.expect(members.len(), first);
         }
         members.iter().for_each(|member| {
-            work::element(Element::Bytes(member), work::INSERT);
+            context.meter.element(Element::Bytes(member), Meter::INSERT);
             set.add(member);
         });
         Ok::<_, Infallible>(())
@@ -286,7 +290,7 @@ fn sintercard<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) 
     }
     let sets = sets(keyspace, context.db, keys, context.now)?;
     let mut found = 0;
-    visit_common(&sets, &mut |_| {
+    visit_common(&sets, context.meter, &mut |_| {
         found += 1;
         found < limit
     });
@@ -307,11 +311,8 @@ mod tests {
             keyspace.set_format(format);
             let limit = ("set-max-intset-entries", Some(&b"2"[..]));
             keyspace.change_settings(&[limit]).unwrap();
-            let context = WriteContext {
-                db: Db::default(),
-                stamp: keyspace.stamp(),
-                seed: 1,
-            };
+            let meter = command::Meter::default();
+            let context = WriteContext::new(Db::default(), keyspace.stamp(), 1, &meter);
             let replies = [
                 "sadd s 1 a",
                 "sadd s b",

@@ -3,10 +3,10 @@
 
 use base::{Db, Feature, Timestamp};
 use command::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is, non_negative};
-use command::estimate::{transient, work};
+use command::estimate::transient;
 use command::{
-    Command, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Role, Spec, Traits,
-    WriteContext, reads, writes,
+    Command, Flags, Growth, KeyFlags, KeySpec, Meter, Reach, ReadContext, Reply, Role, Spec,
+    Traits, WriteContext, reads, writes,
 };
 use keyspace::{Distinct, Element, Keyspace, Kind, Set, SortedSet};
 
@@ -141,8 +141,8 @@ impl<'k> Source<'k> {
         }
     }
 
-    fn score(&self, member: &[u8]) -> Option<f64> {
-        work::element(Element::Bytes(member), work::VISIT);
+    fn score(&self, member: &[u8], meter: &Meter) -> Option<f64> {
+        meter.element(Element::Bytes(member), Meter::VISIT);
         match self {
             Source::Sorted(set) => set.score(member),
             Source::Plain(set) => set.contains(member).then_some(1.0),
@@ -150,9 +150,9 @@ impl<'k> Source<'k> {
     }
 
     /// Visits all members until it is told to stop by `false`.
-    fn visit(&self, visit: &mut dyn FnMut(Element<'k>, f64) -> bool) {
+    fn visit(&self, meter: &Meter, visit: &mut dyn FnMut(Element<'k>, f64) -> bool) {
         let visit = &mut |member, score| {
-            work::element(member, work::VISIT);
+            meter.element(member, Meter::VISIT);
             visit(member, score)
         };
         match self {
@@ -299,25 +299,25 @@ impl<'k> Call<'k> {
     }
 
     /// The members of the result, in the order of a sorted set.
-    fn members(&self, keyspace: &Keyspace) -> Result<Scores<'k>, Reply<'static>> {
+    fn members(&self, keyspace: &Keyspace, meter: &Meter) -> Result<Scores<'k>, Reply<'static>> {
         let mut members = match self.combination {
             Combination::Union => {
                 let sources = self.sources.iter().filter_map(|(source, _)| *source);
                 transient::check(keyspace, sources.map(|source| source.len()).sum(), 0)?;
-                self.union(keyspace)
+                self.union(keyspace, meter)
             }
             Combination::Inter => {
                 let mut members = Vec::new();
-                self.visit_common(&mut |member, score| {
+                self.visit_common(meter, &mut |member, score| {
                     members.push((member, score));
                     true
                 });
                 members
             }
-            Combination::Difference => self.difference(keyspace),
+            Combination::Difference => self.difference(keyspace, meter),
         };
         transient::check(keyspace, members.len() << u8::from(self.with_scores), 0)?;
-        work::add(members.len(), work::INSERT);
+        meter.add(members.len(), Meter::INSERT);
         members.sort_by(|(member, score), (other, other_score)| {
             let scores = score.partial_cmp(other_score).expect("no score is NaN");
             scores.then_with(|| {
@@ -327,15 +327,15 @@ impl<'k> Call<'k> {
         Ok(members)
     }
 
-    fn union(&self, keyspace: &Keyspace) -> Scores<'k> {
+    fn union(&self, keyspace: &Keyspace, meter: &Meter) -> Scores<'k> {
         let sources = self.sources.iter().filter_map(|(source, _)| *source);
         let largest = sources.map(|source| source.len()).max().unwrap_or(0);
         let mut all = Distinct::with_capacity(keyspace, largest);
         let mut scores = Vec::with_capacity(largest);
         for (source, weight) in &self.sources {
             let Some(source) = source else { continue };
-            work::add(source.len(), work::INSERT);
-            source.visit(&mut |member, score| {
+            meter.add(source.len(), Meter::INSERT);
+            source.visit(meter, &mut |member, score| {
                 let score = not_nan(self.aggregate.weighted(score, *weight));
                 match all.insert(member) {
                     Some(at) => scores[at] = self.aggregate.of(scores[at], score),
@@ -348,7 +348,7 @@ impl<'k> Call<'k> {
     }
 
     /// Visits the members that all sets have, until it is told to stop by `false`.
-    fn visit_common(&self, visit: &mut dyn FnMut(Element<'k>, f64) -> bool) {
+    fn visit_common(&self, meter: &Meter, visit: &mut dyn FnMut(Element<'k>, f64) -> bool) {
         let present: Option<Vec<(Source<'k>, f64)>> = self
             .sources
             .iter()
@@ -358,11 +358,11 @@ impl<'k> Call<'k> {
         let Some(((smallest, weight), others)) = present.split_first() else {
             return;
         };
-        smallest.visit(&mut |member, score| {
+        smallest.visit(meter, &mut |member, score| {
             let combined = member.with_bytes(|member| {
                 let first = not_nan(self.aggregate.weighted(score, *weight));
                 others.iter().try_fold(first, |sum, (source, weight)| {
-                    let score = source.score(member)?;
+                    let score = source.score(member, meter)?;
                     Some(
                         self.aggregate
                             .of(sum, self.aggregate.weighted(score, *weight)),
@@ -373,7 +373,7 @@ impl<'k> Call<'k> {
         });
     }
 
-    fn difference(&self, keyspace: &Keyspace) -> Scores<'k> {
+    fn difference(&self, keyspace: &Keyspace, meter: &Meter) -> Scores<'k> {
         let Some(((Some(first), _), others)) = self.sources.split_first() else {
             return Vec::new();
         };
@@ -382,24 +382,24 @@ impl<'k> Call<'k> {
         // Either each member is looked for in each set, or all that is in the others is gathered once.
         let gathered: usize = others.iter().map(Source::len).sum();
         if gathered < first.len().saturating_mul(others.len()) / 2 {
-            work::add(gathered, work::INSERT);
+            meter.add(gathered, Meter::INSERT);
             let mut taken = Distinct::with_capacity(keyspace, 0);
             for source in &others {
-                source.visit(&mut |member, _| {
+                source.visit(meter, &mut |member, _| {
                     taken.insert(member);
                     true
                 });
             }
-            first.visit(&mut |member, score| {
+            first.visit(meter, &mut |member, score| {
                 if !taken.contains(member) {
                     rest.push((member, score));
                 }
                 true
             });
         } else {
-            first.visit(&mut |member, score| {
+            first.visit(meter, &mut |member, score| {
                 let is_in = |source: &Source<'k>| {
-                    member.with_bytes(|member| source.score(member).is_some())
+                    member.with_bytes(|member| source.score(member, meter).is_some())
                 };
                 if !others.iter().any(is_in) {
                     rest.push((member, score));
@@ -420,7 +420,10 @@ fn give<'k>(
 ) -> Outcome<'k> {
     let what = (combination, Purpose::Give);
     let call = Call::parse(keyspace, name, &args[1..], (context.db, context.now), what)?;
-    Ok(members_reply(call.members(keyspace)?, call.with_scores))
+    Ok(members_reply(
+        call.members(keyspace, context.meter)?,
+        call.with_scores,
+    ))
 }
 
 fn keep(
@@ -438,10 +441,10 @@ fn keep(
         (context.db, context.stamp),
         what,
     )?;
-    let members = call.members(keyspace)?;
+    let members = call.members(keyspace, context.meter)?;
     transient::check_copy(keyspace, members.iter().map(|(member, _)| *member))?;
     let members = into_owned(members);
-    Ok(store(keyspace, context.db, args[1], &members, name))
+    Ok(store(keyspace, context, args[1], &members, name))
 }
 
 fn zintercard<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
@@ -449,7 +452,7 @@ fn zintercard<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) 
     let what = (Combination::Inter, Purpose::Count);
     let call = Call::parse(keyspace, "zintercard", &args[1..], at, what)?;
     let mut found = 0;
-    call.visit_common(&mut |_, _| {
+    call.visit_common(context.meter, &mut |_, _| {
         found += 1;
         found < call.limit
     });

@@ -366,13 +366,7 @@ fn zrangestore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -
     let members = query.members(source, keyspace, |member, score| (member, score))?;
     transient::check_copy(keyspace, members.iter().map(|(member, _)| *member))?;
     let members = into_owned(members);
-    Ok(store(
-        keyspace,
-        context.db,
-        args[1],
-        &members,
-        "zrangestore",
-    ))
+    Ok(store(keyspace, context, args[1], &members, "zrangestore"))
 }
 
 /// Removes the members in a range.

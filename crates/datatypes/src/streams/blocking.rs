@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base::{Db, Feature, Format, Timestamp};
 use command::argument::{Outcome, SYNTAX, is, owned};
-use command::{Awaited, Flags, ReadContext, Reply, Role, Spec};
+use command::{Awaited, Flags, Meter, ReadContext, Reply, Role, Spec};
 use keyspace::{Keyspace, Kind, StreamId};
 
 use super::ids;
@@ -95,7 +95,7 @@ pub fn runs_first(keyspace: &Keyspace, db: Db, args: &[&[u8]], now: Timestamp) -
     else {
         return false;
     };
-    let mut has_work = false;
+    let (mut has_work, meter) = (false, &Meter::default());
     for key in reading.keys {
         let stream = keyspace.stream(db, key, keyspace.stamp()).ok().flatten();
         let Some((stream, group)) = stream.and_then(|stream| Some((stream, stream.group(name)?)))
@@ -109,7 +109,7 @@ pub fn runs_first(keyspace: &Keyspace, db: Db, args: &[&[u8]], now: Timestamp) -
         has_work |=
             seen_at.is_none_or(|at| at.millis().saturating_add(SEEN_PRECISION_MS) <= now.millis());
         has_work |= reading.min_idle.is_some_and(|min_idle| {
-            let oldest = claimable(stream, group).next();
+            let oldest = claimable(stream, group, meter).next();
             oldest.is_some_and(|(pending, _)| idle(pending, now) >= min_idle)
         });
     }
@@ -126,7 +126,8 @@ pub fn idle_times(
     most: usize,
 ) -> Option<Vec<u64>> {
     let stream = keyspace.stream(db, key, keyspace.stamp()).ok().flatten()?;
-    let oldest = claimable(stream, stream.group(group)?).take(most);
+    let meter = &Meter::default();
+    let oldest = claimable(stream, stream.group(group)?, meter).take(most);
     Some(oldest.map(|(pending, _)| idle(pending, now)).collect())
 }
 

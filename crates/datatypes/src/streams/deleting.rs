@@ -1,8 +1,7 @@
 //! XDELEX and XACKDEL: deleting entries with control over the consumer groups' references to them.
 
 use command::argument::{Outcome, SYNTAX, is, positive};
-use command::estimate::work;
-use command::{Command, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes};
+use command::{Command, Flags, KeyFlags, KeySpec, Meter, Reply, Spec, WriteContext, writes};
 use keyspace::{Absent, Class, Keyspace, Stream, StreamId, StreamMut};
 
 use super::{STREAM, cold, ids};
@@ -68,21 +67,21 @@ impl References {
     }
 
     /// Whether the entry may be deleted.
-    pub(super) fn allow(self, stream: Stream<'_>, id: StreamId) -> bool {
+    pub(super) fn allow(self, stream: Stream<'_>, id: StreamId, meter: &Meter) -> bool {
         self != References::Respect
             || stream.groups().all(|group| {
-                work::add(1, work::VISIT);
+                meter.add(1, Meter::VISIT);
                 id <= group.last_id() && group.pending(id).is_none()
             })
     }
 
     /// Removes the references to a deleted entry, if that is wanted.
-    pub(super) fn clean_up(self, stream: &mut StreamMut<'_>, id: StreamId) {
+    pub(super) fn clean_up(self, stream: &mut StreamMut<'_>, id: StreamId, meter: &Meter) {
         if self != References::Delete {
             return;
         }
         let groups = stream.groups();
-        work::add(stream.groups_len(), work::VISIT);
+        meter.add(stream.groups_len(), Meter::VISIT);
         let groups = groups.filter(|group| group.pending(id).is_some());
         let names: Vec<Vec<u8>> = groups.map(|group| group.name().to_vec()).collect();
         for name in names {
@@ -124,12 +123,14 @@ fn xdelex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     };
     let ids = ids::parse_all(ids)?;
     let mut replies = Vec::with_capacity(ids.len());
-    let mut doomed = ids.iter().filter(|id| references.allow(stream, **id));
+    let mut doomed = ids
+        .iter()
+        .filter(|id| references.allow(stream, **id, context.meter));
     let deletes = doomed.any(|id| stream.contains(*id));
     let delete = |stream: &mut StreamMut<'_>| {
         for id in ids {
-            replies.push(if references.allow(stream, id) {
-                references.clean_up(stream, id);
+            replies.push(if references.allow(stream, id, context.meter) {
+                references.clean_up(stream, id, context.meter);
                 if stream.delete(id) {
                     DELETED
                 } else {
@@ -162,8 +163,8 @@ fn xackdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         for id in ids {
             if stream.change_group(group, |group| group.acknowledge(id)) != Some(true) {
                 replies.push(NOT_FOUND);
-            } else if references.allow(stream, id) {
-                references.clean_up(stream, id);
+            } else if references.allow(stream, id, context.meter) {
+                references.clean_up(stream, id, context.meter);
                 doomed.extend(stream.contains(id).then_some(id));
                 replies.push(DELETED);
             } else {

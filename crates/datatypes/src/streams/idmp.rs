@@ -5,8 +5,7 @@ use std::ops::RangeInclusive;
 
 use base::Timestamp;
 use command::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is};
-use command::estimate::work;
-use command::{Command, Cost, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes};
+use command::{Command, Cost, Flags, KeyFlags, KeySpec, Meter, Reply, Spec, WriteContext, writes};
 use keyspace::{Idmp, Keyspace, StreamId, StreamMut};
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -76,8 +75,8 @@ impl<'a> IdmpOption<'a> {
     }
 
     /// The identity of an entry with these fields and values.
-    pub(super) fn identity(self, fields: &[&[u8]]) -> Identity<'a> {
-        let hashed = || Cow::Owned(content_iid(fields).to_vec());
+    pub(super) fn identity(self, fields: &[&[u8]], meter: &Meter) -> Identity<'a> {
+        let hashed = || Cow::Owned(content_iid(fields, meter).to_vec());
         Identity {
             producer: self.producer,
             iid: self.iid.map_or_else(hashed, Cow::Borrowed),
@@ -87,10 +86,10 @@ impl<'a> IdmpOption<'a> {
 
 /// The iid of `IDMPAUTO`, which does not depend on the order of the fields. It equals that of Redis on a
 /// little-endian machine, so imported records keep matching.
-fn content_iid(fields: &[&[u8]]) -> [u8; 16] {
+fn content_iid(fields: &[&[u8]], meter: &Meter) -> [u8; 16] {
     let (mut sum_low, mut sum_high, mut xor) = (0_u64, 0_u64, 0_u128);
     for [name, value] in fields.as_chunks::<2>().0 {
-        work::add(1, work::VISIT);
+        meter.add(1, Meter::VISIT);
         let mut hasher = Xxh3Default::new();
         hasher.update(name);
         hasher.update(&(name.len() as u64).to_le_bytes());
@@ -113,8 +112,14 @@ pub(super) struct Identity<'a> {
 
 impl Identity<'_> {
     /// Records that the entry `id` has this identity, replacing an older record of it.
-    pub(super) fn record(&self, stream: &mut StreamMut<'_>, id: StreamId, now: Timestamp) {
-        work::add(3, work::INSERT);
+    pub(super) fn record(
+        &self,
+        stream: &mut StreamMut<'_>,
+        id: StreamId,
+        now: Timestamp,
+        meter: &Meter,
+    ) {
+        meter.add(3, Meter::INSERT);
         stream.expire_idmp(Some(self.producer), now);
         // Only when replaying: the primary's record had expired by its clock.
         stream.forget_idmp(self.producer, &self.iid);
@@ -209,8 +214,9 @@ fn xidmprecord(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -
         None => {
             let iid = Cow::Borrowed(iid);
             let identity = Identity { producer, iid };
-            keyspace
-                .change_stream_metadata(db, key, |stream| identity.record(stream, id, stamp))?;
+            keyspace.change_stream_metadata(db, key, |stream| {
+                identity.record(stream, id, stamp, context.meter)
+            })?;
         }
     }
     Ok(Reply::Ok)

@@ -2,10 +2,10 @@
 
 use base::{Feature, Format, Timestamp};
 use command::argument::{NO_SUCH_KEY, Outcome, integer, is};
-use command::estimate::{reach, transient, work};
+use command::estimate::{reach, transient};
 use command::{
-    Categories, Command, Flags, KeyFlags, KeySpec, Loads, Reach, ReadContext, Reply, Spec, Traits,
-    help, reads,
+    Categories, Command, Flags, KeyFlags, KeySpec, Loads, Meter, Reach, ReadContext, Reply, Spec,
+    Traits, help, reads,
 };
 use keyspace::{Consumer, Group, Keyspace, Stream, StreamId};
 
@@ -82,8 +82,8 @@ fn xinfo<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         return Ok(Reply::Array(consumers.collect()));
     }
     match rest {
-        [] => Ok(stream_reply(stream, format, now)),
-        [full] if is(full, "FULL") => Ok(full_reply(stream, format, now, FEW)),
+        [] => Ok(stream_reply(stream, format, now, context.meter)),
+        [full] if is(full, "FULL") => Ok(full_reply(stream, format, now, FEW, context.meter)),
         [full, option, count] if is(full, "FULL") && is(option, "COUNT") => {
             let count = match integer(count)? {
                 ..0 => FEW,
@@ -101,7 +101,7 @@ fn xinfo<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
             )?;
             let all = [StreamId::MIN, StreamId::MAX];
             cold::admit(keyspace, stream, all, false, count, &mut 0)?;
-            Ok(full_reply(stream, format, now, count))
+            Ok(full_reply(stream, format, now, count, context.meter))
         }
         _ => Err(wrong_subcommand(args)),
     }
@@ -125,7 +125,7 @@ fn since(at: Timestamp, now: Timestamp) -> Reply<'static> {
 }
 
 /// What a stream counts.
-fn counters<'k>(stream: Stream<'k>, format: Format, now: Timestamp) -> Fields<'k> {
+fn counters<'k>(stream: Stream<'k>, format: Format, now: Timestamp, meter: &Meter) -> Fields<'k> {
     let counters = stream.counters();
     let mut fields = vec![
         field("length", stream.len()),
@@ -139,7 +139,7 @@ fn counters<'k>(stream: Stream<'k>, format: Format, now: Timestamp) -> Fields<'k
     ];
     if format.has(Feature::CommandOptions) {
         let (idmp, tracked) = (stream.idmp(), stream.idmp_tracked(now));
-        work::add(tracked.expired, work::VISIT);
+        meter.add(tracked.expired, Meter::VISIT);
         fields.extend([
             field("idmp-duration", number(idmp.duration_secs.into())),
             field("idmp-maxsize", number(idmp.max_size.into())),
@@ -152,13 +152,18 @@ fn counters<'k>(stream: Stream<'k>, format: Format, now: Timestamp) -> Fields<'k
     fields
 }
 
-fn stream_reply(stream: Stream<'_>, format: Format, now: Timestamp) -> Reply<'_> {
+fn stream_reply<'k>(
+    stream: Stream<'k>,
+    format: Format,
+    now: Timestamp,
+    meter: &Meter,
+) -> Reply<'k> {
     let (from, to) = (StreamId::MIN, StreamId::MAX);
     let (first, last) = (
         stream.range(from, to).next(),
         stream.range_reversed(from, to).next(),
     );
-    let mut fields = counters(stream, format, now);
+    let mut fields = counters(stream, format, now, meter);
     fields.extend([
         field("groups", stream.groups_len()),
         field("first-entry", first.map_or(Reply::Null, entry_reply)),
@@ -167,7 +172,13 @@ fn stream_reply(stream: Stream<'_>, format: Format, now: Timestamp) -> Reply<'_>
     Reply::Map(fields)
 }
 
-fn full_reply(stream: Stream<'_>, format: Format, now: Timestamp, count: usize) -> Reply<'_> {
+fn full_reply<'k>(
+    stream: Stream<'k>,
+    format: Format,
+    now: Timestamp,
+    count: usize,
+    meter: &Meter,
+) -> Reply<'k> {
     let entries = stream.range(StreamId::MIN, StreamId::MAX).take(count);
     let groups = stream.groups().map(|group| {
         let pending = group.pending_from(StreamId::MIN).take(count);
@@ -193,7 +204,7 @@ fn full_reply(stream: Stream<'_>, format: Format, now: Timestamp, count: usize) 
         ]);
         Reply::Map(fields)
     });
-    let mut fields = counters(stream, format, now);
+    let mut fields = counters(stream, format, now, meter);
     fields.extend([
         field("entries", Reply::Array(entries.map(entry_reply).collect())),
         field("groups", Reply::Array(groups.collect())),

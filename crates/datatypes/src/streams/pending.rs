@@ -2,12 +2,12 @@
 
 use base::{Feature, Format, Timestamp};
 use command::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
+use command::estimate::reach;
 use command::estimate::transient::{self, Elements};
-use command::estimate::{reach, work};
 use command::spec::lossy;
 use command::{
-    Command, Cost, Flags, KeyFlags, KeySpec, Loads, Reach, ReadContext, Reply, Returns, Spec,
-    Traits, WriteContext, reads, writes,
+    Command, Cost, Flags, KeyFlags, KeySpec, Loads, Meter, Reach, ReadContext, Reply, Returns,
+    Spec, Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Group, Keyspace, Pending, StreamId, StreamMut};
 
@@ -107,12 +107,12 @@ fn xpending<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) ->
         .and_then(|stream| stream.group(args[2]))
         .ok_or_else(|| no_group(args[1], args[2]))?;
     Ok(match range {
-        Some(range) => range.reply(keyspace, group, context.now)?,
-        None => summary(group),
+        Some(range) => range.reply(keyspace, group, context)?,
+        None => summary(group, context.meter),
     })
 }
 
-fn summary(group: &Group) -> Reply<'_> {
+fn summary<'k>(group: &'k Group, meter: &Meter) -> Reply<'k> {
     let first = group.pending_from(StreamId::MIN).next();
     let (Some(first), Some(last)) = (first, group.last_pending()) else {
         return Reply::Array(vec![
@@ -122,7 +122,7 @@ fn summary(group: &Group) -> Reply<'_> {
             Reply::NullArray,
         ]);
     };
-    work::add(group.consumers_len(), work::VISIT);
+    meter.add(group.consumers_len(), Meter::VISIT);
     let consumers = group
         .consumers()
         .filter(|consumer| consumer.pending_len() > 0);
@@ -166,7 +166,13 @@ impl<'a> PendingRange<'a> {
         })
     }
 
-    fn reply<'k>(&self, keyspace: &Keyspace, group: &'k Group, now: Timestamp) -> Outcome<'k> {
+    fn reply<'k>(
+        &self,
+        keyspace: &Keyspace,
+        group: &'k Group,
+        context: ReadContext,
+    ) -> Outcome<'k> {
+        let ReadContext { now, meter, .. } = context;
         let of_group: Box<dyn Iterator<Item = &'k Pending>> = match self.consumer {
             None => Box::new(group.pending_from(self.start)),
             Some(name) => {
@@ -177,7 +183,7 @@ impl<'a> PendingRange<'a> {
         };
         let pending = of_group
             .take_while(|pending| pending.id <= self.end)
-            .inspect(|_| work::add(1, work::VISIT))
+            .inspect(|_| meter.add(1, Meter::VISIT))
             .filter(|pending| is_idle(pending, self.min_idle, now))
             .take(self.count);
         let pending = pending.map(|pending| {
@@ -426,7 +432,7 @@ fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
             && !claimed.is_full()
         {
             attempts -= 1;
-            work::add(1, work::INSERT);
+            context.meter.add(1, Meter::INSERT);
             match claim.claim(stream, id, now, &mut made) {
                 Claimed::Yes(reply) => claimed.push(reply),
                 Claimed::Gone => gone.push(ids::reply(id)),

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use base::{Feature, Format};
 use command::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
+use command::estimate::reach;
 use command::estimate::transient::{self, Elements};
-use command::estimate::{reach, work};
 use command::spec::lossy;
 use command::{
-    Begin, Command, Cost, Find, Flags, KeyFlags, KeySpec, Loads, Reach, ReadContext, Reply, Role,
-    Spec, Traits, WriteContext, reads, writes,
+    Begin, Command, Cost, Find, Flags, KeyFlags, KeySpec, Loads, Meter, Reach, ReadContext, Reply,
+    Role, Spec, Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Group, Keyspace, Pending, Stream, StreamEntry, StreamId};
 
@@ -211,19 +211,20 @@ fn after<'k>(stream: Stream<'k>, id: StreamId) -> impl Iterator<Item = StreamEnt
 }
 
 /// The pending entries that `CLAIM` may take, in the order in which it does: those that are still in the stream.
-pub(super) fn claimable<'k>(
+pub(super) fn claimable<'k, 'm>(
     stream: Stream<'k>,
     group: &'k Group,
+    meter: &'m Meter,
 ) -> impl Iterator<Item = (&'k Pending, StreamEntry<'k>)> {
     let first_id = match stream.is_empty() {
         true => StreamId::MAX,
         false => stream.counters().first_id,
     };
-    work::add(group.pending_before(first_id), 1);
+    meter.add(group.pending_before(first_id), 1);
     group
         .pending_by_age_from(first_id)
         .filter_map(move |pending| {
-            work::add(1, work::VISIT);
+            meter.add(1, Meter::VISIT);
             Some((pending, stream.get(pending.id)?))
         })
 }
@@ -384,7 +385,7 @@ struct Reader<'a> {
     group: &'a [u8],
     consumer: &'a [u8],
     reading: &'a Reading<'a>,
-    context: WriteContext,
+    context: WriteContext<'a>,
 }
 
 impl Reader<'_> {
@@ -405,7 +406,7 @@ impl Reader<'_> {
         let (mut claimed, mut delivered) = (Vec::new(), Vec::new());
         let mut replies = Elements::new(keyspace);
         if let Some(min_idle) = self.reading.min_idle {
-            let due = claimable(stream, group);
+            let due = claimable(stream, group, self.context.meter);
             let due = due.take_while(|(pending, _)| idle(pending, stamp) >= min_idle);
             for (pending, entry) in due.take(self.reading.count) {
                 if replies.is_full() {

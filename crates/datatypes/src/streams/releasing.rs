@@ -1,9 +1,8 @@
 //! XNACK: returning pending entries to their group without acknowledging them.
 
 use command::argument::{Outcome, integer, is, positive};
-use command::estimate::work;
 use command::spec::lossy;
-use command::{Command, Flags, KeyFlags, KeySpec, Reply, Spec, WriteContext, writes};
+use command::{Command, Flags, KeyFlags, KeySpec, Meter, Reply, Spec, WriteContext, writes};
 use keyspace::Keyspace;
 
 use super::pending::no_group;
@@ -69,7 +68,7 @@ fn xnack(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
     if ids.is_empty() {
         return Ok(Reply::ZERO);
     }
-    work::add(ids.len(), work::INSERT);
+    context.meter.add(ids.len(), Meter::INSERT);
     keyspace.change_stream_metadata(db, key, |stream| {
         stream.change_group(name, |group| {
             for &id in &ids {

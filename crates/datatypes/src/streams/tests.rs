@@ -2,7 +2,7 @@
 
 use base::{Db, Timestamp};
 use command::apply::apply;
-use command::{Command, Reply, WriteContext};
+use command::{Command, Meter, Reply, WriteContext};
 use keyspace::ShardState;
 
 use super::blocking;
@@ -23,11 +23,8 @@ fn run_as(
     let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
     let stamp = Timestamp::from_millis(now);
     keyspace.set_stamp(stamp);
-    let context = WriteContext {
-        db: Db::default(),
-        stamp,
-        seed: 0,
-    };
+    let meter = Meter::default();
+    let context = WriteContext::new(Db::default(), stamp, 0, &meter);
     let command = by_name(args[0]).expect("the command is known");
     show(&apply(keyspace, variant(command), &args, context).reply)
 }

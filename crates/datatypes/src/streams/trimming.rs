@@ -1,9 +1,8 @@
 //! How XADD and XTRIM are told to trim.
 
 use base::{Db, Feature, Format};
-use command::Reply;
 use command::argument::{integer, is};
-use command::estimate::work;
+use command::{Meter, Reply};
 use keyspace::{Keyspace, Limits, NoTouch, Stream, StreamId, StreamMut, Trim, TrimWork};
 
 use super::deleting::References;
@@ -116,12 +115,12 @@ pub(super) enum Cut {
 
 impl Rule {
     /// None if nothing is to be removed.
-    pub(super) fn plan(self, stream: Stream<'_>) -> Option<Cut> {
+    pub(super) fn plan(self, stream: Stream<'_>, meter: &Meter) -> Option<Cut> {
         if self.references == References::Keep {
             let trims = stream.would_trim(self.to, self.work);
             return trims.then_some(Cut::Prefix(self.to, self.work));
         }
-        let ids = self.select(stream);
+        let ids = self.select(stream, meter);
         (!ids.is_empty()).then_some(Cut::Entries(ids, self.references))
     }
 
@@ -147,14 +146,14 @@ impl Rule {
 
     /// With `DELREF` and `ACKED`, `~` only sets a limit, which is checked for whole nodes. The scan ends with the first
     /// node that the threshold does not cover entirely, even if `ACKED` has kept too many entries.
-    fn select(self, stream: Stream<'_>) -> Vec<StreamId> {
+    fn select(self, stream: Stream<'_>, meter: &Meter) -> Vec<StreamId> {
         let is_excess = |id: StreamId, removed: usize| match self.to {
             Trim::MaxLen(most) => (stream.len() - removed) as u64 > most,
             Trim::MinId(least) => id < least,
         };
         let mut read_by_all = StreamId::MAX;
         if self.references == References::Respect {
-            work::add(stream.groups_len(), work::VISIT);
+            meter.add(stream.groups_len(), Meter::VISIT);
             let groups = stream.groups();
             read_by_all = groups.fold(read_by_all, |least, group| least.min(group.last_id()));
         }
@@ -169,14 +168,14 @@ impl Rule {
             else {
                 break;
             };
-            work::add(node.len(), work::VISIT);
+            meter.add(node.len(), Meter::VISIT);
             let with_node = ids.len() + node.len();
             if matches!(self.work, TrimWork::WholeNodes(most @ 1..) if with_node as u64 > most) {
                 break;
             }
             let is_covered = is_excess(node[node.len() - 1], with_node - 1);
             for &id in &node {
-                if is_excess(id, ids.len()) && self.references.allow(stream, id) {
+                if is_excess(id, ids.len()) && self.references.allow(stream, id, meter) {
                     ids.push(id);
                 }
             }
@@ -190,12 +189,12 @@ impl Rule {
 
 impl Cut {
     /// Returns the number of entries removed.
-    pub(super) fn apply(self, stream: &mut StreamMut<'_>) -> usize {
+    pub(super) fn apply(self, stream: &mut StreamMut<'_>, meter: &Meter) -> usize {
         match self {
             Cut::Prefix(to, work) => stream.trim(to, work),
             Cut::Entries(ids, references) => {
                 for &id in &ids {
-                    references.clean_up(stream, id);
+                    references.clean_up(stream, id, meter);
                     stream.trim_entry(id);
                 }
                 ids.len()

@@ -1,9 +1,8 @@
 //! Conditional writes of strings: DIGEST, DELEX, DELIFEQ, and the comparisons of SET.
 
 use command::argument::{Outcome, is, owned, string_of};
-use command::estimate::work;
 use command::{
-    Categories, Command, Cost, Flags, KeyFlags, KeySpec, Loads, ReadContext, Reply, Spec,
+    Categories, Command, Cost, Flags, KeyFlags, KeySpec, Loads, Meter, ReadContext, Reply, Spec,
     WriteContext, reads, writes,
 };
 use keyspace::Keyspace;
@@ -98,6 +97,7 @@ impl Comparison {
         self,
         string: Option<&[u8]>,
         argument: &[u8],
+        meter: &Meter,
     ) -> Result<bool, Reply<'static>> {
         let is_equal = match string {
             None => false,
@@ -107,20 +107,20 @@ impl Comparison {
                     "ERR must be exactly 16 hexadecimal characters",
                 ));
             }
-            Some(string) => is(argument, &digest_of(string)),
+            Some(string) => is(argument, &digest_of(string, meter)),
         };
         Ok(is_equal == self.wants_equal)
     }
 }
 
-fn digest_of(string: &[u8]) -> String {
-    work::bytes(string.len());
+fn digest_of(string: &[u8], meter: &Meter) -> String {
+    meter.bytes(string.len());
     format!("{:016x}", xxh3_64(string))
 }
 
 fn digest<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let string = read_string(keyspace, args[1], context)?;
-    Ok(string.map(digest_of).map_or(Reply::Null, owned))
+    Ok(string.map_or(Reply::Null, |it| owned(digest_of(it, context.meter))))
 }
 
 fn delex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
@@ -135,7 +135,7 @@ fn delex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
             let comparison = Comparison::of_option(option).ok_or(Reply::refusal(
                 "ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE",
             ))?;
-            comparison.passes(Some(string), argument)?
+            comparison.passes(Some(string), argument, context.meter)?
         }
         _ => return Err(DELEX.arity_error()),
     };

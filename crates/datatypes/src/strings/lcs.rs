@@ -1,7 +1,6 @@
 //! LCS: the longest common subsequence of two strings.
 
 use command::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, owned, string_of};
-use command::estimate::work;
 use command::{
     Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec, Traits, reads,
 };
@@ -79,7 +78,7 @@ fn lcs<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outc
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         ));
     }
-    work::add((a.len() + 1) * (b.len() + 1) / 2, 1);
+    context.meter.add((a.len() + 1) * (b.len() + 1) / 2, 1);
     let table = Table::fill(a, b, !options.length_only);
     if options.length_only {
         return Ok(table.length.into());

@@ -1,9 +1,9 @@
 //! The time and memory of the commands on vector sets. A cost is about a nanosecond.
 
+use command::Meter;
 use std::any::Any;
 
 use base::Db;
-use command::estimate::work;
 use keyspace::Keyspace;
 use values::Value;
 use values::vector_set::{EF_CONSTRUCTION_MAX, Shape, VectorSet, WEIGHTS_MAX};
@@ -21,8 +21,8 @@ fn distance_cost(shape: Shape) -> usize {
 }
 
 /// Charges a script for distances.
-pub(super) fn charge(shape: Shape, distances: usize) {
-    work::add(distances, (distance_cost(shape) / STEP_COST) as u64);
+pub(super) fn charge(shape: Shape, distances: usize, meter: &Meter) {
+    meter.add(distances, (distance_cost(shape) / STEP_COST) as u64);
 }
 
 fn stored<'k>(keyspace: &'k Keyspace, db: Db, key: &[u8]) -> Option<&'k VectorSet> {

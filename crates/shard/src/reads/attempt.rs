@@ -8,7 +8,7 @@
 use base::{Db, Feature, Timestamp};
 use commands::cold_reads::{read_ahead, try_read, with_other_keys};
 use commands::transient::{self, NO_MEMORY, SHORT_OF_MEMORY};
-use commands::{Command, ReadContext, Reply, ScriptObserver, cross};
+use commands::{Command, Meter, ReadContext, Reply, ScriptObserver, cross};
 use keyspace::tier::{self, Fetch, Miss};
 use keyspace::{Lookups, ShardState};
 
@@ -61,12 +61,12 @@ pub(crate) fn attempt(
             false => Attempted::Done(Vec::new(), std::mem::take(&mut cold.ahead)),
         };
     }
-    let (db, first) = (Db::default(), Cold::default());
+    let (db, first, meter) = (Db::default(), Cold::default(), Meter::default());
     let attempt = Attempt {
         commands,
         state,
         cold: commands.cold.as_deref().unwrap_or(&first),
-        context: ReadContext { db, now, random },
+        context: ReadContext::new(db, now, random, &meter),
         is_job,
         short_bytes,
         replies: Vec::with_capacity(commands.len()),
@@ -87,7 +87,7 @@ struct Attempt<'a> {
     commands: &'a Commands,
     state: &'a ShardState,
     cold: &'a Cold,
-    context: ReadContext,
+    context: ReadContext<'a>,
     is_job: bool,
     short_bytes: &'a mut usize,
     /// Up to the first miss.

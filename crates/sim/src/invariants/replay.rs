@@ -13,7 +13,7 @@ use commands::cross::{self, Guard, Halt, Outcome};
 use commands::log::{BatchHeader, decode};
 use commands::transaction::{EXEC, ReadBudget, run_sliced};
 use commands::watch::with_slice;
-use commands::{Reply, WriteContext, apply};
+use commands::{Meter, Reply, WriteContext, apply};
 use keyspace::{Class, Classes, ShardState, SlotOwnership, TransactionId};
 use node::startup::empty_keyspace;
 use shard::batch_of;
@@ -199,7 +199,8 @@ fn apply_batch(
         let vote = holder.and_then(|holder| holder.vote.as_ref());
         let set_back_from = vote.map_or(Timestamp::ZERO, |vote| vote.set_back_from);
         let (stamp, seed) = (keyspace.stamp(), header.seed_at(position));
-        let (context, slice) = (WriteContext { db, stamp, seed }, header.slice_steps);
+        let (meter, slice) = (Meter::default(), header.slice_steps);
+        let context = WriteContext::new(db, stamp, seed, &meter);
         let reply = if command.id == EXEC.id {
             let mut reads = ReadBudget::default();
             (run_sliced(keyspace, &args, context, Some(&mut reads), slice).0).reply

@@ -204,11 +204,8 @@ mod tests {
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let stamp = base::Timestamp::from_millis(stamp);
         keyspace.set_stamp(stamp);
-        let context = commands::WriteContext {
-            db: base::Db::default(),
-            stamp,
-            seed: 0,
-        };
+        let meter = commands::Meter::default();
+        let context = commands::WriteContext::new(base::Db::default(), stamp, 0, &meter);
         let reply = commands::apply(keyspace, command, &words, context).reply;
         Answer::of(&reply).unwrap()
     }

@@ -8,7 +8,7 @@ use commands::cross::Outcome;
 use commands::cross::commit::{Ballot, DONE, Run, Standing};
 use commands::cross::mark::MARK;
 use commands::cross::protocol::{HOLDING, PREPARE, ids, ids_argument};
-use commands::{Handler, ReadContext, Reply, log};
+use commands::{Handler, Meter, ReadContext, Reply, log};
 use coordinator::{Freshness, Replicas};
 use keyspace::ShardState;
 use shard::{Commands, Refusal, Request, Response, Ticket};
@@ -53,7 +53,12 @@ impl Process {
             let local = Local::new(self, clock, scene);
             let reply = local.read(shard, Freshness::Linearizable).map(|view| {
                 let (now, random) = (view.now(), 0);
-                read(&view, &args, ReadContext { db, now, random }).into_owned()
+                read(
+                    &view,
+                    &args,
+                    ReadContext::new(db, now, random, &Meter::default()),
+                )
+                .into_owned()
             });
             if let Some(reply) = reply {
                 self.respond(forged(request.ticket, reply), scene);

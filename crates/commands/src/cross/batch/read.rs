@@ -110,7 +110,7 @@ impl Reading {
 /// One request in progress.
 struct Reader<'s> {
     state: &'s ShardState,
-    context: ReadContext,
+    context: ReadContext<'s>,
     since: Token,
     own: Token,
     /// The data that the reads have looked at.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::Db;
 use command::estimate::{returned, transient};
 use command::reply::ELEMENT_BYTES;
-use command::{Command, Flags, Handler, Reach, ReadContext, Returns};
+use command::{Command, Flags, Handler, Meter, Reach, ReadContext, Returns};
 use keyspace::{KeyMark, Kind, NoTouch, ShardState};
 
 use crate::cross::keys_of;
@@ -74,7 +74,7 @@ pub(super) fn of_reply(
             if has_collection && stored > SMALL_BYTES && spec.flags.contains(Flags::FAST) =>
         {
             let (now, _no_touch) = (state.stamp(), NoTouch::begin());
-            let reply = read(state, args, ReadContext { db, now, random: 0 });
+            let reply = read(state, args, ReadContext::new(db, now, 0, &Meter::default()));
             if transient::is_too_large(&reply) {
                 usize::MAX
             } else {

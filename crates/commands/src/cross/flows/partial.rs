@@ -44,11 +44,7 @@ fn selected(state: &ShardState, args: &[&[u8]], context: ReadContext) -> Reply<'
     let Some((command, _)) = decode(&mut { args[3] }, &mut call) else {
         return crate::cross::protocol::MALFORMED;
     };
-    let context = WriteContext {
-        db,
-        stamp: context.now,
-        seed: context.random,
-    };
+    let context = WriteContext::new(db, context.now, context.random, context.meter);
     let mut scratch = state.scratch(context.stamp);
     scratch.set_free_memory(state.free_memory());
     scratch.copy_from(state, db, db, args[1]);

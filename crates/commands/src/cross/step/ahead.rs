@@ -12,7 +12,6 @@ use std::mem::take;
 
 use base::{Db, ShardId, varint};
 use command::argument::is;
-use command::estimate::work::Meter;
 use command::spec::spans_keyspace;
 use command::{Command, Reply, codec};
 
@@ -278,17 +277,17 @@ pub(super) fn forecast(
     let of_staged = take(&mut run.work);
     let (mut results, mut args, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
     // Nothing can kill a forecast, and the script may never make its calls.
-    let all = Meter::start();
-    while !calls.is_empty() && all.steps() < watch::SLICE_STEPS {
+    let (meter, end) = (run.meter, run.meter.steps() + watch::SLICE_STEPS);
+    while !calls.is_empty() && meter.steps() < end {
         let (command, db) = decode(&mut calls, &mut args)?;
         let context = run.context(command, db);
-        let meter = Meter::start();
+        let before = meter.steps();
         let fits = |reply: &Reply<'_>| (results.len() + reply.size_bytes()) as u64 <= limit_bytes;
         let Some(reply) = run.execute(command, &args, context).ok().filter(fits) else {
             break;
         };
         run.staged.position += usize::from(command.handler.is_write());
-        varint::put(&mut results, meter.steps());
+        varint::put(&mut results, meter.steps() - before);
         bytes.clear();
         run.work.pop_first()?.1.encode(&mut bytes);
         varint::put_bytes(&mut results, &bytes);

@@ -132,7 +132,7 @@ pub(super) fn resume(
 /// A host that lacks only the flags of its script.
 struct Unflagged<'k> {
     access: Access<'k>,
-    context: WriteContext,
+    context: WriteContext<'k>,
     caller: Caller<'k>,
     is_read: bool,
     flags: &'k Cell<ScriptFlags>,
@@ -159,11 +159,7 @@ fn drive(
     interpret: impl FnOnce(Unflagged<'_>) -> Reply<'static>,
 ) -> Result<Reply<'static>, Stop> {
     let (base, first) = (run.base, script.first);
-    let context = WriteContext {
-        db: script.db,
-        stamp: run.time,
-        seed: run.seed,
-    };
+    let context = WriteContext::new(script.db, run.time, run.seed, run.meter);
     let speculated = Speculated {
         manner: run.manner,
         format: Some(run.staged.overlay.format),

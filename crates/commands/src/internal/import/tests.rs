@@ -6,11 +6,8 @@ use super::*;
 use crate::table::by_name;
 
 fn call(keyspace: &mut ShardState, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
-    let context = WriteContext {
-        db: Db::default(),
-        stamp: keyspace.stamp(),
-        seed: 1,
-    };
+    let meter = command::Meter::default();
+    let context = WriteContext::new(Db::default(), keyspace.stamp(), 1, &meter);
     apply(keyspace, command, args, context).reply
 }
 

@@ -5,7 +5,7 @@ use std::task::{self, Poll, Waker};
 
 use base::{Db, SlotMap};
 use commands::cross::protocol::RESOLVE;
-use commands::{Handler, ReadContext, WriteContext};
+use commands::{Handler, Meter, ReadContext, WriteContext};
 use keyspace::{Expiry, Holder, Settings, ShardState};
 use shard::{Commands, Response, Ticket};
 
@@ -102,13 +102,19 @@ impl Cluster {
         let stamp = keyspace.stamp();
         if let Handler::Read(read) = command.handler {
             let (now, random) = (stamp, 0);
-            return Ok(read(keyspace, &args, ReadContext { db, now, random }).into_owned());
+            return Ok(read(
+                keyspace,
+                &args,
+                ReadContext::new(db, now, random, &Meter::default()),
+            )
+            .into_owned());
         }
         if self.full.get() == Some(shard) {
             return Err(Refusal::DiskFull);
         }
         self.entries.set(self.entries.get() + 1);
-        let context = WriteContext { db, stamp, seed: 0 };
+        let meter = Meter::default();
+        let context = WriteContext::new(db, stamp, 0, &meter);
         Ok(commands::apply(keyspace, command, &args, context).reply)
     }
 

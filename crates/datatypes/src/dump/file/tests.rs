@@ -3,7 +3,7 @@ use std::io::Cursor;
 
 use base::{Db, Format};
 use command::apply::apply;
-use command::{Reply, WriteContext};
+use command::{Meter, Reply, WriteContext};
 use keyspace::{Absent, Idmp, ShardState, StreamId, View};
 use rdb::{File, Part};
 
@@ -20,11 +20,8 @@ fn payload(value: View<'_>) -> Vec<u8> {
 
 fn run(keyspace: &mut ShardState, call: &str) {
     let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
-    let context = WriteContext {
-        db: Db::default(),
-        stamp: keyspace.stamp(),
-        seed: 0,
-    };
+    let meter = Meter::default();
+    let context = WriteContext::new(Db::default(), keyspace.stamp(), 0, &meter);
     let reply = apply(keyspace, by_name(args[0]).unwrap(), &args, context).reply;
     assert!(!matches!(reply, Reply::Error(_)), "{call}: {reply:?}");
 }

@@ -3,8 +3,7 @@
 use std::cmp::Ordering;
 
 use command::argument::{Outcome, SYNTAX, integer, is, parse_integer, string_of};
-use command::estimate::work;
-use command::{Command, Reply, Spec, WriteContext, writes};
+use command::{Command, Meter, Reply, Spec, WriteContext, writes};
 use keyspace::{Class, Expiry, Keyspace};
 
 use super::COUNTER;
@@ -33,14 +32,14 @@ trait Number: Copy {
     const OVERFLOW: &'static str;
 
     /// Parses the argument called `name`.
-    fn argument(name: &str, text: &[u8]) -> Result<Self, Reply<'static>>;
+    fn argument(name: &str, text: &[u8], meter: &Meter) -> Result<Self, Reply<'static>>;
     /// Parses the value of a key.
-    fn stored(text: &[u8]) -> Result<Self, Reply<'static>>;
+    fn stored(text: &[u8], meter: &Meter) -> Result<Self, Reply<'static>>;
     fn plus(self, other: Self) -> Option<Self>;
     fn minus(self, other: Self) -> Option<Self>;
     fn compare(self, other: Self) -> Ordering;
-    fn text(self) -> String;
-    fn reply(self) -> Reply<'static>;
+    fn text(self, meter: &Meter) -> String;
+    fn reply(self, meter: &Meter) -> Reply<'static>;
 }
 
 impl Number for i64 {
@@ -49,13 +48,13 @@ impl Number for i64 {
     const EVENT: &'static str = "incrby";
     const OVERFLOW: &'static str = "ERR applied increment would overflow";
 
-    fn argument(name: &str, text: &[u8]) -> Result<i64, Reply<'static>> {
+    fn argument(name: &str, text: &[u8], _: &Meter) -> Result<i64, Reply<'static>> {
         parse_integer(text).ok_or_else(|| {
             Reply::error(format_args!("ERR {name} is not an integer or out of range"))
         })
     }
 
-    fn stored(text: &[u8]) -> Result<i64, Reply<'static>> {
+    fn stored(text: &[u8], _: &Meter) -> Result<i64, Reply<'static>> {
         integer(text)
     }
 
@@ -71,11 +70,11 @@ impl Number for i64 {
         self.cmp(&other)
     }
 
-    fn text(self) -> String {
+    fn text(self, _: &Meter) -> String {
         self.to_string()
     }
 
-    fn reply(self) -> Reply<'static> {
+    fn reply(self, _: &Meter) -> Reply<'static> {
         Reply::Integer(self)
     }
 }
@@ -86,14 +85,14 @@ impl Number for Extended {
     const EVENT: &'static str = "incrbyfloat";
     const OVERFLOW: &'static str = "ERR applied increment would be Infinity";
 
-    fn argument(name: &str, text: &[u8]) -> Result<Extended, Reply<'static>> {
+    fn argument(name: &str, text: &[u8], meter: &Meter) -> Result<Extended, Reply<'static>> {
         let number = Extended::parse(text);
-        work::add(1, number.map_or(text.len() as u64 * 16, Extended::steps));
+        meter.add(1, number.map_or(text.len() as u64 * 16, Extended::steps));
         number.ok_or_else(|| Reply::error(format_args!("ERR {name} is not a valid float")))
     }
 
-    fn stored(text: &[u8]) -> Result<Extended, Reply<'static>> {
-        match Extended::argument("value", text)? {
+    fn stored(text: &[u8], meter: &Meter) -> Result<Extended, Reply<'static>> {
+        match Extended::argument("value", text, meter)? {
             Extended::Infinite { .. } => Err(Reply::refusal("ERR value cannot be Infinity")),
             number => Ok(number),
         }
@@ -111,13 +110,13 @@ impl Number for Extended {
         Extended::compare(self, other)
     }
 
-    fn text(self) -> String {
-        work::add(1, self.steps());
+    fn text(self, meter: &Meter) -> String {
+        meter.add(1, self.steps());
         self.to_string()
     }
 
-    fn reply(self) -> Reply<'static> {
-        Reply::LongDouble(self.text())
+    fn reply(self, meter: &Meter) -> Reply<'static> {
+        Reply::LongDouble(self.text(meter))
     }
 }
 
@@ -140,16 +139,20 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(mut args: &[&'a [u8]]) -> Result<Options<'a>, Reply<'static>> {
+    fn parse(mut args: &[&'a [u8]], meter: &Meter) -> Result<Options<'a>, Reply<'static>> {
         let mut options = Options::default();
         while let [option, rest @ ..] = args {
             args = rest;
             let mut value = || args.split_off_first().copied().ok_or(SYNTAX);
             let persists = matches!(options.lifetime, Some(Lifetime::Persist));
             if is(option, "BYINT") && options.increment.is_none() {
-                options.increment = Some(Increment::Integer(i64::argument("Increment", value()?)?));
+                options.increment = Some(Increment::Integer(i64::argument(
+                    "Increment",
+                    value()?,
+                    meter,
+                )?));
             } else if is(option, "BYFLOAT") && options.increment.is_none() {
-                options.increment = match Extended::argument("Increment", value()?)? {
+                options.increment = match Extended::argument("Increment", value()?, meter)? {
                     Extended::Infinite { .. } => {
                         return Err(Reply::refusal("ERR BYFLOAT increment cannot be Infinity"));
                     }
@@ -176,7 +179,7 @@ impl<'a> Options<'a> {
 }
 
 fn increx(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    let options = Options::parse(&args[2..])?;
+    let options = Options::parse(&args[2..], context.meter)?;
     match options.increment.unwrap_or(Increment::Integer(1)) {
         Increment::Integer(increment) => add(keyspace, args[1], increment, &options, context),
         Increment::Float(increment) => add(keyspace, args[1], increment, &options, context),
@@ -190,8 +193,9 @@ fn add<N: Number>(
     options: &Options<'_>,
     context: WriteContext,
 ) -> Outcome<'static> {
+    let meter = context.meter;
     let bound = |name, text: Option<&[u8]>, default| {
-        text.map_or(Ok(default), |text| N::argument(name, text))
+        text.map_or(Ok(default), |text| N::argument(name, text, meter))
     };
     let lower = bound("LBOUND", options.lower, N::RANGE.0)?;
     let upper = bound("UBOUND", options.upper, N::RANGE.1)?;
@@ -210,7 +214,10 @@ fn add<N: Number>(
     let (before, had_ttl) = match keyspace.entry(context.db, key) {
         Some(entry) => {
             entry.touch(context.stamp);
-            (N::stored(string_of(&entry)?)?, entry.expires_at().is_some())
+            (
+                N::stored(string_of(&entry)?, meter)?,
+                entry.expires_at().is_some(),
+            )
         }
         None => (N::ZERO, false),
     };
@@ -223,7 +230,10 @@ fn add<N: Number>(
         None => Err(lower),
     };
     if sum.is_err() && !options.saturates {
-        return Ok(Reply::Array(vec![before.reply(), N::ZERO.reply()]));
+        return Ok(Reply::Array(vec![
+            before.reply(meter),
+            N::ZERO.reply(meter),
+        ]));
     }
     let after = sum.unwrap_or_else(|bound| bound);
     let change = after.minus(before).ok_or(Reply::refusal(N::OVERFLOW))?;
@@ -231,7 +241,7 @@ fn add<N: Number>(
     if expires_at.is_some_and(|at| at <= context.stamp) {
         delete(keyspace, context.db, key);
     } else {
-        keyspace.set(context.db, key, after.text().as_bytes(), Expiry::Keep);
+        keyspace.set(context.db, key, after.text(meter).as_bytes(), Expiry::Keep);
         keyspace.notify(Class::String, N::EVENT, context.db, key);
         if expires_at.is_some() {
             expiry::change(keyspace, key, expires_at, context);
@@ -239,5 +249,5 @@ fn add<N: Number>(
             expiry::lift(keyspace, key, context);
         }
     }
-    Ok(Reply::Array(vec![after.reply(), change.reply()]))
+    Ok(Reply::Array(vec![after.reply(meter), change.reply(meter)]))
 }

@@ -1,7 +1,7 @@
 //! Consistency checks and quarantine.
 
 use base::Db;
-use commands::{Reply, WriteContext};
+use commands::{Meter, Reply, WriteContext};
 use shard::CheckRequest;
 
 use super::world::{At, ELECTION, World, replica_id};
@@ -24,11 +24,8 @@ fn filled() -> (World, At) {
 /// Changes one replica without the log.
 fn corrupt(world: &mut World, at: At) {
     world.nodes[at].outside.write_keyspace(|keyspace| {
-        let context = WriteContext {
-            db: Db::default(),
-            stamp: keyspace.stamp(),
-            seed: 0,
-        };
+        let meter = Meter::default();
+        let context = WriteContext::new(Db::default(), keyspace.stamp(), 0, &meter);
         let set = commands::by_name(b"set").unwrap();
         commands::apply(keyspace, set, &[b"set", b"k7", b"100"], context);
     });

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Db, Timestamp};
 use commands::blocking::TAKE;
-use commands::{Handler, ReadContext, Reply, WriteContext, apply, by_name};
+use commands::{Handler, Meter, ReadContext, Reply, WriteContext, apply, by_name};
 use keyspace::{Kind, ShardState, SnapshotLoader, Version};
 
 use super::replies::Value;
@@ -40,7 +40,12 @@ fn read(keyspace: &ShardState, db: Db, args: &[&[u8]], now: Timestamp) -> Reply<
     let Some(Handler::Read(read)) = by_name(args[0]).map(|command| command.handler) else {
         unreachable!("the oracle reads with known commands");
     };
-    read(keyspace, args, ReadContext { db, now, random: 0 }).into_owned()
+    read(
+        keyspace,
+        args,
+        ReadContext::new(db, now, 0, &Meter::default()),
+    )
+    .into_owned()
 }
 
 /// The live fields of a hash with their values and expiry times, in the order of their names.
@@ -139,7 +144,13 @@ impl Model {
         let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let (command, seed) = (by_name(args[0]).unwrap_or(&TAKE), 0);
         self.0.at_time(stamp, |keyspace| {
-            apply(keyspace, command, &args, WriteContext { db, stamp, seed }).reply
+            apply(
+                keyspace,
+                command,
+                &args,
+                WriteContext::new(db, stamp, seed, &Meter::default()),
+            )
+            .reply
         })
     }
 
