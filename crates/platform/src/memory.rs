@@ -24,22 +24,28 @@ pub fn cgroup_limit_bytes() -> Option<u64> {
 }
 
 /// The lowest limit of the process's cgroup and its ancestors, in version 1 or 2. A container often has its own cgroup
-/// mounted as the root, so directories of the path may be missing.
+/// mounted as the root, so directories of the path may be missing. Version 1 reports the limit of those in `memory.stat`.
 fn cgroup_bytes(root: &Path) -> Option<u64> {
     let cgroups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
     let limits = cgroups.lines().filter_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
-        let (mount, files): (_, &[&str]) = match controllers {
+        // Each file, with the text that precedes the limit.
+        let (mount, files) = match controllers {
             // Above `memory.high`, the kernel throttles the process almost to a halt.
-            "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
-            _ if controllers.split(',').any(|name| name == "memory") => {
-                ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
-            }
+            "" => ("sys/fs/cgroup", [("memory.max", ""), ("memory.high", "")]),
+            _ if controllers.split(',').any(|name| name == "memory") => (
+                "sys/fs/cgroup/memory",
+                [
+                    ("memory.limit_in_bytes", ""),
+                    ("memory.stat", "hierarchical_memory_limit "),
+                ],
+            ),
             _ => return None,
         };
-        let limit = |cgroup, file| {
-            let text = fs::read_to_string(root.join(mount).join(cgroup).join(file));
-            text.ok()?.trim().parse::<u64>().ok()
+        let limit = |cgroup, &(file, label)| {
+            let text = fs::read_to_string(root.join(mount).join(cgroup).join(file)).ok()?;
+            let number = text.lines().find_map(|line| line.strip_prefix(label))?;
+            number.trim().parse::<u64>().ok()
         };
         let lowest = |cgroup| files.iter().filter_map(|file| limit(cgroup, file)).min();
         Path::new(path).ancestors().filter_map(lowest).min()
@@ -95,6 +101,20 @@ mod tests {
         let file = "sys/fs/cgroup/memory/memory.limit_in_bytes";
         assert_eq!(limit(&[cgroups, (file, "4096\n")]), Some(4096));
         assert_eq!(limit(&[cgroups]), None);
+    }
+
+    #[test]
+    fn a_v1_parent_that_the_container_cannot_see_limits_it() {
+        let stat = "cache 1\nhierarchical_memory_limit 4096\nhierarchical_memsw_limit 8192\n";
+        let files = [
+            ("proc/self/cgroup", "4:memory:/ecs/task/1f\n"),
+            (
+                "sys/fs/cgroup/memory/memory.limit_in_bytes",
+                "9223372036854771712\n",
+            ),
+            ("sys/fs/cgroup/memory/memory.stat", stat),
+        ];
+        assert_eq!(limit(&files), Some(4096));
     }
 
     #[test]
