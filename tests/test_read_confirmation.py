@@ -76,6 +76,23 @@ def test_a_leader_serves_reads_while_a_minority_hangs_and_none_without_a_majorit
             connection.call("GET", "city")
 
 
+def test_reads_that_no_majority_confirms_are_taken_again_as_if_they_had_not_run(make_cluster):
+    cluster = make_cluster(3, cluster__election_ms=3000).start().wait_until_balanced()
+    leader = cluster.leader()
+    leader.client().set("city", "Oslo")
+    get = command("GET", "city")
+    with leader.connect(timeout=30) as connection:
+        assert connection.call("GET", "city") == b"Oslo"
+        connection.send(command("CLIENT", "REPLY", "SKIP"))
+        for node in cluster.others(leader):
+            node.pause()
+        connection.send(get * 3)
+        refusals = [connection.reply() for _ in range(2)]
+        assert [str(reply).split()[0] for reply in refusals] == ["CLUSTERDOWN"] * 2
+        assert connection.call("PING") == "PONG"
+        assert leader.client().info("commandstats")["cmdstat_get"]["calls"] == 4
+
+
 def test_writes_without_an_effect_and_idle_workers_add_nothing_to_the_log(make_cluster):
     cluster = make_cluster(3, cluster__election_ms=3000).start().wait_until_balanced()
     leader = cluster.leader()

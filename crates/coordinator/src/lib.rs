@@ -40,7 +40,7 @@ pub use batch::{Batch, Pool};
 pub use cross::{Batcher, Contenders, Cut, Recovery, settle_stopped};
 pub use durability::{capture, erase, replication, save};
 pub use host::{Event, Freshness, Host, NodeHost, Replicas, Timers, View};
-pub use reads::early::{Preview, Unconfirmed};
+pub use reads::early::{EarlyReads, Preview, Unconfirmed};
 pub use reads::{idle_time, key_counts, read_index};
 pub use resize::{moves, reconcile};
 pub use round::{COMMAND_BYTES, Round, Taken};

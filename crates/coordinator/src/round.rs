@@ -31,8 +31,7 @@ use crate::cross::Client;
 use crate::host::META;
 use crate::idle_time::IdleTime;
 use crate::pubsub::Messages;
-use crate::read_index::ReadIndexes;
-use crate::reads::early::{EarlyReads, Preview, Unconfirmed};
+use crate::reads::early::EarlyReads;
 use crate::refusals::{self, text};
 use crate::session::transaction::Transaction;
 use crate::{Batch, Freshness, LocalCall, Pool, Replicas, Session, View};
@@ -47,7 +46,7 @@ pub(crate) type Read = for<'k> fn(&'k ShardState, &[&[u8]], ReadContext) -> Repl
 /// The result of passing a command to a round.
 #[derive(Debug)]
 pub enum Taken<'r> {
-    /// Its reply. It must not be sent before [`Round::rewind`] has returned `None`, nor while it is [unconfirmed](Round::unconfirmed).
+    /// Its reply. It must not be sent before [`Round::rewind`] has returned `None`, nor while it [awaits a confirmation](Round::awaits_confirmation).
     Reply(Reply<'r>),
     /// Its reply comes from [`Session::complete`].
     Batched,
@@ -72,7 +71,9 @@ pub struct Round<'h, R: Replicas, M> {
     reading: Option<Reading<'h, R, M>>,
     rewind: Option<M>,
     may_read: bool,
-    early: EarlyReads<'h>,
+    /// A read has its reply.
+    has_read: bool,
+    early: Option<&'h EarlyReads<'h>>,
     /// The batch has a read-only script, and there is one shard.
     has_read_script: bool,
     /// Once the batch has a blocking command, the most commands that it takes in all.
@@ -109,7 +110,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             reading: None,
             rewind: None,
             may_read: true,
-            early: EarlyReads::default(),
+            has_read: false,
+            early: None,
             has_read_script: false,
             commands_max: None,
             effort: 0,
@@ -117,17 +119,16 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         }
     }
 
-    /// Lets a leader without a lease run the reads at once, if the input has nothing else. Call it before the first command, and
-    /// [`Round::unconfirmed`] after the last. Only the first round of a pipeline should, because each may cost a round trip.
+    /// Lets a leader without a lease run the reads at once, if the input has nothing else. Call it before the first command.
     #[inline]
-    pub fn allow_early_reads(&mut self, indexes: &'h ReadIndexes, preview: Preview<'h>) {
-        self.early.offer = Some((indexes, preview));
+    pub fn allow_early_reads(&mut self, early: &'h EarlyReads<'h>) {
+        self.early = Some(early);
     }
 
-    /// What must be confirmed before any reply of the round is sent. The round has no batch then.
+    /// Whether its [early reads](EarlyReads::into_unconfirmed) must be confirmed before any reply is sent. It has no batch then.
     #[inline]
-    pub fn unconfirmed(&mut self) -> Option<Unconfirmed> {
-        self.early.take()
+    pub fn awaits_confirmation(&self) -> bool {
+        self.early.is_some_and(|it| self.has_read && it.has_begun())
     }
 
     /// Whether the round is over; no further command may be passed then.
@@ -178,7 +179,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             return;
         }
         let early = || {
-            let may_read = self.early.offer.is_some() && self.replicas.leads(META);
+            let may_read = self.early.is_some() && self.replicas.leads(META);
             may_read.then(|| self.replicas.read(META, Freshness::Estimate))?
         };
         let opened = self
@@ -348,11 +349,10 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             let reading = self.reading.as_ref().expect("the read has begun");
             let _no_touch = no_touch(session.no_touch, command);
             if is_tiered {
-                let taken = read_tiered(session, &reading.view, (command, read), args, context);
-                self.early.has_read |= matches!(taken, Taken::Reply(_));
-                return taken;
+                let noted = (&mut self.has_read, &mut session.has_missed);
+                return read_tiered(&reading.view, (command, read), args, context, noted);
             }
-            self.early.has_read = true;
+            self.has_read = true;
             return Taken::Reply(read(&reading.view, args, context));
         }
         if !self.end_reading() {
@@ -834,7 +834,10 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             }
             let (view, is_leased) = match self.view(session, shard) {
                 Some(view) => (view, !session.stale),
-                None => (self.early.open((self.replicas, &self.slots), shard)?, false),
+                None => (
+                    self.early?.open((self.replicas, &self.slots), shard)?,
+                    false,
+                ),
             };
             self.reading = Some(Reading {
                 shard,
@@ -862,7 +865,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     /// Closes the view. Returns false while a rewind or a confirmation is due.
     #[inline]
     pub fn end_reading(&mut self) -> bool {
-        self.close_view() && !self.early.is_pending()
+        self.close_view() && !self.awaits_confirmation()
     }
 
     /// Returns false while a rewind is due.
@@ -882,11 +885,11 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
 /// Runs a read if its values are in memory.
 #[inline(never)]
 fn read_tiered<'k>(
-    session: &mut Session,
     state: &'k ShardState,
     (command, read): (&Command, Read),
     args: &[&[u8]],
     context: ReadContext,
+    (has_read, has_missed): (&mut bool, &mut bool),
 ) -> Taken<'k> {
     // If the last read of a list or stream calls for read-ahead, this one goes to the shard, which starts that.
     if (command.spec.flags.contains(Flags::FAST)
@@ -895,9 +898,10 @@ fn read_tiered<'k>(
             read(state, args, context)
         })
     {
+        *has_read = true;
         return Taken::Reply(reply);
     }
-    session.has_missed = true;
+    *has_missed = true;
     Taken::Later
 }
 

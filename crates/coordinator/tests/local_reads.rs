@@ -15,8 +15,8 @@ use coordinator::idle_time;
 use coordinator::message::Message;
 use coordinator::read_index::{self, ReadHost, ReadIndexes};
 use coordinator::{
-    Batch, Batcher, Freshness, Host, Pool, Preview, Replicas, Round, Session, Taken, Timers,
-    Unconfirmed, View,
+    Batch, Batcher, EarlyReads, Freshness, Host, Pool, Preview, Replicas, Round, Session, Taken,
+    Timers, Unconfirmed, View,
 };
 use keyspace::tier::{self, testing::MemoryStore};
 use keyspace::{LogPosition, Settings, ShardState};
@@ -205,8 +205,9 @@ impl Cluster {
         let command = |args: &[&[u8]]| commands::by_name(args[0]).unwrap();
         let preview: Preview<'_> = &|test| calls.iter().all(|args| test(command(args), args));
         let (pool, session, mut shown) = (Pool::default(), &mut Session::new(&USERS), Vec::new());
+        let early = EarlyReads::new(&self.indexes, preview);
         let mut round: Round<'_, _, ()> = Round::new(self, &pool, |_| true);
-        round.allow_early_reads(&self.indexes, preview);
+        round.allow_early_reads(&early);
         for args in &calls {
             shown.push(match round.execute(session, command(args), args, ()) {
                 Taken::Reply(reply) => show(&reply),
@@ -214,7 +215,9 @@ impl Cluster {
             });
         }
         assert!(round.rewind().is_none());
-        (shown.join(" "), round.unconfirmed())
+        let awaits = round.awaits_confirmation();
+        drop(round);
+        (shown.join(" "), awaits.then(|| early.into_unconfirmed()))
     }
 
     fn confirms(&self, reads: Option<Unconfirmed>) -> bool {

@@ -23,7 +23,7 @@ use crate::clients::Client;
 use crate::clients::memory::Buffer;
 use crate::ports::buffers::KEPT_BYTES;
 use crate::ports::stream::{Detached, Stream};
-use crate::session::{ReadChecks, Session, Step};
+use crate::session::{Session, Step};
 use crate::shared::CoreServer;
 use crate::stats::Stats;
 
@@ -218,11 +218,10 @@ impl Serving<'_, '_, '_> {
                 *output = server.buffers.take();
             }
             let (rest, mut consumed) = (&self.input[self.taken..], 0);
-            let checks = ReadChecks {
-                may_be_early: self.begins_pipeline,
-                still_valid: |guard| guard.still_valid(),
+            let step = match self.begins_pipeline && server.core.store().has_other_members() {
+                true => session.take_early(rest, &mut consumed, output, server),
+                false => session.take_commands(rest, &mut consumed, output, server),
             };
-            let step = session.take_commands_if(rest, &mut consumed, output, server, checks);
             (turn_bytes, self.has_new_input) = (turn_bytes + consumed, false);
             let refusal = match session.is_held(&step) {
                 true => Box::pin(self.await_login(session)).await,

@@ -27,10 +27,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::Clock;
+use commands::Reply;
 use commands::transient::SHORT_OF_MEMORY;
-use commands::{Command, Reply};
 use coordinator::message::Message;
-use coordinator::{Batch, Hold, NodeHost, Round, Taken};
+use coordinator::{Batch, EarlyReads, Hold, Round, Taken};
 use keyspace::Lookups;
 use platform::Stopwatch;
 use resp::Parser;
@@ -48,7 +48,6 @@ use crate::stats::Stats;
 pub(crate) use asked::Asked;
 use asked::Pending;
 use counting::CallStats;
-pub(crate) use early::EarlyReplies;
 use handlers::SyncOptions;
 use origin::Origin;
 use render::{render, render_freeing};
@@ -69,7 +68,7 @@ pub(crate) enum Step {
     /// Hand these to their shards, let [`Session::answer`] answer, and come again.
     Submit(Box<Batch>),
     /// Send nothing before [`Session::confirm`] has said whether the input is done with, and come again.
-    Confirm(EarlyReplies),
+    Confirm,
     /// Send the output, hand this command to its shard, and let [`Session::answer`] answer once a key has something
     /// for it or the time is over.
     Wait {
@@ -92,15 +91,6 @@ pub(crate) enum Step {
     Pause,
     /// Send the output and end the connection, for the reason given.
     Close(&'static str),
-}
-
-/// How the reads of a round are known to be current.
-#[derive(Clone, Copy)]
-pub(crate) struct ReadChecks {
-    /// The round begins a pipeline, and may end with [`Step::Confirm`].
-    pub(crate) may_be_early: bool,
-    /// Whether the lease has held during the reads under a guard.
-    pub(crate) still_valid: fn(&ReadGuard<'_>) -> bool,
 }
 
 /// The state of one client's session.
@@ -254,21 +244,26 @@ impl Session {
         output: &mut Vec<u8>,
         server: &CoreServer,
     ) -> Step {
-        let checks = ReadChecks {
-            may_be_early: false,
-            still_valid: |guard| guard.still_valid(),
-        };
-        self.take_commands_if(input, consumed, output, server, checks)
+        self.take_commands_if(
+            input,
+            consumed,
+            output,
+            server,
+            |guard| guard.still_valid(),
+            None,
+        )
     }
 
-    /// As [`Session::take_commands`], with a choice of how reads run.
+    /// As [`Session::take_commands`]; `still_valid` says whether what was read under a guard is. With `early`, it may return
+    /// [`Step::Confirm`].
     pub(crate) fn take_commands_if(
         &mut self,
         input: &[u8],
         consumed: &mut usize,
         output: &mut Vec<u8>,
         server: &CoreServer,
-        checks: ReadChecks,
+        still_valid: fn(&ReadGuard<'_>) -> bool,
+        early: Option<&EarlyReads<'_>>,
     ) -> Step {
         let is_loading = self.shared.loading.is_on() && !self.client.flags.is_loader.get();
         if !self.refresh_access() {
@@ -283,9 +278,6 @@ impl Session {
         self.replies.set_limit(self.shared.output_limit_bytes());
         let lookups = Lookups::of_thread();
         self.calls.began = Stopwatch::start();
-        let before = (output.len(), self.replies.silence);
-        let preview =
-            |test: &dyn Fn(&'static Command, &[&[u8]]) -> bool| early::all(input, server, test);
         let mut taking = Taking {
             server,
             output,
@@ -305,15 +297,15 @@ impl Session {
             silence: self.replies.silence,
             caching: false,
             last: None,
-            round: Round::new(&*server.core, &server.pool, checks.still_valid),
+            round: Round::new(&*server.core, &server.pool, still_valid),
         };
         // A round that is repeated would show its commands twice, and use up CLIENT CACHING.
-        if checks.may_be_early
+        if let Some(early) = early
             && !taking.monitored
             && taking.paused == Paused::Nothing
             && self.tracked.is_none()
         {
-            (taking.round).allow_early_reads(server.core.read_indexes(), &preview);
+            taking.round.allow_early_reads(early);
         }
         let mut step = loop {
             let step = taking.take_some(self, input);
@@ -334,13 +326,13 @@ impl Session {
         self.calls
             .stats
             .note_lookups(Lookups::of_thread().since(lookups));
-        if let Some(reads) = taking.round.unconfirmed() {
+        if taking.round.awaits_confirmation() {
             assert!(
                 !taking.round.has_batch() && !taking.held && self.pending.publications.is_empty(),
                 "another step would send the replies"
             );
             self.calls.await_replied(&mut taking);
-            step = Step::Confirm(EarlyReplies { reads, before });
+            step = Step::Confirm;
         }
         self.calls.count_replied(&mut taking);
         server.buffers.give_calls(taking.replied);

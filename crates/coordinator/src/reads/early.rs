@@ -5,7 +5,7 @@
 //!
 //! Only a round that consists of such reads begins this way. Reads that share a pipeline with writes share their commit instead.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use base::{Feature, ShardId, SlotMap, Timestamp};
 use commands::split::{self, Route};
@@ -21,53 +21,67 @@ const WAITING_BYTES: usize = 4 << 20;
 /// Returns whether all commands of the round's input are data commands that pass the given test.
 pub type Preview<'h> = &'h dyn Fn(&dyn Fn(&'static Command, &[&[u8]]) -> bool) -> bool;
 
-/// The early reads of one round.
-#[derive(Default)]
-pub(crate) struct EarlyReads<'h> {
-    /// Present while reads may run early.
-    pub(crate) offer: Option<(&'h ReadIndexes, Preview<'h>)>,
-    sources: Vec<Source>,
-    /// A read of the round has its reply.
-    pub(crate) has_read: bool,
+/// The early reads of one round. Only the first round of a pipeline should have them, because each may cost a round trip.
+pub struct EarlyReads<'h> {
+    indexes: &'h ReadIndexes,
+    preview: Preview<'h>,
+    /// No further read runs early.
+    is_over: Cell<bool>,
+    sources: RefCell<Vec<Source>>,
 }
 
-impl EarlyReads<'_> {
-    /// Whether replies need a confirmation.
-    #[inline]
-    pub(crate) fn is_pending(&self) -> bool {
-        !self.sources.is_empty() && self.has_read
+impl<'h> EarlyReads<'h> {
+    /// For [`Round::allow_early_reads`](crate::Round::allow_early_reads).
+    pub fn new(indexes: &'h ReadIndexes, preview: Preview<'h>) -> EarlyReads<'h> {
+        EarlyReads {
+            indexes,
+            preview,
+            is_over: Cell::new(false),
+            sources: RefCell::default(),
+        }
     }
 
-    /// The shard's view, if reads may run on it before their confirmation. After `None`, no further read runs early.
+    /// What to confirm, after a round that [awaits that](crate::Round::awaits_confirmation).
+    pub fn into_unconfirmed(self) -> Unconfirmed {
+        Unconfirmed(self.sources.into_inner())
+    }
+
+    /// Whether a view was opened.
+    pub(crate) fn has_begun(&self) -> bool {
+        !self.sources.borrow().is_empty()
+    }
+
+    /// The shard's view, if reads may run on it before their confirmation.
     #[inline(never)]
     pub(crate) fn open<'r, R: Replicas>(
-        &mut self,
+        &self,
         (replicas, slots): (&'r R, &SlotMap),
         shard: ShardId,
     ) -> Option<View<'r, R>> {
-        let offer @ (indexes, preview) = self.offer.take()?;
         let is_early = |command: &'static Command, args: &[&[u8]]| {
             reads_named_keys(command)
                 && !command.spec.flags.contains(Flags::BLOCKING)
                 && (slots.shards() == 1 || is_led_here((replicas, slots), command, args))
         };
-        if self.sources.is_empty()
-            && !(replicas.leads(shard)
-                && indexes.held_bytes.get() < WAITING_BYTES
+        let may_begin = || {
+            replicas.leads(shard)
+                && self.indexes.held_bytes.get() < WAITING_BYTES
                 && replicas.format().has(Feature::CrossShard)
-                && preview(&is_early))
-        {
+                && (self.preview)(&is_early)
+        };
+        if self.is_over.replace(true) || !(self.has_begun() || may_begin()) {
             return None;
         }
         let view = replicas.read(shard, Freshness::Stale)?;
         let report = view.report();
         let index = ReadIndex::unconfirmed(&view, &report)?;
-        if (indexes.backoff).is_active(shard, view.now().since(Timestamp::ZERO)) {
+        if (self.indexes.backoff).is_active(shard, view.now().since(Timestamp::ZERO)) {
             return None;
         }
+        let mut sources = self.sources.borrow_mut();
         let is_known = |it: &Source| it.shard == shard && it.report.as_ref() == Some(&report);
-        if !self.sources.iter().any(is_known) {
-            self.sources.push(Source {
+        if !sources.iter().any(is_known) {
+            sources.push(Source {
                 shard,
                 leader: None,
                 report: Some(report),
@@ -75,13 +89,8 @@ impl EarlyReads<'_> {
                 index: Some(index),
             });
         }
-        self.offer = Some(offer);
+        self.is_over.set(false);
         Some(view)
-    }
-
-    #[inline]
-    pub(crate) fn take(&mut self) -> Option<Unconfirmed> {
-        (self.is_pending()).then(|| Unconfirmed(std::mem::take(&mut self.sources)))
     }
 }
 
@@ -99,8 +108,8 @@ fn is_led_here(
 pub struct Unconfirmed(Vec<Source>);
 
 impl Unconfirmed {
-    /// Whether the round's replies, which have that size, may be sent. Otherwise all its commands must be taken again, without an
-    /// [offer](crate::Round::allow_early_reads). Poll it right after the round: other readers may use its read indexes.
+    /// Whether the round's replies, which have that size, may be sent. Otherwise all its commands must be taken again, and not
+    /// early. Poll it right after the round: other readers may use its read indexes.
     pub async fn confirm(
         mut self,
         host: &impl ReadHost,

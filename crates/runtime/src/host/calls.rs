@@ -53,6 +53,12 @@ impl Store {
         !self.calls.peers().is_empty()
     }
 
+    /// Whether the cluster map has another node. It takes no lock.
+    #[inline]
+    pub fn has_other_members(&self) -> bool {
+        !self.known.is_alone()
+    }
+
     /// Whether the cluster has no other node, and none is joining.
     pub fn is_alone(&self) -> bool {
         self.known.is_alone() && !self.has_peers()

@@ -35,9 +35,9 @@ impl Serving<'_, '_, '_> {
                 self.serve_blocking((batch, timeout), taken, session, output)
                     .await?;
             }
-            Step::Confirm(replies) => {
+            Step::Confirm => {
                 let request = &self.input[self.taken..][..consumed];
-                if !Box::pin(session.confirm(replies, request, output, self.server)).await {
+                if !Box::pin(session.confirm(request, output, self.server)).await {
                     return Ok(Next::Take);
                 }
                 self.consume(consumed);

@@ -388,7 +388,7 @@ async fn run(
                     .await?;
             }
             Step::Flush => {}
-            Step::Confirm(_) => unreachable!("early reads were not allowed"),
+            Step::Confirm => unreachable!("early reads were not allowed"),
             Step::Pause => {
                 let shared = &core.shared;
                 link.unless_closed(shared.loading.over()).await?;

@@ -232,6 +232,8 @@ async fn administer(server: &CoreServer, mut request: AdminCommand) -> Result<St
 /// What the commands that were taken have left to be done.
 #[derive(Default)]
 pub(crate) struct Pending {
+    /// For [`Step::Confirm`](super::Step::Confirm).
+    pub(super) early: Option<Box<super::early::EarlyReplies>>,
     /// Set by a command that others are to answer; its own reply is not shown.
     pub(super) asked: Option<Asked>,
     /// Set by a command whose reply promises the events of all shards.

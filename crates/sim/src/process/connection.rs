@@ -13,7 +13,7 @@ use commands::messages::Published;
 use commands::{Command, Reply, Role, Spec};
 use coordinator::acl::{Catalog, Users};
 use coordinator::searching::{Prepared, unprepared};
-use coordinator::{Batch, Hold, LocalCall, Pool, Replicas, Round, Session, Taken};
+use coordinator::{Batch, EarlyReads, Hold, LocalCall, Pool, Replicas, Round, Session, Taken};
 
 use super::host::Port;
 use super::reads::Local;
@@ -216,10 +216,11 @@ impl Connection {
                 commands::by_name(args[0]).is_some_and(|command| test(command, &args))
             })
         };
+        let early = EarlyReads::new(&self.port.read_indexes, &preview);
         let mut round = Round::new(local, pool, |view| view.still_valid());
         // The HTTP front end never allows them.
         if std::mem::take(&mut self.begins_pipeline) && !local.random().is_multiple_of(4) {
-            round.allow_early_reads(&self.port.read_indexes, &preview);
+            round.allow_early_reads(&early);
         }
         loop {
             while let Some(words) = self.input.get(self.taken).filter(|_| !round.is_full()) {
@@ -276,12 +277,13 @@ impl Connection {
                 self.taken += 1;
             }
             let Some(position) = round.rewind() else {
-                self.confirming = round.unconfirmed().map(|reads| {
-                    let port = self.port.clone();
+                let (awaits, batch) = (round.awaits_confirmation(), round.finish(session));
+                if awaits {
+                    let (reads, port) = (early.into_unconfirmed(), self.port.clone());
                     let task = async move { reads.confirm(&port, &port.read_indexes, 0).await };
-                    (first, Box::pin(task) as Task<bool>)
-                });
-                return round.finish(session);
+                    self.confirming = Some((first, Box::pin(task)));
+                }
+                return batch;
             };
             self.taken = position;
             self.output.truncate(position);

@@ -166,7 +166,7 @@ impl Talk {
             match step {
                 Step::NeedsInput => break,
                 Step::Flush => {}
-                Step::Confirm(_) => unreachable!("early reads were not allowed"),
+                Step::Confirm => unreachable!("early reads were not allowed"),
                 // Whoever paused the clients has to end that first.
                 Step::Pause => break,
                 Step::Close(why) => self.closed = Some(why),

@@ -108,10 +108,8 @@ impl DataNode {
                     &mut consumed,
                     &mut output,
                     &talk.core,
-                    crate::session::ReadChecks {
-                        may_be_early: false,
-                        still_valid,
-                    },
+                    still_valid,
+                    None,
                 );
                 let (taken, rest) = input.split_at(consumed);
                 input = rest;
@@ -123,7 +121,7 @@ impl DataNode {
                     }
                     Step::Prepare => talk.session.prepare_searches(&talk.core).await,
                     Step::Flush => {}
-                    Step::Confirm(_) => unreachable!("early reads were not allowed"),
+                    Step::Confirm => unreachable!("early reads were not allowed"),
                     Step::Pause => {
                         let shared = &talk.core.shared;
                         shared.pause.over(shared.now()).await;

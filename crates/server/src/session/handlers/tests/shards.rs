@@ -7,12 +7,7 @@ use runtime::ReadGuard;
 
 use super::Talk;
 use super::data::DataNode;
-use crate::session::{ReadChecks, Step};
-
-const LEASE_ENDS: ReadChecks = ReadChecks {
-    may_be_early: false,
-    still_valid: |_| false,
-};
+use crate::session::Step;
 
 thread_local! {
     /// So many guards are still found to be valid.
@@ -100,9 +95,14 @@ fn a_command_of_which_a_part_has_arrived_is_taken_after_what_is_read_anew() {
     for arrived in 21..input.len() {
         let (mut consumed, mut output) = (0, Vec::new());
         let part = &input[..arrived];
-        let step =
-            talk.session
-                .take_commands_if(part, &mut consumed, &mut output, &talk.core, LEASE_ENDS);
+        let step = talk.session.take_commands_if(
+            part,
+            &mut consumed,
+            &mut output,
+            &talk.core,
+            |_| false,
+            None,
+        );
         assert!(matches!(step, Step::Submit(_)) && output.is_empty());
         assert_eq!(consumed, 20, "{arrived} bytes arrived");
         let Step::Submit(batch) = step else { panic!() };
@@ -123,9 +123,14 @@ fn who_takes_what_is_old_is_served_here() {
     node.say(&mut talk, "SET a 1\nREADONLY");
     let (mut consumed, mut output) = (0, Vec::new());
     let input = b"GET a\r\nGET b\r\nMGET a b\r\nSCAN 0 TYPE none\r\nGET a\r\n";
-    let step =
-        talk.session
-            .take_commands_if(input, &mut consumed, &mut output, &talk.core, LEASE_ENDS);
+    let step = talk.session.take_commands_if(
+        input,
+        &mut consumed,
+        &mut output,
+        &talk.core,
+        |_| false,
+        None,
+    );
     assert!(matches!(step, Step::NeedsInput));
     assert_eq!(consumed, input.len());
     assert!(output.starts_with(b"$1\r\n1\r\n$-1\r\n*2\r\n$1\r\n1\r\n$-1\r\n*2\r\n"));
