@@ -1,6 +1,7 @@
 """When a node with tiering evicts or refuses: at its disk limit, on a full disk, and for data that cannot spill."""
 
 import random
+import shutil
 
 import pytest
 
@@ -91,6 +92,26 @@ def test_a_full_disk_refuses_growth_and_allows_deletes(small_disk, make_node):
     assert client.get("key:0") == value(0)
     assert client.delete(*(f"key:{it}" for it in range(2048))) == 2048
     wait_until(lambda: fill(node, 8, sets("more")) == (8, None), "there is room again", 60, 0.2)
+
+
+def test_a_leader_whose_values_fill_its_disk_hands_over(small_disk, make_cluster):
+    cluster = make_cluster(3, cluster__shards=3, storage__segment_size="1MiB", tiering__disk_limit="1GiB")
+    full, disk = cluster.nodes[0], small_disk(8)
+    cluster.start().wait_until_balanced()
+    cluster.stop(full)
+    shutil.rmtree(full.data / "values", ignore_errors=True)
+    (full.data / "values").symlink_to(disk.folder)
+    full.start()
+    cluster.wait_for(lambda it: full in [cluster.leader_of(it, shard) for shard in range(3)], "it leads a shard")
+    limit(cluster.nodes[1])
+    fill(cluster.nodes[1], 24, sets("key"))
+
+    def has_handed_over(status):
+        leaders = [cluster.leader_of(status, shard) for shard in range(3)]
+        return status["cluster"]["state"] == "degraded" and None not in leaders and full not in leaders
+
+    cluster.wait_for(has_handed_over, "the full node leads nothing")
+    wait_until(lambda: fill(cluster.nodes[1], 2, sets("more")) == (2, None), "all shards take writes", 30, 0.2)
 
 
 def test_nodes_without_tiering_bound_the_cluster_during_a_rolling_change(make_cluster):

@@ -300,6 +300,11 @@ const NO_END: LogEnd = LogEnd {
 };
 
 impl NodeStatus {
+    /// Whether its log or its values have no disk space left. The shards that it leads then refuse writes.
+    pub fn has_full_disk(&self) -> bool {
+        self.refuses_writes || self.tier.as_ref().is_some_and(|it| it.disk.is_full)
+    }
+
     /// Whether its disk has so little room that it should get no further replicas: less than a twentieth of it, and
     /// less than a GiB, which is many segments of the log.
     pub fn is_nearly_full(&self) -> bool {

@@ -174,7 +174,7 @@ impl Control {
                 })
                 .collect(),
             nearly_full: with(NodeStatus::is_nearly_full),
-            refusing: with(|status| status.refuses_writes),
+            refusing: with(NodeStatus::has_full_disk),
             slow: self.slow_nodes().clone(),
             damaged: (self.replicas())
                 .filter(|(_, status)| status.damage.is_some() && !status.forked)

@@ -217,7 +217,9 @@ impl Control {
             .flat_map(|map| &map.nodes);
         let unfit = nodes.filter(|(node, entry)| {
             entry.state != NodeState::Member
-                || self.status_of(**node).is_some_and(|it| it.refuses_writes)
+                || self
+                    .status_of(**node)
+                    .is_some_and(meta::NodeStatus::has_full_disk)
         });
         let unfit = Vec::from_iter(unfit.map(|(node, _)| *node));
         for shard in self.map.iter().flat_map(ClusterMap::shard_ids) {

@@ -317,7 +317,7 @@ impl Control {
         let takes_replicas = |node: NodeId| {
             let status = self.status_of(node);
             map.nodes[&node].state == NodeState::Member
-                && status.is_some_and(|it| !it.is_nearly_full() && !it.refuses_writes)
+                && status.is_some_and(|it| !it.is_nearly_full() && !it.has_full_disk())
         };
         let usable = map
             .nodes

@@ -556,7 +556,8 @@ impl Control {
         let wanted = map.wanted_voters();
         let is_impaired = |node| {
             let status = self.status_of(node);
-            status.is_some_and(|it| it.refuses_writes || has_forked(it) || !it.set_aside.is_empty())
+            status
+                .is_some_and(|it| it.has_full_disk() || has_forked(it) || !it.set_aside.is_empty())
                 || self.slow_nodes().get(&node).is_some_and(|it| it.is_sick)
         };
         let has_conflict = !self.conflicts.is_empty();
@@ -649,7 +650,7 @@ fn has_only_advanced(before: &NodeStatus, now: &NodeStatus) -> bool {
             it.shard, it.replica, it.leader, it.term, it.digest, flags, members,
         )
     }
-    (before.refuses_writes, &before.set_aside) == (now.refuses_writes, &now.set_aside)
+    (before.has_full_disk(), &before.set_aside) == (now.has_full_disk(), &now.set_aside)
         && before
             .replicas
             .iter()
