@@ -12,7 +12,7 @@ use command::estimate::transient;
 use command::reply::NO_MEMORY;
 use command::{Command, Flags, Handler, Loads, Reach, Reply, Spec, internal};
 use keyspace::ShardState;
-use keyspace::indexes::{Indexes, Maintained, definitions, row_bytes, with_source};
+use keyspace::indexes::{Maintained, definitions, row_bytes, with_source};
 use search::aggregate::Aggregation;
 use search::content::{Fields, Loader, Projection};
 use search::index::{Found, Hit, Selection, Statistics};
@@ -187,7 +187,7 @@ fn answer(state: &ShardState, request: &Request, call: &[&[u8]], now: Timestamp)
                 }
                 index => Ok(Answer::NotReady {
                     permille: index.map_or(0, Maintained::progress_permille),
-                    lacks_memory: Indexes::lacks_memory(state),
+                    lacks_memory: state.indexes.lacks_memory(state),
                 }),
             }
         }

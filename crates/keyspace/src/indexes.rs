@@ -6,6 +6,9 @@
 //! indexes, takes the keys that `follow` had to leave, and links vectors.
 //!
 //! An index is [current](Indexes::is_current) while no key is left. Only then may it be searched.
+//!
+//! No entry depends on indexing, so it needs no refusal (ADR 64). A key for which there is no memory or no time is *deferred*: its index
+//! is unfilled again, until `upkeep` has caught up.
 
 mod cursors;
 pub mod definitions;
@@ -17,6 +20,7 @@ mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use base::{Db, Timestamp};
 use search::index::{RETIRED_BYTES_MAX, SavedGraph};
@@ -36,6 +40,10 @@ use crate::{Keyspace, ShardState};
 const DB: Db = Db::new(0);
 /// The steps for looking a key up.
 const KEY_STEPS: u64 = 50;
+/// Once a key has overrun its caller's steps by so many, about 0.1 s, its remaining indexes defer it.
+const OVERRUN_STEPS: u64 = 10_000_000;
+/// No index is filled while the node has less memory left than this. Changes of keys may still add as much.
+const FREE_BYTES_MIN: usize = 16 << 20;
 /// The memory of a key in the two maps of [`Expiries`], beside its name.
 const EXPIRY_BYTES: usize = 112;
 
@@ -87,6 +95,15 @@ impl Expiries {
     }
 }
 
+/// The indexes in which a key is brought up to date.
+#[derive(Clone, Copy)]
+enum Scope<'n> {
+    /// It has changed, and its caller has so many steps left.
+    All { steps: u64 },
+    /// The index of that name is being filled.
+    Only(&'n str),
+}
+
 /// See the module.
 #[derive(Default)]
 pub struct Indexes {
@@ -101,6 +118,12 @@ pub struct Indexes {
     /// The cold values that keys wait for.
     fetches: Fetches,
     bytes: usize,
+    /// Their size when the free memory was last measured.
+    measured_bytes: AtomicUsize,
+    /// Above this size, changed keys are deferred.
+    ceiling_bytes: Option<usize>,
+    /// One was since the last upkeep.
+    has_deferred: bool,
     /// The graphs of a snapshot, by index and field, until the indexes are created.
     loaded_graphs: BTreeMap<(String, FieldId), SavedGraph>,
     /// The steps that linking has taken since the last snapshot began.
@@ -142,6 +165,29 @@ impl Indexes {
         self.bytes
     }
 
+    /// Call it whenever the [free memory](Keyspace::free_memory) is measured.
+    pub fn note_measurement(&self) {
+        self.measured_bytes.store(self.bytes, Relaxed);
+    }
+
+    /// The memory that they may still take.
+    fn free_bytes(&self, keyspace: &Keyspace) -> usize {
+        let grown = self.bytes.saturating_sub(self.measured_bytes.load(Relaxed));
+        keyspace.free_memory().saturating_sub(grown)
+    }
+
+    /// Whether the node has too little memory to fill an index.
+    pub fn lacks_memory(&self, keyspace: &Keyspace) -> bool {
+        self.free_bytes(keyspace) < FREE_BYTES_MIN
+    }
+
+    /// On a full node, the ceiling only falls. So updates and deletes keep the indexes usable, and growth does not.
+    fn set_ceiling(&mut self, keyspace: &Keyspace) {
+        let ceiling = (self.bytes).saturating_add(self.free_bytes(keyspace).max(FREE_BYTES_MIN));
+        let before = self.ceiling_bytes.filter(|_| self.lacks_memory(keyspace));
+        self.ceiling_bytes = Some(before.map_or(ceiling, |it| it.min(ceiling)));
+    }
+
     /// Estimates the memory that deleting a key frees in all indexes.
     pub fn share_bytes(&self, db: Db, key: &[u8]) -> usize {
         let indexes = self.all.values().filter(|_| db == DB);
@@ -153,6 +199,7 @@ impl Indexes {
         if self.is_current(keyspace) {
             return 0;
         }
+        self.set_ceiling(keyspace);
         let Some(changed) = &mut keyspace.database_mut(DB).changed else {
             self.is_lost = true;
             return 0;
@@ -163,7 +210,13 @@ impl Indexes {
                 (keys.pop_first()).or_else(|| self.expiries.first_due(keyspace.stamp).cloned())
         {
             self.expiries.set(&key, None);
-            match self.index(keyspace, &key, None) {
+            match self.index(
+                keyspace,
+                &key,
+                Scope::All {
+                    steps: steps - spent,
+                },
+            ) {
                 Ok(steps) => spent += steps,
                 Err(missed) => {
                     fetches.extend_within(&missed, upkeep::FETCH_BYTES);
@@ -181,29 +234,40 @@ impl Indexes {
         spent
     }
 
-    /// Brings a key up to date in the indexes that cover it, or `only` in one. Returns the steps, or the values that are missing.
+    /// Brings a key up to date in the indexes that cover it. Returns the steps, or the values that are missing.
     fn index(
         &mut self,
         keyspace: &Keyspace,
         key: &Arc<[u8]>,
-        only: Option<&str>,
+        scope: Scope<'_>,
     ) -> Result<u64, Vec<crate::tier::Fetch>> {
         let (mut steps, mut is_indexed) = (KEY_STEPS, false);
         let entry = keyspace.live(DB, key, Timestamp::ZERO);
         for (name, index) in &mut self.all {
-            if only.is_some_and(|only| only != name) || !index.schema.covers(key) {
+            if matches!(scope, Scope::Only(only) if only != name) || !index.schema.covers(key) {
+                continue;
+            }
+            let before = index.lasting_bytes();
+            if let (Scope::All { steps: allowed }, Some(_)) = (scope, entry)
+                && (steps > allowed.saturating_add(OVERRUN_STEPS)
+                    || Some(self.bytes) > self.ceiling_bytes)
+            {
+                index.deferred.insert(Arc::clone(key));
+                (self.gaps, self.has_deferred) = (self.gaps + 1, true);
+                steps += KEY_STEPS;
                 continue;
             }
             match reading::extract(keyspace, &index.schema, key) {
                 Err(Miss::Cold(fetches)) => return Err(fetches),
                 Err(Miss::Damaged(_)) => index.put_unreadable(key),
                 Ok(None) => steps += index.put(key, Ok(None), None),
-                Ok(Some((extracted, bytes))) => {
+                Ok(Some((extracted, read_steps))) => {
                     is_indexed = true;
-                    steps += bytes as u64 / 16
+                    steps += read_steps
                         + index.put(key, extracted, entry.and_then(|it| it.expires_at()));
                 }
             }
+            self.bytes = (self.bytes + index.lasting_bytes()).saturating_sub(before);
         }
         if is_indexed {
             let next = entry.and_then(|it| reading::next_field_expiry(keyspace, it));
@@ -220,7 +284,7 @@ impl Indexes {
                 index.forget_before(index.remembered_since().midpoint(index.sequence() + 1));
             }
         }
-        let indexes = self.all.values().map(|it| it.index.lasting_bytes());
+        let indexes = self.all.values().map(Maintained::lasting_bytes);
         self.bytes = indexes.sum::<usize>() + self.expiries.bytes;
     }
 }

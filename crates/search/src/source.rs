@@ -20,6 +20,11 @@ pub const PATH_STEPS_MAX: usize = 4_000_000;
 /// The further steps for each byte of the document's text.
 pub const PATH_STEPS_PER_BYTE: usize = 32;
 
+/// The most that a schema may take from one key. Indexing it is one step, which may run in a turn.
+const DOCUMENT_BYTES_MAX: usize = 4 << 20;
+/// Each value counts this much more.
+const VALUE_BYTES: usize = 16;
+
 /// The latitudes beyond this have no geohash, and Redis refuses them.
 const LATITUDE_MAX: f64 = 85.051_128_78;
 
@@ -57,6 +62,23 @@ pub enum Values {
     Vectors(Vec<Vec<f32>>),
 }
 
+impl Values {
+    fn size_bytes(&self) -> usize {
+        match self {
+            Values::Missing => 0,
+            Values::Texts(all) | Values::Tags(all, _) => {
+                all.iter().map(|it| VALUE_BYTES + it.len()).sum()
+            }
+            Values::Numbers(all) => (VALUE_BYTES + 8) * all.len(),
+            Values::Points(all) => (VALUE_BYTES + 16) * all.len(),
+            Values::Vectors(all) => all
+                .iter()
+                .map(|it| VALUE_BYTES + size_of_val(&it[..]))
+                .sum(),
+        }
+    }
+}
+
 /// What an index takes from a key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Extracted {
@@ -73,16 +95,42 @@ pub struct Extracted {
 /// `Ok(None)` if the key has another type, or fails the schema's filter.
 ///
 /// # Errors
-/// A value does not fit its field, so that the whole document is not indexed. The text names the field.
+/// A value does not fit its field, or all are too large, so that the whole document is not indexed. The text names the field.
 pub fn extract(
     schema: &Schema,
     key: &[u8],
     source: Source<'_>,
 ) -> Result<Option<Extracted>, String> {
-    if source.key_type() != schema.key_type {
+    extract_metered(schema, key, source).0
+}
+
+/// As [`extract`], with the steps that its paths have taken.
+pub fn extract_metered(
+    schema: &Schema,
+    key: &[u8],
+    source: Source<'_>,
+) -> (Result<Option<Extracted>, String>, u64) {
+    let mut reader = Reader::new(source);
+    (
+        read_fields(schema, key, &mut reader),
+        reader.work.steps() as u64,
+    )
+}
+
+fn read_fields(
+    schema: &Schema,
+    key: &[u8],
+    reader: &mut Reader<'_>,
+) -> Result<Option<Extracted>, String> {
+    if reader.source.key_type() != schema.key_type {
         return Ok(None);
     }
-    let mut reader = Reader::new(source);
+    let mut left_bytes = DOCUMENT_BYTES_MAX;
+    let mut take = |bytes| {
+        left_bytes = (left_bytes.checked_sub(bytes))
+            .ok_or("the indexed fields of a document may take 4 MiB together")?;
+        Ok::<_, String>(())
+    };
     if let Some((_, filter)) = &schema.filter
         && !reader.passes(filter, schema, key)?
     {
@@ -91,7 +139,9 @@ pub fn extract(
     let mut fields = Vec::with_capacity(schema.fields.len());
     for field in &schema.fields {
         let failure = |reason| format!("Field `{}`: {reason}", shown(&field.name));
-        fields.push(reader.values(field).map_err(failure)?);
+        let values = reader.values(field).map_err(failure)?;
+        take(values.size_bytes())?;
+        fields.push(values);
     }
     let score = match numeric(reader.optional(schema.score_field.as_ref())?) {
         Value::Number(score) => score.clamp(0.0, 1.0),
@@ -101,6 +151,7 @@ pub fn extract(
         Value::Text(payload) => payload,
         _ => Vec::new(),
     };
+    take(payload.len())?;
     Ok(Some(Extracted {
         fields,
         payload,
@@ -265,6 +316,8 @@ fn from_texts(field: &Field, texts: Vec<Vec<u8>>) -> Result<Values, String> {
                 .flat_map(|text| text.split(|byte| Some(*byte) == separator))
                 .map(|tag| separator.map_or(tag, |_| tag.trim_ascii()))
                 .filter(|tag| field.indexes_empty || !tag.is_empty())
+                // So many make the document too large.
+                .take(DOCUMENT_BYTES_MAX / VALUE_BYTES + 1)
                 .map(|tag| match is_case_sensitive {
                     true => tag.to_vec(),
                     false => lower_case(tag),

@@ -43,6 +43,9 @@ const WRITTEN_REPLY_BYTES: usize = 64 << 20;
 /// Shorter replies do not count towards that, so that the state does not depend on the wording of errors.
 const SHORT_REPLY_BYTES: usize = 512 + 64;
 
+/// The indexes follow one entry for at most so many steps, about 0.3 s. The rest is left to their upkeep, between other requests.
+const INDEX_STEPS: u64 = 30_000_000;
+
 /// The allowance with which a batch never stops.
 pub(crate) const UNLIMITED: usize = usize::MAX;
 
@@ -197,6 +200,8 @@ pub(crate) struct Batch {
     is_halted: bool,
     /// The memory of the replies to the reads of earlier requests. They all exist at once.
     read_reply_bytes: usize,
+    /// What is left of [`INDEX_STEPS`].
+    index_steps: u64,
 }
 
 /// The replies to a request so far.
@@ -247,7 +252,11 @@ impl Batch {
         header.begin(keyspace);
         keyspace.set_budget(header.budget);
         // The stamp may have expired documents, and the entry may have a search.
-        follow_indexes(&mut { commands::SHORT_BYTES }, keyspace);
+        follow_indexes(
+            &mut { commands::SHORT_BYTES },
+            &mut { INDEX_STEPS },
+            keyspace,
+        );
         keyspace.metrics.audited = requests.is_empty().then(Vec::new);
         Batch {
             header,
@@ -263,6 +272,7 @@ impl Batch {
             written_reply_bytes: 0,
             is_halted: keyspace.is_ahead(keyspace.stamp()),
             read_reply_bytes: 0,
+            index_steps: INDEX_STEPS,
         }
     }
 
@@ -454,7 +464,11 @@ impl Batch {
         keyspace.enforce_budget(0, !self.header.seed);
         keyspace.set_budget(Budget::UNLIMITED);
         keyspace.reset_format();
-        follow_indexes(&mut { commands::SHORT_BYTES }, keyspace);
+        follow_indexes(
+            &mut { commands::SHORT_BYTES },
+            &mut { self.index_steps },
+            keyspace,
+        );
         effects.discarded.extend(keyspace.take_discarded());
         let mut notices = keyspace.events.take();
         if !notices.is_empty() {
@@ -542,7 +556,7 @@ impl Batch {
             self.written_reply_bytes += reply_bytes;
         }
         self.guard.note(command, args, &reply);
-        follow_indexes(allowance, keyspace);
+        follow_indexes(allowance, &mut self.index_steps, keyspace);
         self.position += 1;
         self.left_bytes = left_bytes;
         if let Some(discarded) = discarded {
@@ -586,15 +600,16 @@ impl Batch {
     }
 }
 
-/// Brings the search indexes up to date, and deducts that from `allowance`. What it does not cover is left for later.
+/// Brings the search indexes up to date, and deducts that from `allowance` and `left`. What they do not cover is left for later.
 #[inline(always)]
-fn follow_indexes(allowance: &mut usize, keyspace: &mut ShardState) {
+fn follow_indexes(allowance: &mut usize, left: &mut u64, keyspace: &mut ShardState) {
     /// The cost of one step of the query engine.
     const STEP: usize = 16;
     if keyspace.indexes.is_on() {
-        let steps = indexes::follow(keyspace, (*allowance / STEP) as u64 + 1) as usize;
+        let steps = indexes::follow(keyspace, (*left).min((*allowance / STEP) as u64 + 1));
+        *left = left.saturating_sub(steps);
         if *allowance != UNLIMITED {
-            *allowance = allowance.saturating_sub(steps.saturating_mul(STEP));
+            *allowance = allowance.saturating_sub((steps as usize).saturating_mul(STEP));
         }
     }
 }

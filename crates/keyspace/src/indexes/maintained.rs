@@ -9,6 +9,9 @@ use search::source::Extracted;
 
 use crate::Keyspace;
 
+/// About the memory of a deferred key.
+const DEFERRED_BYTES: usize = 64;
+
 /// See the module.
 pub struct Maintained {
     /// As the settings had it.
@@ -29,6 +32,8 @@ pub struct Maintained {
     pub(super) cursor: Option<u64>,
     /// The keys that the scan has found, and that are not indexed yet.
     pub(super) scanned: VecDeque<Arc<[u8]>>,
+    /// The keys that have changed when there was no memory or no time to index them. They follow the scan.
+    pub(super) deferred: BTreeSet<Arc<[u8]>>,
     /// Its [sequence](Index::sequence) when old changes were last forgotten.
     pub(super) remembered: u64,
 }
@@ -46,13 +51,14 @@ impl Maintained {
             unreadable: BTreeSet::new(),
             cursor: Some(0),
             scanned: VecDeque::new(),
+            deferred: BTreeSet::new(),
             remembered: 0,
         }
     }
 
-    /// Whether it has all keys that existed before it.
+    /// Whether it has all keys that existed before it, and none is deferred.
     pub fn is_filled(&self) -> bool {
-        self.cursor.is_none() && self.scanned.is_empty()
+        self.cursor.is_none() && self.scanned.is_empty() && self.deferred.is_empty()
     }
 
     /// How far that has come, in thousandths.
@@ -60,9 +66,18 @@ impl Maintained {
         let slot = self.cursor.and_then(Keyspace::slot_of_cursor);
         match slot {
             _ if self.is_filled() => 1000,
-            None => 999,
+            None => {
+                let done = self.index.counts().documents as usize;
+                (1000 * done / (done + self.scanned.len() + self.deferred.len()).max(1)).min(999)
+                    as u16
+            }
             Some(slot) => (slot.index() * 1000 / base::Slot::COUNT) as u16,
         }
+    }
+
+    /// Its memory, without what it frees by itself.
+    pub(super) fn lasting_bytes(&self) -> usize {
+        self.index.lasting_bytes() + DEFERRED_BYTES * self.deferred.len()
     }
 
     /// Returns the steps taken.
@@ -73,6 +88,7 @@ impl Maintained {
         expires_at: Option<base::Timestamp>,
     ) -> u64 {
         self.unreadable.remove(key);
+        self.deferred.remove(key);
         let document = extracted.unwrap_or_else(|reason| {
             self.failures += 1;
             self.last_failure = Some((key.to_vec(), reason));
@@ -82,7 +98,7 @@ impl Maintained {
     }
 
     pub(super) fn put_unreadable(&mut self, key: &[u8]) {
-        self.index.put(key, None);
+        self.put(key, Ok(None), None);
         self.unreadable.insert(key.to_vec());
     }
 }

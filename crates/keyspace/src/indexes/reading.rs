@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use base::Timestamp;
 use search::schema::{KeyType, Schema};
-use search::source::{self, Extracted, Source, Values};
+use search::source::{self, Extracted, Source};
 use values::json;
 
 use super::DB;
@@ -51,22 +51,8 @@ pub fn with_source<R>(
     }
 }
 
-/// The most that a schema may take from one key. Indexing it is one step, which may run in a turn.
-const DOCUMENT_BYTES_MAX: usize = 4 << 20;
-
-/// Each value counts 16 bytes more.
-fn size_bytes(values: &Values) -> usize {
-    match values {
-        Values::Missing => 0,
-        Values::Texts(all) | Values::Tags(all, _) => all.iter().map(|it| 16 + it.len()).sum(),
-        Values::Numbers(all) => 24 * all.len(),
-        Values::Points(all) => 32 * all.len(),
-        Values::Vectors(all) => all.iter().map(|it| 16 + size_of_val(&it[..])).sum(),
-    }
-}
-
-/// What a schema takes from a key, or why it does not fit; and the size of the value.
-type Extraction = (Result<Option<Extracted>, String>, usize);
+/// What a schema takes from a key, or why it does not fit; and the steps for reading it.
+type Extraction = (Result<Option<Extracted>, String>, u64);
 
 /// `None` unless the key has the schema's type.
 pub(super) fn extract(
@@ -75,20 +61,11 @@ pub(super) fn extract(
     key: &[u8],
 ) -> Result<Option<Extraction>, Miss> {
     let read = || {
-        let extract = |source: Source<'_>| match source::extract(schema, key, source)? {
-            Some(it)
-                if it.payload.len() + it.fields.iter().map(size_bytes).sum::<usize>()
-                    > DOCUMENT_BYTES_MAX =>
-            {
-                Err("the indexed fields of a document may take 4 MiB together".to_owned())
-            }
-            extracted => Ok(extracted),
-        };
-        let extracted = with_source(keyspace, (key, schema.key_type), keyspace.stamp, extract)?;
-        Some((
-            extracted,
-            keyspace.live(DB, key, Timestamp::ZERO)?.data_bytes(),
-        ))
+        let extract = |source: Source<'_>| source::extract_metered(schema, key, source);
+        let (extracted, steps) =
+            with_source(keyspace, (key, schema.key_type), keyspace.stamp, extract)?;
+        let bytes = keyspace.live(DB, key, Timestamp::ZERO)?.data_bytes();
+        Some((extracted, steps + bytes as u64 / 16))
     };
     match keyspace.tier.may_block {
         true => tier::read_within(keyspace, usize::MAX, read),

@@ -255,6 +255,72 @@ fn no_index_is_filled_without_memory() {
     assert_eq!(found(&state, "a"), "d:1");
 }
 
+/// A hash with so many tags that no other has.
+fn tag_many(state: &mut ShardState, number: usize, count: usize) {
+    let tags = String::from_iter((0..count).map(|at| format!(",{number}x{at}")));
+    tag(state, &format!("d:{number}"), &format!("a{tags}"));
+}
+
+#[test]
+fn changed_keys_wait_for_memory() {
+    let mut state = indexed();
+    state.set_free_memory(20 << 20);
+    (0..1000).for_each(|number| tag_many(&mut state, number, 500));
+    follow(&mut state, u64::MAX);
+    settle(&mut state);
+    let permille = state.indexes.get("i").unwrap().progress_permille();
+    assert!(state.indexes.memory_bytes() < 21 << 20);
+    assert!((1..500).contains(&permille), "{permille}");
+    assert!(state.indexes.lacks_memory(&state));
+    state.set_free_memory(1 << 30);
+    settle(&mut state);
+    assert_eq!(found(&state, "a").split(' ').count(), 1000);
+}
+
+#[test]
+fn a_full_node_keeps_its_indexes_through_updates_and_gets_them_back_by_deletes() {
+    let mut state = indexed();
+    state.set_free_memory(0);
+    for round in 0..400 {
+        tag_many(&mut state, 0, 500 + round % 2);
+        follow(&mut state, u64::MAX);
+        assert_eq!(found(&state, "a"), "d:0");
+    }
+    for number in 1..600 {
+        tag_many(&mut state, number, 500);
+        follow(&mut state, u64::MAX);
+    }
+    assert!(!state.indexes.get("i").unwrap().is_filled());
+    assert!(state.indexes.memory_bytes() < 17 << 20);
+    for number in 1..600 {
+        state.remove(DB, format!("d:{number}").as_bytes());
+        follow(&mut state, u64::MAX);
+    }
+    assert_eq!(found(&state, "a"), "d:0");
+}
+
+#[test]
+fn a_key_with_many_slow_indexes_is_finished_in_slices() {
+    let mut state = ShardState::new(1);
+    for number in 0..16 {
+        define(&mut state, &format!("j{number}"), "SCHEMA t TAG");
+    }
+    settle(&mut state);
+    tag_many(&mut state, 0, 20_000);
+    assert!(follow(&mut state, 1) < 2 * OVERRUN_STEPS);
+    let filled = |state: &ShardState| {
+        state
+            .indexes
+            .all
+            .values()
+            .filter(|it| it.is_filled())
+            .count()
+    };
+    assert!(filled(&state) < 16 && Indexes::is_due(&state));
+    settle(&mut state);
+    assert_eq!(filled(&state), 16);
+}
+
 #[test]
 fn replaced_documents_do_not_count_as_memory_and_are_bounded() {
     let mut state = indexed();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ChangedKeys, DB, Expiries, Indexes, Maintained, definitions};
+use super::{ChangedKeys, DB, Expiries, Indexes, Maintained, Scope, definitions};
 use crate::tier::{self, Fetch, Fetches};
 use crate::{Discarded, ShardState};
 
@@ -14,8 +14,6 @@ const SCANNED_KEYS: usize = 256;
 const SCAN_STEPS: u64 = 5;
 /// The cold values that are fetched at a time.
 pub(super) const FETCH_BYTES: usize = 4 << 20;
-/// No index is filled while the node has less memory left than this.
-const FREE_BYTES_MIN: usize = 16 << 20;
 
 /// What a slice has left to its caller.
 #[derive(Default)]
@@ -37,17 +35,13 @@ impl Indexes {
     #[inline]
     pub fn is_due(state: &ShardState) -> bool {
         let indexes = &state.indexes;
-        indexes.is_outdated(state) || indexes.is_on() && !indexes.is_current(state)
+        indexes.is_outdated(state)
+            || indexes.is_on() && (indexes.has_deferred || !indexes.is_current(state))
     }
 
     #[inline]
     fn is_outdated(&self, state: &ShardState) -> bool {
         self.version != state.settings.data_version() || !self.loaded_graphs.is_empty()
-    }
-
-    /// Whether the node has too little memory to fill an index.
-    pub fn lacks_memory(state: &ShardState) -> bool {
-        state.free_memory() < FREE_BYTES_MIN
     }
 
     /// Forgets the changes from before the last call, which no search is still validating.
@@ -127,12 +121,16 @@ impl Indexes {
                 it.cursor = Some(next).filter(|next| *next != 0);
                 spent += SCANNED_KEYS as u64 * SCAN_STEPS;
             }
+            if it.cursor.is_none() && it.scanned.is_empty() {
+                let next = std::iter::from_fn(|| it.deferred.pop_first());
+                it.scanned.extend(next.take(SCANNED_KEYS));
+            }
             let mut keys = std::mem::take(&mut it.scanned);
             keys.retain(|key| {
                 if spent >= steps {
                     return true;
                 }
-                let indexed = self.index(state, key, Some(name));
+                let indexed = self.index(state, key, Scope::Only(name));
                 let missed = indexed.map(|steps| spent += steps).err();
                 missed
                     .inspect(|it| fetches.extend_within(it, FETCH_BYTES))
@@ -165,7 +163,7 @@ pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
         Some(name.clone())
     };
     // The ticks try again.
-    if !Indexes::lacks_memory(state) && !tier::is_overloaded(state) {
+    if !indexes.lacks_memory(state) && !tier::is_overloaded(state) {
         while steps > 0
             && fetches.size_bytes() == 0
             && let Some(name) = unfilled(&indexes.all)
@@ -187,7 +185,7 @@ pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
     });
     let new = fetches.iter().filter(|it| indexes.fetches.insert(it));
     result.fetches = new.cloned().collect();
-    indexes.fetches = fetches;
+    (indexes.fetches, indexes.has_deferred) = (fetches, false);
     indexes.measure();
     state.indexes = indexes;
     result

@@ -71,7 +71,7 @@ impl Turn {
                 }
                 indexing.status = match upkeep.is_building {
                     false => meta::Indexing::Done,
-                    true if Indexes::lacks_memory(state) => meta::Indexing::Paused,
+                    true if state.indexes.lacks_memory(state) => meta::Indexing::Paused,
                     true => meta::Indexing::Building,
                 };
                 let paused = now.monotonic - indexing.linked_at;
