@@ -11,6 +11,11 @@ pub enum Error {
     /// Its [`Work`] is used up.
     #[error("Timeout limit was reached: the query needs too much work; make it more selective")]
     OutOfWork,
+    /// It would hold more than [`Work::check_memory`] allows.
+    #[error(
+        "OOM the query needs more than 64 MiB for one document; use fewer or more selective words"
+    )]
+    OutOfMemory,
 }
 
 /// The steps that a call may still take. One is about 10 ns: a word of a bitmap, a token, or 32 elements of a vector.
@@ -28,6 +33,15 @@ impl Work {
     /// The steps that are left.
     pub fn left(&self) -> u64 {
         self.left
+    }
+
+    /// Admits the memory that the call holds for one document.
+    ///
+    /// # Errors
+    /// [`Error::OutOfMemory`].
+    #[inline]
+    pub fn check_memory(&self, bytes: usize) -> Result<(), Error> {
+        (bytes <= 64 << 20).then_some(()).ok_or(Error::OutOfMemory)
     }
 
     /// Counts steps.

@@ -33,6 +33,7 @@ fn collect(
                 terms.visit(field, work, |_, run| runs.push(run))?;
                 for run in runs {
                     work.spend(4 + 2 * run.len() as u64)?;
+                    work.check_memory((found.len() + run.len()) * size_of::<Place>())?;
                     found.extend(run.iter().map(|at| Place::from(field.place(*at))));
                 }
             }
@@ -56,9 +57,14 @@ fn lists(
     document: &Document,
     work: &mut Work,
 ) -> Result<Vec<Vec<Place>>, Error> {
-    (plans.iter().map(|plan| places(plan, document, work)))
-        .filter(|list| !list.as_ref().is_ok_and(Vec::is_empty))
-        .collect()
+    let (mut lists, mut bytes) = (Vec::new(), 0);
+    for plan in plans {
+        let list = places(plan, document, work)?;
+        bytes += list.capacity() * size_of::<Place>();
+        work.check_memory(bytes)?;
+        lists.extend(Some(list).filter(|it| !it.is_empty()));
+    }
+    Ok(lists)
 }
 
 /// Whether clauses that all match have their words close enough.

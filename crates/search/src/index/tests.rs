@@ -513,6 +513,27 @@ fn selective_queries_cost_the_same_on_ten_times_the_documents() {
 }
 
 #[test]
+fn the_places_of_a_phrase_are_bounded() {
+    let mut index = index(FLAT);
+    let text = Values::Texts(vec!["xx ".repeat(10_000).into()]);
+    index.put(&key(0), Some(document_of([(BODY, text)])));
+    let total = |words| {
+        let phrase = format!("@body:\"{}\"", "xx ".repeat(words));
+        let query =
+            crate::query::QueryOptions::new(2).parse(phrase.as_bytes(), &index.store.schema);
+        let (query, work) = (query.unwrap(), &mut Work::within(u64::MAX));
+        let found = index.search(
+            first(1, Order::Any, &query),
+            &Statistics::default(),
+            &mut |_, _| None,
+            work,
+        );
+        found.map(|it| it.total)
+    };
+    assert_eq!([500, 3000].map(total), [Ok(1), Err(Error::OutOfMemory)]);
+}
+
+#[test]
 fn knn_walks_the_graph_unless_a_scan_is_cheaper_and_keeps_unchanged_vectors() {
     let mut index = index(HNSW);
     for number in 0..600 {
