@@ -311,7 +311,8 @@ def test_a_sort_that_outgrows_the_memory_is_refused_and_replayed_so(make_cluster
     for node in cluster.nodes:
         guard(node)
     sort = store_feed(client)
-    assert accepted(client, [sort, sort[:-2], ("EVAL", "return redis.call(unpack(ARGV))", 0, *sort)]) == 0
+    for call in [sort, sort[:-2], ("EVAL", "return redis.call(unpack(ARGV))", 0, *sort)]:
+        assert accepted(client, [call]) == 0
     assert client.execute_command(*sort, "LIMIT", 0, 1000) == 1000
     for node in cluster.nodes:
         assert peak(node) < PROCESS_LIMIT / 2
@@ -386,7 +387,6 @@ def test_reads_cannot_exhaust_the_memory(make_node):
     client.set("big", "x" * MIB)
     repeated = ("MGET", *["big"] * 900)
     with node.connect() as connection:
-        # In one packet: a read that arrives alone meets `redis.output_buffer_limit` instead.
         connection.send(encode("INCR", "n") + encode(*repeated) + encode("INCR", "n"))
         assert [str(connection.reply())[:3] for _ in range(3)] == ["1", "OOM", "TRY"]
     assert accepted(client, [("EVAL_RO", "return #redis.call(unpack(ARGV))", 0, *repeated)]) == 0

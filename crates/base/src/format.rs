@@ -227,6 +227,8 @@ features! {
         ScriptPops,
         /// A request can leave the confirmation of its leader to a later one, or bring its sender's term along.
         SharedConfirmations,
+        /// A write that exceeds a limit of one request stops its transaction, and the later writes of its entry.
+        StoppedPipelines,
     }
 }
 

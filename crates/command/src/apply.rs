@@ -5,7 +5,7 @@ use keyspace::tier::Backup;
 use keyspace::{Budget, Keyspace, Lookups, ShardState};
 
 use crate::estimate::{cold, growth, transient};
-use crate::reply::{NO_DISK, NO_MEMORY, OOM, Reply, damaged};
+use crate::reply::{AT_GUARD, NO_DISK, NO_MEMORY, OOM, Reply, damaged};
 use crate::spec::{Applied, Command, Flags, Handler, WriteContext, runs_script};
 
 /// Runs a decoded command on a replica. A read, which a transaction may have in the log, sees the
@@ -166,6 +166,8 @@ pub fn refusal(keyspace: &Keyspace) -> Reply<'static> {
         NO_DISK
     } else if is_at_maxmemory || *budget == Budget::UNLIMITED {
         OOM
+    } else if is_at_limit || is_pinned_full {
+        AT_GUARD
     } else {
         NO_MEMORY
     }

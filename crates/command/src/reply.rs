@@ -303,7 +303,12 @@ pub const NO_DISK: Reply<'static> = Reply::refusal(
     "OOM command not allowed when a node has reached 'tiering.disk_limit' or its disk is full. Delete keys or add disk space.",
 );
 
-/// The refusal of a command for which a replica has too little memory, whatever `maxmemory` says.
+/// The refusal of a command that may add data, at the limit that applies without `maxmemory`.
+pub const AT_GUARD: Reply<'static> = Reply::refusal(
+    "OOM command not allowed when the data has filled the memory of a node. Delete keys or add memory; see memory_guard in INFO.",
+);
+
+/// The refusal of a command that needs more memory than one request may take, whatever `maxmemory` says.
 pub const NO_MEMORY: Reply<'static> = Reply::refusal(
     "OOM command not allowed when it could exhaust the memory of a node. Ask for less at once, delete keys or add memory; see memory_guard in INFO.",
 );

@@ -32,12 +32,14 @@
 //! | `locks` | the check for locked keys |
 //! | `messages` | Pub/Sub messages in the log |
 //! | `permission` | ACL checks |
+//! | `exceeded` | the errors that stop a pipeline |
 //! | `format1` | the frozen behaviour of format 1 |
 
 pub mod blocking;
 pub mod cold;
 pub mod cold_reads;
 pub mod cross;
+pub mod exceeded;
 pub mod format1;
 mod internal;
 mod local_reads;
@@ -62,9 +64,9 @@ pub mod import {
 
 /// The memory limits of replies.
 pub mod transient {
-    pub use crate::local_reads::{is_lost, is_lost_read, own_read};
+    pub use crate::local_reads::{halts_entry, is_lost, own_read, stops_pipeline};
     pub use command::estimate::transient::*;
-    pub use command::reply::{LEAST_BYTES, NO_MEMORY};
+    pub use command::reply::{AT_GUARD, LEAST_BYTES, NO_MEMORY};
 }
 
 pub use command::apply::apply;

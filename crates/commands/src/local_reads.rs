@@ -4,7 +4,7 @@
 //! earlier than that clock, after a failover or a clock correction. So a read of a key or hash field whose expiry lies between the
 //! two waits for an entry with a later stamp.
 
-use base::{Db, Timestamp};
+use base::{Db, Feature, Format, Timestamp};
 use command::estimate::transient::{SHORT_OF_MEMORY, limit, limit_again};
 use command::reply::NO_MEMORY;
 use command::{Categories, Command, Handler, ReadContext, Reply, Traits};
@@ -13,6 +13,8 @@ use keyspace::{Keyspace, ShardState};
 
 use crate::cold_reads::{known_effort, try_read};
 use crate::cross;
+use crate::exceeded::is_exceeded;
+use crate::internal::import::IMPORT;
 use crate::scripts::ENDED;
 use crate::scripts::guarded::LOGGED_RO;
 use crate::scripts::reply::TOO_LONG;
@@ -133,10 +135,23 @@ fn exceeds_limit(reply: &Reply<'_>, text: &str) -> bool {
         || text.starts_with(ENDED) && text.contains("script-max-memory")
 }
 
-/// Whether a read or a read-only script [is lost](is_lost). The writes behind it must not run: they may remove what it was to return.
+/// Whether the writes behind a call must not run: it [has exceeded a limit](crate::exceeded), or is a read that [is lost](is_lost).
 #[inline]
-pub fn is_lost_read(command: &Command, reply: &Reply<'_>) -> bool {
-    is_lost(reply) && (!command.handler.is_write() || command.id == LOGGED_RO.id)
+pub fn stops_pipeline(command: &Command, reply: &Reply<'_>) -> bool {
+    reply.is_error()
+        && (is_exceeded(reply)
+            || is_lost(reply) && (!command.handler.is_write() || command.id == LOGGED_RO.id))
+}
+
+/// Whether a logged call halts the later writes of clients in its entry, which may be of its pipeline.
+#[inline]
+pub fn halts_entry(format: Format, command: &Command, args: &[&[u8]], reply: &Reply<'_>) -> bool {
+    reply.is_error()
+        && (command.id == LOGGED_RO.id && is_lost(reply)
+            || format.has(Feature::StoppedPipelines)
+                && stops_pipeline(command, reply)
+                && (command.id == LOGGED_RO.id
+                    || command.id != IMPORT.id && cross::is_batched(command, args)))
 }
 
 #[cfg(test)]

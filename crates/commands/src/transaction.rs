@@ -11,7 +11,8 @@
 //! | commands | as [`crate::log`] writes it |
 //!
 //! A command that fails undoes none of the others, as in Redis. From format 3 on, a command that has run keeps its reply: where the
-//! replies grow too large, later commands fail instead.
+//! replies grow too large, later commands fail instead. From format 5 on, so they do behind a write that [exceeds a limit](exceeded).
+//! A transaction with a script is rolled back then.
 
 use base::{Db, Feature, Format, field, varint};
 use command::apply::{self, apply_if_full};
@@ -28,6 +29,7 @@ use command::{
 use keyspace::{Discarded, Keyspace, Lookups, ShardState, Version};
 
 use crate::cold::{self, Run, Sequence};
+use crate::exceeded::{self, is_exceeded};
 use crate::locks::Halt;
 use crate::scripts;
 use crate::table;
@@ -65,9 +67,9 @@ const DECODE: Decode = |bytes, args| table::decode_listed(bytes, args).ok();
 /// The replies to a transaction's writes may exceed the data that it has removed or replaced by this much.
 const REPLY_BYTES: usize = 192 << 20;
 
-/// The reply to a command that was not run, because earlier ones have used up the memory for replies.
+/// The reply to a command that was not run, because earlier ones have exceeded a limit.
 pub const NOT_RUN: Reply<'static> = Reply::refusal(
-    "ERR not executed: the replies to the commands before it are too large; ask for less at once",
+    "ERR not executed: the commands before it or their replies are too large; ask for less at once",
 );
 
 /// The memory for the replies to those reads of a request that cannot be sent again: the ones at the end of a transaction, or before a
@@ -373,15 +375,22 @@ pub fn run_all(
         }
     }
     if state.is_full() && adds_something(state, commands) {
-        return (FULL.into(), 0);
+        let refusal = match apply::refusal(state) {
+            refusal if is_exceeded(&refusal) => exceeded::aborted(&refusal),
+            _ => FULL,
+        };
+        return (refusal.into(), 0);
     }
     let mut all = Collected::new(state.format());
     let write_limit = REPLY_BYTES + commands.len() + state.data_bytes();
     let (mut written, mut memory_bytes, mut behind_writes) = (0, 0, None);
-    let (mut has_written, mut has_lost_read) = (false, false);
+    let (mut has_written, mut has_exceeded) = (false, false);
     // One string can always be read, and does not count against the others.
     let mut long_string_bytes = 0;
     let has_budgets = state.format().has(Feature::ResultBudgets);
+    let stops = state.format().has(Feature::StoppedPipelines);
+    // Whoever has pinned the undo log rolls the transaction back.
+    let can_abort = stops && state.is_undo_pinned();
     // A call takes about so much of them.
     all.replies.reserve((commands.len() / 16).min(64));
     let mut seed = context.seed;
@@ -420,13 +429,13 @@ pub fn run_all(
             (false, None) => continue,
             (false, budget) => budget,
         };
-        let is_stopped = has_lost_read
+        let is_stopped = has_exceeded
             || written > REPLY_BYTES && written + state.data_bytes() > write_limit
             || transient::is_exhausted(state, memory_bytes);
         let is_spent = budget.as_mut().is_some_and(|it| it.is_spent(state));
         if (is_stopped || is_spent) && has_budgets {
-            if !has_written && command.handler.is_write() {
-                return (TOO_LARGE.into(), 0);
+            if (!has_written || can_abort) && command.handler.is_write() {
+                return all.abort(TOO_LARGE);
             }
             all.push(NOT_RUN.into());
             continue;
@@ -457,7 +466,7 @@ pub fn run_all(
                 ran = Some((damaged(&damage, cold::first_key(command, &args)), 0));
             }
             apply::relieve(state);
-            has_lost_read = ran.is_none();
+            has_exceeded = ran.is_none();
             let (reply, bytes) = ran.unwrap_or((NO_MEMORY, 0));
             match bytes > limit {
                 true => long_string_bytes = bytes,
@@ -476,7 +485,17 @@ pub fn run_all(
         }
         match budget {
             Some(budget) => budget.spend(&applied.reply),
+            None if can_abort && Halt::of(&applied.reply).is_some() => {
+                return all.abort(applied.reply);
+            }
+            None if stops
+                && is_exceeded(&applied.reply)
+                && (can_abort || !has_written && !runs_script(&command.spec)) =>
+            {
+                return all.abort(exceeded::aborted(&applied.reply));
+            }
             None => {
+                has_exceeded = stops && is_exceeded(&applied.reply);
                 has_written = true;
                 written += applied.reply.logged_bytes();
                 memory_bytes += applied.reply.memory_bytes();
@@ -488,7 +507,7 @@ pub fn run_all(
 }
 
 /// As [`run_all`], in an entry with a [slice](crate::scripts::watch::with_slice). If a script needs more than that, or a rollback of its own, the
-/// whole transaction is rolled back and halts.
+/// whole transaction is rolled back and halts. With or without a slice, it is rolled back if it has a script and is aborted.
 pub fn run_sliced(
     state: &mut ShardState,
     args: &[&[u8]],
@@ -503,7 +522,10 @@ pub fn run_sliced(
         // The undo log leaves out the script cache and the libraries.
         is_undoable &= command.spec.subcommands.is_empty() || command.spec.group != "scripting";
     }
-    if slice_steps == 0 || !has_script {
+    // A trial has pinned the undo log itself.
+    let aborts =
+        is_undoable && state.format().has(Feature::StoppedPipelines) && !state.is_undo_pinned();
+    if !has_script || slice_steps == 0 && !aborts {
         return run_all(state, args, context, reads);
     }
     if !is_undoable {
@@ -514,8 +536,11 @@ pub fn run_sliced(
     state.pin_undo();
     let run = || run_all(state, args, context, reads);
     let (mut applied, mut written) = scripts::watch::with_slice(slice_steps, run);
-    let closed = if state.wants_rollback() {
-        (applied.reply, written) = (Halt::Slow.reply(), 0);
+    let is_aborted = aborts && is_exceeded(&applied.reply);
+    let closed = if is_aborted || state.wants_rollback() {
+        if !is_aborted {
+            (applied.reply, written) = (Halt::Slow.reply(), 0);
+        }
         let closed = state.roll_back_pinned();
         if let Some(removals) = removals {
             state.restore_removals(removals);
@@ -549,6 +574,12 @@ impl Collected {
             },
             discarded: None,
         }
+    }
+
+    /// The result of a transaction that has changed nothing, or is to be rolled back.
+    fn abort(self, reply: Reply<'static>) -> (Applied, usize) {
+        let discarded = self.discarded;
+        (Applied { reply, discarded }, 0)
     }
 
     pub(crate) fn len(&self) -> usize {

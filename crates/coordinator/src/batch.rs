@@ -255,20 +255,19 @@ impl Batch {
         refusals.min_by_key(|refusal| *refusal == Refusal::DiskFull)
     }
 
-    /// Whether a read got `OOM`. If so, the commands that wait in a pause are refused.
+    /// Whether a call [stops the pipeline](transient::stops_pipeline). If so, the commands that wait in a pause are refused.
     #[inline(always)]
-    pub(crate) fn stop_at_lost_read(&mut self) -> bool {
+    pub(crate) fn stop_at_limit(&mut self) -> bool {
         let replies = self.part.as_ref().and_then(|it| it.outcome.as_ref().ok());
-        replies.is_none_or(|it| it.iter().any(Reply::is_error)) && self.find_lost_read()
+        replies.is_none_or(|it| it.iter().any(Reply::is_error)) && self.find_stop()
     }
 
-    fn find_lost_read(&mut self) -> bool {
-        let has_lost = |part: &Part| {
+    fn find_stop(&mut self) -> bool {
+        let has_stop = |part: &Part| {
             let replies = part.outcome.as_deref().unwrap_or_default();
-            replies.iter().any(transient::is_lost)
-                && part.has_lost_read(replies, self.needs_all_slots)
+            replies.iter().any(Reply::is_error) && part.has_stop(replies, self.needs_all_slots)
         };
-        self.parts().iter().any(has_lost) || self.pipeline.stop_at_lost_read()
+        self.parts().iter().any(has_stop) || self.pipeline.stop_at_limit()
     }
 
     /// The replies of the shards so far, unless it is a [`Scatter`] of several commands.
@@ -735,11 +734,11 @@ impl Part {
 
     /// `has_belief`: its first command checks the slot map, and has no reply among these.
     #[cold]
-    fn has_lost_read(&self, replies: &[Reply<'_>], has_belief: bool) -> bool {
+    fn has_stop(&self, replies: &[Reply<'_>], has_belief: bool) -> bool {
         let mut commands = Vec::new();
         (self.commands).for_each(|command, _, _| commands.push(command));
         let mut all = commands.into_iter().skip(has_belief.into()).zip(replies);
-        all.any(|(command, reply)| transient::is_lost_read(command, reply))
+        all.any(|(command, reply)| transient::stops_pipeline(command, reply))
     }
 
     /// Puts ids in the place of each `$` of an XREAD that waits: it wants what comes after now, whoever leads later.

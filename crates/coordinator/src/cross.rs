@@ -176,6 +176,7 @@ impl Shared {
             waits: 0,
             needs_leader: false,
             is_stretch: false,
+            is_exec: false,
             timed_out: None,
         }
     }
@@ -195,6 +196,8 @@ pub(crate) struct Context<'c, H> {
     needs_leader: bool,
     /// The transaction in progress stands for a stretch of a pipeline.
     is_stretch: bool,
+    /// It is an EXEC.
+    is_exec: bool,
     /// Present and set once the batch has waited for a leader in vain. It replaces the client's, so that no request waits again.
     timed_out: Option<HangUp>,
 }

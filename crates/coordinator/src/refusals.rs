@@ -12,6 +12,7 @@
 
 use std::borrow::Cow;
 
+pub use commands::exceeded::aborted as exec_aborted;
 use commands::{Reply, Spec};
 use shard::Refusal;
 
@@ -41,17 +42,6 @@ pub fn needs_upgrade(spec: &Spec, format: base::Format) -> Reply<'static> {
     Reply::error(format_args!(
         "ERR '{}' is not available while the cluster uses format {format}; upgrade all nodes first",
         spec.name
-    ))
-}
-
-/// The reply to an EXEC that was itself refused.
-pub fn exec_aborted(refusal: &Reply<'_>) -> Reply<'static> {
-    let why = match refusal {
-        Reply::Error(text) => text.strip_prefix("ERR ").unwrap_or(text),
-        _ => "",
-    };
-    Reply::error(format_args!(
-        "EXECABORT Transaction discarded because of: {why}"
     ))
 }
 
@@ -113,9 +103,9 @@ pub(crate) const fn is_certain(refusal: Refusal) -> bool {
     }
 }
 
-/// The reply to the writes behind a [lost read](commands::transient::is_lost_read). One of them may remove what it was to return.
-pub const BEHIND_LOST_READ: Reply<'static> = text(
-    "TRYAGAIN an earlier read of the pipeline got OOM or was too large, so this command was not run; ask for less at once",
+/// The reply to the writes behind a call that [stops its pipeline](commands::transient::stops_pipeline). One of them may remove what it was to return.
+pub const BEHIND_TOO_LARGE: Reply<'static> = text(
+    "TRYAGAIN an earlier command of the pipeline got OOM or was too large, so this command was not run; ask for less at once",
 );
 
 /// The reply while a script has run for longer than `busy-reply-threshold`.

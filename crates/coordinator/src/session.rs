@@ -164,8 +164,8 @@ impl Session {
         };
         if let Some(refusal) = batch.refusal() {
             self.fence.raise_for(refusal, batch.len());
-        } else if batch.stop_at_lost_read() {
-            self.fence.raise_for_lost_read(batch.len());
+        } else if batch.stop_at_limit() {
+            self.fence.raise_for_limit(batch.len());
         }
         if !batch.shared.written.is_empty() {
             self.written.extend(batch.shared.written.drain(..));

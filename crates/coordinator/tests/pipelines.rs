@@ -108,7 +108,7 @@ impl Cluster {
         let keyspace = &mut self.shards.borrow_mut()[shard.0 as usize];
         let index = keyspace.position.map_or(0, |it| it.index) + u64::from(commands.has_writes());
         keyspace.position = Some(LogPosition { term: 1, index });
-        let (mut guard, mut replies) = (Guard::default(), Vec::new());
+        let (mut guard, mut replies, mut is_halted) = (Guard::default(), Vec::new(), false);
         commands.for_each(|command, db, args| {
             let (is_write, stamp) = (command.handler.is_write(), keyspace.stamp());
             let seed = if is_write {
@@ -119,6 +119,9 @@ impl Cluster {
             let meter = Meter::default();
             let context = WriteContext::new(db, stamp, seed, &meter);
             let halt = match is_write {
+                true if is_halted && cross::is_batched(command, args) => {
+                    Some(cross::Halt::Again.reply())
+                }
                 true => guard.check(keyspace, command, args),
                 false => cross::blocked(keyspace, command, args),
             };
@@ -126,6 +129,7 @@ impl Cluster {
             let reply = halt.unwrap_or_else(|| apply(keyspace, command, args, context).reply);
             if is_write {
                 guard.note(command, args, &reply);
+                is_halted |= commands::transient::halts_entry(self.format, command, args, &reply);
             }
             replies.push(reply);
         });

@@ -320,6 +320,11 @@ impl Keyspace {
         self.undo.pin = Some(Pin::default());
     }
 
+    /// Whether [`Keyspace::pin_undo`] has opened the log.
+    pub fn is_undo_pinned(&self) -> bool {
+        self.undo.pin.is_some()
+    }
+
     /// Whether the log is pinned and a script has called [`Keyspace::roll_back`], which did nothing.
     pub fn wants_rollback(&self) -> bool {
         self.undo.pin.as_ref().is_some_and(|pin| pin.wants_rollback)

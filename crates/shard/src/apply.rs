@@ -195,8 +195,8 @@ pub(crate) struct Batch {
     guard: Guard,
     /// See [`WRITTEN_REPLY_BYTES`].
     written_reply_bytes: usize,
-    /// The writes of clients halt: the shard's time is wrong, or a script has halted for its trial or is a
-    /// [lost read](transient::is_lost_read), and they may be of its pipeline.
+    /// The writes of clients halt: the shard's time is wrong, or a script has halted for its trial or a call
+    /// [has exceeded a limit](transient::halts_entry), and they may be of its pipeline.
     is_halted: bool,
     /// The memory of the replies to the reads of earlier requests. They all exist at once.
     read_reply_bytes: usize,
@@ -542,7 +542,7 @@ impl Batch {
                 _ => apply(keyspace, command, args, context),
             };
             let applied = match cost::is_script(command) {
-                true => self.run_script(command, allowance, run)?,
+                true => self.run_script(allowance, run)?,
                 false => run(),
             };
             let reply_bytes = applied.reply.memory_bytes();
@@ -555,6 +555,7 @@ impl Batch {
         {
             self.written_reply_bytes += reply_bytes;
         }
+        self.is_halted |= transient::halts_entry(self.header.format, command, args, &reply);
         self.guard.note(command, args, &reply);
         follow_indexes(allowance, &mut self.index_steps, keyspace);
         self.position += 1;
@@ -577,7 +578,6 @@ impl Batch {
 
     fn run_script(
         &mut self,
-        command: &Command,
         allowance: &mut usize,
         run: impl FnOnce() -> Applied,
     ) -> Option<Applied> {
@@ -591,7 +591,6 @@ impl Batch {
                 .ok()?,
         };
         self.note_halt(&applied);
-        self.is_halted |= transient::is_lost_read(command, &applied.reply);
         Some(applied)
     }
 

@@ -250,16 +250,16 @@ impl Pipeline {
         self.is_paused = false;
     }
 
-    /// See [`Batch::stop_at_lost_read`](crate::Batch::stop_at_lost_read).
+    /// See [`Batch::stop_at_limit`](crate::Batch::stop_at_limit).
     #[inline]
-    pub(crate) fn stop_at_lost_read(&mut self) -> bool {
-        let is_lost = self.replies.iter().any(transient::is_lost)
+    pub(crate) fn stop_at_limit(&mut self) -> bool {
+        let stops = self.replies.iter().any(Reply::is_error)
             && (self.replies.iter().zip(Call::all(&self.bytes)))
-                .any(|(reply, call)| is_lost_read((reply, &call)));
-        if is_lost && self.is_paused {
-            self.refuse_rest(refusals::BEHIND_LOST_READ);
+                .any(|(reply, call)| stops_pipeline((reply, &call)));
+        if stops && self.is_paused {
+            self.refuse_rest(refusals::BEHIND_TOO_LARGE);
         }
-        is_lost
+        stops
     }
 
     /// Refuses the commands that have no reply, in place of running them.
@@ -353,7 +353,7 @@ impl Pipeline {
             let from = std::mem::replace(&mut counted, run.replies.len());
             let new = &run.replies[from..];
             reply_bytes += new.iter().map(Reply::size_bytes).sum::<usize>();
-            if reply_bytes > PAUSE_BYTES || new.iter().zip(&calls[from..]).any(is_lost_read) {
+            if reply_bytes > PAUSE_BYTES || new.iter().zip(&calls[from..]).any(stops_pipeline) {
                 return self.is_paused = true;
             }
             if epoch.replace(context.slots.epoch()) != epoch {
@@ -727,8 +727,8 @@ fn written(calls: &[Call<'_>]) -> usize {
     calls.iter().rposition(writes).map_or(0, |last| last + 1)
 }
 
-fn is_lost_read((reply, call): (&Reply<'_>, &Call<'_>)) -> bool {
-    transient::is_lost_read(call.command, reply)
+fn stops_pipeline((reply, call): (&Reply<'_>, &Call<'_>)) -> bool {
+    transient::stops_pipeline(call.command, reply)
 }
 
 /// Whether it is a read-only script in the form of a write.

@@ -14,6 +14,7 @@ use commands::cross::step::{BYTES_MAX, Mode, Progress, STEP, Step, Stop};
 use commands::cross::{self, Halt, SOURCE, STRETCH, Work};
 use commands::libraries::ADVANCE;
 use commands::split::Gather;
+use commands::transient::stops_pipeline;
 use commands::{Command, Flags, Reply, Role, Traits, by_name, transaction};
 use shard::{Confirmation, Refusal};
 
@@ -246,7 +247,7 @@ impl Plan {
             if replies.is_empty() {
                 replies = self.speculate(context, rest).await?;
             }
-            if let Some(error) = lost_read(rest, &replies, context.is_stretch) {
+            if let Some(error) = stopping_error(context, rest, &replies) {
                 return Err(Failure::Error(error.clone()));
             }
             known_bytes += replies.iter().map(Reply::size_bytes).sum::<usize>();
@@ -435,21 +436,29 @@ fn failure_of_step(reply: Reply<'static>) -> Failure {
     Halt::of(&reply).map_or(Failure::Error(reply), Failure::Halted)
 }
 
-/// The error of a lost read that a write follows, among the first calls, which have these replies.
-fn lost_read<'r>(
+/// The error that ends the attempt, among the first calls, which have these replies: one that [stops](stops_pipeline) a later write, or
+/// that of a transaction's write.
+fn stopping_error<'r, H>(
+    context: &Context<'_, H>,
     calls: &[Call<'_>],
     replies: &'r [Reply<'static>],
-    is_stretch: bool,
 ) -> Option<&'r Reply<'static>> {
-    let is_lost = |(call, reply): (&Call<'_>, _)| {
-        // As on one shard, a MULTI goes on after a script, or a read such as KEYS or XINFO.
-        let spec = &call.command.spec;
-        commands::transient::is_lost_read(call.command, reply)
-            && (is_stretch || !spec.keys.is_empty() && !cross::runs_script(spec))
+    let aborts = |call: &Call<'_>| {
+        context.is_exec
+            && call.command.handler.is_write()
+            && has(context, Feature::StoppedPipelines)
     };
-    let at = calls.iter().zip(replies).position(is_lost)?;
+    let stops = |(call, reply): (&Call<'_>, _)| {
+        // As on one shard, a MULTI goes on after a read-only script, or a read such as KEYS or XINFO.
+        let spec = &call.command.spec;
+        stops_pipeline(call.command, reply)
+            && (context.is_stretch
+                || aborts(call)
+                || !spec.keys.is_empty() && !cross::runs_script(spec))
+    };
+    let at = calls.iter().zip(replies).position(stops)?;
     let mut later = calls[at + 1..].iter();
-    (later.any(|call| call.command.handler.is_write())).then(|| &replies[at])
+    (aborts(&calls[at]) || later.any(|call| call.command.handler.is_write())).then(|| &replies[at])
 }
 
 fn calls_function(call: &Call<'_>) -> bool {

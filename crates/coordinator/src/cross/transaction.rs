@@ -75,7 +75,9 @@ pub(super) async fn run<H: Host>(
             *pause = PAUSE_MAX.min(2 * *pause);
         }
         let is_optimistic = only_reads && !transaction.has_claims();
+        context.is_exec = is_exec;
         let outcome = transaction.attempt(context, || Body::of(&queued)).await;
+        context.is_exec = false;
         // Slow reads hold up the entries of their shards, also those of the transactions that they lose against.
         let took = host.monotonic().saturating_sub(start);
         if is_optimistic && took >= SLOW && matches!(outcome, Err(Failure::Conflict)) {

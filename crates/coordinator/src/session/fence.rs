@@ -67,9 +67,9 @@ impl Fence {
         self.set(reply, refusal == Refusal::DiskFull, commands > 1);
     }
 
-    /// A read in a batch of `commands` got `OOM`.
-    pub(crate) fn raise_for_lost_read(&mut self, commands: usize) {
-        self.set(refusals::BEHIND_LOST_READ, false, commands > 1);
+    /// A call in a batch of `commands` has exceeded a limit.
+    pub(crate) fn raise_for_limit(&mut self, commands: usize) {
+        self.set(refusals::BEHIND_TOO_LARGE, false, commands > 1);
     }
 
     fn set(&mut self, reply: Reply<'static>, is_disk_full: bool, is_pipeline: bool) {

@@ -269,8 +269,8 @@ impl Taking<'_> {
         }
         match taken {
             Taken::Reply(reply) => {
-                if commands::transient::is_lost_read(command, &reply) {
-                    session.state.fence.raise(refusals::BEHIND_LOST_READ);
+                if commands::transient::stops_pipeline(command, &reply) {
+                    session.state.fence.raise(refusals::BEHIND_TOO_LARGE);
                 }
                 session.reply_unless(&reply, self.output, |bytes| !base::spare::covers(bytes));
                 reply.discard();

@@ -149,11 +149,21 @@ fn reads_before_a_write_stay_within_the_free_memory() {
 
 #[test]
 fn the_large_reads_of_one_request_cost_the_next_one_nothing() {
-    for request in [pipeline, multi] {
+    let served = vec![Reply::bulk(b"small"), Reply::ONE];
+    // An aborted transaction halts the rest of its entry, which may be of its pipeline.
+    for (request, format, expected) in [
+        (
+            pipeline as fn(&str) -> Commands,
+            Format::LATEST,
+            served.clone(),
+        ),
+        (multi, Format::V4, served),
+        (multi, Format::LATEST, vec![Halt::Again.reply()]),
+    ] {
         let mut keyspace = Replicas::new(Format::LATEST, "set big BIG;set job small").leader;
         keyspace.set_free_memory(0);
         let (mut bytes, mut header) = (Vec::new(), BatchHeader::new(Timestamp::from_millis(1), 1));
-        header.budget.hard_bytes = keyspace.data_bytes() + MIB;
+        (header.format, header.budget.hard_bytes) = (format, keyspace.data_bytes() + MIB);
         header.encode(&mut bytes);
         let calls = [
             "get big;".repeat(70) + "del other",
@@ -184,7 +194,7 @@ fn the_large_reads_of_one_request_cost_the_next_one_nothing() {
         if let [Reply::Array(inner)] = &mut replies[..] {
             replies = std::mem::take(inner);
         }
-        assert_eq!(replies, [Reply::bulk(b"small"), Reply::ONE]);
+        assert_eq!(replies, expected);
     }
 }
 

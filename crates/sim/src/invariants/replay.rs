@@ -208,7 +208,7 @@ fn apply_batch(
             with_slice(slice, || apply(keyspace, command, &args, context)).reply
         };
         is_halted |= Halt::of(&reply) == Some(Halt::Slow)
-            || commands::transient::is_lost_read(command, &reply);
+            || commands::transient::halts_entry(header.format, command, &args, &reply);
         guard.note(command, &args, &reply);
         let (mut ops, replies) = match reply {
             reply if command.id == DECIDE.id => match Outcome::of(&DECIDE, reply) {

@@ -1,0 +1,66 @@
+//! The errors of calls that need more than one request may take. See ADR 64.
+//!
+//! Such a call has had no effect, and a write behind it may remove what it was to return or to copy. So the later writes of its pipeline
+//! or transaction do not run. The data limit is no such error: as in Redis, the commands behind it go on.
+
+use command::Reply;
+
+const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
+
+/// How these errors begin, without `ERR`. Entries halt by them, so they are part of the format.
+const STARTS: [&str; 10] = [
+    "OOM command not allowed when it could exhaust",
+    "OOM the command needs",
+    "OOM the replies",
+    "OOM the script",
+    "a script can publish at most",
+    "the command moves more than",
+    "the replies of the transaction exceed",
+    "the reply would take more than",
+    "the script was ended: it needs more than",
+    "the script's reply exceeds",
+];
+
+/// Whether it is one of these errors, or a transaction that was aborted for one.
+#[inline]
+pub fn is_exceeded(reply: &Reply<'_>) -> bool {
+    matches!(reply, Reply::Error(text) if is_listed(text))
+}
+
+#[cold]
+fn is_listed(text: &str) -> bool {
+    let reason = (text.strip_prefix(ABORTED).or(text.strip_prefix("ERR "))).unwrap_or(text);
+    STARTS.iter().any(|start| reason.starts_with(start))
+}
+
+/// The reply to a transaction that has had no effect because of that error.
+pub fn aborted(error: &Reply<'_>) -> Reply<'static> {
+    let reason = match error {
+        Reply::Error(text) => text.strip_prefix("ERR ").unwrap_or(text),
+        _ => "",
+    };
+    Reply::error(format_args!("{ABORTED}{reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use command::reply::{AT_GUARD, NO_DISK, NO_MEMORY, OOM, TOO_LONG};
+
+    use super::*;
+
+    #[test]
+    fn the_data_limit_is_no_limit_of_a_request() {
+        for (errors, is) in [
+            (&[NO_MEMORY, TOO_LONG][..], true),
+            (&[OOM, AT_GUARD, NO_DISK], false),
+        ] {
+            for error in errors {
+                assert_eq!(
+                    [error, &aborted(error)].map(is_exceeded),
+                    [is; 2],
+                    "{error:?}"
+                );
+            }
+        }
+    }
+}
