@@ -3,7 +3,7 @@
 import pytest
 import redis
 
-from support.resp import Closed, command
+from support.resp import ReplyError, command
 from support.waiting import wait_until
 
 NAME = "client-output-buffer-limit"
@@ -28,7 +28,7 @@ def test_hard_limits_change_for_open_connections_on_all_nodes(make_cluster):
         assert subscriber.closed() == b""
         reader.send(command("GETRANGE", "large", 0, 9_999) * 500)
         assert [len(reader.reply()) for _ in range(500)] == [10_000] * 500
-        with pytest.raises(Closed):
+        with pytest.raises(ReplyError, match="^OOM the reply exceeds"):
             reader.call("GET", "large")
     for value, error in [
         ("normal 1", "Wrong number"),
@@ -47,7 +47,7 @@ def test_forwarded_reads_meet_the_limit_one_by_one(make_cluster, size):
     with other.connect() as reader:
         reader.send(command("GETRANGE", "large", 1, size) * 500 + command("GET", "large"))
         assert [len(reader.reply()) for _ in range(500)] == [size] * 500
-        assert reader.closed() == b""
+        assert str(reader.reply()).startswith("OOM the reply exceeds")
 
 
 def test_soft_limits_disconnect_clients_that_do_not_read(node):

@@ -28,9 +28,8 @@ use std::time::Duration;
 
 use base::Clock;
 use commands::Reply;
-use commands::transient::SHORT_OF_MEMORY;
 use coordinator::message::Message;
-use coordinator::{Batch, EarlyReads, Hold, Round, Taken};
+use coordinator::{Batch, EarlyReads, Hold, Round, Taken, refusals};
 use keyspace::Lookups;
 use platform::Stopwatch;
 use resp::Parser;
@@ -51,8 +50,7 @@ use counting::CallStats;
 use handlers::SyncOptions;
 use origin::Origin;
 use render::{render, render_freeing};
-pub(crate) use replies::OVER_LIMIT;
-use replies::{Replies, Silence};
+use replies::{Replies, Silence, Unwritten};
 use scripts::TrackedScripts;
 use taking::{Outcome, Taking};
 
@@ -368,7 +366,7 @@ impl Session {
     fn drop_replies(&mut self, (bytes, silence): (usize, Silence), output: &mut Vec<u8>) {
         output.truncate(bytes);
         self.replies.silence = silence;
-        // One of the replies may have exceeded the output limit.
+        // A later command may have asked for it, and comes again.
         self.replies.closing = None;
         // The parser may have seen a part of the next command.
         self.parser = Parser::new();
@@ -402,10 +400,8 @@ impl Session {
         self.replies.are_kept |= batch.may_write();
         let bytes = batch.reply_bytes();
         let is_large = bytes >= HELD_BYTES;
-        // Local reads would have waited for the client. These have been read, so only one that exceeds the limit alone is dropped.
-        let limit = (!self.replies.are_kept).then(|| self.shared.output_limit_bytes());
         // A buffer that doubles as it fills would need three times their size.
-        if is_large && limit.is_none_or(|limit| bytes <= limit) {
+        if is_large && (self.replies.are_kept || bytes <= self.shared.output_limit_bytes()) {
             output.reserve_exact(bytes + FLUSH_BYTES);
         }
         let replies = self.state.complete(batch);
@@ -415,7 +411,7 @@ impl Session {
         };
         let rest = replies.for_each(&server.pool, |reply| {
             let Some(reply) = reply else {
-                return self.replies.close_over_limit();
+                return self.replies.close_for_lost_replies();
             };
             self.calls.note_reply(reply);
             if self.pending.begins_with_flush {
@@ -435,18 +431,16 @@ impl Session {
                 }
                 *reply = exec.into_reply();
             }
-            if let Some(limit) = limit {
-                self.replies.are_kept = bytes <= limit || reply.size_bytes() <= limit;
-            }
             if left_out > 0 {
                 left_out -= 1;
             } else if is_large && !is_closing && !reply.is_error() {
-                if self.replies.admit(output.len() + reply.size_bytes()) {
-                    render_freeing(
+                match self.replies.admit(output.len(), reply.size_bytes(), false) {
+                    Ok(()) => render_freeing(
                         std::mem::replace(reply, Reply::Null),
                         self.replies.protocol,
                         output,
-                    );
+                    ),
+                    Err(why) => self.refuse_reply(why, output),
                 }
             } else if !is_closing {
                 self.reply(reply, output);
@@ -532,8 +526,8 @@ impl Session {
         lacks: impl FnOnce(usize) -> bool,
     ) {
         self.calls.note_if_error(reply);
-        if !self.replies.write(reply, output, lacks) {
-            self.refuse_for_memory(output);
+        if let Err(why) = self.replies.write(reply, output, lacks) {
+            self.refuse_reply(why, output);
         }
     }
 
@@ -546,8 +540,13 @@ impl Session {
     }
 
     #[cold]
-    fn refuse_for_memory(&mut self, output: &mut Vec<u8>) {
-        self.state.fence.raise(SHORT_OF_MEMORY);
-        self.reply(&SHORT_OF_MEMORY, output);
+    fn refuse_reply(&mut self, why: Unwritten, output: &mut Vec<u8>) {
+        self.state.fence.raise(match why {
+            Unwritten::OverLimit => refusals::BEHIND_TOO_LARGE,
+            Unwritten::NoMemory => why.reply(),
+        });
+        let refusal = why.reply();
+        self.calls.note_if_error(&refusal);
+        render(&refusal, self.replies.protocol, output);
     }
 }

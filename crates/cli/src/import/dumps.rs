@@ -25,7 +25,7 @@ pub(super) fn ask(
 ) -> Result<(Vec<Value>, Overflows)> {
     let (mut bytes, mut overflows) = (Vec::new(), Overflows::new());
     commands.iter().for_each(|words| request(&mut bytes, words));
-    // A reply above the output buffer limit closes the connection.
+    // Above its output buffer limit, Redis closes the connection.
     let replies = link.ask_once(db, &bytes, commands.len());
     if let Some(replies) = replies.filter(|replies| !replies.iter().any(lacks_memory)) {
         return Ok((replies, overflows));

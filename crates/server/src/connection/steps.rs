@@ -10,7 +10,7 @@ use runtime::SystemClock;
 
 use super::{CUT_OFF, End, KILLED, Next, Serving};
 use crate::ports::buffers::KEPT_BYTES;
-use crate::session::{Asked, OVER_LIMIT, Session, Step};
+use crate::session::{Asked, Session, Step};
 
 /// A step that is done sooner is not worth a write of its own.
 const SHORT_WAIT: Duration = Duration::from_micros(100);
@@ -41,9 +41,6 @@ impl Serving<'_, '_, '_> {
                     return Ok(Next::Take);
                 }
                 self.consume(consumed);
-                if let Some(why) = session.replies.closing {
-                    return Err(self.close_after(output, why).await);
-                }
             }
             Step::Ask(asked) => {
                 let (request, from) = self.take_taken(consumed);
@@ -60,7 +57,6 @@ impl Serving<'_, '_, '_> {
                 session.answer_publications(&publications, &counts, &request[from..], output);
                 self.server.buffers.give(request);
             }
-            Step::Close(why @ OVER_LIMIT) => return Err(self.close_after(output, why).await),
             Step::Close(why) => session.replies.closing = Some(why),
             step => {
                 self.consume(consumed);

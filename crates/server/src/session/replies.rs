@@ -12,8 +12,24 @@ use super::render::render;
 use crate::clients::Client;
 use crate::clients::memory::Buffer;
 
-/// A reason to close a connection. The earlier replies must still arrive, though the client may be sending.
-pub(crate) const OVER_LIMIT: &str = "its replies exceed redis.output_buffer_limit";
+/// Why the reply to a read was not written. The later writes of its pipeline must not run.
+#[derive(Clone, Copy)]
+pub(super) enum Unwritten {
+    OverLimit,
+    NoMemory,
+}
+
+impl Unwritten {
+    /// The reply that takes its place.
+    pub(super) fn reply(self) -> Reply<'static> {
+        match self {
+            Unwritten::OverLimit => Reply::refusal(
+                "OOM the reply exceeds redis.output_buffer_limit or client-output-buffer-limit; ask for less at once",
+            ),
+            Unwritten::NoMemory => commands::transient::SHORT_OF_MEMORY,
+        }
+    }
+}
 
 /// Which replies the client does without (`CLIENT REPLY`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,54 +134,56 @@ impl Replies {
         self.several.pop().unwrap_or(Reply::Null)
     }
 
-    /// Appends a reply, unless it exceeds the output limit. Returns false instead if it is large and `lacks` finds no memory for it.
+    /// Appends a reply, unless it exceeds the output limit, or it is large and `lacks` finds no memory for it.
     #[inline(always)]
     pub(super) fn write(
         &mut self,
         reply: &Reply<'_>,
         output: &mut Vec<u8>,
         lacks: impl FnOnce(usize) -> bool,
-    ) -> bool {
-        let bytes = output.len() + reply.size_bytes();
-        if bytes > self.small_bytes {
-            if lacks(bytes - output.len()) && bytes <= self.limit_bytes {
-                return false;
-            }
-            if !self.admit(bytes) {
-                return true;
-            }
+    ) -> Result<(), Unwritten> {
+        let bytes = reply.size_bytes();
+        if output.len() + bytes > self.small_bytes {
+            self.admit(output.len(), bytes, lacks(bytes))?;
         }
         render(reply, self.protocol, output);
-        true
+        Ok(())
     }
 
-    /// Whether the output may grow to that size. It counts towards the budget of all clients before it is written, so that others
+    /// Admits a reply of that size to the output. It counts towards the budget of all clients before it is written, so that others
     /// give way in time.
     #[cold]
-    pub(super) fn admit(&mut self, bytes: usize) -> bool {
+    pub(super) fn admit(
+        &mut self,
+        output_bytes: usize,
+        bytes: usize,
+        lacks_memory: bool,
+    ) -> Result<(), Unwritten> {
         if bytes > self.limit_bytes && !self.are_kept {
-            self.close_over_limit();
-            return false;
+            return Err(Unwritten::OverLimit);
+        }
+        if lacks_memory {
+            return Err(Unwritten::NoMemory);
         }
         // Sending the output takes it off the account.
         if self.has_socket && !self.silent {
             // The wait for the reply must not count as a stall.
             self.client.note_activity(SystemClock.now());
-            self.client.account.hold(Buffer::Output, bytes);
+            self.client
+                .account
+                .hold(Buffer::Output, output_bytes + bytes);
         }
-        true
+        Ok(())
     }
 
+    /// A shard of a format before 3 has dropped replies.
     #[cold]
-    pub(super) fn close_over_limit(&mut self) {
-        if self.closing.is_none() {
-            tracing::warn!(
-                client = self.client.id,
-                address = %self.client.address,
-                limit_bytes = self.limit_bytes,
-                "disconnecting a client: its replies exceed redis.output_buffer_limit or client-output-buffer-limit"
-            );
-            self.closing = Some(OVER_LIMIT);
-        }
+    pub(super) fn close_for_lost_replies(&mut self) {
+        tracing::warn!(
+            client = self.client.id,
+            address = %self.client.address,
+            "disconnecting a client: the replies to its pipeline are too large; upgrade all nodes"
+        );
+        self.closing = Some("its replies are too large");
     }
 }
