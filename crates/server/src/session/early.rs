@@ -13,6 +13,7 @@ pub(super) struct EarlyReplies {
     reads: Unconfirmed,
     /// The length of the output before the round, and what the client wanted then.
     before: (usize, Silence),
+    had_fence: bool,
 }
 
 /// Whether all complete commands of the input are data commands that pass the test. A long input would hold up the thread, and does not.
@@ -52,6 +53,7 @@ impl Session {
         server: &CoreServer,
     ) -> Step {
         let before = (output.len(), self.replies.silence);
+        let had_fence = self.state.fence.is_raised();
         let preview: Preview<'_> = &|test| all(input, server, test);
         let early = EarlyReads::new(server.core.read_indexes(), preview);
         let step = self.take_commands_if(
@@ -64,7 +66,11 @@ impl Session {
         );
         if let Step::Confirm = step {
             let reads = early.into_unconfirmed();
-            self.pending.early = Some(Box::new(EarlyReplies { reads, before }));
+            self.pending.early = Some(Box::new(EarlyReplies {
+                reads,
+                before,
+                had_fence,
+            }));
         }
         step
     }
@@ -76,8 +82,11 @@ impl Session {
         output: &mut Vec<u8>,
         server: &CoreServer,
     ) -> bool {
-        let EarlyReplies { reads, before } =
-            *self.pending.early.take().expect("the round has read early");
+        let EarlyReplies {
+            reads,
+            before,
+            had_fence,
+        } = *self.pending.early.take().expect("the round has read early");
         let (core, bytes) = (&*server.core, output.len());
         let is_confirmed = !self.shared.confirmations.holds(&self.client)
             && reads.confirm(core, core.read_indexes(), bytes).await;
@@ -86,6 +95,9 @@ impl Session {
         } else {
             self.calls.forget_all();
             self.drop_replies(before, output);
+            if !had_fence {
+                self.state.fence.lower();
+            }
         }
         is_confirmed
     }
