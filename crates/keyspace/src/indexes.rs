@@ -120,9 +120,13 @@ pub struct Indexes {
     bytes: usize,
     /// Their size when the free memory was last measured.
     measured_bytes: AtomicUsize,
+    /// The shards of the node, whose indexes may all grow until the next measurement.
+    shards: AtomicUsize,
     /// Above this size, changed keys are deferred.
-    ceiling_bytes: Option<usize>,
-    /// One was since the last upkeep.
+    ceiling_bytes: usize,
+    /// The node lacked memory when that was set.
+    was_full: bool,
+    /// A key was deferred since the last upkeep.
     has_deferred: bool,
     /// The graphs of a snapshot, by index and field, until the indexes are created.
     loaded_graphs: BTreeMap<(String, FieldId), SavedGraph>,
@@ -166,26 +170,32 @@ impl Indexes {
     }
 
     /// Call it whenever the [free memory](Keyspace::free_memory) is measured.
-    pub fn note_measurement(&self) {
+    pub fn note_measurement(&self, shards: usize) {
+        self.shards.store(shards, Relaxed);
         self.measured_bytes.store(self.bytes, Relaxed);
     }
 
-    /// The memory that they may still take.
-    fn free_bytes(&self, keyspace: &Keyspace) -> usize {
-        let grown = self.bytes.saturating_sub(self.measured_bytes.load(Relaxed));
-        keyspace.free_memory().saturating_sub(grown)
+    fn grown_bytes(&self) -> usize {
+        self.bytes.saturating_sub(self.measured_bytes.load(Relaxed))
     }
 
     /// Whether the node has too little memory to fill an index.
     pub fn lacks_memory(&self, keyspace: &Keyspace) -> bool {
-        self.free_bytes(keyspace) < FREE_BYTES_MIN
+        keyspace.free_memory().saturating_sub(self.grown_bytes()) < FREE_BYTES_MIN
     }
 
     /// On a full node, the ceiling only falls. So updates and deletes keep the indexes usable, and growth does not.
     fn set_ceiling(&mut self, keyspace: &Keyspace) {
-        let ceiling = (self.bytes).saturating_add(self.free_bytes(keyspace).max(FREE_BYTES_MIN));
-        let before = self.ceiling_bytes.filter(|_| self.lacks_memory(keyspace));
-        self.ceiling_bytes = Some(before.map_or(ceiling, |it| it.min(ceiling)));
+        let shards = self.shards.load(Relaxed).max(1);
+        let share = (keyspace.free_memory() / shards).saturating_sub(self.grown_bytes());
+        let least = FREE_BYTES_MIN / shards.min(16) * usize::from(self.lacks_memory(keyspace));
+        let ceiling = self.bytes.saturating_add(share.max(least));
+        let is_full = self.lacks_memory(keyspace);
+        let was_full = std::mem::replace(&mut self.was_full, is_full);
+        self.ceiling_bytes = match is_full && was_full {
+            true => self.ceiling_bytes.min(ceiling),
+            false => ceiling,
+        };
     }
 
     /// Estimates the memory that deleting a key frees in all indexes.
@@ -250,10 +260,10 @@ impl Indexes {
             let before = index.lasting_bytes();
             if let (Scope::All { steps: allowed }, Some(_)) = (scope, entry)
                 && (steps > allowed.saturating_add(OVERRUN_STEPS)
-                    || Some(self.bytes) > self.ceiling_bytes)
+                    || self.bytes >= self.ceiling_bytes)
             {
                 index.deferred.insert(Arc::clone(key));
-                (self.gaps, self.has_deferred) = (self.gaps + 1, true);
+                (index.id, self.has_deferred) = (index.id.wrapping_add(1), true);
                 steps += KEY_STEPS;
                 continue;
             }

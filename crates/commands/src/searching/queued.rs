@@ -25,7 +25,7 @@ pub static SEARCH_HERE: Command = Spec {
 
 /// The reply to a search whose transaction has run without it.
 pub const NOT_SEARCHED: Reply<'static> = Reply::refusal(
-    "ERR the other commands of the transaction have run, but not this search: its index was flushed or changed, a shard changed its leader, or the results exceed 256 MiB; repeat it by itself",
+    "ERR the other commands of the transaction have run, but not this search: its index was flushed, changed or behind, a shard changed its leader, or the results exceed 256 MiB; repeat it by itself",
 );
 
 fn queued(state: &ShardState, args: &[&[u8]]) -> Option<(u64, Vec<Vec<u8>>)> {

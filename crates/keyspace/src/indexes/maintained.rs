@@ -20,7 +20,7 @@ pub struct Maintained {
     pub schema: Arc<Schema>,
     /// Its documents.
     pub index: Index,
-    /// Drawn at its creation, so that no other replica or process has it.
+    /// Drawn at its creation, so that no other replica or process has it. It changes when a key is deferred, because the index may then skip a state.
     pub id: u64,
     /// How often a value did not fit its field.
     pub failures: u64,

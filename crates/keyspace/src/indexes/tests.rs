@@ -278,6 +278,18 @@ fn changed_keys_wait_for_memory() {
 }
 
 #[test]
+fn the_shards_of_a_node_divide_its_memory() {
+    let mut state = indexed();
+    state.set_free_memory(80 << 20);
+    state.indexes.note_measurement(8);
+    for number in 0..400 {
+        tag_many(&mut state, number, 500);
+        follow(&mut state, u64::MAX);
+    }
+    assert!((9..11).contains(&(state.indexes.memory_bytes() >> 20)));
+}
+
+#[test]
 fn a_full_node_keeps_its_indexes_through_updates_and_gets_them_back_by_deletes() {
     let mut state = indexed();
     state.set_free_memory(0);

@@ -187,6 +187,7 @@ pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
     result.fetches = new.cloned().collect();
     (indexes.fetches, indexes.has_deferred) = (fetches, false);
     indexes.measure();
+    indexes.set_ceiling(state);
     state.indexes = indexes;
     result
 }

@@ -550,7 +550,7 @@ impl Turn {
                     Some(tiered) => tiered.free_here(keyspace, held),
                     None => (memory.limits(keyspace)).map_or(usize::MAX, |it| it.free_bytes(held)),
                 });
-                keyspace.indexes.note_measurement();
+                keyspace.indexes.note_measurement(memory.node.shards());
                 memory.refuses = shard.filter(|it| it.is_leader()).is_some_and(|shard| {
                     keyspace.refuses_under(&memory.plan(shard, keyspace, &[]).0, 0)
                 });
