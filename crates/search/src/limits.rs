@@ -2,6 +2,9 @@
 
 use thiserror::Error;
 
+/// The most memory that a call holds for one document.
+const HELD_BYTES_MAX: usize = 64 << 20;
+
 /// Why a call has no result.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Error {
@@ -11,7 +14,7 @@ pub enum Error {
     /// Its [`Work`] is used up.
     #[error("Timeout limit was reached: the query needs too much work; make it more selective")]
     OutOfWork,
-    /// It would hold more than [`Work::check_memory`] allows.
+    /// It would hold too much memory for one document.
     #[error(
         "OOM the query needs more than 64 MiB for one document; use fewer or more selective words"
     )]
@@ -22,12 +25,16 @@ pub enum Error {
 #[derive(Clone, Copy, Debug)]
 pub struct Work {
     left: u64,
+    held_bytes: usize,
 }
 
 impl Work {
     /// That many steps.
     pub fn within(steps: u64) -> Work {
-        Work { left: steps }
+        Work {
+            left: steps,
+            held_bytes: 0,
+        }
     }
 
     /// The steps that are left.
@@ -35,13 +42,23 @@ impl Work {
         self.left
     }
 
-    /// Admits the memory that the call holds for one document.
+    /// Runs `step` while the call holds that much more memory for one document.
     ///
     /// # Errors
-    /// [`Error::OutOfMemory`].
+    /// [`Error::OutOfMemory`], or that of the step.
     #[inline]
-    pub fn check_memory(&self, bytes: usize) -> Result<(), Error> {
-        (bytes <= 64 << 20).then_some(()).ok_or(Error::OutOfMemory)
+    pub(crate) fn holding<T>(
+        &mut self,
+        bytes: usize,
+        step: impl FnOnce(&mut Work) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.held_bytes += bytes;
+        let result = match self.held_bytes <= HELD_BYTES_MAX {
+            true => step(self),
+            false => Err(Error::OutOfMemory),
+        };
+        self.held_bytes -= bytes;
+        result
     }
 
     /// Counts steps.

@@ -32,8 +32,9 @@ fn collect(
                 let (field, mut runs) = (document.terms(*field), Vec::new());
                 terms.visit(field, work, |_, run| runs.push(run))?;
                 for run in runs {
-                    work.spend(4 + 2 * run.len() as u64)?;
-                    work.check_memory((found.len() + run.len()) * size_of::<Place>())?;
+                    work.holding(size_of_val(&found[..]), |it| {
+                        it.spend(4 + 2 * run.len() as u64)
+                    })?;
                     found.extend(run.iter().map(|at| Place::from(field.place(*at))));
                 }
             }
@@ -42,7 +43,8 @@ fn collect(
         _ => {
             for child in plan.children() {
                 let needs_check = matches!(plan, Plan::Or(_)) && !matches!(child, Plan::Words(_));
-                if !needs_check || child.matches(document, work)? {
+                let held_bytes = size_of_val(&found[..]);
+                if !needs_check || work.holding(held_bytes, |it| child.matches(document, it))? {
                     collect(child, document, found, work)?;
                 }
             }
@@ -59,9 +61,8 @@ fn lists(
 ) -> Result<Vec<Vec<Place>>, Error> {
     let (mut lists, mut bytes) = (Vec::new(), 0);
     for plan in plans {
-        let list = places(plan, document, work)?;
+        let list = work.holding(bytes, |it| places(plan, document, it))?;
         bytes += list.capacity() * size_of::<Place>();
-        work.check_memory(bytes)?;
         lists.extend(Some(list).filter(|it| !it.is_empty()));
     }
     Ok(lists)
