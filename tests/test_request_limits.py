@@ -52,7 +52,12 @@ def test_a_refused_copy_keeps_its_source(make_node, shards):
             assert codes(connection, [copy, ("DEL", UPLOADS)]) == ["OOM", "TRYAGAIN"], copy
             replies = codes(connection, [("MULTI",), copy, ("DEL", UPLOADS), ("EXEC",)])
             assert replies[-1] == "EXECABORT", copy
+            replies = codes(connection, [("MULTI",), ("INCR", "{b}n"), copy, ("EXEC",), ("DEL", UPLOADS)])
+            assert replies[-1] == "TRYAGAIN", (copy, replies)
             assert connection.call("LLEN", UPLOADS) == 130
+        pop = ("BLMPOP", 0, 1, UPLOADS, "LEFT", "COUNT", 130)
+        assert codes(connection, [pop, ("DEL", UPLOADS)]) == ["OOM", "TRYAGAIN"]
+        assert connection.call("LLEN", UPLOADS) == 130
 
 
 def test_a_reply_above_the_output_limit_is_an_error_and_no_disconnect(make_node):
@@ -70,8 +75,9 @@ def count(client, query):
     return client.execute_command("FT.SEARCH", "i", query, "LIMIT", 0, 0)[0]
 
 
-def test_documents_whose_index_does_not_fit_end_no_node(make_node):
-    node = small(make_node()).start("--threads", "2")
+@pytest.mark.parametrize("shards", [1, 4])
+def test_documents_whose_index_does_not_fit_end_no_node(make_node, shards):
+    node = small(make_node(cluster__shards=shards)).start("--threads", "2")
     client = node.client(protocol=2, socket_timeout=60)
     client.execute_command("FT.CREATE", "i", "PREFIX", 1, "d:", "SCHEMA", "t", "TAG")
     assert count(client, "*") == 0

@@ -162,14 +162,15 @@ pub fn refusal(keyspace: &Keyspace) -> Reply<'static> {
     let is_at_limit = keyspace.data_bytes() >= budget.refuse_bytes;
     let is_pinned_full = (budget.tier).is_some_and(|it| keyspace.pinned_bytes() >= it.refuse_bytes);
     let is_at_maxmemory = keyspace.eviction().limit_bytes > 0 && (is_at_limit || is_pinned_full);
-    if is_at_limit && budget.tier.is_some_and(|it| it.is_disk_limit) {
+    // A cache is at its limit all the time, and evicts for all but the calls that are too large.
+    if !keyspace.is_full_after(0) && *budget != Budget::UNLIMITED {
+        NO_MEMORY
+    } else if is_at_limit && budget.tier.is_some_and(|it| it.is_disk_limit) {
         NO_DISK
     } else if is_at_maxmemory || *budget == Budget::UNLIMITED {
         OOM
-    } else if is_at_limit || is_pinned_full {
-        AT_GUARD
     } else {
-        NO_MEMORY
+        AT_GUARD
     }
 }
 

@@ -8,7 +8,7 @@ use command::Reply;
 const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
 /// How these errors begin, without `ERR`. Entries halt by them, so they are part of the format.
-const STARTS: [&str; 10] = [
+const STARTS: [&str; 11] = [
     "OOM command not allowed when it could exhaust",
     "OOM the command needs",
     "OOM the replies",
@@ -19,6 +19,7 @@ const STARTS: [&str; 10] = [
     "the reply would take more than",
     "the script was ended: it needs more than",
     "the script's reply exceeds",
+    "the transaction locks more than",
 ];
 
 /// Whether it is one of these errors, or a transaction that was aborted for one.

@@ -64,7 +64,7 @@ pub mod import {
 
 /// The memory limits of replies.
 pub mod transient {
-    pub use crate::local_reads::{halts_entry, is_lost, own_read, stops_pipeline};
+    pub use crate::local_reads::{halts_entry, is_lost, may_stop, own_read, stops_pipeline};
     pub use command::estimate::transient::*;
     pub use command::reply::{AT_GUARD, LEAST_BYTES, NO_MEMORY};
 }

@@ -7,7 +7,7 @@
 use base::{Db, Feature, Format, Timestamp};
 use command::estimate::transient::{SHORT_OF_MEMORY, limit, limit_again};
 use command::reply::NO_MEMORY;
-use command::{Categories, Command, Handler, ReadContext, Reply, Traits};
+use command::{Categories, Command, Flags, Handler, ReadContext, Reply, Traits};
 use datatypes::sort;
 use keyspace::{Keyspace, ShardState};
 
@@ -18,6 +18,7 @@ use crate::internal::import::IMPORT;
 use crate::scripts::ENDED;
 use crate::scripts::guarded::LOGGED_RO;
 use crate::scripts::reply::TOO_LONG;
+use crate::transaction::{EXEC, NOT_RUN};
 
 /// Why a [`short_read`] has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,23 +136,47 @@ fn exceeds_limit(reply: &Reply<'_>, text: &str) -> bool {
         || text.starts_with(ENDED) && text.contains("script-max-memory")
 }
 
-/// Whether the writes behind a call must not run: it [has exceeded a limit](crate::exceeded), or is a read that [is lost](is_lost).
+/// Whether it is an error, or ends with one. Only such a reply [stops a pipeline](stops_pipeline).
 #[inline]
-pub fn stops_pipeline(command: &Command, reply: &Reply<'_>) -> bool {
-    reply.is_error()
-        && (is_exceeded(reply)
-            || is_lost(reply) && (!command.handler.is_write() || command.id == LOGGED_RO.id))
+pub fn may_stop(reply: &Reply<'_>) -> bool {
+    match reply {
+        Reply::Array(replies) => replies.last().is_some_and(Reply::is_error),
+        reply => reply.is_error(),
+    }
 }
 
-/// Whether a logged call halts the later writes of clients in its entry, which may be of its pipeline.
+/// Whether the writes behind a call must not run: it [has exceeded a limit](crate::exceeded), is a transaction that has stopped at one, or
+/// is a read that [is lost](is_lost).
+#[inline]
+pub fn stops_pipeline(command: &Command, reply: &Reply<'_>) -> bool {
+    may_stop(reply)
+        && match reply {
+            Reply::Array(replies) => {
+                command.id == EXEC.id
+                    && replies
+                        .last()
+                        .is_some_and(|it| *it == NOT_RUN || is_exceeded(it))
+            }
+            _ => {
+                is_exceeded(reply)
+                    || is_lost(reply) && (!command.handler.is_write() || command.id == LOGGED_RO.id)
+            }
+        }
+}
+
+/// Whether a logged call halts the later writes of clients in its entry, which may be of its pipeline. A transaction
+/// [says so itself](crate::transaction::Ran::halts_entry), because replicas differ in its replies.
 #[inline]
 pub fn halts_entry(format: Format, command: &Command, args: &[&[u8]], reply: &Reply<'_>) -> bool {
+    let is_of_client = || {
+        command.id != IMPORT.id && cross::is_batched(command, args)
+            || command.spec.flags.contains(Flags::BLOCKING)
+    };
     reply.is_error()
         && (command.id == LOGGED_RO.id && is_lost(reply)
             || format.has(Feature::StoppedPipelines)
-                && stops_pipeline(command, reply)
-                && (command.id == LOGGED_RO.id
-                    || command.id != IMPORT.id && cross::is_batched(command, args)))
+                && is_exceeded(reply)
+                && (command.id == LOGGED_RO.id || is_of_client()))
 }
 
 #[cfg(test)]

@@ -137,7 +137,7 @@ const FULL: Reply<'static> = Reply::refusal(
 );
 
 const TOO_LARGE: Reply<'static> = Reply::refusal(
-    "EXECABORT Transaction discarded because of: OOM the replies to the reads before its first write need more memory than is free; ask for less at once",
+    "EXECABORT Transaction discarded because of: OOM the replies to its commands need more memory than is free; ask for less at once",
 );
 
 /// Keys as they stood when a session watched them.
@@ -348,7 +348,7 @@ fn run_pinned(
 }
 
 fn exec(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Applied {
-    run_all(state, args, context, Some(&mut ReadBudget::default())).0
+    run_all(state, args, context, Some(&mut ReadBudget::default())).applied
 }
 
 /// What was committed has to be run, or replicas would differ.
@@ -357,29 +357,67 @@ fn unfit(error: LogError) -> ! {
     panic!("a transaction of the log cannot be run: {error}")
 }
 
-/// Runs a call of [`EXEC`]. Also returns the memory of the replies to its writes and to the reads before them, which is the same on all
-/// replicas. If such a read is too large, nothing behind it runs.
+/// The result of a transaction. All but the replies to its reads are the same on all replicas.
+pub struct Ran {
+    /// Its reply.
+    pub applied: Applied,
+    /// The memory of the replies to its writes and to the reads before them.
+    pub reply_bytes: usize,
+    /// How far it came.
+    pub end: End,
+}
+
+/// See [`Ran`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// All commands have run, or `WATCH` or the data limit has let none.
+    Done,
+    /// It has exceeded a limit after a write, and the rest has not run. Before format 5, that counts as done.
+    Stopped,
+    /// It has exceeded a limit, and has no effect once a pinned undo log is rolled back.
+    Aborted,
+    /// The same, but it must be sent again.
+    Halted,
+}
+
+impl Ran {
+    fn without_effect(reply: Reply<'static>, end: End) -> Ran {
+        Ran {
+            applied: reply.into(),
+            reply_bytes: 0,
+            end,
+        }
+    }
+
+    /// Whether the later writes of its entry must halt.
+    pub fn halts_entry(&self, format: Format) -> bool {
+        self.end == End::Halted || self.end != End::Done && format.has(Feature::StoppedPipelines)
+    }
+}
+
+/// Runs a call of [`EXEC`]. If a read before a write is too large, nothing behind it runs.
 ///
 /// Without a budget for `reads`, their replies are left out.
-pub fn run_all(
+fn run_all(
     state: &mut ShardState,
     args: &[&[u8]],
     context: WriteContext,
     mut reads: Option<&mut ReadBudget>,
-) -> (Applied, usize) {
+) -> Ran {
     let (mut watched, mut commands) = (args[1], args[2]);
     while !watched.is_empty() {
         let (db, version, key) = take_watched(&mut watched).unwrap_or_else(|error| unfit(error));
         if !state.is_watched_at(db, key, version) {
-            return (Reply::NullArray.into(), 0);
+            return Ran::without_effect(Reply::NullArray, End::Done);
         }
     }
     if state.is_full() && adds_something(state, commands) {
-        let refusal = match apply::refusal(state) {
-            refusal if is_exceeded(&refusal) => exceeded::aborted(&refusal),
-            _ => FULL,
+        return match apply::refusal(state) {
+            refusal if is_exceeded(&refusal) => {
+                Ran::without_effect(exceeded::aborted(&refusal), End::Aborted)
+            }
+            _ => Ran::without_effect(FULL, End::Done),
         };
-        return (refusal.into(), 0);
     }
     let mut all = Collected::new(state.format());
     let write_limit = REPLY_BYTES + commands.len() + state.data_bytes();
@@ -435,8 +473,9 @@ pub fn run_all(
         let is_spent = budget.as_mut().is_some_and(|it| it.is_spent(state));
         if (is_stopped || is_spent) && has_budgets {
             if (!has_written || can_abort) && command.handler.is_write() {
-                return all.abort(TOO_LARGE);
+                return all.abort(TOO_LARGE, End::Aborted);
             }
+            has_exceeded |= stops && command.handler.is_write();
             all.push(NOT_RUN.into());
             continue;
         }
@@ -486,13 +525,13 @@ pub fn run_all(
         match budget {
             Some(budget) => budget.spend(&applied.reply),
             None if can_abort && Halt::of(&applied.reply).is_some() => {
-                return all.abort(applied.reply);
+                return all.abort(Halt::Slow.reply(), End::Halted);
             }
             None if stops
                 && is_exceeded(&applied.reply)
                 && (can_abort || !has_written && !runs_script(&command.spec)) =>
             {
-                return all.abort(exceeded::aborted(&applied.reply));
+                return all.abort(exceeded::aborted(&applied.reply), End::Aborted);
             }
             None => {
                 has_exceeded = stops && is_exceeded(&applied.reply);
@@ -503,10 +542,18 @@ pub fn run_all(
         }
         all.push(applied);
     }
-    (all.finish(Reply::Array), memory_bytes + long_string_bytes)
+    Ran {
+        applied: all.finish(Reply::Array),
+        reply_bytes: memory_bytes + long_string_bytes,
+        end: if has_exceeded && stops {
+            End::Stopped
+        } else {
+            End::Done
+        },
+    }
 }
 
-/// As [`run_all`], in an entry with a [slice](crate::scripts::watch::with_slice). If a script needs more than that, or a rollback of its own, the
+/// Runs a call of [`EXEC`] in an entry, which may have a [slice](crate::scripts::watch::with_slice). If a script needs more than that, or a rollback of its own, the
 /// whole transaction is rolled back and halts. With or without a slice, it is rolled back if it has a script and is aborted.
 pub fn run_sliced(
     state: &mut ShardState,
@@ -514,7 +561,7 @@ pub fn run_sliced(
     context: WriteContext,
     reads: Option<&mut ReadBudget>,
     slice_steps: u64,
-) -> (Applied, usize) {
+) -> Ran {
     let (mut commands, mut call) = (args[2], Vec::new());
     let (mut has_script, mut is_undoable) = (false, true);
     while let Ok((command, _)) = table::decode_listed(&mut commands, &mut call) {
@@ -529,17 +576,17 @@ pub fn run_sliced(
         return run_all(state, args, context, reads);
     }
     if !is_undoable {
-        return (Halt::Slow.reply().into(), 0);
+        return Ran::without_effect(Halt::Slow.reply(), End::Halted);
     }
     // The next attempt checks the same watches, which must not see this one.
     let removals = (!args[1].is_empty()).then(|| state.removals());
     state.pin_undo();
     let run = || run_all(state, args, context, reads);
-    let (mut applied, mut written) = scripts::watch::with_slice(slice_steps, run);
-    let is_aborted = aborts && is_exceeded(&applied.reply);
-    let closed = if is_aborted || state.wants_rollback() {
-        if !is_aborted {
-            (applied.reply, written) = (Halt::Slow.reply(), 0);
+    let mut ran = scripts::watch::with_slice(slice_steps, run);
+    let is_over = aborts && matches!(ran.end, End::Aborted | End::Halted);
+    let closed = if is_over || state.wants_rollback() {
+        if !is_over {
+            (ran.applied.reply, ran.reply_bytes, ran.end) = (Halt::Slow.reply(), 0, End::Halted);
         }
         let closed = state.roll_back_pinned();
         if let Some(removals) = removals {
@@ -550,9 +597,9 @@ pub fn run_sliced(
         state.keep_pinned()
     };
     if let Some(closed) = closed {
-        applied.discarded.get_or_insert_default().join(closed);
+        ran.applied.discarded.get_or_insert_default().join(closed);
     }
-    (applied, written)
+    ran
 }
 
 /// The results of a transaction's commands.
@@ -577,9 +624,10 @@ impl Collected {
     }
 
     /// The result of a transaction that has changed nothing, or is to be rolled back.
-    fn abort(self, reply: Reply<'static>) -> (Applied, usize) {
-        let discarded = self.discarded;
-        (Applied { reply, discarded }, 0)
+    fn abort(self, reply: Reply<'static>, end: End) -> Ran {
+        let mut ran = Ran::without_effect(reply, end);
+        ran.applied.discarded = self.discarded;
+        ran
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -702,7 +750,7 @@ mod tests {
         let args: [&[u8]; 3] = [b"exec", b"", &commands];
         let left = |reads: Option<&mut ReadBudget>| {
             let mut keyspace = keyspace();
-            let Reply::Array(replies) = run_all(&mut keyspace, &args, context, reads).0.reply
+            let Reply::Array(replies) = run_all(&mut keyspace, &args, context, reads).applied.reply
             else {
                 panic!("a transaction answers with an array");
             };

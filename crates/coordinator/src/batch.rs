@@ -259,13 +259,13 @@ impl Batch {
     #[inline(always)]
     pub(crate) fn stop_at_limit(&mut self) -> bool {
         let replies = self.part.as_ref().and_then(|it| it.outcome.as_ref().ok());
-        replies.is_none_or(|it| it.iter().any(Reply::is_error)) && self.find_stop()
+        replies.is_none_or(|it| it.iter().any(transient::may_stop)) && self.find_stop()
     }
 
     fn find_stop(&mut self) -> bool {
         let has_stop = |part: &Part| {
             let replies = part.outcome.as_deref().unwrap_or_default();
-            replies.iter().any(Reply::is_error) && part.has_stop(replies, self.needs_all_slots)
+            replies.iter().any(transient::may_stop) && part.has_stop(replies, self.needs_all_slots)
         };
         self.parts().iter().any(has_stop) || self.pipeline.stop_at_limit()
     }

@@ -485,7 +485,7 @@ impl Batch {
                 && self.header.format.has(Feature::ResultBudgets)
     }
 
-    /// Runs the next command. `reads` is for [`transaction::run_all`].
+    /// Runs the next command. `reads` is for [`transaction::run_sliced`].
     fn apply_next(
         &mut self,
         decoder: &mut Decoder<'_>,
@@ -532,8 +532,8 @@ impl Batch {
         let (Applied { reply, discarded }, reply_bytes) = if command.id == EXEC.id {
             let slice = self.header.slice_steps;
             let ran = transaction::run_sliced(keyspace, args, context, reads, slice);
-            self.note_halt(&ran.0);
-            ran
+            self.is_halted |= ran.halts_entry(self.header.format);
+            (ran.applied, ran.reply_bytes)
         } else {
             let mut run = || match reads {
                 None if cross::protocol::runs_work(command) => {
@@ -545,6 +545,8 @@ impl Batch {
                 true => self.run_script(allowance, run)?,
                 false => run(),
             };
+            self.is_halted |=
+                transient::halts_entry(self.header.format, command, args, &applied.reply);
             let reply_bytes = applied.reply.memory_bytes();
             (applied, reply_bytes)
         };
@@ -555,7 +557,6 @@ impl Batch {
         {
             self.written_reply_bytes += reply_bytes;
         }
-        self.is_halted |= transient::halts_entry(self.header.format, command, args, &reply);
         self.guard.note(command, args, &reply);
         follow_indexes(allowance, &mut self.index_steps, keyspace);
         self.position += 1;
@@ -590,12 +591,8 @@ impl Batch {
                 .map_err(|script| self.script = Some(script))
                 .ok()?,
         };
-        self.note_halt(&applied);
-        Some(applied)
-    }
-
-    fn note_halt(&mut self, applied: &Applied) {
         self.is_halted |= Halt::of(&applied.reply) == Some(Halt::Slow);
+        Some(applied)
     }
 }
 

@@ -63,7 +63,7 @@ impl Trial {
             keyspace.tier.note_damage();
             self.damage = keyspace.tier.damage.take();
         }
-        // The scripts of a transaction roll back one by one when its entry is applied, which one undo log cannot do.
+        // Before format 5, the scripts of a transaction roll back one by one when its entry is applied, which one undo log cannot do.
         let is_faithful = self.is_script && !keyspace.has_skipped_eviction();
         self.had_no_effect = is_faithful && keyspace.wants_rollback();
         self.open = Some(Open {

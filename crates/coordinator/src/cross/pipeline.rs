@@ -5,7 +5,7 @@
 //! No limit of these shows in the replies: a command that they refuse runs by itself.
 //!
 //! A pipeline pauses once its replies have grown large, or when those of other clients have halted its writes. It goes on when the front
-//! end has taken the replies and has the memory for more. After a read that got `OOM`, it does not go on.
+//! end has taken the replies and has the memory for more. After a call that has exceeded a limit, it does not go on.
 
 mod batched;
 mod blocking;
@@ -253,7 +253,7 @@ impl Pipeline {
     /// See [`Batch::stop_at_limit`](crate::Batch::stop_at_limit).
     #[inline]
     pub(crate) fn stop_at_limit(&mut self) -> bool {
-        let stops = self.replies.iter().any(Reply::is_error)
+        let stops = self.replies.iter().any(transient::may_stop)
             && (self.replies.iter().zip(Call::all(&self.bytes)))
                 .any(|(reply, call)| stops_pipeline((reply, &call)));
         if stops && self.is_paused {

@@ -203,7 +203,9 @@ fn apply_batch(
         let context = WriteContext::new(db, stamp, seed, &meter);
         let reply = if command.id == EXEC.id {
             let mut reads = ReadBudget::default();
-            (run_sliced(keyspace, &args, context, Some(&mut reads), slice).0).reply
+            let ran = run_sliced(keyspace, &args, context, Some(&mut reads), slice);
+            is_halted |= ran.halts_entry(header.format);
+            ran.applied.reply
         } else {
             with_slice(slice, || apply(keyspace, command, &args, context)).reply
         };
