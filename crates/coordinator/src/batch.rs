@@ -380,7 +380,11 @@ impl Batch {
         pool: &Pool,
     ) {
         let pooled = || Part::new(shard, pool.commands.borrow_mut().pop().unwrap_or_default());
-        let commands = &mut self.part.get_or_insert_with(pooled).commands;
+        // `get_or_insert_with` is not inlined here.
+        let commands = match &mut self.part {
+            Some(part) => &mut part.commands,
+            none => &mut none.insert(pooled()).commands,
+        };
         let before = commands.size_bytes();
         commands.push(command, db, args);
         self.size_bytes += commands.size_bytes() - before;

@@ -313,7 +313,7 @@ impl Keyspace {
     /// Whether the stamp tells of every key and hash field of a database whether it has expired by `now`. What has not
     /// expired by the stamp but has by then is gone or not as the next entry's stamp will say, and until
     /// then nobody may be told either. May say no where the stamp does tell.
-    #[inline]
+    #[inline(always)]
     pub fn is_settled(&self, db: Db, now: Timestamp) -> bool {
         let earliest = self.database(db).next_expiry();
         now <= self.stamp || earliest.is_none_or(|expires_at| expires_at > now)

@@ -535,15 +535,12 @@ impl Batch {
             self.is_halted |= ran.halts_entry(self.header.format);
             (ran.applied, ran.reply_bytes)
         } else {
-            let mut run = || match reads {
-                None if cross::protocol::runs_work(command) => {
-                    cross::protocol::run_unread(keyspace, command, args[1])
-                }
-                _ => apply(keyspace, command, args, context),
-            };
+            let has_reads = reads.is_some();
             let applied = match cost::is_script(command) {
-                true => self.run_script(allowance, run)?,
-                false => run(),
+                true => self.run_script(allowance, || {
+                    run_logged(keyspace, command, args, context, has_reads)
+                })?,
+                false => run_logged(keyspace, command, args, context, has_reads),
             };
             self.is_halted |=
                 transient::halts_entry(self.header.format, command, args, &applied.reply);
@@ -593,6 +590,21 @@ impl Batch {
         };
         self.is_halted |= Halt::of(&applied.reply) == Some(Halt::Slow);
         Some(applied)
+    }
+}
+
+/// Runs a call other than `EXEC`. Without `has_reads`, it skips the reads of a transaction across shards.
+#[inline(always)]
+fn run_logged(
+    keyspace: &mut ShardState,
+    command: &'static Command,
+    args: &[&[u8]],
+    context: WriteContext,
+    has_reads: bool,
+) -> Applied {
+    match !has_reads && cross::protocol::runs_work(command) {
+        true => cross::protocol::run_unread(keyspace, command, args[1]),
+        false => apply(keyspace, command, args, context),
     }
 }
 
