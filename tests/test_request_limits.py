@@ -55,9 +55,10 @@ def test_a_refused_copy_keeps_its_source(make_node, shards):
             replies = codes(connection, [("MULTI",), ("INCR", "{b}n"), copy, ("EXEC",), ("DEL", UPLOADS)])
             assert replies[-1] == "TRYAGAIN", (copy, replies)
             assert connection.call("LLEN", UPLOADS) == 130
-        pop = ("BLMPOP", 0, 1, UPLOADS, "LEFT", "COUNT", 130)
-        assert codes(connection, [pop, ("DEL", UPLOADS)]) == ["OOM", "TRYAGAIN"]
-        assert connection.call("LLEN", UPLOADS) == 130
+        for keys in ([UPLOADS], [UPLOADS, "{a}other"]):
+            pop = ("BLMPOP", 0, len(keys), *keys, "LEFT", "COUNT", 130)
+            assert codes(connection, [pop, ("DEL", UPLOADS)]) == ["OOM", "TRYAGAIN"], keys
+            assert connection.call("LLEN", UPLOADS) == 130
 
 
 def test_a_reply_above_the_output_limit_is_an_error_and_no_disconnect(make_node):

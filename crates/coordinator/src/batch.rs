@@ -633,7 +633,6 @@ impl Batch {
                 Err(refusal) => break Err(refusal),
             }
         };
-        part.commands.clear();
     }
 
     /// Shows the reply of each command, in their order, and empties the batch unless its pipeline has paused. Where the replies had
