@@ -517,8 +517,7 @@ fn the_places_of_a_phrase_are_bounded() {
     let mut index = index(FLAT);
     let text = Values::Texts(vec!["xx ".repeat(10_000).into()]);
     index.put(&key(0), Some(document_of([(BODY, text)])));
-    let total = |words| {
-        let phrase = format!("@body:\"{}\"", "xx ".repeat(words));
+    let total = |phrase: String| {
         let query =
             crate::query::QueryOptions::new(2).parse(phrase.as_bytes(), &index.store.schema);
         let (query, work) = (query.unwrap(), &mut Work::within(u64::MAX));
@@ -530,7 +529,15 @@ fn the_places_of_a_phrase_are_bounded() {
         );
         found.map(|it| it.total)
     };
-    assert_eq!([500, 3000].map(total), [Ok(1), Err(Error::OutOfMemory)]);
+    let flat = |words| total(format!("@body:\"{}\"", "xx ".repeat(words)));
+    assert_eq!([500, 3000].map(flat), [Ok(1), Err(Error::OutOfMemory)]);
+    let nested = |words| {
+        let words = "xx ".repeat(words);
+        total(format!(
+            "(@body:({words} (yy | \"{words}\")))=>{{$slop: 9999; $inorder: true}}"
+        ))
+    };
+    assert_eq!([50, 500].map(nested), [Ok(1), Err(Error::OutOfMemory)]);
 }
 
 #[test]
