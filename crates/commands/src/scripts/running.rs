@@ -523,9 +523,7 @@ impl<'k> Running<'k> {
         self.reply = match &mut self.access {
             Access::Write(state) => {
                 let Applied { reply, discarded } = apply_if_full(state, command, args, context);
-                // Redis never refuses a script for memory after its first write, so no script expects to go on.
-                let is_refused = self.has_written && reply.is_error() && reply == NO_MEMORY;
-                if is_refused || state.is_undo_full() {
+                if ends_script(self.has_written, &reply) || state.is_undo_full() {
                     return Err(self.end_at(Limit::NodeMemory, steps));
                 }
                 self.has_written |= command.handler.is_write();
@@ -585,6 +583,9 @@ impl<'k> Running<'k> {
             (self.halt, *steps) = (Some(Halt::Foreign), u64::MAX);
             return Err(String::new());
         };
+        if ends_script(self.has_written, &reply) {
+            return Err(self.end_at(Limit::NodeMemory, steps));
+        }
         // A call takes two hashes and a place in the record.
         *steps += 4 * CALL_STEPS + work + args.iter().map(|arg| arg.len() as u64 / 16).sum::<u64>();
         self.reply = reply;
@@ -829,4 +830,10 @@ impl Host for Running<'_> {
         }
         Ok(self.caller.check(spec, args).is_ok())
     }
+}
+
+/// Redis never refuses a script for memory after its first write, so no script expects to go on.
+#[inline]
+fn ends_script(has_written: bool, reply: &Reply<'_>) -> bool {
+    has_written && reply.is_error() && *reply == NO_MEMORY
 }
