@@ -61,6 +61,18 @@ def test_a_refused_copy_keeps_its_source(make_node, shards):
             assert connection.call("LLEN", UPLOADS) == 130
 
 
+def test_a_refused_read_on_another_shard_stops_the_writes_too(make_node):
+    with small(make_node(cluster__shards=2)).start("--threads", "2").connect(timeout=60) as connection:
+        connection.call("SADD", "{b}set", "x" * MIB)
+        connection.call("SET", "{a}kept", 1)
+        read = ("SRANDMEMBER", "{b}set", -400)
+        replies = codes(connection, [("MULTI",), read, ("INCR", "{a}n"), ("EXEC",), ("DEL", "{b}set")])
+        assert replies[-1] == "TRYAGAIN", replies
+        script = "redis.call('DEL', KEYS[1]) return redis.call('SRANDMEMBER', KEYS[2], -400)"
+        assert codes(connection, [("EVAL", script, 2, "{a}kept", "{b}set")]) == ["OOM"]
+        assert connection.call("EXISTS", "{a}kept", "{b}set") == 2
+
+
 def test_a_reply_above_the_output_limit_is_an_error_and_no_disconnect(make_node):
     with make_node(redis__output_buffer_limit="2MiB").start().connect() as connection:
         connection.call("SET", "large", "x" * 3 * MIB)

@@ -140,28 +140,25 @@ fn exceeds_limit(reply: &Reply<'_>, text: &str) -> bool {
 #[inline]
 pub fn may_stop(reply: &Reply<'_>) -> bool {
     match reply {
-        Reply::Array(replies) => replies.last().is_some_and(Reply::is_error),
+        Reply::Array(replies) => replies.iter().any(Reply::is_error),
         reply => reply.is_error(),
     }
 }
 
-/// Whether the writes behind a call must not run: it [has exceeded a limit](crate::exceeded), is a transaction that has stopped at one, or
+/// Whether the writes behind a call must not run: it [has exceeded a limit](crate::exceeded), is a transaction with such a call, or
 /// is a read that [is lost](is_lost).
 #[inline]
 pub fn stops_pipeline(command: &Command, reply: &Reply<'_>) -> bool {
-    may_stop(reply)
-        && match reply {
-            Reply::Array(replies) => {
-                command.id == EXEC.id
-                    && replies
-                        .last()
-                        .is_some_and(|it| *it == NOT_RUN || is_exceeded(it))
-            }
-            _ => {
-                is_exceeded(reply)
-                    || is_lost(reply) && (!command.handler.is_write() || command.id == LOGGED_RO.id)
-            }
+    match reply {
+        Reply::Array(replies) if command.id == EXEC.id => replies
+            .iter()
+            .any(|it| it.is_error() && (*it == NOT_RUN || is_exceeded(it))),
+        Reply::Error(_) => {
+            is_exceeded(reply)
+                || is_lost(reply) && (!command.handler.is_write() || command.id == LOGGED_RO.id)
         }
+        _ => false,
+    }
 }
 
 /// Whether a logged call halts the later writes of clients in its entry, which may be of its pipeline. A transaction

@@ -105,7 +105,7 @@ pub(crate) const fn is_certain(refusal: Refusal) -> bool {
 
 /// The reply to the writes behind a call that [stops its pipeline](commands::transient::stops_pipeline). One of them may remove what it was to return.
 pub const BEHIND_TOO_LARGE: Reply<'static> = text(
-    "TRYAGAIN an earlier command of the pipeline got OOM or was too large, so this command was not run; ask for less at once",
+    "TRYAGAIN an earlier command of the pipeline exceeded a limit, so this command was not run; see the error of that command",
 );
 
 /// The reply while a script has run for longer than `busy-reply-threshold`.
