@@ -215,7 +215,7 @@ fn xidmprecord(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -
             let iid = Cow::Borrowed(iid);
             let identity = Identity { producer, iid };
             keyspace.change_stream_metadata(db, key, |stream| {
-                identity.record(stream, id, stamp, context.meter)
+                identity.record(stream, id, stamp, context.meter);
             })?;
         }
     }

@@ -211,10 +211,10 @@ fn after<'k>(stream: Stream<'k>, id: StreamId) -> impl Iterator<Item = StreamEnt
 }
 
 /// The pending entries that `CLAIM` may take, in the order in which it does: those that are still in the stream.
-pub(super) fn claimable<'k, 'm>(
+pub(super) fn claimable<'k>(
     stream: Stream<'k>,
     group: &'k Group,
-    meter: &'m Meter,
+    meter: &Meter,
 ) -> impl Iterator<Item = (&'k Pending, StreamEntry<'k>)> {
     let first_id = match stream.is_empty() {
         true => StreamId::MAX,
