@@ -49,13 +49,16 @@ def test_no_budget_leaves_a_write_an_event_or_a_message(make_node, shards):
 
 
 @pytest.mark.parametrize("shards", [1, 16])
-def test_in_a_transaction_only_the_script_is_rolled_back(make_node, shards):
+def test_a_limit_rolls_back_the_whole_transaction_and_an_error_nothing(make_node, shards):
     client = make_node(cluster__shards=shards).start().client()
     client.config_set("script-max-steps", 10_000)
     for keys in KEY_SETS:
-        transaction = client.pipeline().mset({keys[0]: 1, keys[1]: 2})
-        transaction.eval(WRITE + "while true do end", 3, *keys).incr(keys[0]).exists(*keys)
-        transaction.eval(WRITE + "error('raised')", 3, *keys)
-        _, ended, count, existing, raised = transaction.execute(raise_on_error=False)
-        assert ("rolled back" in str(ended), count, existing, "raised" in str(raised)) == (True, 2, 2, True)
+        client.mset({keys[0]: 1, keys[1]: 2})
+        transaction = client.pipeline().incr(keys[0]).eval(WRITE + "while true do end", 3, *keys).incr(keys[0])
+        with pytest.raises(redis.exceptions.ExecAbortError, match="rolled back"):
+            transaction.execute(raise_on_error=False)
+        assert (client.mget(keys[:2]), client.llen(keys[2])) == (["1", "2"], 0)
+        transaction = client.pipeline().incr(keys[0]).eval(WRITE + "error('raised')", 3, *keys)
+        count, raised = transaction.execute(raise_on_error=False)
+        assert (count, "raised" in str(raised)) == (2, True)
         assert (client.mget(keys[:2]), client.llen(keys[2])) == (["3", None], 1)
