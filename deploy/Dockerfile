@@ -1,5 +1,5 @@
 # Build from the repository root: docker build -f deploy/Dockerfile -t piccolo:0.5.0 .
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --profile dist --locked --package piccolo && strip target/dist/piccolo

@@ -28,6 +28,7 @@ pub(super) fn bring(workspace: &Workspace, folder: &Path) -> Result<PathBuf> {
         let mut npm = program("npm");
         npm.current_dir(&home).args([
             "install",
+            "--engine-strict",
             "--include=dev",
             "--ignore-scripts",
             "--no-audit",
