@@ -31,7 +31,7 @@ CONNECTIONS = 8
 ROUNDS = 3
 WAVES = 125
 TIMEOUT_SECONDS = 120
-# What is counted, and what creates its keys.
+# What is counted, and what creates its keys. The commands of a transaction count as one.
 LOADS = {
     "GET": ("GET {key}", "SET {key} {value}"),
     "SET": ("SET {key} {value}",) * 2,
@@ -40,6 +40,7 @@ LOADS = {
     "HGET": ("HGET hash {key}", "HSET hash {key} {value}"),
     "SADD": ("SADD set {key}",) * 2,
     "ZADD": ("ZADD zset {digits} {key}",) * 2,
+    "MULTI": ("MULTI; SET {key} {value}; INCR counter:{key}; EXEC",) * 2,
     "PUBLISH": ("PUBLISH news {value}",) * 2,
 }
 
@@ -78,7 +79,7 @@ def callgrind(node, *words):
 def requests(template, numbers):
     """One request per key, as `piccolo bench` expands the template."""
     lines = (template.format(key=f"key:{number:012}", digits=f"{number:012}", value="v" * 64) for number in numbers)
-    return b"".join(command(*line.split()) for line in lines)
+    return b"".join(command(*call.split()) for line in lines for call in line.split(";"))
 
 
 def read_replies(connection, number):
@@ -117,7 +118,7 @@ def instructions(profile):
 def count(node, name, pipeline, directory):
     """The instructions per command of one load. Its profile is saved in the directory, as NAME-PIPELINE."""
     counted, creating = LOADS[name]
-    rng = random.Random(0)
+    rng, calls = random.Random(0), counted.count(";") + 1
     waves = [
         [requests(counted, rng.choices(range(KEYS), k=pipeline)) for _ in range(CONNECTIONS)] for _ in range(WAVES)
     ]
@@ -125,9 +126,9 @@ def count(node, name, pipeline, directory):
         connections = [stack.enter_context(node.connect(TIMEOUT_SECONDS)) for _ in range(CONNECTIONS)]
         for first in range(0, KEYS, 100):
             connections[0].send(requests(creating, range(first, first + 100)))
-            read_replies(connections[0], 100)
+            read_replies(connections[0], 100 * calls)
         callgrind(node, "instrumentation", "on")
-        profiles = [profile_round(node, connections, waves, pipeline) for _ in range(ROUNDS)]
+        profiles = [profile_round(node, connections, waves, pipeline * calls) for _ in range(ROUNDS)]
         callgrind(node, "instrumentation", "off")
     profile = min(profiles, key=instructions)
     (directory / f"{name}-{pipeline}").write_text(profile)

@@ -66,6 +66,12 @@ def test_the_archive_of_a_release_continues_through_an_upgrade(make_cluster, mak
         wait_for_point(node)
         points.append(archive.list()["points"][-1])
 
+    def stored():
+        return sorted(path.name for path in archive.folder.glob("points/*/*"))
+
+    # While the release starts, two leaders of shard 0 may each upload bases and a point.
+    wait_for_point(cluster.nodes[0])
+    first = stored()[-1]
     for node in cluster.nodes:
         write(node)
         switch(cluster, node, NEW)
@@ -75,10 +81,9 @@ def test_the_archive_of_a_release_continues_through_an_upgrade(make_cluster, mak
     for step, point in enumerate(points):
         archive.restore(target, "--flush", "--at", after(point))
         assert target.client().mget("{a}step", "{b}step") == [str(step)] * 2
-    # The log of each shard has no gap. A base may have been uploaded twice before the first point.
-    oldest = {path.name.split("-")[1] for path in archive.folder.glob("points/*/*")}
-    first = min(path.name[:13] for path in archive.folder.glob("points/*/*"))
-    assert len(oldest) == 1 and all(path.name[:13] <= first for path in archive.folder.rglob("*-base-*"))
+    # The log of each shard has no gap.
+    oldest = {name.split("-")[1] for name in stored() if name >= first}
+    assert len(oldest) == 1 and all(path.name[:13] <= first[:13] for path in archive.folder.rglob("*-base-*"))
     assert archive.run("backup", "verify", "--json")["faults"] == []
 
 

@@ -1,5 +1,7 @@
 """The buffers of all clients share one budget, so that they cannot end a node."""
 
+import select
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -94,3 +96,58 @@ def test_the_reply_to_a_write_may_exceed_the_budget(node):
     client.config_set("maxmemory-clients", "1mb")
     assert len(client.lpop("uploads", 40)) == 40
     assert evicted(node) == 0
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        ("FT.SEARCH", "i", "*", "LIMIT", 0, 6),
+        ("MGET", "{a}big", "{b}big"),
+        ("GET", "{a}big"),
+        ("MGET", *["{a}big"] * 4),
+    ],
+)
+def test_clients_that_read_their_large_replies_take_turns(make_node, read):
+    node = make_node(cluster__shards=2).start()
+    client = node.client()
+    client.execute_command("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC")
+    for number in range(6):
+        client.hset(f"d:{number}", mapping={"n": number, "text": "x" * 4 * MIB})
+    client.mset(dict.fromkeys(["{a}big", "{b}big"], "x" * 12 * MIB))
+    client.config_set("maxmemory-clients", "40mb")
+
+    def ask(_):
+        with node.connect(timeout=60) as connection:
+            return len(connection.call(*read))
+
+    with ThreadPoolExecutor(4) as pool:
+        assert len(set(pool.map(ask, range(8)))) == 1
+    assert evicted(node) == 0
+
+
+@pytest.mark.parametrize("read", [("FT.SEARCH", "i", "*"), ("MGET", "{a}big", "{b}big")])
+def test_a_large_reply_that_finds_no_room_is_refused(make_node, read):
+    node = make_node(cluster__shards=2).start()
+    client = node.client()
+    client.execute_command("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC")
+    client.hset("document", mapping={"n": 1, "text": "x" * 16 * MIB})
+    client.mset({"{a}big": "x" * 8 * MIB, "{b}big": "x" * 8 * MIB, "slow": "x" * 120 * MIB})
+    client.config_set("maxmemory-clients", "128mb")
+    with node.connect() as slow, node.connect() as other:
+        slow.send(command("GET", "slow"))
+        slow.line()
+        other.send(command(*read))
+        # It reads about 10 MB per second.
+        while not select.select([other.socket], [], [], 0.05)[0]:
+            slow.socket.recv(MIB // 2)
+        assert str(other.reply())[:8] == "TRYAGAIN"
+    assert evicted(node) == 0
+
+
+def test_a_pipeline_is_read_while_the_replies_before_a_wait_are_unsent(node):
+    node.client().set("key", "x" * 200_000)
+    reads, writes = command("GET", "key") + command("WAIT", 0, 0), command("SET", "other", "x" * MIB)
+    with node.connect() as connection:
+        connection.send(reads * 100 + writes * 40)
+        replies = [connection.reply() for _ in range(240)]
+    assert replies[-41:] == [0, *["OK"] * 40]

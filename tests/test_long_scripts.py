@@ -141,25 +141,16 @@ def test_a_transaction_is_refused_while_busy_and_killed_as_a_whole(node):
     assert call(node, "SCRIPT", "EXISTS", "e0e1f9fabfc9d4800c877a703b823ac0578ff8db") == [0]
 
 
-def test_a_read_only_script_in_a_transaction_is_killed_alone(node):
+@pytest.mark.parametrize("scripts", [1, 2])
+def test_a_killed_read_only_script_rolls_its_transaction_back(node, scripts):
     with configure(node).connect(SECONDS) as caller:
-        for words in ("MULTI",), ("INCR", "n"), ("EVAL_RO", ENDLESS, 0), ("INCR", "n"):
+        for words in ("MULTI",), ("INCR", "n"), *[("EVAL_RO", ENDLESS, 0)] * scripts, ("INCR", "n"):
             caller.call(*words)
         caller.send(command("EXEC"))
         wait_for_ping(node, "BUSY")
         assert call(node, "SCRIPT", "KILL") == "OK"
-        assert [code(reply) for reply in caller.reply()] == [1, "ERR", 2]
-
-
-def test_each_endless_script_of_a_transaction_makes_the_shard_busy(node):
-    with configure(node).connect(SECONDS) as caller:
-        for words in ("MULTI",), ("INCR", "n"), ("EVAL_RO", ENDLESS, 0), ("EVAL_RO", ENDLESS, 0):
-            caller.call(*words)
-        caller.send(command("EXEC"))
-        for _ in range(2):
-            wait_for_ping(node, "BUSY")
-            assert call(node, "SCRIPT", "KILL") == "OK"
-        assert [code(reply) for reply in caller.reply()] == [1, "ERR", "ERR"]
+        assert code(caller.reply()) == "EXECABORT"
+    assert call(node, "EXISTS", "n") == 0
 
 
 def test_a_long_transaction_passes_its_own_watch_and_is_counted_once(node):

@@ -22,17 +22,18 @@ ADDRESS_SPACE = 1000 * MIB
 PROCESS_LIMIT = 480 * MIB
 # Shards take turns at large writes, for half of this timeout at most. A busy machine can need more than the default.
 BURSTS = {"cluster__patience_ms": 12_000}
+SCRIPT_ENDED = "the script was ended: it needs more memory than the nodes have free"
 FULL = os.environ.get("PICCOLO_FULL") == "1"
 
 
-def accepted(client, commands):
+def accepted(client, commands, refusal="command not allowed when"):
     """Pipelines the commands and counts those that ran. All others must have been answered with OOM."""
     with client.pipeline(transaction=False) as pipeline:
         for command in commands:
             pipeline.execute_command(*command)
         replies = pipeline.execute(raise_on_error=False)
     errors = [reply for reply in replies if isinstance(reply, Exception)]
-    assert [error for error in errors if "command not allowed when" not in str(error)] == []
+    assert [error for error in errors if refusal not in str(error)] == []
     return len(replies) - len(errors)
 
 
@@ -311,8 +312,9 @@ def test_a_sort_that_outgrows_the_memory_is_refused_and_replayed_so(make_cluster
     for node in cluster.nodes:
         guard(node)
     sort = store_feed(client)
-    for call in [sort, sort[:-2], ("EVAL", "return redis.call(unpack(ARGV))", 0, *sort)]:
+    for call in [sort, sort[:-2]]:
         assert accepted(client, [call]) == 0
+    assert accepted(client, [("EVAL", "return redis.call(unpack(ARGV))", 0, *sort)], SCRIPT_ENDED) == 0
     assert client.execute_command(*sort, "LIMIT", 0, 1000) == 1000
     for node in cluster.nodes:
         assert peak(node) < PROCESS_LIMIT / 2
@@ -341,7 +343,9 @@ def test_a_node_that_dies_twice_in_one_entry_names_it_and_the_way_out(make_node,
     assert "start it with a higher limit and run SAVE" in node.log_text()
 
     node.enter = []
-    assert node.start().client().llen("page") == 100_000
+    # It replays the gigabyte that the starts before it had a minute for.
+    node.spawn().wait_until_ready(60)
+    assert node.client().llen("page") == 100_000
     assert node.client().delete("page") == 1
     assert node.client().save()
     node.kill()
@@ -373,8 +377,9 @@ def test_repeated_values_are_refused_across_shards(make_node, call):
     client.hset("{a}hash", "big", "x" * MIB)
     with client.pipeline() as transaction:
         transaction.execute_command(*call).incr("{b}n")
-        refusal, count = transaction.execute(raise_on_error=False)
-    assert (type(refusal), count) == (redis.OutOfMemoryError, 1)
+        with pytest.raises(redis.exceptions.ExecAbortError, match="OOM"):
+            transaction.execute()
+    assert client.exists("{b}n") == 0
     with pytest.raises(redis.OutOfMemoryError):
         client.eval("redis.call('incr', '{a}n') redis.call('incr', '{b}n') redis.call(unpack(ARGV))", 0, *call)
     assert peak(node) < PROCESS_LIMIT / 2
@@ -389,7 +394,7 @@ def test_reads_cannot_exhaust_the_memory(make_node):
     with node.connect() as connection:
         connection.send(encode("INCR", "n") + encode(*repeated) + encode("INCR", "n"))
         assert [str(connection.reply())[:3] for _ in range(3)] == ["1", "OOM", "TRY"]
-    assert accepted(client, [("EVAL_RO", "return #redis.call(unpack(ARGV))", 0, *repeated)]) == 0
+    assert accepted(client, [("EVAL_RO", "return #redis.call(unpack(ARGV))", 0, *repeated)], SCRIPT_ENDED) == 0
     for value in "i", "{}", "string.rep('x', 1000) .. i":
         with pytest.raises(redis.OutOfMemoryError):
             client.eval_ro(f"local t = {{}} for i = 1, 2^28 do t[i] = {value} end", 0)

@@ -14,7 +14,8 @@ from contextlib import suppress
 
 import pytest
 
-from support.memory_cap import shown_limit
+from support.heavy_requests import INDEXES, TAGS, HeavyRequests, grammar_of
+from support.memory_cap import MemoryCap, shown_limit
 from support.resp import Closed, Connection, ReplyError, command
 from support.sizes import FULL
 from support.waiting import wait_until
@@ -29,8 +30,6 @@ CLIENTS = 6
 STALLED_PER_CLIENT = 6
 RESTART_SECONDS = 120
 REPLY_SECONDS = 120
-# Of four shards, each tag is in another one.
-TAGS = ["{a}", "{b}", "{c}", "{d}"]
 END = b"end of the replies"
 EXPECTED_ERRORS = re.compile(
     r"OOM |TRYAGAIN |UNCERTAIN |CLUSTERDOWN |LOADING |EXECABORT .*(OOM|previous errors|too large|MiB)"
@@ -181,8 +180,10 @@ def errors_of(connection):
 
 
 class Stress:
-    def __init__(self, cluster, seed):
-        self.cluster, self.seed = cluster, seed
+    """With a `grammar`, three requests in four are generated from it."""
+
+    def __init__(self, cluster, seed, grammar=None, most_bytes=PROCESS_LIMIT):
+        self.cluster, self.seed, self.grammar, self.most_bytes = cluster, seed, grammar, most_bytes
         self.is_over = threading.Event()
         self.markers, self.outcomes, self.unexpected = [], [], []
         self.recent = deque(maxlen=30)
@@ -190,8 +191,10 @@ class Stress:
 
     def run_client(self, number):
         rng, stalled = random.Random(f"{self.seed} {number}"), deque()
+        generator = self.grammar and HeavyRequests(self.grammar, rng)
         while not self.is_over.is_set():
-            address, calls, habit = rng.choice(self.cluster.addresses()), rng.choice(KINDS)(rng), rng.randrange(20)
+            address, habit = rng.choice(self.cluster.addresses()), rng.randrange(20)
+            calls = generator.request() if generator and rng.randrange(4) else rng.choice(KINDS)(rng)
             marker = f"marker:{number}:{rng.getrandbits(64)}"
             shown = [
                 [str(word[:20] if isinstance(word, bytes) else word)[:80] for word in call[:5]] for call in calls[:5]
@@ -205,6 +208,9 @@ class Stress:
                 else:
                     with connection:
                         self.request(connection, calls, marker)
+            except TimeoutError as error:
+                message = f"no reply to {len(calls)} of {shown} after {bytes(connection.buffer[-300:])}"
+                raise AssertionError(message) from error
             except (Closed, ConnectionError):
                 self.outcomes.append("disconnected")
             if len(stalled) > STALLED_PER_CLIENT:
@@ -233,7 +239,7 @@ class Stress:
             )
             with suppress(TypeError):
                 self.peak_bytes = max(self.peak_bytes, peak(node))
-        assert self.peak_bytes < PROCESS_LIMIT, "\n".join(["a node exceeded its limit", *self.recent])
+        assert self.peak_bytes < self.most_bytes, "\n".join([f"a node took {self.peak_bytes // MIB} MiB", *self.recent])
 
     def watch(self, condition, what, seconds):
         wait_until(lambda: self.check_processes() or condition(), what, seconds, interval=0.1)
@@ -285,6 +291,45 @@ def test_capped_nodes_survive_large_requests_and_stalled_clients(make_cluster, b
     cluster.nodes[0].client().config_set("busy-reply-threshold", REPLY_SECONDS * 1000)
 
     stress = Stress(cluster, seed)
+    survive(stress)
+    assert stress.unexpected == []
+
+
+@pytest.fixture
+def new_cgroup():
+    groups = []
+
+    def make():
+        groups.append(MemoryCap(PROCESS_LIMIT))
+        return groups[-1].enter
+
+    yield make
+    has_killed = [group.close() for group in groups]
+    assert not any(has_killed)
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.heavy
+def test_tiered_nodes_with_indexes_survive_generated_requests(new_cgroup, make_cluster, bounded, shards):
+    bounded(int(SECONDS) + 2 * RESTART_SECONDS + REPLY_SECONDS)
+    seed = int(os.environ.get("PICCOLO_SEED", random.getrandbits(32)))
+    print(f"PICCOLO_SEED={seed}")
+    cluster = make_cluster(3, cluster__shards=shards, tiering__disk_limit="4GiB")
+    for node in cluster.nodes:
+        node.enter = new_cgroup()
+        node.spawn("--threads", "2")
+    cluster.wait_until_ok()
+    with cluster.nodes[0].connect() as connection:
+        connection.call("CONFIG", "SET", "busy-reply-threshold", REPLY_SECONDS * 1000)
+        for name, definition in INDEXES.items():
+            connection.call("FT.CREATE", name, *definition.split())
+        grammar = grammar_of(connection)
+    survive(Stress(cluster, seed, grammar, PROCESS_LIMIT * 9 // 10))
+
+
+def survive(stress):
+    """Runs it, kills all nodes, and checks that each has all acknowledged markers."""
+    cluster = stress.cluster
     try:
         stress.run()
         stress.restart(cluster.nodes)
@@ -302,5 +347,4 @@ def test_capped_nodes_survive_large_requests_and_stalled_clients(make_cluster, b
     assert stress.markers
     for node in cluster.nodes:
         stress.watch(lambda node=node: has_markers(node), "the markers are readable", RESTART_SECONDS)
-    assert stress.unexpected == []
     assert "answered" in stress.outcomes

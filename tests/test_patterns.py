@@ -27,11 +27,11 @@ COUNT_KEYS = "return redis.call('set', 'count', #redis.call('keys', ARGV[1]))"
     ],
     ids=lambda words: words[0],
 )
-def test_a_command_fails_rather_than_leave_a_name_out(shared_cluster, write, read):
-    with shared_cluster(1, cluster__shards=2).nodes[0].connect(timeout=60) as connection:
-        connection.call("FLUSHALL")
+def test_a_command_fails_rather_than_leave_a_name_out(make_node, write, read):
+    with make_node(cluster__shards=2).start().connect(timeout=60) as connection:
+        connection.call("CONFIG", "SET", "request-max-steps", 100_000_000)
         connection.call(*write)
-        with pytest.raises(ReplyError, match="takes too long"):
+        with pytest.raises(ReplyError, match="takes too long" if read[0] == "FUNCTION" else "request-max-steps"):
             connection.call(*read)
 
 

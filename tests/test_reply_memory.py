@@ -69,9 +69,8 @@ def test_a_transaction_stops_when_its_replies_have_used_up_the_memory(make_node,
         connection.call("MULTI")
         for _ in range(30):
             connection.call(*call)
-        replies = [len(each) if isinstance(each, bytes) else str(each)[:16] for each in connection.call("EXEC")]
-        # The seventh crosses 64 MiB plus the free memory, which is about 70 MiB.
-        assert replies == [20 * MIB] * 7 + ["ERR not executed"] * 23
+        with pytest.raises(ReplyError, match=r"^EXECABORT .*OOM the replies"):
+            connection.call("EXEC")
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
@@ -169,9 +168,8 @@ def test_a_transaction_whose_reads_do_not_fit_deletes_nothing(make_cluster, tag)
         calls = ("MULTI",), *calls, ("INCR", f"{tag}count"), ("EXEC",)
         connection.send(b"".join(command(*call) for call in calls))
         reply = [connection.reply() for _ in calls][-1]
-        if tag == "{a}":
-            assert [str(each)[:3] for each in reply] == ["OK", "OOM", "ERR", "ERR"]
-        assert connection.call("EXISTS", "{a}taken" if tag == "{a}" else "{a}big", f"{tag}count") == 1
+        assert str(reply).startswith("EXECABORT")
+        assert (connection.call("EXISTS", "{a}big"), connection.call("EXISTS", "{a}taken", f"{tag}count")) == (1, 0)
     assert verify(node)[0] == 0
 
 
@@ -245,8 +243,9 @@ def test_a_transaction_of_scripts_across_shards_stops_at_the_same_reads_as_on_on
 
         with pytest.raises(ReplyError, match=r"^EXECABORT .*the reply would take more than 1 GiB"):
             run("MGET", *["big"] * 1025)
-        replies = run("XINFO", "STREAM", "stream", "FULL", "COUNT", 0)
-        assert [str(reply)[:3] for reply in replies[-3:]] == ["1", "OOM", "1"]
+        with pytest.raises(ReplyError, match=r"^EXECABORT .*OOM"):
+            run("XINFO", "STREAM", "stream", "FULL", "COUNT", 0)
+        assert connection.call("EXISTS", "big", "count0") == 1
 
 
 @pytest.mark.parametrize("shards", [1, 2])
@@ -336,11 +335,11 @@ def test_a_follower_near_its_limit_delivers_a_large_reply(make_cluster, released
     before = peak(follower)
     # The script is a job, which waits on the follower while its copy of the reply raises the resident memory.
     script = "for i = 1, 3e6 do end return redis.call('incr', KEYS[1])"
-    calls = [("SET", "first", 1), ("MGET", *keys[:100]), ("EVAL", script, 1, "count")]
+    calls = [("MULTI",), ("MGET", *keys[:100]), ("SET", "first", 1), ("EXEC",), ("EVAL", script, 1, "count")]
     with follower.connect(timeout=60) as connection:
         for count in 1, 2:
             connection.send(b"".join(command(*call) for call in calls))
-            _, values, counted = (connection.reply() for _ in calls)
+            *_, (values, _), counted = (connection.reply() for _ in calls)
             assert (counted, [len(value) for value in values]) == (count, [MIB] * 100)
     assert not has_inquiries or peak(follower) - before < 150 * MIB
 

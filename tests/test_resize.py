@@ -309,6 +309,19 @@ def test_a_resize_that_would_overfill_a_disk_is_refused_with_the_figures(small_d
     assert ask(node, "shard", "resize", 2).stdout == "the cluster has 2 shards now\n"
 
 
+@pytest.mark.parametrize(("disk_limit", "fits"), [("300MiB", False), ("800MiB", True)])
+def test_a_resize_needs_room_for_its_largest_slot_within_the_disk_limit(make_node, disk_limit, fits):
+    node = make_node(tiering__disk_limit=disk_limit).start()
+    client, keys = node.client(), [f"{{{tag}}}{number}" for tag in "ab" for number in range(100)]
+    client.config_set("maxmemory", "60mb")
+    for key in keys:
+        client.setrange(key, 1 << 20, "x")
+    asked = ask(node, "shard", "resize", 2)
+    assert (asked.returncode == 0) == fits, asked.stderr
+    assert fits or re.search(r"would hold 40\d.\d MiB of data while it receives a slot of 10\d.\d MiB", asked.stderr)
+    assert client.exists(*keys) == 200
+
+
 @pytest.mark.parametrize("nodes", ["current", "one of format 2"])
 def test_a_busy_sorted_set_moves_with_all_of_its_changes(make_cluster, released, resizer, nodes):
     """With `-s`, it prints the longest write. The tests of `keyspace::moves` count the bytes that move under the lock."""

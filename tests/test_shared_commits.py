@@ -118,6 +118,8 @@ def test_a_read_only_script_between_writes_behaves_as_it_does_alone(entry):
             alone = repr(client.reply())
             send(client, "SET k 1", call, "INCR k", calls[0])
             assert [repr(client.reply()) for _ in range(4)] == [repr("OK"), alone, "2", "b'2'"], call
+            send(client, "MULTI", "SET k 1", call, "INCR k", "EXEC")
+            assert repr([client.reply() for _ in range(5)][-1]) == f"['OK', {alone}, 2]", call
 
 
 def test_a_read_only_script_between_writes_can_be_killed(node):

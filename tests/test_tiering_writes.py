@@ -174,7 +174,8 @@ def test_two_replicas_with_different_damage_lose_nothing(make_cluster):
     running, restarted = cluster.others(leader)
     call(leader, "APPEND", "key:1", "x")
     call(leader, "SET", "later", 1)
-    cluster.wait_until_caught_up()
+    # With that entry, its log has the commit index of the APPEND.
+    wait_until(lambda: restarted.read_local("EXISTS", "later"), "it has applied both writes")
     restarted.kill()
     damage(restarted, 1)
     damage(running, 0)

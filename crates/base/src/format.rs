@@ -209,8 +209,6 @@ features! {
         Tiering,
         /// The definitions of search indexes are settings of every shard, and leaders answer searches.
         Search,
-        /// A leader can have a request divided, if its reads may not fit into memory before its writes.
-        DividedRequests,
     }
     V5 {
         /// KEYS and the scans return an error for a pattern that takes too long, instead of leaving the name out.
@@ -227,8 +225,20 @@ features! {
         ScriptPops,
         /// A request can leave the confirmation of its leader to a later one, or bring its sender's term along.
         SharedConfirmations,
-        /// A write that exceeds a limit of one request stops its transaction, and the later writes of its entry.
+        /// A call that exceeds a limit of one request rolls back its transaction, and stops the later writes of its entry.
         StoppedPipelines,
+        /// `request-max-steps` takes the place of the limits on work that JSON, Bloom filters, arrays, vector sets and patterns had.
+        /// A script cannot catch the refusal of a call that needs too much work or memory.
+        WorkLimit,
+        /// With tiering, an entry has limits on the values that its writes change, which must be spilled again.
+        RewriteLimits,
+        /// A read before a write of its request is in the log, and all replicas run all reads of a transaction.
+        LoggedReads,
+        /// A shard tries the commands of a transaction before it votes, unless they are bounded. No limit on memory applies at the commit.
+        TriedVotes,
+        /// The matches of JSON paths, the candidates of geographic searches and the ids of trims count against a command's memory. `XREAD`
+        /// returns no part of its reply, and arithmetic on documents stops at the hard limit.
+        MemoryCharges,
     }
 }
 

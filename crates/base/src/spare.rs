@@ -1,33 +1,129 @@
-//! The memory that the process has left, as its driver measured it last.
+//! The memory that a node has left, as its driver measured it last.
 //!
 //! All shards and clients of a node draw on it at the same time, which no limit of one request can foresee. It differs between
-//! replicas, so nothing that changes data may depend on it. Without a driver that measures, as in the simulator, it is unlimited.
+//! replicas, so nothing that changes data may depend on it. A request that will make large copies holds a [`Reservation`] for them,
+//! because a measurement sees them too late.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 /// Smaller amounts are always granted, so that ordinary requests go on.
 pub const GRANTED_BYTES: usize = 4 << 20;
 
-/// A tenth of the limit, and at most this or half of what is free, is kept for work that cannot be refused.
-const KEPT_BYTES: usize = 128 << 20;
+/// A request waits this long for a [`Reservation`]. Clients commonly time out after 5 s, and then send it again.
+pub const WAIT: Duration = Duration::from_secs(4);
 
-static SPARE_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
-
-/// Records a measurement.
-pub fn measured(resident_bytes: usize, limit_bytes: usize) {
-    let free = limit_bytes.saturating_sub(resident_bytes);
-    // With a `maxmemory` near the limit, a node never has more.
-    let spare = free - KEPT_BYTES.min(limit_bytes / 10).min(free / 2);
-    SPARE_BYTES.store(spare, Ordering::Relaxed);
+/// The part of a process's limit that is kept for work that cannot be refused, such as the copies of a committed entry and its replies.
+pub fn kept_bytes(limit_bytes: usize) -> usize {
+    (limit_bytes / 6).min(192 << 20)
 }
 
-/// The spare memory; `None` if it is not measured.
-pub fn bytes() -> Option<usize> {
-    Some(SPARE_BYTES.load(Ordering::Relaxed)).filter(|bytes| *bytes < usize::MAX)
+/// The spare memory of one node, shared by its clones. It is unlimited until it is measured.
+#[derive(Clone, Debug)]
+pub struct Spare(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    granted_bytes: usize,
+    measured_bytes: AtomicUsize,
+    reserved_bytes: AtomicUsize,
 }
 
-/// Whether the process can take this much more.
-#[inline]
-pub fn covers(bytes: usize) -> bool {
-    bytes <= GRANTED_BYTES || bytes <= SPARE_BYTES.load(Ordering::Relaxed)
+/// Memory that other requests leave to its holder, until it is dropped.
+#[derive(Debug, Default)]
+pub struct Reservation(Option<(Spare, usize)>);
+
+impl Drop for Reservation {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some((spare, bytes)) = &self.0 {
+            spare.0.reserved_bytes.fetch_sub(*bytes, Relaxed);
+        }
+    }
+}
+
+impl Default for Spare {
+    fn default() -> Spare {
+        Spare::granting(GRANTED_BYTES)
+    }
+}
+
+impl Spare {
+    /// With another amount that is always granted.
+    pub fn granting(granted_bytes: usize) -> Spare {
+        Spare(Arc::new(Shared {
+            granted_bytes,
+            measured_bytes: AtomicUsize::new(usize::MAX),
+            reserved_bytes: AtomicUsize::new(0),
+        }))
+    }
+
+    /// Records a measurement.
+    pub fn measured(&self, resident_bytes: usize, limit_bytes: usize) {
+        let free = limit_bytes.saturating_sub(resident_bytes);
+        // With a `maxmemory` near the limit, a node never has more.
+        let spare = free - kept_bytes(limit_bytes).min(free / 3 * 2);
+        self.0.measured_bytes.store(spare, Relaxed);
+    }
+
+    /// `None` if it is not measured.
+    pub fn bytes(&self) -> Option<usize> {
+        Some(self.0.measured_bytes.load(Relaxed)).filter(|bytes| *bytes < usize::MAX)
+    }
+
+    /// Whether any request holds a reservation.
+    pub fn is_reserved(&self) -> bool {
+        self.0.reserved_bytes.load(Relaxed) > 0
+    }
+
+    /// Whether the node can take this much more now. Reservations do not count: the caller cannot wait for them, and frees it soon.
+    #[inline]
+    pub fn covers(&self, bytes: usize) -> bool {
+        bytes <= self.0.granted_bytes || self.bytes().is_none_or(|spare| bytes <= spare)
+    }
+
+    /// Raises a reservation to `bytes`. False if that does not fit beside the others.
+    #[inline]
+    pub fn reserve(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        bytes <= self.0.granted_bytes || self.reserve_large(reservation, bytes)
+    }
+
+    fn reserve_large(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        let (_, held) = reservation.0.get_or_insert_with(|| (self.clone(), 0));
+        let (more, spare) = (
+            bytes.saturating_sub(*held),
+            self.0.measured_bytes.load(Relaxed),
+        );
+        let add = |all: usize| {
+            all.checked_add(more)
+                .filter(|all| more == 0 || *all <= spare)
+        };
+        let fits = (self.0.reserved_bytes.try_update(Relaxed, Relaxed, add)).is_ok();
+        *held += more * usize::from(fits);
+        fits
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reservations_share_what_was_measured() {
+        let spare = Spare::granting(10);
+        spare.measured(0, 1080);
+        let [mut one, mut other] = [Reservation::default(), Reservation::default()];
+        assert!(spare.reserve(&mut one, 500) && spare.reserve(&mut one, 800));
+        assert!(!spare.reserve(&mut other, 101) && spare.reserve(&mut other, 100));
+        spare.measured(1000, 1000);
+        assert!(spare.reserve(&mut one, 800), "it keeps what it has");
+        assert!(spare.reserve(&mut Reservation::default(), 10));
+        spare.measured(0, 1080);
+        drop(one);
+        assert!(spare.reserve(&mut other, 900));
+        drop(other);
+        assert!(!spare.is_reserved());
+    }
 }

@@ -98,9 +98,9 @@ fn a_status_is_shown_as_tables() {
     assert_eq!(lines[0].join(" "), "cluster 00c0ffee: degraded");
     assert_eq!(lines[1].join(" "), "who is missing");
     for line in [
-        "node id zone state alive rtt leads data memory disk free version peer address client address",
-        "left a1 east member yes - 2 3.0 KiB 1.5 MiB 1.0 GiB (25 %) 0.1.0 127.0.0.1:19919 127.0.0.1:6379",
-        "right b2 - draining NO 250 µs - - - - - 127.0.0.1:19920 -",
+        "node id zone state alive rtt leads data used memory resident disk free version peer address client address",
+        "left a1 east member yes - 2 3.0 KiB - 1.5 MiB 1.0 GiB (25 %) 0.1.0 127.0.0.1:19919 127.0.0.1:6379",
+        "right b2 - draining NO 250 µs - - - - - - 127.0.0.1:19920 -",
         "shard leader term commit applied data voters learners slots",
         "0 left 3 120 119 2.0 KiB left, right (down) c3 (100 behind) -",
         "1 NONE - - - - left (planned) - -",

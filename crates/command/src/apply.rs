@@ -68,6 +68,9 @@ pub fn run_within(
     if transient::loads_too_much(state, command, context.db, args) {
         return NO_MEMORY.into();
     }
+    if state.rewrites.counts() {
+        cold::count_rewrites(state, command, context.db, args);
+    }
     match state.tier.is_on() {
         true => run_tiered(state, command, args, context, read_limit),
         false => dispatch(state, command, args, context, read_limit),
@@ -84,6 +87,7 @@ fn run_tiered(
     read_limit: fn(&Keyspace) -> usize,
 ) -> Applied {
     let run = |state: &mut ShardState| dispatch(state, command, args, context, read_limit);
+    keep_value(state, command, context.db, args);
     let applied = match state.tier.may_block && !runs_script(&command.spec) {
         true => unless_damaged(state, (command, context.db, args), run),
         false => run(state),
@@ -124,6 +128,14 @@ fn unless_damaged(
         backup.restore(state);
     }
     failure(damage)
+}
+
+/// [Keeps](ShardState::keep_in_memory) a large value of a call for the next commands of a job or a replay.
+#[inline]
+pub fn keep_value(state: &mut ShardState, command: &Command, db: Db, args: &[&[u8]]) {
+    if state.tier.may_block && !runs_script(&command.spec) && !cold::is_blind(command, args) {
+        state.keep_in_memory(db, command.spec.key_positions(args).map(|at| args[at]));
+    }
 }
 
 /// Spills between two commands of a job or a replay.

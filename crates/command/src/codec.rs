@@ -66,7 +66,9 @@ pub(crate) fn total_bytes(args: &[&[u8]]) -> usize {
 
 /// Appends a command; `args` are those after the name.
 pub fn encode(out: &mut Vec<u8>, id: CommandId, db: Db, args: &[&[u8]]) {
-    out.reserve(16 + 5 * args.len() + total_bytes(args));
+    if out.len() == out.capacity() {
+        reserve(out, args);
+    }
     if let (Ok(id @ ..0x80), Ok(count @ ..0x80)) = (u8::try_from(id.0), u8::try_from(args.len())) {
         out.extend_from_slice(&[id, db.number(), count]);
     } else {
@@ -74,10 +76,22 @@ pub fn encode(out: &mut Vec<u8>, id: CommandId, db: Db, args: &[&[u8]]) {
         out.push(db.number());
         varint::put(out, args.len() as u64);
     }
-    for arg in args {
+    for (at, arg) in args.iter().enumerate() {
+        if out.capacity() - out.len() < arg.len() + LENGTH_BYTES {
+            reserve(out, &args[at..]);
+        }
         varint::put(out, arg.len() as u64);
         out.extend_from_slice(arg);
     }
+}
+
+/// The most that the length of an argument takes.
+const LENGTH_BYTES: usize = 5;
+
+/// For all at once, so that a short argument behind a huge one does not double the buffer.
+#[cold]
+fn reserve(out: &mut Vec<u8>, args: &[&[u8]]) {
+    out.reserve(16 + LENGTH_BYTES * args.len() + total_bytes(args));
 }
 
 /// Takes a command that `by_id` knows from the front of `bytes`, and appends its name and arguments to `args`.

@@ -10,10 +10,12 @@
 //! it is as good as any. So it takes at most the product of both lengths, and no memory. Where both are long that is too much still,
 //! and the match has no result.
 
+use keyspace::Keyspace;
+
 use crate::meter::Meter;
 use crate::reply::Reply;
 
-/// A match is abandoned after this many steps, which take some tenths of a second.
+/// Without a meter, a match is abandoned after this many steps, which take some tenths of a second.
 const STEPS_MAX: usize = 1 << 28;
 
 /// The reply to a command whose match was abandoned.
@@ -41,18 +43,34 @@ pub fn filter<T>(
 
 /// Whether all of `string` matches `pattern`; `None` if the match was abandoned.
 pub fn matches(pattern: &[u8], string: &[u8]) -> Option<bool> {
-    matches_metered(pattern, string, &Meter::default())
+    matches_within(pattern, string, STEPS_MAX).0
 }
 
-/// The same for a data command.
-pub fn matches_metered(pattern: &[u8], string: &[u8], meter: &Meter) -> Option<bool> {
-    let mut left = STEPS_MAX;
+/// The same for a data command, which spends what the match takes beyond a few passes over the string.
+pub fn matches_metered(
+    pattern: &[u8],
+    string: &[u8],
+    keyspace: &Keyspace,
+    meter: &Meter,
+) -> Option<bool> {
+    /// The steps of a request in one of a match.
+    const WEIGHT: u64 = 2;
+    let (left, free) = (meter.left(keyspace), 16 + 4 * string.len());
+    let limit = left.map_or(STEPS_MAX, |left| (left / WEIGHT) as usize + free);
+    let (matched, steps) = matches_within(pattern, string, limit);
+    meter.add(steps, 1);
+    meter.settle(left.map_or(0, |_| steps.saturating_sub(free) as u64 * WEIGHT));
+    matched
+}
+
+/// Also returns the steps that it took.
+fn matches_within(pattern: &[u8], string: &[u8], limit: usize) -> (Option<bool>, usize) {
+    let mut left = limit;
     let matched = run(pattern, string, |steps| {
         left = left.saturating_sub(steps);
         left > 0
     });
-    meter.add(STEPS_MAX - left, 1);
-    (left > 0).then_some(matched)
+    ((left > 0).then_some(matched), limit - left)
 }
 
 /// Calls `step` for each byte of the string that it looks at, also when it looks again, with how many bytes of the pattern it
@@ -130,6 +148,11 @@ fn match_class(class: &[u8], byte: u8) -> Option<&[u8]> {
             }
         };
     }
+}
+
+/// The [`Unpredicted`](crate::spec::Unpredicted) of a scan of one key.
+pub fn unpredicted(args: &[&[u8]], _: &keyspace::ShardState, _: base::Db, _: usize) -> usize {
+    usize::MAX * usize::from(crate::argument::has_any(&args[3..], &["match"]))
 }
 
 #[cfg(test)]

@@ -16,10 +16,12 @@
 //! | `getkeys` | `COMMAND GETKEYS` |
 //! | `routing` | the shards of a call's keys |
 //! | `spec` | records and handlers |
+//! | `scripting` | how the scripts of a request run |
 //! | `meter` | the work of a request |
 //! | `split` | merging the replies of several shards |
 //! | `argument` | argument parsing and common errors |
 //! | `reply` | replies |
+//! | `halt` | why a command must be sent again |
 
 pub mod apply;
 pub mod argument;
@@ -27,16 +29,20 @@ pub mod codec;
 pub mod estimate;
 pub mod getkeys;
 pub mod glob;
+mod halt;
 pub mod help;
 pub mod index;
 pub mod meter;
 pub mod reply;
 pub mod routing;
+mod scripting;
 pub mod spec;
 pub mod split;
 
+pub use halt::Halt;
 pub use meter::Meter;
 pub use reply::Reply;
+pub use scripting::{ScriptEvent, ScriptObserver, Scripting};
 pub use spec::{
     Applied, Argument, ArgumentKind, Awaited, Begin, ByCall, Categories, Command, CommandId, Cost,
     Estimate, Find, Flags, Growth, Handler, KeyFlags, KeySpec, Loads, NoOp, Reach, ReadContext,

@@ -5,6 +5,8 @@ use std::fmt;
 
 use keyspace::tier::Damage;
 
+use crate::halt::Halt;
+
 /// The reply to a command that has met a damaged value. `fallback_key` is named if the damage has no key.
 #[cold]
 pub fn damaged(damage: &Damage, fallback_key: Option<&[u8]>) -> Reply<'static> {
@@ -75,6 +77,8 @@ pub enum Reply<'k> {
     Push(Vec<Reply<'k>>),
     /// The first for RESP2 and the second for RESP3, where they differ in more than their types. From format 4 on.
     ByProtocol(Box<[Reply<'k>; 2]>),
+    /// No answer: the command has had no effect, and its coordinator must send it again.
+    Halted(Box<Halt>),
 }
 
 const _: () = assert!(
@@ -156,6 +160,7 @@ impl<'k> Reply<'k> {
                     .sum()
             }
             Reply::ByProtocol(both) => both.iter().map(Reply::memory_bytes).sum(),
+            Reply::Halted(halt) => halt.logged_bytes(ELEMENT_BYTES),
             other => other.logged_bytes() - Reply::HEAD,
         }
     }
@@ -177,6 +182,7 @@ impl<'k> Reply<'k> {
         match self {
             Reply::Bulk(bytes) => bytes.len(),
             Reply::ByProtocol(both) => all(&**both),
+            Reply::Halted(halt) => halt.logged_bytes(Reply::HEAD),
             Reply::Error(text) => text.len(),
             Reply::Simple(text) => text.len(),
             Reply::Status(text) | Reply::LongDouble(text) => text.len(),
@@ -227,6 +233,11 @@ impl<'k> Reply<'k> {
         matches!(self, Reply::Error(_))
     }
 
+    /// Whether the command must be sent again.
+    pub const fn is_halted(&self) -> bool {
+        matches!(self, Reply::Halted(_))
+    }
+
     /// The same, borrowing nothing; or a refusal. Some calls have the same data repeated as often as they like, so what they
     /// borrow may be far more than all the memory that there is.
     pub fn into_owned(self) -> Reply<'static> {
@@ -259,6 +270,7 @@ impl<'k> Reply<'k> {
             Reply::Simple(text) => Reply::Simple(text),
             Reply::Status(text) => Reply::Status(text),
             Reply::Error(text) => Reply::Error(text),
+            Reply::Halted(halt) => Reply::Halted(halt),
             Reply::Integer(number) => Reply::Integer(number),
             Reply::Double(number) => Reply::Double(number),
             Reply::Decimal(number) => Reply::Decimal(number),
@@ -274,6 +286,40 @@ impl<'k> Reply<'k> {
             Reply::Pairs(pairs) => Reply::Pairs(both(pairs)),
             Reply::ByProtocol(both) => Reply::ByProtocol(Box::new(both.map(Reply::owned))),
             Reply::ByKey(pairs) => Reply::ByKey(both(pairs)),
+        }
+    }
+}
+
+impl Halt {
+    /// The outcome of a command that has halted for this reason.
+    pub fn reply(&self) -> Reply<'static> {
+        Reply::Halted(Box::new(self.clone()))
+    }
+
+    /// Why the command has halted, if it has.
+    #[inline]
+    pub fn of(reply: &Reply<'_>) -> Option<Halt> {
+        match reply {
+            Reply::Halted(halt) => Some(Halt::clone(halt)),
+            _ => None,
+        }
+    }
+
+    /// Cuts the replies to a request off at the first halt, and returns that.
+    #[inline]
+    pub fn split_off(replies: &mut Vec<Reply<'_>>) -> Option<Halt> {
+        let at = replies.iter().position(Reply::is_halted)?;
+        Halt::of(&replies.drain(at..).next()?)
+    }
+
+    /// The reply to the last command of a request.
+    ///
+    /// # Errors
+    /// The first halt among them.
+    pub fn or_last(mut replies: Vec<Reply<'static>>) -> Result<Reply<'static>, Halt> {
+        match Halt::split_off(&mut replies) {
+            Some(halt) => Err(halt),
+            None => Ok(replies.pop().unwrap_or(Reply::Null)),
         }
     }
 }

@@ -17,7 +17,8 @@ use crate::split::Split;
 
 pub use arguments::{Argument, ArgumentKind};
 pub use facts::{
-    Awaited, ByCall, Cost, Decode, Estimate, Growth, Loads, Reach, Returns, Role, Shortcut, Steps,
+    Awaited, ByCall, Cost, Decode, Estimate, Growth, Loads, MostSteps, Reach, Returns, Role,
+    Shortcut, Steps, Unpredicted,
 };
 pub use flags::{Categories, Flags, KeyFlags, Traits};
 pub use keys::{Begin, Find, KeySpec};
@@ -67,6 +68,10 @@ pub struct Spec {
     pub cost: Cost,
     /// How much data it adds.
     pub growth: Growth,
+    /// What a call may take beyond its [`Spec::growth`] and its reply.
+    pub unpredicted: Unpredicted,
+    /// A bound on its work, for a call that [`Spec::unpredicted`] does not send to a trial.
+    pub most_steps: MostSteps,
     /// What its reply holds, as far as its other facts do not tell.
     pub returns: Returns,
     /// The most elements of its reply that stand for neither stored data nor an argument, such as the nulls of a range.
@@ -123,6 +128,8 @@ impl Spec {
         role: Role::Plain,
         cost: Cost::ByFlags,
         growth: Growth::Arguments,
+        unpredicted: |_, _, _, _| 0,
+        most_steps: |_, _, _, _| 0,
         returns: Returns::ByKeys,
         padding: |_| 0,
         replicated_error: None,

@@ -15,14 +15,13 @@ use command::apply::run_handler;
 use command::estimate::cold::warm;
 use command::estimate::cost;
 use command::{
-    Categories, Command, Cost, Flags, Handler, KeyFlags, KeySpec, Loads, Reply, Spec, WriteContext,
-    reads,
+    Categories, Command, Cost, Flags, Halt, Handler, KeyFlags, KeySpec, Loads, Reply, Spec,
+    WriteContext, reads,
 };
 use datatypes::streams;
 use datatypes::streams::blocking::ends;
 use keyspace::{Class, Classes, Keyspace, Kind, ShardState};
 
-use crate::locks::Halt;
 use crate::table::by_name;
 
 pub use self::probe::{Probe, READY, READY_IN_GROUP};

@@ -3,25 +3,18 @@
 use std::collections::BTreeMap;
 
 use base::{Db, Timestamp};
-use command::apply::relieve;
-use command::estimate::cold::warm;
+use command::apply::{keep_value, relieve};
+pub(crate) use command::estimate::cold::is_blind;
+use command::estimate::cold::{may_rewrite, warm};
 use command::estimate::{returned, transient};
-use command::reply::damaged;
+use command::reply::{LEAST_BYTES, NO_MEMORY, damaged};
 use command::spec::{Decode, runs_script, spans_keyspace};
-use command::{Command, Flags, Loads, Reply, Shortcut, Steps, Traits};
+use command::{Command, Flags, Reply, Shortcut, Steps, Traits};
 use keyspace::tier::{Fetch, WARM_BYTES, attempt, peek};
 use keyspace::{Entry, Kind, ShardState};
 
 /// A transaction that changes more lists and streams with cold parts is a job.
 const CHANGED_MAX: usize = 16;
-
-#[inline]
-pub(crate) fn is_blind(command: &Command, args: &[&[u8]]) -> bool {
-    match (command.spec.loads, command.spec.shortcut) {
-        (Loads::Keys, Shortcut::IgnoresValue(holds)) => holds(args),
-        (loads, _) => matches!(loads, Loads::Nothing),
-    }
-}
 
 /// Whether a call may run now: it needs no disk, or this thread may block. A script asks for each of its calls instead.
 #[inline(never)]
@@ -92,10 +85,10 @@ pub(crate) fn load_whole<'s>(mut entries: impl Iterator<Item = Entry<'s>>) -> bo
 #[inline]
 pub fn run_read(
     state: &mut ShardState,
-    command: &Command,
-    args: &[&[u8]],
+    (command, db, args): (&Command, Db, &[&[u8]]),
     read: impl FnOnce(&ShardState) -> Reply<'static>,
 ) -> Reply<'static> {
+    keep_value(state, command, db, args);
     if state.tier.may_block {
         state.tier.note_damage();
     }
@@ -116,18 +109,51 @@ pub(crate) fn first_key<'a>(command: &Command, args: &[&'a [u8]]) -> Option<&'a 
 /// Refuses encoded commands whose `wanted` values may be cold and do not fit into memory together. The same on all replicas.
 pub(crate) fn check_together(
     state: &ShardState,
-    (mut commands, decode): (&[u8], Decode),
+    commands: (&[u8], Decode),
     wanted: impl Fn(&Command, &[&[u8]], Entry<'_>) -> bool,
 ) -> Result<(), Reply<'static>> {
-    transient::check_loaded(state, || {
-        let (mut args, mut sizes) = (Vec::new(), BTreeMap::new());
-        while let Some((command, db)) = decode(&mut commands, &mut args) {
-            let found = entries(command, &args, state, db).filter(|it| wanted(command, &args, *it));
-            sizes.extend(found.map(|it| ((db, it.key()), it.spillable_bytes().unwrap_or(0))));
-        }
-        // One value is loaded whatever its size.
-        sizes.values().sum::<usize>() - sizes.values().max().unwrap_or(&0)
-    })
+    match transient::can_load(state, || spillable_bytes(state, commands, wanted)) {
+        true => Ok(()),
+        false => Err(NO_MEMORY),
+    }
+}
+
+/// Refuses a transaction that may change more values than can be spilled again.
+#[inline]
+pub(crate) fn check_rewrites(
+    state: &ShardState,
+    commands: (&[u8], Decode),
+) -> Result<(), Reply<'static>> {
+    let Some(tier) = state
+        .budget()
+        .tier
+        .as_ref()
+        .filter(|_| state.rewrites.counts())
+    else {
+        return Ok(());
+    };
+    let bytes = spillable_bytes(state, commands, |command, args, _| {
+        may_rewrite(command, args)
+    });
+    match bytes <= tier.rewrite_bytes.max(LEAST_BYTES) {
+        true => Ok(()),
+        false => Err(NO_MEMORY),
+    }
+}
+
+/// The size of the `wanted` values of encoded commands, without the largest: one value is loaded whatever its size.
+#[inline(never)]
+fn spillable_bytes(
+    state: &ShardState,
+    (mut commands, decode): (&[u8], Decode),
+    wanted: impl Fn(&Command, &[&[u8]], Entry<'_>) -> bool,
+) -> usize {
+    let (mut args, mut sizes) = (Vec::new(), BTreeMap::new());
+    while let Some((command, db)) = decode(&mut commands, &mut args) {
+        let found = entries(command, &args, state, db).filter(|it| wanted(command, &args, *it));
+        sizes.extend(found.map(|it| ((db, it.key()), it.spillable_bytes().unwrap_or(0))));
+    }
+    sizes.values().sum::<usize>() - sizes.values().max().unwrap_or(&0)
 }
 
 /// How a [`Sequence`] is used.

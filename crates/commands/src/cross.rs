@@ -32,6 +32,7 @@ mod replies;
 mod scan;
 mod staged;
 pub mod step;
+mod trial;
 mod work;
 
 use base::{ShardId, SlotMap};
@@ -43,7 +44,7 @@ use datatypes::sort::has_patterns;
 
 use crate::split::{self, Route};
 
-pub use crate::locks::Halt;
+pub use command::Halt;
 pub use command::spec::{runs_script, spans_keyspace};
 pub use extra_dbs::{NO_DB, without_missing_dbs};
 pub(crate) use halt::keys_of;

@@ -8,7 +8,7 @@ use command::Reply;
 const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
 /// How these errors begin, without `ERR`. Entries halt by them, so they are part of the format.
-const STARTS: [&str; 11] = [
+const STARTS: [&str; 12] = [
     "OOM command not allowed when it could exhaust",
     "OOM the command needs",
     "OOM the replies",
@@ -17,6 +17,7 @@ const STARTS: [&str; 11] = [
     "the command moves more than",
     "the replies of the transaction exceed",
     "the reply would take more than",
+    "the request needs more work",
     "the script was ended: it needs more than",
     "the script's reply exceeds",
     "the transaction locks more than",
@@ -45,6 +46,7 @@ pub fn aborted(error: &Reply<'_>) -> Reply<'static> {
 
 #[cfg(test)]
 mod tests {
+    use command::meter::TOO_MUCH_WORK;
     use command::reply::{AT_GUARD, NO_DISK, NO_MEMORY, OOM, TOO_LONG};
 
     use super::*;
@@ -52,7 +54,7 @@ mod tests {
     #[test]
     fn the_data_limit_is_no_limit_of_a_request() {
         for (errors, is) in [
-            (&[NO_MEMORY, TOO_LONG][..], true),
+            (&[NO_MEMORY, TOO_LONG, TOO_MUCH_WORK][..], true),
             (&[OOM, AT_GUARD, NO_DISK], false),
         ] {
             for error in errors {

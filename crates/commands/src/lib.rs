@@ -22,6 +22,7 @@
 //! | `split` | routing a call to its shards |
 //! | `internal` | eviction, imports, settings and other internal commands |
 //! | `transaction` | `WATCH` and `EXEC` |
+//! | `pinned` | reads that all replicas run |
 //! | `blocking` | blocked clients |
 //! | `wire` | the encoding of replies between nodes |
 //! | `table` | the commands that clients may call |
@@ -48,6 +49,7 @@ pub mod log;
 pub mod messages;
 pub mod no_op;
 pub mod permission;
+pub mod pinned;
 pub mod pops;
 mod scripts;
 pub mod searching;
@@ -72,13 +74,14 @@ pub mod transient {
 pub use command::apply::apply;
 pub use command::argument;
 pub use command::estimate::reach::{SHORT_BYTES, effort};
-pub use command::estimate::{cost, filled, growth, returned};
+pub use command::estimate::{cost, growth, returned};
 pub use command::reply::damaged;
 pub use command::spec::unknown_command;
 pub use command::{
     Applied, Argument, ArgumentKind, Begin, ByCall, Categories, Command, CommandId, Cost, Estimate,
     Find, Flags, Growth, Handler, KeyFlags, KeySpec, Meter, Reach, ReadContext, Reply, Returns,
-    Role, Shortcut, Spec, Steps, Traits, WriteContext, getkeys, glob, help,
+    Role, ScriptEvent, ScriptObserver, Scripting, Shortcut, Spec, Steps, Traits, WriteContext,
+    getkeys, glob, help,
 };
 pub use cross::reconcile;
 pub use datatypes::dump::file::{ExportedConfig, RdbFile};
@@ -91,7 +94,6 @@ pub use script::redis_version;
 pub use scripts::attempt::{SuspendedScript, attempt_script};
 pub use scripts::guarded::{guard_of, logged as logged_script, unlogged as unlogged_script};
 pub use scripts::no_writes::declares_no_writes;
-pub use scripts::observer::{Observing, ScriptEvent, ScriptObserver};
 pub use scripts::trace::Traced;
 pub use scripts::{drop_compiled_scripts, watch};
 pub use table::{COMMANDS, by_id, by_name};

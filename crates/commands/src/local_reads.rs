@@ -103,7 +103,7 @@ pub fn own_read(
     // Other internal commands have limits of their own, and their callers expect no refusal.
     let is_of_client = || crate::table::by_id(command.id).is_some();
     if can_wait
-        && !base::spare::covers(reply.memory_bytes())
+        && !keyspace.has_spare(reply.memory_bytes())
         && (is_of_client() || command.id == cross::step::STEP.id)
     {
         let never_fits = is_of_client()

@@ -1,91 +1,10 @@
-//! Finds the transaction whose locks block a client's command. Such a command has no effect, and returns a [`Halt`].
+//! Finds the transaction whose locks block a client's command. Such a command has no effect, and returns a [`Halt`](command::Halt).
 
-use base::{Feature, SlotMap};
-use command::argument::owned;
+use base::Feature;
 use command::spec::{runs_script, spans_keyspace};
-use command::{Command, Flags, Reply, Role, codec};
+use command::{Command, Flags, Role, codec};
 use datatypes::sort::has_patterns;
 use keyspace::{Holder, Locks, Mode, ShardState, TransactionId};
-
-/// Why a command had no effect and must be sent again. It travels as a push reply, which no command or script returns.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Halt {
-    /// That transaction holds one of its keys.
-    Locked(TransactionId),
-    /// A script needs other shards, and was rolled back.
-    Foreign,
-    /// A script needs more than its [slice](crate::scripts::watch::with_slice), and was rolled back, with its transaction if it is in one.
-    Slow,
-    /// The request was routed by an old slot map. This is the shard's.
-    Moved(SlotMap),
-    /// Nothing is in its way: an earlier command of its entry has halted, or has used up the space for replies.
-    Again,
-    /// Nothing of the request has run, because its reads may not fit into memory. So many of its commands are to be sent first.
-    Divide(usize),
-}
-
-impl Halt {
-    /// The reply that stands for it.
-    pub fn reply(&self) -> Reply<'static> {
-        let mut bytes = Vec::new();
-        Reply::Push(match self {
-            Halt::Locked(holder) => {
-                holder.encode(&mut bytes);
-                vec![owned(bytes)]
-            }
-            Halt::Foreign => Vec::new(),
-            Halt::Slow => vec![Reply::ZERO],
-            Halt::Moved(slots) => {
-                slots.encode(&mut bytes);
-                vec![Reply::Null, owned(bytes)]
-            }
-            Halt::Again => vec![Reply::Null],
-            Halt::Divide(count) => vec![Reply::Null, Reply::Integer(*count as i64)],
-        })
-    }
-
-    /// The halt that a reply stands for.
-    #[inline]
-    pub fn of(reply: &Reply<'_>) -> Option<Halt> {
-        match reply {
-            Reply::Push(parts) => Halt::decode(parts),
-            _ => None,
-        }
-    }
-
-    fn decode(parts: &[Reply<'_>]) -> Option<Halt> {
-        Some(match parts {
-            [Reply::Bulk(id), ..] => Halt::Locked(TransactionId::decode(&mut &id[..])?),
-            [] => Halt::Foreign,
-            [Reply::Integer(_), ..] => Halt::Slow,
-            [Reply::Null, Reply::Bulk(slots)] => {
-                SlotMap::decode(&mut &slots[..]).map_or(Halt::Again, Halt::Moved)
-            }
-            [Reply::Null, Reply::Integer(count)] => Halt::Divide(usize::try_from(*count).ok()?),
-            _ => Halt::Again,
-        })
-    }
-
-    /// Cuts the replies to a request off at the first halt, and returns that.
-    #[inline]
-    pub fn split_off(replies: &mut Vec<Reply<'_>>) -> Option<Halt> {
-        let mut numbered = replies.iter().enumerate();
-        let (at, halt) = numbered.find_map(|(at, reply)| Some((at, Halt::of(reply)?)))?;
-        replies.truncate(at);
-        Some(halt)
-    }
-
-    /// The reply to the last command of a request.
-    ///
-    /// # Errors
-    /// The first halt among them.
-    pub fn or_last(mut replies: Vec<Reply<'static>>) -> Result<Reply<'static>, Halt> {
-        match Halt::split_off(&mut replies) {
-            Some(halt) => Err(halt),
-            None => Ok(replies.pop().unwrap_or(Reply::Null)),
-        }
-    }
-}
 
 /// The mode in which a command locks its keys.
 pub(crate) fn mode(command: &Command) -> Mode {

@@ -4,7 +4,7 @@ use base::{Feature, Format, Rng, Timestamp, varint};
 use keyspace::{Budget, ShardState, TierBudget};
 
 pub use crate::cross::logged::{decode, decode_logged};
-pub use command::codec::{LogError, encode, ids};
+pub use command::codec::{LogError, encode};
 
 const CORRECTS_TIME: u8 = 1;
 const HAS_TIER: u8 = 2;
@@ -13,7 +13,7 @@ const IS_DISK_LIMIT: u8 = 4;
 /// What the commands of an entry have in common: the format as one byte, then stamp and seed as
 /// little-endian 64-bit numbers. From format 2 on, the four fields of the budget follow as varints, each plus one, so that
 /// 0 means unlimited. From format 3 on, so does the slice, as it is, and from format 4 on a byte of flags. With `HAS_TIER`, the
-/// three sizes of a [`TierBudget`] follow like those of the budget.
+/// three sizes of a [`TierBudget`] follow like those of the budget, and from format 5 on its three sizes for rewrites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// The format whose semantics apply to the commands.
@@ -26,7 +26,7 @@ pub struct BatchHeader {
     pub seed: u64,
     /// The memory limits for the commands; unlimited in format 1.
     pub budget: Budget,
-    /// For [`with_slice`](crate::scripts::watch::with_slice); 0 before format 3.
+    /// The [slice](command::Scripting::slice_steps) of its scripts; 0 before format 3.
     pub slice_steps: u64,
 }
 
@@ -34,7 +34,7 @@ impl BatchHeader {
     /// The size of format, stamp and seed.
     const FIXED_BYTES: usize = 17;
     /// The greatest encoded size.
-    pub const MAX_BYTES: usize = BatchHeader::FIXED_BYTES + 8 * 10 + 1;
+    pub const MAX_BYTES: usize = BatchHeader::FIXED_BYTES + 11 * 10 + 1;
 
     /// A header of the latest format, without memory limits or a slice.
     pub const fn new(stamp: Timestamp, seed: u64) -> BatchHeader {
@@ -53,6 +53,8 @@ impl BatchHeader {
     pub fn begin(&self, state: &mut ShardState) {
         state.set_stamp(self.stamp);
         state.set_format(self.format);
+        let tier = (self.budget.tier.as_ref()).filter(|_| self.format.has(Feature::RewriteLimits));
+        state.rewrites.begin(tier.map(|it| it.hot_bytes));
         if self.corrects_time {
             state.correct_time(self.stamp);
         }
@@ -101,6 +103,11 @@ impl BatchHeader {
             out.push(flags + HAS_TIER + u8::from(tier.is_disk_limit) * IS_DISK_LIMIT);
             for bytes in [tier.refuse_bytes, tier.evict_bytes, tier.spillable_bytes] {
                 varint::put(out, bytes.wrapping_add(1) as u64);
+            }
+            if self.format.has(Feature::RewriteLimits) {
+                for bytes in [tier.rewrite_ceiling, tier.rewrite_bytes, tier.hot_bytes] {
+                    varint::put(out, bytes.wrapping_add(1) as u64);
+                }
             }
         }
     }
@@ -151,11 +158,18 @@ impl BatchHeader {
             if flags & !(CORRECTS_TIME | IS_DISK_LIMIT) != HAS_TIER {
                 return Err(LogError::Malformed);
             }
+            let rewrites = |bytes: &mut &[u8]| match format.has(Feature::RewriteLimits) {
+                true => limit(bytes),
+                false => Ok(usize::MAX),
+            };
             budget.tier = Some(TierBudget {
                 refuse_bytes: limit(bytes)?,
                 evict_bytes: limit(bytes)?,
                 spillable_bytes: limit(bytes)?,
                 is_disk_limit: flags & IS_DISK_LIMIT != 0,
+                rewrite_ceiling: rewrites(bytes)?,
+                rewrite_bytes: rewrites(bytes)?,
+                hot_bytes: rewrites(bytes)?,
             });
         }
         Ok(BatchHeader {
@@ -250,11 +264,23 @@ mod tests {
             evict_bytes: usize::MAX,
             spillable_bytes: 8,
             is_disk_limit: true,
+            rewrite_ceiling: 2,
+            rewrite_bytes: 6,
+            hot_bytes: 1,
         });
         let mut bytes = Vec::new();
         header.encode(&mut bytes);
-        assert_eq!(bytes[22..], [6, 5, 0, 9]);
+        assert_eq!(bytes[22..], [6, 5, 0, 9, 3, 7, 2]);
         assert_eq!(BatchHeader::decode(&mut &bytes[..]), Ok(header));
+        let mut old = Vec::new();
+        (BatchHeader {
+            format: Format::V4,
+            ..header
+        })
+        .encode(&mut old);
+        assert_eq!(old[22..], [6, 5, 0, 9]);
+        let tier = BatchHeader::decode(&mut &old[..]).unwrap().budget.tier;
+        assert_eq!(tier.map(|it| it.rewrite_ceiling), Some(usize::MAX));
         for flags in [4, 5, 8, 10] {
             bytes[22] = flags;
             assert_eq!(

@@ -31,8 +31,8 @@ use command::estimate::cost;
 use command::index::Index;
 use command::split::{Gather, Split};
 use command::{
-    Applied, Categories, Command, Cost, Flags, KeyFlags, KeySpec, ReadContext, Reply, Role, Spec,
-    WriteContext, flushes, help, reads, writes,
+    Applied, Categories, Command, Cost, Flags, Halt, KeyFlags, KeySpec, ReadContext, Reply, Role,
+    Spec, WriteContext, flushes, help, reads, writes,
 };
 use keyspace::{Digest, Discarded, ShardState};
 use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
@@ -40,7 +40,6 @@ use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
 use self::flags::ScriptFlags;
 use self::running::{Access, Caller, Limit, Running, TOO_MANY_MESSAGES};
 use crate::format1;
-use crate::locks::Halt;
 
 /// A longer text is none: it is compiled at once, which takes time.
 const TEXT_BYTES: usize = 1 << 20;
@@ -341,7 +340,7 @@ fn call(
         Err(refusal) => return refusal.into(),
     };
     match is_new {
-        _ if attempt::is_second() || caller.only_reads => {}
+        _ if attempt::is_second(context.scripting) || caller.only_reads => {}
         true => state.scripts.keep_called(digest, &text),
         false => state.scripts.note_use(&digest),
     }
@@ -384,7 +383,8 @@ fn limits(running: &Running<'_>) -> Limits {
     let (keyspace, headroom) = (running.state(), running.headroom());
     let slice = match running.speculated {
         Some(speculated) => speculated.manner.steps_max(),
-        None => watch::slice().filter(|_| running.changes_state()),
+        None => Some(running.scripting().slice_steps)
+            .filter(|steps| *steps > 0 && running.changes_state()),
     };
     match keyspace.format() {
         format if format.lacks(Feature::ScriptLimits) => format1::SCRIPT_LIMITS,
@@ -434,6 +434,7 @@ fn interpret_on(
         // The second attempt gives the reply.
         return Reply::Null;
     };
+    running.hold(interpreter.size_bytes());
     let is_exhausted = attempt::is_exhausted(interpreter, &result, running);
     let interrupted = running
         .watched
@@ -476,6 +477,15 @@ fn interpret_on(
         (_, Some(Limit::Messages)) => Reply::error(format_args!(
             "{TOO_MANY_MESSAGES}. Its writes and messages were rolled back; split the work into several calls. \
                  script: {}",
+            name()
+        )),
+        (_, Some(Limit::Work)) => Reply::error(format_args!(
+            "{ENDED} request-max-steps for one command. Its writes were rolled back; ask for less at once, or raise that \
+                 setting. script: {}",
+            name()
+        )),
+        (_, Some(Limit::Reply)) => Reply::error(format_args!(
+            "{ENDED} 1 GiB for the reply to one command. Its writes were rolled back; ask for less at once. script: {}",
             name()
         )),
         (Ok(reply), _) => reply.unwrap_or_else(|| reply::too_large(running.state())),

@@ -10,9 +10,9 @@ use command::argument::{SYNTAX, is, owned};
 use command::estimate::reach::SHORT_BYTES;
 use command::estimate::transient;
 use command::reply::NO_MEMORY;
-use command::{Command, Flags, Handler, Loads, Reach, Reply, Spec, internal};
-use keyspace::ShardState;
+use command::{Command, Flags, Handler, Loads, Meter, Reach, Reply, Spec, internal};
 use keyspace::indexes::{Maintained, definitions, row_bytes, with_source};
+use keyspace::{ShardState, tier};
 use search::aggregate::Aggregation;
 use search::content::{Fields, Loader, Projection};
 use search::index::{Found, Hit, Selection, Statistics};
@@ -27,8 +27,10 @@ pub use search::request::RESULTS_MAX;
 
 /// A short request may take this many [steps](Work). It runs in the shard's turn.
 const SHORT_STEPS: u64 = 200_000;
-/// No request takes more steps, which is about five seconds.
-pub const STEPS_MAX: u64 = 500_000_000;
+/// The steps of a [`Meter`] in one of those.
+const STEP_WEIGHT: u64 = 2;
+/// The steps of reading a document from the disk, and the bytes of it that take one more.
+const COLD_STEPS: (u64, usize) = (6_000, 4);
 /// The steps in a millisecond of a call's `TIMEOUT`.
 const MILLISECOND_STEPS: u64 = 100_000;
 /// The most that the hits and documents of one call take.
@@ -53,7 +55,7 @@ pub static SEARCH: Command = Spec {
     886,
     Handler::Read(
         |state, args, context| match Plain::decode(args[1], "request") {
-            Ok(request) => answer(state, &request, &args[2..], context.now),
+            Ok(request) => answer(state, &request, &args[2..], context.now, context.meter),
             Err(_) => SYNTAX,
         },
     ),
@@ -144,16 +146,36 @@ impl Call {
         .filter(|it| it.has_all || !it.named.is_empty())
     }
 
-    /// The steps that one shard, or the coordinator, may take for it.
-    pub fn steps_max(&self) -> u64 {
+    /// The steps that one shard, or the coordinator, may take for it, if its request has `request_steps` left.
+    pub fn steps_max(&self, request_steps: u64) -> u64 {
         let timeout_ms = match self {
             Call::Search(it) => it.timeout_ms,
             Call::Aggregate(it) => it.timeout_ms,
             Call::Tags(_) => 0,
         };
         match timeout_ms {
-            0 => STEPS_MAX,
-            millis => STEPS_MAX.min(millis.saturating_mul(MILLISECOND_STEPS)),
+            0 => request_steps / STEP_WEIGHT,
+            millis => (request_steps / STEP_WEIGHT).min(millis.saturating_mul(MILLISECOND_STEPS)),
+        }
+    }
+}
+
+/// About the memory of a hit, without its fields.
+fn hit_bytes(hit: &Hit) -> usize {
+    size_of_val(hit) + hit.key.len() + hit.payload.len() + hit.sort_key.memory_bytes()
+}
+
+impl Answer {
+    /// About the memory of its hits and documents.
+    pub fn memory_bytes(&self) -> usize {
+        match self {
+            Answer::Found(_, found) => (found
+                .hits
+                .iter()
+                .map(|it| hit_bytes(it) + row_bytes(&it.fields)))
+            .sum(),
+            Answer::Contents(all) => all.iter().map(row_bytes).sum(),
+            _ => 0,
         }
     }
 }
@@ -163,7 +185,13 @@ pub fn digest(name: &str, definition: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64_with_seed(definition, xxhash_rust::xxh3::xxh3_64(name.as_bytes()))
 }
 
-fn answer(state: &ShardState, request: &Request, call: &[&[u8]], now: Timestamp) -> Reply<'static> {
+fn answer(
+    state: &ShardState,
+    request: &Request,
+    call: &[&[u8]],
+    now: Timestamp,
+    meter: &Meter,
+) -> Reply<'static> {
     if let Question::Collect(id) = request.question {
         return queued::collect(state, id, now);
     }
@@ -183,7 +211,8 @@ fn answer(state: &ShardState, request: &Request, call: &[&[u8]], now: Timestamp)
                         };
                         return queued::add(state, (*id, now), &request, call);
                     }
-                    Part::new(state, index, request, call).and_then(|it| it.answer(request))
+                    Part::new(state, index, request, call)
+                        .and_then(|it| it.answer_metered(request, meter))
                 }
                 index => Ok(Answer::NotReady {
                     permille: index.map_or(0, Maintained::progress_permille),
@@ -234,7 +263,7 @@ struct Part<'p> {
     state: &'p ShardState,
     index: &'p Maintained,
     call: Call,
-    steps: u64,
+    is_long: bool,
     /// What its answer may take.
     limit_bytes: usize,
     /// When keys count as expired.
@@ -257,17 +286,11 @@ impl<'p> Part<'p> {
                 key.escape_ascii()
             ))));
         }
-        let call = Call::parse(call, &index.schema)?;
-        let steps = call.steps_max().min(if request.is_long {
-            u64::MAX
-        } else {
-            SHORT_STEPS
-        });
         Ok(Part {
             state,
             index,
-            call,
-            steps,
+            call: Call::parse(call, &index.schema)?,
+            is_long: request.is_long,
             limit_bytes: request.limit_bytes as usize,
             time: request.time.unwrap_or(state.stamp()),
         })
@@ -283,8 +306,40 @@ impl<'p> Part<'p> {
         }
     }
 
-    fn answer(&self, request: &Request) -> Result<Answer, Stop> {
-        let (index, work) = (&self.index.index, &mut Work::within(self.steps));
+    fn answer_metered(&self, request: &Request, meter: &Meter) -> Result<Answer, Stop> {
+        let limit = self.state.limits().request_max_steps;
+        let steps = match self.call.steps_max(limit.saturating_sub(meter.spent())) {
+            steps if self.is_long => steps,
+            steps => steps.min(SHORT_STEPS),
+        };
+        let mut work = Work::within(steps);
+        let answer = self.answer(request, &mut work);
+        meter.settle((steps - work.left()) * STEP_WEIGHT);
+        answer
+    }
+
+    /// Runs `read` on a document. A long request may block for it, and pays for that.
+    fn read<R>(
+        &self,
+        (key, time): (&[u8], Timestamp),
+        work: &mut Work,
+        read: impl FnOnce(source::Source<'_>, &mut Work) -> R,
+    ) -> Result<Option<R>, Error> {
+        let (state, key_type) = (self.state, self.index.schema.key_type);
+        if self.is_long
+            && state.tier.is_on()
+            && let Some(entry) = state.live(Db::default(), key, time)
+            && tier::peek(|| entry.warm()).is_none()
+        {
+            work.spend(COLD_STEPS.0 + (entry.data_bytes() / COLD_STEPS.1) as u64)?;
+        }
+        Ok(with_source(state, (key, key_type), time, |it| {
+            read(it, work)
+        }))
+    }
+
+    fn answer(&self, request: &Request, work: &mut Work) -> Result<Answer, Stop> {
+        let index = &self.index.index;
         let selection = self.call.selection(self.time);
         Ok(match (&request.question, selection) {
             (Question::Statistics, Some(it)) => {
@@ -360,15 +415,13 @@ impl<'p> Part<'p> {
         work: &mut Work,
     ) -> Result<Found, Stop> {
         let schema = &*self.index.schema;
-        let read_text = &mut |key: &[u8], field| {
-            let read = |it: source::Source<'_>| source::sort_text(schema, field, it);
-            with_source(self.state, (key, schema.key_type), self.state.stamp(), read)?
+        let read_text = &mut |key: &[u8], field, work: &mut Work| {
+            let key = (key, self.state.stamp());
+            let text = self.read(key, work, |it, _| source::sort_text(schema, field, it))?;
+            Ok(text.flatten())
         };
         let found = (self.index.index).search(selection, statistics, read_text, work)?;
-        let sizes = (found.hits.iter()).map(|it| {
-            size_of_val(it) + it.key.len() + it.payload.len() + it.sort_key.memory_bytes()
-        });
-        self.check_size(sizes.sum())?;
+        self.check_size(found.hits.iter().map(hit_bytes).sum())?;
         Ok(found)
     }
 
@@ -410,10 +463,13 @@ impl<'p> Part<'p> {
         for key in keys {
             work.spend(50)?;
             (state.live(Db::default(), key, time)).inspect(|it| it.touch(time));
-            let fields = with_source(state, (key, schema.key_type), time, |it| {
-                loader.load(it, work)
-            });
-            let fields = fields.transpose()?.unwrap_or_default();
+            let fields = match &projection.sortable {
+                Some(fields) => (self.index.index).sort_keys(key, (projection, fields), work)?,
+                None => {
+                    let loaded = self.read((key, time), work, |it, work| loader.load(it, work))?;
+                    loaded.transpose()?.unwrap_or_default()
+                }
+            };
             bytes += size_of::<Hit>() + key.len() + row_bytes(&fields);
             self.check_size(bytes)?;
             all.push(fields);

@@ -11,26 +11,30 @@
 //! | commands | as [`crate::log`] writes it |
 //!
 //! A command that fails undoes none of the others, as in Redis. From format 3 on, a command that has run keeps its reply: where the
-//! replies grow too large, later commands fail instead. From format 5 on, so they do behind a write that [exceeds a limit](exceeded).
-//! A transaction with a script is rolled back then.
+//! replies grow too large, later commands fail instead. From format 5 on, a transaction is rolled back if one of its commands
+//! [exceeds a limit](exceeded).
+
+mod bound;
 
 use base::{Db, Feature, Format, field, varint};
 use command::apply::{self, apply_if_full};
 use command::argument::Outcome;
 use command::codec::LogError;
 use command::estimate::{cost, growth, transient};
-use command::reply::{LEAST_BYTES, NO_MEMORY, damaged};
+use command::meter::TOO_MUCH_WORK;
+use command::reply::{LEAST_BYTES, NO_MEMORY};
 use command::spec::{Decode, runs_script};
 use command::split::Split;
 use command::{
-    Applied, Command, CommandId, Cost, Flags, Growth, Handler, KeyFlags, KeySpec, Loads, NoOp,
-    Reach, ReadContext, Reply, Returns, Spec, Traits, WriteContext, reads,
+    Applied, Command, CommandId, Cost, Flags, Growth, Halt, Handler, KeyFlags, KeySpec, Loads,
+    NoOp, Reach, ReadContext, Reply, Returns, Spec, Traits, WriteContext, reads,
 };
-use keyspace::{Discarded, Keyspace, Lookups, ShardState, Version};
+use keyspace::{Discarded, Keyspace, ShardState, Version};
 
+use self::bound::Bound;
 use crate::cold::{self, Run, Sequence};
 use crate::exceeded::{self, is_exceeded};
-use crate::locks::Halt;
+use crate::pinned;
 use crate::scripts;
 use crate::table;
 
@@ -72,8 +76,7 @@ pub const NOT_RUN: Reply<'static> = Reply::refusal(
     "ERR not executed: the commands before it or their replies are too large; ask for less at once",
 );
 
-/// The memory for the replies to those reads of a request that cannot be sent again: the ones at the end of a transaction, or before a
-/// write of a pipeline.
+/// The memory for the replies to those reads of a request that cannot be sent again, and that only one replica runs.
 ///
 /// The write may remove what the read returns. So a request can read all data of the shard, if the node has the memory.
 #[derive(Default)]
@@ -98,12 +101,6 @@ impl ReadBudget {
     pub fn spend(&mut self, reply: &Reply<'_>) {
         self.used_bytes += reply.logged_bytes();
         self.memory_bytes += reply.memory_bytes();
-    }
-
-    /// Counts a reply that is predicted to take that many bytes.
-    pub fn expect(&mut self, bytes: usize) {
-        self.used_bytes = self.used_bytes.saturating_add(bytes);
-        self.memory_bytes = self.memory_bytes.saturating_add(bytes);
     }
 
     /// Whether the next read must return [`NOT_RUN`]. Replicas differ in it, so no write may depend on it.
@@ -315,40 +312,15 @@ fn bytes_behind_writes(mut commands: &[u8]) -> Option<usize> {
     behind
 }
 
-/// Runs a read that a write follows, and returns its reply with the memory of that; `None` if it takes more than its limit. The result is
-/// the same on all replicas, but only one that `needs_reply` copies it.
-fn run_pinned(
-    state: &mut ShardState,
-    read: impl FnOnce(&ShardState) -> Reply<'_>,
-    (limit, string_limit): (usize, usize),
-    needs_reply: bool,
-) -> Option<(Reply<'static>, usize)> {
-    transient::within(state, limit, |state| {
-        let before = Lookups::of_thread();
-        let reply = read(state);
-        let bytes = reply.memory_bytes();
-        if transient::is_too_large(&reply)
-            || reply.size_bytes() > Reply::OWNED_BYTES_MAX
-            || bytes
-                > if let Reply::Bulk(_) = reply {
-                    string_limit
-                } else {
-                    limit
-                }
-        {
-            return None;
-        }
-        if !needs_reply {
-            return Some((Reply::Null, bytes));
-        }
-        let reply = reply.into_owned();
-        state.metrics.note_reads_in_entry(before);
-        Some((reply, bytes))
-    })
-}
-
 fn exec(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Applied {
-    run_all(state, args, context, Some(&mut ReadBudget::default())).applied
+    run_all(
+        state,
+        args,
+        context,
+        Some(&mut ReadBudget::default()),
+        false,
+    )
+    .applied
 }
 
 /// What was committed has to be run, or replicas would differ.
@@ -361,7 +333,7 @@ fn unfit(error: LogError) -> ! {
 pub struct Ran {
     /// Its reply.
     pub applied: Applied,
-    /// The memory of the replies to its writes and to the reads before them.
+    /// The memory of the replies to the commands that all replicas run.
     pub reply_bytes: usize,
     /// How far it came.
     pub end: End,
@@ -395,14 +367,15 @@ impl Ran {
     }
 }
 
-/// Runs a call of [`EXEC`]. If a read before a write is too large, nothing behind it runs.
+/// Runs a call of [`EXEC`]. If a [pinned] read is too large, nothing behind it runs.
 ///
-/// Without a budget for `reads`, their replies are left out.
+/// Without a budget for `reads`, their replies are left out. If it [`is_bounded`](Bound), no limit applies behind its first write.
 fn run_all(
     state: &mut ShardState,
     args: &[&[u8]],
     context: WriteContext,
     mut reads: Option<&mut ReadBudget>,
+    is_bounded: bool,
 ) -> Ran {
     let (mut watched, mut commands) = (args[1], args[2]);
     while !watched.is_empty() {
@@ -419,6 +392,9 @@ fn run_all(
             _ => Ran::without_effect(FULL, End::Done),
         };
     }
+    if let Err(refusal) = cold::check_rewrites(state, (commands, DECODE)) {
+        return Ran::without_effect(exceeded::aborted(&refusal), End::Aborted);
+    }
     let mut all = Collected::new(state.format());
     let write_limit = REPLY_BYTES + commands.len() + state.data_bytes();
     let (mut written, mut memory_bytes, mut behind_writes) = (0, 0, None);
@@ -427,6 +403,7 @@ fn run_all(
     let mut long_string_bytes = 0;
     let has_budgets = state.format().has(Feature::ResultBudgets);
     let stops = state.format().has(Feature::StoppedPipelines);
+    let pins_all = state.format().has(Feature::LoggedReads);
     // Whoever has pinned the undo log rolls the transaction back.
     let can_abort = stops && state.is_undo_pinned();
     // A call takes about so much of them.
@@ -443,70 +420,64 @@ fn run_all(
             seed,
             ..context
         };
-        let is_before_write = has_budgets
-            && !command.handler.is_write()
-            && behind_writes
-                .get_or_insert_with(|| bytes_behind_writes(commands))
-                .is_some_and(|behind| behind < commands.len());
-        // The limits of a read-only script, and the replies about the server, differ between replicas.
-        let pinned = match command.handler {
-            Handler::Read(read)
-                if is_before_write
-                    && !command.spec.keys.is_empty()
-                    && !runs_script(&command.spec) =>
-            {
-                Some(read)
-            }
-            _ => None,
+        let mut command = command;
+        if pins_all && !command.handler.is_write() && runs_script(&command.spec) {
+            (command, args) = scripts::guarded::logged(command, &args);
+        }
+        let is_write = command.handler.is_write();
+        let mut is_before_write = || {
+            let behind = behind_writes.get_or_insert_with(|| bytes_behind_writes(commands));
+            has_budgets && behind.is_some_and(|behind| behind < commands.len())
         };
-        let mut budget = match (
-            command.handler.is_write() || pinned.is_some(),
-            reads.as_deref_mut(),
-        ) {
+        let is_pinned =
+            pinned::can_pin(command, &args, state.format()) && (pins_all || is_before_write());
+        let mut budget = match (is_write || is_pinned, reads.as_deref_mut()) {
             (true, _) => None,
             (false, None) => continue,
             (false, budget) => budget,
         };
+        let is_admitted = is_bounded && has_written && budget.is_none();
         let is_stopped = has_exceeded
-            || written > REPLY_BYTES && written + state.data_bytes() > write_limit
-            || transient::is_exhausted(state, memory_bytes);
+            || !is_admitted
+                && (written > REPLY_BYTES && written + state.data_bytes() > write_limit
+                    || transient::is_exhausted(state, memory_bytes));
         let is_spent = budget.as_mut().is_some_and(|it| it.is_spent(state));
         if (is_stopped || is_spent) && has_budgets {
-            if (!has_written || can_abort) && command.handler.is_write() {
+            let must_run = is_write || is_pinned && pins_all;
+            if (!has_written || can_abort) && must_run {
                 return all.abort(TOO_LARGE, End::Aborted);
             }
-            has_exceeded |= stops && command.handler.is_write();
+            has_exceeded |= stops && must_run;
             all.push(NOT_RUN.into());
             continue;
         }
-        if let Some(read) = pinned {
-            let limit = transient::transaction_limit(state).saturating_sub(memory_bytes);
-            let limits = (
-                limit,
-                if long_string_bytes == 0 {
-                    usize::MAX
-                } else {
-                    limit
+        if is_pinned {
+            let counted_bytes = if is_admitted { 0 } else { memory_bytes };
+            let limit = transient::transaction_limit(state).saturating_sub(counted_bytes);
+            let limits = pinned::Limits {
+                // Only a read whose data a later write may remove gets more than it would by itself.
+                bytes: match is_before_write() {
+                    true => limit,
+                    false => limit.min(transient::limit(state)),
                 },
-            );
-            // An estimate may have met the damage of another command.
-            let may_block = state.tier.may_block;
-            may_block.then(|| state.tier.note_damage());
-            let mut ran = run_pinned(
-                state,
-                |state| match transient::loads_too_much(state, command, db, &args) {
-                    true => NO_MEMORY,
-                    false => read(state, &args, context.for_read()),
+                string_bytes: match long_string_bytes {
+                    0 => usize::MAX,
+                    _ => limit,
                 },
-                limits,
-                reads.is_some(),
-            );
-            if may_block && let Some(damage) = state.tier.note_damage() {
-                ran = Some((damaged(&damage, cold::first_key(command, &args)), 0));
+            };
+            let call = (command, &args[..]);
+            let ran = pinned::run(state, call, context.for_read(), limits, reads.is_some());
+            has_exceeded = ran.is_err();
+            if let Err(refusal) = &ran
+                && pins_all
+                && (!has_written || can_abort)
+            {
+                return match *refusal == TOO_MUCH_WORK {
+                    true => all.abort(exceeded::aborted(refusal), End::Aborted),
+                    false => all.abort(TOO_LARGE, End::Aborted),
+                };
             }
-            apply::relieve(state);
-            has_exceeded = ran.is_none();
-            let (reply, bytes) = ran.unwrap_or((NO_MEMORY, 0));
+            let (reply, bytes) = ran.unwrap_or_else(|refusal| (refusal, 0));
             match bytes > limit {
                 true => long_string_bytes = bytes,
                 false => memory_bytes += bytes,
@@ -517,15 +488,45 @@ fn run_all(
             }
             continue;
         }
-        let run = |state: &mut ShardState| apply_if_full(state, command, &args, context);
+        let context = match budget {
+            Some(_) => WriteContext {
+                meter: context.meter.unlogged(),
+                ..context
+            },
+            None => context,
+        };
+        let run = |state: &mut ShardState| match is_admitted {
+            true => apply::run_handler(state, command, &args, context),
+            false => apply_if_full(state, command, &args, context),
+        };
         let mut applied = run(state);
-        if is_before_write && transient::is_refusal(&applied.reply) {
+        if !is_write && transient::is_refusal(&applied.reply) && is_before_write() {
             applied = transient::read_again(state, run);
+        }
+        // Without a slice, a read-only script halts only if it asks about one replica, as with OBJECT IDLETIME.
+        if pins_all
+            && Halt::of(&applied.reply) == Some(Halt::Slow)
+            && context.scripting.slice_steps == 0
+            && let Some((read, args)) = scripts::guarded::unlogged(command, &args)
+        {
+            if let Some(budget) = &mut reads {
+                let meter = context.meter.unlogged();
+                let applied = match budget.is_spent(state) {
+                    true => NOT_RUN.into(),
+                    false => apply_if_full(state, read, &args, WriteContext { meter, ..context }),
+                };
+                budget.spend(&applied.reply);
+                all.push(applied);
+            }
+            continue;
         }
         match budget {
             Some(budget) => budget.spend(&applied.reply),
-            None if can_abort && Halt::of(&applied.reply).is_some() => {
+            None if can_abort && applied.reply.is_halted() => {
                 return all.abort(Halt::Slow.reply(), End::Halted);
+            }
+            None if can_abort && state.is_undo_full() => {
+                return all.abort(exceeded::aborted(&NO_MEMORY), End::Aborted);
             }
             None if stops
                 && is_exceeded(&applied.reply)
@@ -553,8 +554,8 @@ fn run_all(
     }
 }
 
-/// Runs a call of [`EXEC`] in an entry, which may have a [slice](crate::scripts::watch::with_slice). If a script needs more than that, or a rollback of its own, the
-/// whole transaction is rolled back and halts. With or without a slice, it is rolled back if it has a script and is aborted.
+/// Runs a call of [`EXEC`] in an entry, which may have a [slice](command::Scripting::slice_steps). If a script needs more than that, or a rollback of its own, the
+/// whole transaction is rolled back and halts. From format 5 on, it is also rolled back if it is aborted.
 pub fn run_sliced(
     state: &mut ShardState,
     args: &[&[u8]],
@@ -563,26 +564,34 @@ pub fn run_sliced(
     slice_steps: u64,
 ) -> Ran {
     let (mut commands, mut call) = (args[2], Vec::new());
-    let (mut has_script, mut is_undoable) = (false, true);
-    while let Ok((command, _)) = table::decode_listed(&mut commands, &mut call) {
-        has_script |= cost::is_script(command);
-        // The undo log leaves out the script cache and the libraries.
-        is_undoable &= command.spec.subcommands.is_empty() || command.spec.group != "scripting";
+    let (mut has_script, mut changes_scripts) = (false, false);
+    let mut bound = Bound::new(state, commands.len());
+    let stops = state.format().has(Feature::StoppedPipelines);
+    while let Ok((command, db)) = table::decode_listed(&mut commands, &mut call) {
+        bound.add(state, command, db, &call);
+        has_script |= cost::is_script(command) || stops && runs_script(&command.spec);
+        changes_scripts |=
+            !command.spec.subcommands.is_empty() && command.spec.group == "scripting";
     }
     // A trial has pinned the undo log itself.
-    let aborts =
-        is_undoable && state.format().has(Feature::StoppedPipelines) && !state.is_undo_pinned();
-    if !has_script || slice_steps == 0 && !aborts {
-        return run_all(state, args, context, reads);
+    let aborts = stops && !state.is_undo_pinned();
+    let (needs_undo, has_slice) = (
+        has_script || bound.needs_undo,
+        has_script && slice_steps > 0,
+    );
+    if !(needs_undo && aborts || has_slice) {
+        return run_all(state, args, context, reads, stops && !needs_undo);
     }
-    if !is_undoable {
+    if changes_scripts && has_slice {
         return Ran::without_effect(Halt::Slow.reply(), End::Halted);
     }
+    // The undo log leaves out the script cache and the libraries.
+    let scripts = changes_scripts.then(|| state.scripts.clone());
     // The next attempt checks the same watches, which must not see this one.
     let removals = (!args[1].is_empty()).then(|| state.removals());
     state.pin_undo();
-    let run = || run_all(state, args, context, reads);
-    let mut ran = scripts::watch::with_slice(slice_steps, run);
+    let scripting = context.scripting.sliced(slice_steps);
+    let mut ran = run_all(state, args, context.with(&scripting), reads, false);
     let is_over = aborts && matches!(ran.end, End::Aborted | End::Halted);
     let closed = if is_over || state.wants_rollback() {
         if !is_over {
@@ -591,6 +600,9 @@ pub fn run_sliced(
         let closed = state.roll_back_pinned();
         if let Some(removals) = removals {
             state.restore_removals(removals);
+        }
+        if let Some(scripts) = scripts {
+            state.scripts = scripts;
         }
         closed
     } else {
@@ -750,7 +762,9 @@ mod tests {
         let args: [&[u8]; 3] = [b"exec", b"", &commands];
         let left = |reads: Option<&mut ReadBudget>| {
             let mut keyspace = keyspace();
-            let Reply::Array(replies) = run_all(&mut keyspace, &args, context, reads).applied.reply
+            let Reply::Array(replies) = run_all(&mut keyspace, &args, context, reads, false)
+                .applied
+                .reply
             else {
                 panic!("a transaction answers with an array");
             };

@@ -13,7 +13,7 @@
 //! | 11 | number of any size | text |
 //! | 12 | bytes | varint, bytes |
 //! | 13 | text with a format | 3 bytes of format, text |
-//! | 14, 15, 16 | array, set, push | varint, so many replies |
+//! | 14, 15, 16 | array, set, halt | varint, so many replies |
 //! | 17, 18, 19 | map, pairs, by key | varint, so many times two replies |
 //! | 22 | by protocol | two replies |
 //!
@@ -24,11 +24,12 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 use std::vec;
 
-use base::field;
 use base::varint::{self, VarintError};
-use command::Reply;
+use base::{SlotMap, field};
 use command::help::Pages;
+use command::{Halt, Reply};
 use datatypes::keys::object;
+use keyspace::TransactionId;
 
 use crate::scripts::help_text;
 use crate::table::COMMANDS;
@@ -82,7 +83,7 @@ mod kind {
     pub(super) const VERBATIM: u8 = 13;
     pub(super) const ARRAY: u8 = 14;
     pub(super) const SET: u8 = 15;
-    pub(super) const PUSH: u8 = 16;
+    pub(super) const HALT: u8 = 16;
     pub(super) const MAP: u8 = 17;
     pub(super) const PAIRS: u8 = 18;
     pub(super) const BY_KEY: u8 = 19;
@@ -161,9 +162,9 @@ fn move_to_pieces(reply: Reply<'static>, levels: usize, pieces: &mut Vec<Vec<u8>
 /// Appends the kind and the length of a reply that holds others. Returns false for any other.
 fn put_head(reply: &Reply<'_>, out: &mut Vec<u8>) -> bool {
     let (kind, len) = match reply {
-        Reply::Array(replies) => (kind::ARRAY, replies.len()),
+        // Only a client's own node makes push replies.
+        Reply::Array(replies) | Reply::Push(replies) => (kind::ARRAY, replies.len()),
         Reply::Set(replies) => (kind::SET, replies.len()),
-        Reply::Push(replies) => (kind::PUSH, replies.len()),
         Reply::Map(pairs) => (kind::MAP, pairs.len()),
         Reply::Pairs(pairs) => (kind::PAIRS, pairs.len()),
         Reply::ByKey(pairs) => (kind::BY_KEY, pairs.len()),
@@ -195,6 +196,7 @@ fn encode_at(reply: &Reply<'_>, levels: usize, out: &mut Vec<u8>) {
             out.push(kind::DECIMAL);
             out.extend_from_slice(&number.to_le_bytes());
         }
+        Reply::Halted(halt) => encode_halt(halt, out),
         Reply::Boolean(false) => out.push(kind::FALSE),
         Reply::Boolean(true) => out.push(kind::TRUE),
         Reply::LongDouble(digits) => put_bytes(kind::LONG_DOUBLE, digits.as_bytes(), out),
@@ -236,6 +238,41 @@ fn encode_at(reply: &Reply<'_>, levels: usize, out: &mut Vec<u8>) {
             }
         }
     }
+}
+
+/// A halt is a list of up to two replies, whose kinds tell the reason.
+fn encode_halt(halt: &Halt, out: &mut Vec<u8>) {
+    let mut bytes = Vec::new();
+    let parts = match halt {
+        Halt::Locked(holder) => {
+            holder.encode(&mut bytes);
+            vec![Reply::bulk(&bytes)]
+        }
+        Halt::Foreign => Vec::new(),
+        Halt::Slow => vec![Reply::ZERO],
+        Halt::Moved(slots) => {
+            slots.encode(&mut bytes);
+            vec![Reply::Null, Reply::bulk(&bytes)]
+        }
+        Halt::Again => vec![Reply::Null],
+        Halt::Divide(count) => vec![Reply::Null, (*count).into()],
+    };
+    out.extend([kind::HALT, parts.len() as u8]);
+    parts.iter().for_each(|part| encode_at(part, 1, out));
+}
+
+fn decode_halt(parts: &[Reply<'_>]) -> Option<Halt> {
+    Some(match parts {
+        [Reply::Bulk(id)] => Halt::Locked(TransactionId::decode(&mut &id[..])?),
+        [] => Halt::Foreign,
+        [Reply::Integer(0)] => Halt::Slow,
+        [Reply::Null, Reply::Bulk(slots)] => {
+            SlotMap::decode(&mut &slots[..]).map_or(Halt::Again, Halt::Moved)
+        }
+        [Reply::Null, Reply::Integer(count)] => Halt::Divide(usize::try_from(*count).ok()?),
+        [Reply::Null] => Halt::Again,
+        _ => return None,
+    })
 }
 
 fn put_bytes(kind: u8, bytes: &[u8], out: &mut Vec<u8>) {
@@ -349,7 +386,9 @@ impl<'a> Decoder<'a> {
             }
             kind::ARRAY => Reply::Array(self.all(levels, Decoder::reply)?),
             kind::SET => Reply::Set(self.all(levels, Decoder::reply)?),
-            kind::PUSH => Reply::Push(self.all(levels, Decoder::reply)?),
+            kind::HALT => decode_halt(&self.all(levels, Decoder::reply)?)
+                .ok_or(WireError::Malformed)?
+                .reply(),
             kind::MAP => Reply::Map(self.all(levels, Decoder::pair)?),
             kind::PAIRS => Reply::Pairs(self.all(levels, Decoder::pair)?),
             kind::BY_KEY => Reply::ByKey(self.all(levels, Decoder::pair)?),

@@ -200,7 +200,7 @@ fn commands_stay_within_the_budget() {
         ("hgetdel hash fields 600 1**", true),
         ("xclaim stream 1 1 0 1**", false),
         ("xreadgroup group 1 1 streams stream** 0**", false),
-        ("xread streams stream** 0**", false),
+        ("xread streams stream** 0**", true),
     ] {
         assert_eq!(
             is_refused(&mut keyspace, &words(call), false),

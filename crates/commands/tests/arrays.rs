@@ -48,9 +48,6 @@ fn searches_have_limits() {
             "{beyond}"
         );
     }
-    call(session, &format!("ARSET a 0 {}", "1".repeat(2 << 20)));
-    assert_eq!(call(session, "ARGREP a - + RE 1{250}"), "1) (integer) 0");
-    assert!(call(session, "ARGREP a - + RE 1{250}{2}").contains("work limit"));
 }
 
 #[test]

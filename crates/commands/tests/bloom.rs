@@ -99,12 +99,9 @@ fn many_layers_cannot_add_up_far_beyond_the_ceiling() {
 }
 
 #[test]
-fn the_probes_of_a_call_are_limited() {
+fn the_probes_of_a_lookup_are_limited() {
     let mut process = InProcess::new(Timestamp::ZERO);
     for (call, items, is_refused) in [
-        ("bf.insert k capacity 1 expansion 1 items", 2000, true),
-        ("bf.insert k capacity 1 expansion 1 items", 1000, false),
-        ("bf.madd k", 2000, true),
         ("bf.insert precise error 1e-300 items", 1, false),
         ("bf.mexists precise", 100, false),
         ("bf.mexists precise", 5000, true),

@@ -220,6 +220,9 @@ fn replicas_refuse_and_evict_alike_although_their_memory_differs() {
                     evict_bytes: pinned + 200,
                     spillable_bytes: whole.tier_sizes().spillable,
                     is_disk_limit: true,
+                    rewrite_ceiling: whole.rewrites.total_bytes + 2000,
+                    rewrite_bytes: 0,
+                    hot_bytes: 40_000,
                 }),
             };
             let mut entry = Vec::new();

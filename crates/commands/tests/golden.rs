@@ -79,7 +79,7 @@ fn a_script_that_leaves_its_shard_fails_in_format_1() {
          cluster.shards = 1"
     );
     // In format 2 the script cannot catch anything: it halts, and the coordinator runs it across shards.
-    let halt = golden::Value::Array(Vec::new()).to_string();
+    let halt = golden::Value::Simple("halted: Foreign".into()).to_string();
     assert_eq!(
         [
             caught(Format::V2, "'dbsize'"),

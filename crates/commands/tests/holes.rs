@@ -194,9 +194,13 @@ fn replies_that_repeat_their_data_have_a_limit() {
     process.call(&[&b"XADD"[..], b"stream", b"1", b"field", &large]);
     run(&mut process, &format!("RPUSH list{}", " a".repeat(200)));
     let mget = format!("MGET{}", " string:a".repeat(200));
-    let replies = process.exec(&[call("SRANDMEMBER set -4194304"), call(&mget)]);
-    let replies: Vec<String> = replies.iter().map(ToString::to_string).collect();
-    assert_eq!(replies, [TOO_LONG, TOO_LONG]);
+    for read in ["SRANDMEMBER set -4194304", &mget] {
+        let reply = process.exec_whole(&[call(read)]).to_string();
+        assert!(
+            reply.contains("EXECABORT") && reply.contains("OOM"),
+            "{reply}"
+        );
+    }
     for sort in [
         "SORT list ALPHA GET string:*",
         "SORT list ALPHA GET string:* STORE to",
@@ -217,17 +221,13 @@ fn replies_that_repeat_their_data_have_a_limit() {
     assert_eq!(claimed.len(), 128);
     // Whoever names a stream once has it, however much there is before it.
     process.call(&[&b"XADD"[..], b"last", b"1", b"field", b"value"]);
-    for times in [1, 40] {
-        let read = format!(
-            "XREAD STREAMS{} last{} 0",
-            " stream".repeat(times),
-            " 0".repeat(times)
-        );
-        let Value::Array(streams) = process.call(&call(&read)) else {
-            panic!("there is something to read")
-        };
-        assert_eq!(streams.len(), times.min(33) + 1);
-    }
+    let read = |times| {
+        let (streams, ids) = (" stream".repeat(times), " 0".repeat(times));
+        format!("XREAD STREAMS{streams} last{ids} 0")
+    };
+    let whole = process.call(&call(&read(33)));
+    assert!(matches!(whole, Value::Array(streams) if streams.len() == 34));
+    assert!(run(&mut process, &read(40)).contains("OOM"));
     let read = format!(
         "XREADGROUP GROUP group me STREAMS{}{}",
         " stream".repeat(200),

@@ -237,11 +237,19 @@ fn a_transaction_reserves_for_the_matches_that_it_creates() {
     );
 }
 
-/// Scripts in format 4 logs replay differently if one of these numbers changes.
+/// Scripts in the log replay differently if one of these numbers changes.
 #[test]
 fn the_steps_of_calls_are_fixed() {
+    for (format, matching) in [(base::Format::V4, 18082), (base::Format::V5, 23582)] {
+        let expected = [908, 13491, matching, 5774, 3144, 173, 352, 18452, 9, 203];
+        assert_eq!(steps_of_calls(format), expected);
+    }
+}
+
+fn steps_of_calls(format: base::Format) -> [u64; 10] {
     let session = &mut with_document(&array(r#"{"n":1,"s":"text","a":[1,2]}"#, 100));
-    let steps = [
+    session.keyspace.set_format(format);
+    [
         "GET k",
         "GET k $..n",
         "TYPE k $[?@.s=~'^t']",
@@ -257,9 +265,5 @@ fn the_steps_of_calls_are_fixed() {
         let before = session.meter.steps();
         call(session, &format!("JSON.{line}"));
         session.meter.steps() - before
-    });
-    assert_eq!(
-        steps,
-        [908, 13491, 18082, 5774, 3144, 173, 352, 18452, 9, 203]
-    );
+    })
 }

@@ -2,7 +2,7 @@
 
 use base::{Db, Format, ShardId};
 use commands::cross::batch::{STAGE, Units};
-use commands::cross::commit::{NOT_KEPT, RUN, Run};
+use commands::cross::commit::{RUN, Run, not_kept};
 use commands::cross::protocol::run_unread;
 use commands::{Command, Meter, Reply, WriteContext, apply, by_name};
 use keyspace::{ShardState, TransactionId};
@@ -66,5 +66,5 @@ fn a_follower_keeps_the_reads_of_a_transaction_that_writes_on_another_shard() {
 fn a_follower_stops_reading_when_the_replies_are_too_large_to_keep() {
     let large = vec![b'x'; 300 << 10];
     let [ran, _] = replies(&large, &[&[b"lindex", b"jobs", b"0"], LLEN]);
-    assert!(ran == Reply::Array(vec![Reply::bulk(&large), NOT_KEPT]));
+    assert!(ran == Reply::Array(vec![Reply::bulk(&large), not_kept()]));
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
 
+mod allowances;
 mod arrays;
 mod bloom;
 mod budgets;

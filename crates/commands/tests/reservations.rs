@@ -1,6 +1,6 @@
 //! Prepared transactions reserve the memory that their commit takes.
 
-use base::{Db, ShardId, Timestamp};
+use base::{Db, Format, ShardId, Timestamp};
 use commands::cross::Outcome;
 use commands::cross::Work;
 use commands::cross::protocol::{self, COMMIT, PREPARE, Proposal, RELEASE, Terms};
@@ -97,20 +97,38 @@ fn the_prediction_follows_results_through_a_transaction() {
 }
 
 #[test]
-fn growth_that_no_prediction_saw_stops_beyond_the_ceiling() {
+fn growth_that_no_prediction_saw_is_refused_at_the_vote() {
     let items: Vec<String> = (0..11).map(|it| it.to_string()).collect();
     // The second layer of each filter takes 20 MB.
     let calls = (0..10).map(|key| {
         let items = items.join(" ");
         format!("bf.reserve {key} 1e-100 10 expansion 32768, bf.madd {key} {items}")
     });
+    let calls = calls.collect::<Vec<_>>().join(", ");
     let mut keyspace = ShardState::new(1);
-    assert!(prepares(
-        &mut keyspace,
-        1,
-        &calls.collect::<Vec<_>>().join(", ")
-    ));
+    assert!(!prepares(&mut keyspace, 1, &calls));
+    assert_eq!(keyspace.data_bytes(), 0);
+
+    let mut keyspace = ShardState::new(1);
+    keyspace.set_format(Format::V4);
+    assert!(prepares(&mut keyspace, 1, &calls));
     let commit = protocol::commit_argument(id(1), Timestamp::ZERO);
     run(&mut keyspace, &COMMIT, &[b"commit", &commit]);
     assert!((20..110).contains(&(keyspace.data_bytes() / MB)));
+}
+
+#[test]
+fn a_last_write_that_repeats_a_field_is_refused_at_the_vote() {
+    let mut keyspace = ShardState::new(1);
+    let field = vec![b'x'; MB];
+    run(
+        &mut keyspace,
+        by_name(b"hset").unwrap(),
+        &[b"hset", b"h", b"f", &field],
+    );
+    for name in ["hgetex", "hgetdel"] {
+        let call = format!("{name} h fields 300{}", " f".repeat(300));
+        assert!(!prepares(&mut keyspace, 1, &call), "{name}");
+    }
+    assert!(prepares(&mut keyspace, 1, "hgetex h fields 2 f f"));
 }

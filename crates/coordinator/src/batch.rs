@@ -380,11 +380,7 @@ impl Batch {
         pool: &Pool,
     ) {
         let pooled = || Part::new(shard, pool.commands.borrow_mut().pop().unwrap_or_default());
-        // `get_or_insert_with` is not inlined here.
-        let commands = match &mut self.part {
-            Some(part) => &mut part.commands,
-            none => &mut none.insert(pooled()).commands,
-        };
+        let commands = &mut self.part.get_or_insert_with(pooled).commands;
         let before = commands.size_bytes();
         commands.push(command, db, args);
         self.size_bytes += commands.size_bytes() - before;
@@ -591,6 +587,9 @@ impl Batch {
     async fn reroute(&mut self, host: &impl Host, halt: &Halt) {
         let Some(part) = self.part.take() else { return };
         self.pipeline.slow_at = (*halt == Halt::Slow).then_some(META);
+        if let Halt::Divide(count) = *halt {
+            self.pipeline.divided = Some((META, count));
+        }
         let mut context = self.shared.context(host, &self.slots);
         context.learn(halt);
         let mut position = 0;

@@ -27,7 +27,7 @@ use std::ops::{Deref, Range};
 use std::rc::Rc;
 use std::time::Duration;
 
-use base::{Db, Format, Rng, ShardId, SlotMap, SlotRange, Timestamp};
+use base::{Db, Feature, Format, Rng, ShardId, SlotMap, SlotRange, Timestamp};
 use commands::cross::protocol::{self, AWAIT};
 use commands::cross::{Halt, Outcome};
 use commands::{Command, Reply};
@@ -145,6 +145,9 @@ impl Client {
         if self.no_touch {
             commands.set_no_touch();
         }
+        if self.format.is_some_and(|it| it.has(Feature::LoggedReads)) {
+            commands.log_reads();
+        }
     }
 }
 
@@ -239,13 +242,18 @@ impl<H: Host> Context<'_, H> {
         if let Halt::Moved(slots) = halt {
             self.host.adopt_slots(slots);
         }
+        self.refresh_slots()
+    }
+
+    /// Takes the node's current slot map. Returns whether it is a newer one.
+    pub(crate) fn refresh_slots(&mut self) -> bool {
         let before = std::mem::replace(&mut self.slots, self.host.routing());
         before.epoch() != self.slots.epoch()
     }
 
     /// After a refusal: whether it may be that of a shard that was emptied and removed. If so, takes the current slot map.
     pub(crate) fn has_lost_shards(&mut self) -> bool {
-        self.host.routing().shards() < self.slots.shards() && self.learn(&Halt::Again)
+        self.host.routing().shards() < self.slots.shards() && self.refresh_slots()
     }
 
     /// Does what a halt asks for before its command is sent again. Returns whether the slot map has changed.
@@ -264,7 +272,7 @@ impl<H: Host> Context<'_, H> {
     /// Learns what these shards own.
     async fn survey(&mut self, shards: impl Iterator<Item = ShardId>) {
         join_all(shards.map(|shard| moves::survey(self.host, shard, SlotRange::ALL, 1))).await;
-        self.learn(&Halt::Again);
+        self.refresh_slots();
     }
 
     /// Waits up to 500 ms until a transaction is gone from a shard, or with `or_granted` has its locks there. Returns the shard's

@@ -8,7 +8,6 @@ use std::vec;
 
 use base::{Db, ShardId, SlotMap};
 use commands::cold_reads::try_read;
-use commands::cross::Halt;
 use commands::format1::next_cursor;
 use commands::split::{self, Gather, Route};
 use commands::transaction::WATCH;
@@ -210,7 +209,7 @@ fn refuse_halts(reply: &mut Reply<'static>) -> bool {
         reply => std::slice::from_mut(reply),
     };
     let mut has_halted = false;
-    for reply in replies.iter_mut().filter(|reply| Halt::of(reply).is_some()) {
+    for reply in replies.iter_mut().filter(|reply| reply.is_halted()) {
         (*reply, has_halted) = (refusals::reply(Refusal::Busy), true);
     }
     has_halted

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use base::spare::Spare;
 use base::{Clock, Db, Format, NodeId, ShardId, SlotMap};
 use commands::{Command, Reply};
 use keyspace::{Settings, ShardState, TransactionId};
@@ -161,6 +162,11 @@ pub trait Host: Timers {
         _work: impl Fn(&ShardState, u64) -> Option<T> + 'static,
     ) -> impl Future<Output = Option<T>> {
         async { None }
+    }
+
+    /// That of this node, if it is measured.
+    fn spare(&self) -> Option<&Spare> {
+        None
     }
 
     /// Those of this node, if it serves several clients.

@@ -3,6 +3,7 @@
 //! - `definitions` changes indexes and aliases, which are settings.
 //! - `defaults` applies the `search-*` settings to a call.
 //! - `rounds` reads an index on all shards at one moment.
+//! - `memory` reserves what the hits and their copies take.
 //! - `aggregation` runs the steps of `FT.AGGREGATE`, and its cursors.
 //! - `documents` reads and deletes documents by key, and `profile` times a search.
 //! - `queued` runs them in `MULTI`.
@@ -15,6 +16,7 @@ mod defaults;
 mod definitions;
 mod description;
 mod documents;
+mod memory;
 mod profile;
 mod queued;
 mod replies;
@@ -34,6 +36,7 @@ use shard::Refusal;
 
 pub use defaults::Defaults;
 pub use definitions::{drop_all, has_indexes};
+pub use memory::Memory;
 pub use queued::{Prepared, Waiting, refusal_to_queue, unprepared};
 
 use crate::host::{META, call};
@@ -92,6 +95,8 @@ pub struct Searcher<'s, H> {
     pub is_resp3: bool,
     /// For ids and nonces.
     pub rng: Rng,
+    /// It starts empty.
+    pub memory: Memory,
 }
 
 /// Why a call has no result.
@@ -219,7 +224,7 @@ impl<H: Host> Searcher<'_, H> {
     async fn reply(&mut self, target: &Target, call: &Call, found: Found) -> Outcome {
         match call {
             Call::Search(search) => Ok(replies::search(search, found, self.is_resp3)),
-            Call::Aggregate(it) => self.aggregate(target, (it, call.steps_max()), found).await,
+            Call::Aggregate(it) => self.aggregate(target, (it, call), found).await,
             Call::Tags(_) => Ok(Reply::Set(
                 found
                     .hits

@@ -108,6 +108,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key from to <<EXACT> string | <MATCH> string | <GLOB> glob | <RE> regex> ... \
                  [AND | OR | LIMIT limit | WITHVALUES | NOCASE] ...",
         reach: Reach::Of(grep::reach),
+        most_steps: grep::most_steps,
         ..READ
     }
     .command(855, reads!(argrep)),

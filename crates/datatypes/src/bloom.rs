@@ -7,8 +7,9 @@ mod options;
 
 use std::any::Any;
 
-use base::Db;
+use base::{Db, Feature};
 use command::argument::{Outcome, is, owned, parse_integer, wrong_arity};
+use command::meter::TOO_MUCH_WORK;
 use command::reply::{LEAST_BYTES, NO_MEMORY};
 use command::{
     Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Meter, ReadContext, Reply, Spec,
@@ -27,6 +28,7 @@ const READ: Spec = Spec {
     group: "module",
     since: "1.0.0",
     complexity: "O(K) for each item, K being the number of hashes of all layers",
+    most_steps: |args, state, db, len| most_steps(stored(state, db, args[1]), args, len),
     ..Spec::EMPTY
 };
 
@@ -37,6 +39,7 @@ const WRITE: Spec = Spec {
     flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::MODULE),
     keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
     cost: Cost::Of(estimates!(add_cost)),
+    unpredicted: |args, state, db, len| unpredicted(stored(state, db, args[1]), len),
     traits: Traits::UNRESERVED,
     ..READ
 };
@@ -52,6 +55,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key error-rate capacity [EXPANSION expansion] [NONSCALING]",
         categories: FAST,
         growth: Growth::Adds(reserve_growth),
+        unpredicted: |_, _, _, _| usize::MAX,
         cost: Cost::Of(estimates!(reserve_cost)),
         ..WRITE
     }
@@ -79,6 +83,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key [CAPACITY capacity] [ERROR error-rate] [EXPANSION expansion] \
                  [NOCREATE] [NONSCALING] ITEMS item [item ...]",
         growth: Growth::AddsIf(may_create_large, insert_growth),
+        unpredicted: |args, state, db, len| of_insert(args, state, db, |it| unpredicted(it, len)),
+        most_steps: |args, state, db, len| {
+            of_insert(args, state, db, |it| most_steps(it, args, len))
+        },
         cost: Cost::Of(estimates!(insert_cost)),
         ..WRITE
     }
@@ -147,6 +155,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key cursor data",
         keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
         growth: Growth::Adds(loadchunk_growth),
+        unpredicted: |_, _, _, _| usize::MAX,
         cost: Cost::Padding,
         ..WRITE
     }
@@ -157,8 +166,10 @@ pub(crate) const COMMANDS: &[Command] = &[
 const CHUNK_BYTES: usize = 16 << 20;
 /// The cost of testing or setting one bit, which is often a cache miss.
 const PROBE_COST: usize = 32;
-/// The most that a write's items times the hashes of all layers may be.
+/// Before format 5: the most that a write's items times the hashes of all layers may be.
 const WRITE_PROBES_MAX: u64 = 1 << 30;
+/// The steps of setting a bit, beyond those of testing it.
+const SET_STEPS: u64 = 12;
 /// `BF.MEXISTS` is `fast`, so it never runs on a worker. It may test this many bits, and [`ITEM_PROBES`] more for each item.
 const READ_PROBES: usize = 4 << 20;
 /// A lookup tests about two bits per layer.
@@ -181,7 +192,7 @@ fn probes(header: &Header) -> u64 {
 /// Admits an allocation, and charges a script for it.
 ///
 /// One of up to [`LEAST_BYTES`] needs no headroom; see [`Traits::UNRESERVED`]. That ends once the shard is so far above its ceiling,
-/// because nothing else stops the commands of a transaction across shards.
+/// because before format 5 nothing else stops the commands of a transaction across shards.
 fn admit(keyspace: &Keyspace, bytes: usize, meter: &Meter) -> Result<(), Reply<'static>> {
     if bytes > SMALL_BYTES && bytes >= keyspace.memory_headroom() {
         let excess = keyspace
@@ -195,12 +206,71 @@ fn admit(keyspace: &Keyspace, bytes: usize, meter: &Meter) -> Result<(), Reply<'
     Ok(())
 }
 
-/// Refuses a write that may take too long. It cannot stop halfway, so this assumes the worst.
-fn check_probes(header: &Header, items: usize) -> Result<(), Reply<'static>> {
-    match items as u64 * probes(&header.grown(items)) <= WRITE_PROBES_MAX {
+/// The steps of testing a bit. In a large filter, that is a cache miss.
+fn probe_steps(header: &Header) -> u64 {
+    (header.data_bytes() as u64 >> 17).clamp(4, 24)
+}
+
+/// The limit on a write in an entry of an older format.
+fn check_probes(keyspace: &Keyspace, header: &Header, items: usize) -> Result<(), Reply<'static>> {
+    let is_exempt = keyspace.format().has(Feature::WorkLimit);
+    match is_exempt || items as u64 * probes(&header.grown(items)) <= WRITE_PROBES_MAX {
         true => Ok(()),
-        false => Err(TOO_MANY_ITEMS),
+        false => Err(TOO_MUCH_WORK),
     }
+}
+
+/// The steps of adding `items`, of which `new` are not in the filter yet. Their lookups have tested `probed` bits.
+///
+/// A write cannot stop halfway, so it spends them first. The layers that it adds are at most half full, so a lookup tests about two bits of each.
+fn adding_steps(header: &Header, (items, new): (usize, usize), probed: usize) -> u64 {
+    let grown = header.grown(new);
+    let added_layers = grown.layers().len() - header.layers().len();
+    let hashes = grown.layers().last().map_or(0, |it| u64::from(it.hashes));
+    let tested = (probed + items * 2 * (added_layers + 1)) as u64;
+    tested * probe_steps(&grown) + new as u64 * hashes * (probe_steps(&grown) + SET_STEPS)
+}
+
+fn stored<'k>(keyspace: &'k Keyspace, db: Db, key: &[u8]) -> Option<&'k Header> {
+    let value = keyspace.entry(db, key)?.extension()?;
+    Some((value as &dyn Any).downcast_ref::<Bloom>()?.header())
+}
+
+/// The most steps of a call, once commands of `len` bytes have added their items. An unusual filter has no bound.
+fn most_steps(header: Option<&Header>, args: &[&[u8]], len: usize) -> u64 {
+    /// A filter with the default options never has more hashes in all its layers.
+    const USUAL_PROBES: u64 = 1024;
+    /// Each new layer has one more hash, so this many have more than that.
+    const LAYERS: usize = 64;
+    /// No hash costs more in [`adding_steps`].
+    const PROBE_STEPS: u64 = 128;
+    // An item takes at least two bytes.
+    match header.map_or(USUAL_PROBES, |it| probes(&it.grown_within(len / 2, LAYERS))) {
+        probes @ ..=USUAL_PROBES => (args.len() as u64).saturating_mul(probes * PROBE_STEPS),
+        _ => u64::MAX,
+    }
+}
+
+/// The next layer of a filter, if commands of `len` bytes can start it. Usual filters then grow in proportion to their items.
+fn unpredicted(header: Option<&Header>, len: usize) -> usize {
+    const EXPANSION_MAX: u32 = 4;
+    let growing = header.filter(|it| it.free_items() < len as u64 / 2);
+    growing.map_or(0, |it| match it.expansion() {
+        None => 0,
+        Some(expansion @ ..=EXPANSION_MAX) => it.data_bytes() * expansion as usize,
+        Some(_) => usize::MAX,
+    })
+}
+
+/// The greater of the bounds for the filter that `BF.INSERT` finds and for the one that it would create.
+fn of_insert<T: Ord>(
+    args: &[&[u8]],
+    keyspace: &Keyspace,
+    db: Db,
+    bound: impl Fn(Option<&Header>) -> T,
+) -> T {
+    let new = Options::of_insert(args).and_then(|(options, _)| options.header());
+    bound(new.as_ref().ok()).max(bound(stored(keyspace, db, args[1])))
 }
 
 /// The cost and the growth of adding so many items, if all are new.
@@ -224,12 +294,8 @@ fn estimate(
     let Some(entry) = keyspace.entry(db, key) else {
         return of_new(0);
     };
-    let filter = entry
-        .extension()
-        .and_then(|it| (it as &dyn Any).downcast_ref::<Bloom>());
-    let (cost, bytes) = filter.map_or((0, 0), |it| {
-        of_header(it.header(), it.header().data_bytes())
-    });
+    let (cost, bytes) =
+        stored(keyspace, db, key).map_or((0, 0), |it| of_header(it, it.data_bytes()));
     // A transaction may delete the key first, which has a cost for the stored bytes.
     (cost.max(of_new(entry.data_bytes()).0), bytes)
 }
@@ -334,12 +400,19 @@ fn add_items(
     };
     let replies = match keyspace.value::<Bloom>(context.db, key, context.stamp)? {
         Some(filter) => {
-            check_probes(filter.header(), items.len())?;
-            let (header, replies) = (
-                filter.header(),
-                replies_of(items, |item| filter.would_add(item)),
-            );
-            context.meter.add(items.len(), probes(header));
+            let (header, meter) = (filter.header(), context.meter);
+            check_probes(keyspace, header, items.len())?;
+            let (left, mut probed) = (meter.left(keyspace), 0);
+            let most = left.map_or(usize::MAX, |left| (left / probe_steps(header)) as usize);
+            let replies = replies_of(items, |item| match probed <= most {
+                true => filter.would_add(item, &mut probed),
+                false => Ok(false),
+            });
+            meter.add(items.len(), probes(header));
+            meter.settle(left.map_or(0, |_| probed as u64 * probe_steps(header)));
+            if probed > most {
+                return Err(TOO_MUCH_WORK);
+            }
             let new = replies
                 .iter()
                 .filter(|it| matches!(it, Reply::Boolean(true)))
@@ -347,6 +420,7 @@ fn add_items(
             if new == 0 {
                 return Ok(replies);
             }
+            meter.spend(keyspace, adding_steps(header, (items.len(), new), probed))?;
             admit(
                 keyspace,
                 header.grown(new).data_bytes() - header.data_bytes(),
@@ -358,7 +432,9 @@ fn add_items(
         }
         None => {
             let header = options.header()?;
-            check_probes(&header, items.len())?;
+            check_probes(keyspace, &header, items.len())?;
+            let steps = adding_steps(&header, (items.len(), items.len()), 0);
+            context.meter.spend(keyspace, steps)?;
             admit(
                 keyspace,
                 header.grown(items.len()).data_bytes(),
@@ -396,11 +472,13 @@ fn lookup(
     let filter = keyspace
         .value::<Bloom>(context.db, args[1], context.now)
         .unwrap_or(None);
+    let steps = filter.map_or(0, |it| probe_steps(it.header()));
     let mut left = READ_PROBES + (args.len() - 2) * ITEM_PROBES;
     move |item| {
         let mut probes = 0;
         let is_found = filter.is_some_and(|it| it.probe(item, &mut probes));
         context.meter.add(probes, 2);
+        context.meter.spend(keyspace, probes as u64 * steps)?;
         left = left.checked_sub(probes).ok_or(TOO_MANY_ITEMS)?;
         Ok(Reply::Boolean(is_found))
     }

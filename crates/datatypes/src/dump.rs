@@ -30,8 +30,10 @@ const RESTORE: Spec = Spec {
     syntax: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
     cost: Cost::Of(|args, _, _| args[3].len() * cost::LOADED),
     growth: Growth::Unknown,
+    unpredicted: |_, _, _, _| usize::MAX,
     traits: Traits::UNRESERVED,
     has_relative_ttl: |args| args[2] != b"0" && !has_any(&args[4..], &["absttl"]),
+    steps: Steps::Restoring,
     ..Spec::EMPTY
 };
 
@@ -54,7 +56,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     .command(270, reads!(dump)),
     Spec {
         traits: RESTORE.traits.with(Traits::COMPOUNDS),
-        steps: Steps::Restoring,
         ..RESTORE
     }
     .command(271, writes!(restore)),
@@ -89,7 +90,7 @@ fn dump<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
     };
     entry.touch(context.now);
     if entry.string_len().is_none() {
-        transient::check(keyspace, 0, entry.data_bytes())?;
+        transient::charge(keyspace, context.meter, 0, entry.data_bytes())?;
     }
     let value = keyspace.view_at(entry, context.now);
     Ok(owned(writing::payload(
@@ -187,6 +188,8 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         return Ok(Reply::Ok);
     }
     let expired = reading::put(keyspace, db, key, expires_at, value).map_err(refusal)?;
+    // It was built within the limit, beside the value that it replaces.
+    (context.meter).hold(keyspace.entry(db, key).map_or(0, |it| it.data_bytes()));
     if let (Some(idle), Some(entry)) = (options.idle, keyspace.entry(db, key)) {
         let idle = idle.saturating_mul(1000);
         let used_at = context.stamp.millis().saturating_sub(idle);

@@ -186,6 +186,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
         tips: &["nondeterministic_output"],
         reach: Reach::Page,
+        unpredicted: command::glob::unpredicted,
         ..WHOLE
     }
     .command(63, reads!(hscan)),
@@ -317,7 +318,7 @@ fn hmget<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
 fn hgetall<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut pairs = Vec::new();
     if let Some(hash) = whole_hash(keyspace, args, context)? {
-        transient::check(keyspace, 2 * hash.len(), 0)?;
+        transient::charge(keyspace, context.meter, 2 * hash.len(), 0)?;
         pairs.reserve(hash.len());
         hash.for_each(&mut |(field, value)| pairs.push((field.into(), value.into())));
     }
@@ -327,7 +328,7 @@ fn hgetall<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
 fn hkeys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut fields = Vec::new();
     if let Some(hash) = whole_hash(keyspace, args, context)? {
-        transient::check(keyspace, hash.len(), 0)?;
+        transient::charge(keyspace, context.meter, hash.len(), 0)?;
         fields.reserve(hash.len());
         hash.for_each(&mut |(field, _)| fields.push(field.into()));
     }
@@ -337,7 +338,7 @@ fn hkeys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
 fn hvals<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut values = Vec::new();
     if let Some(hash) = whole_hash(keyspace, args, context)? {
-        transient::check(keyspace, hash.len(), 0)?;
+        transient::charge(keyspace, context.meter, hash.len(), 0)?;
         values.reserve(hash.len());
         hash.for_each(&mut |(_, value)| values.push(value.into()));
     }
@@ -424,9 +425,9 @@ fn hscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         return Ok(scan::page(0, Vec::new()));
     };
     let options = Options::parse(&args[3..], Some(keyspace::Kind::Hash), keyspace.format())?;
-    let mut found = transient::Elements::new(keyspace);
+    let mut found = transient::Elements::new(keyspace, context.meter);
     let next = hash.scan(cursor, options.count, &mut |(field, value)| {
-        if field.with_bytes(|field| options.wants(field, context.meter)) {
+        if field.with_bytes(|field| options.wants(field, keyspace, context.meter)) {
             found.push(field.into());
             if !options.names_only {
                 found.push(value.into());
@@ -448,7 +449,7 @@ fn hrandfield<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) 
     let Some(hash) = whole_hash(keyspace, args, context)? else {
         return Ok(Reply::Array(Vec::new()));
     };
-    transient::check(keyspace, 2 * picks.count(hash.len()), 0)?;
+    transient::charge(keyspace, context.meter, 2 * picks.count(hash.len()), 0)?;
     let picked = picks.pick(hash.len(), &mut chance);
     let pairs = hash.each(&picked);
     Ok(if with_values {

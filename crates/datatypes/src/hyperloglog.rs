@@ -10,6 +10,7 @@ use std::fmt::Write;
 
 use base::Feature;
 use command::argument::{Outcome, is, owned, string_of};
+use command::reply::ELEMENT_BYTES;
 use command::{
     Categories, Command, Flags, KeyFlags, KeySpec, Meter, ReadContext, Reply, Spec, Steps, Traits,
     WriteContext, reads, writes,
@@ -268,6 +269,7 @@ fn pfdebug(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         )));
     }
     context.meter.add(REGISTERS, 2);
+    context.meter.hold(REGISTERS * ELEMENT_BYTES);
     let mut registers = Vec::new();
     sketch.for_each(&mut |value, len| {
         let value = Reply::Integer(i64::from(value));

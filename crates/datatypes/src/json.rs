@@ -53,6 +53,7 @@ const READ: Spec = Spec {
     syntax: "key [path]",
     reach: Reach::Of(estimates!(of_read, Touch::Look)),
     padding: estimate::padding_of_read,
+    unpredicted: |args, _, _, _| estimate::unpredicted_of_read(args),
     ..Spec::EMPTY
 };
 
@@ -70,6 +71,7 @@ const WRITE: Spec = Spec {
     growth: Growth::AddsIf(estimate::may_match_many, |_, _, _| 0),
     returns: Returns::Number,
     padding: estimate::padding_of_write,
+    unpredicted: |args, _, _, _| estimate::unpredicted_of_write([access::path_of(args)]),
     ..READ
 };
 
@@ -157,6 +159,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         traits: ADD.traits.with(Traits::DIVISIBLE),
         cost: Cost::Of(estimate::of_mset),
         growth: estimate::GROWTH_OF_MSET,
+        unpredicted: |args, _, _, _| {
+            estimate::unpredicted_of_write(args[2..].iter().step_by(3).copied())
+        },
         complexity: BY_SIZE,
         ..ADD
     }
@@ -319,6 +324,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, KeyFlags::TAKE)],
         returns: Returns::ByKeys,
         padding: estimate::padding_of_read,
+        unpredicted: |args, _, _, _| estimate::unpredicted_of_write(args[2..].iter().copied()),
         cost: Cost::Of(estimate::of_pop),
         ..WRITE
     }

@@ -266,7 +266,7 @@ fn pop_several(
         End::Head => 0..count,
         End::Tail => len - count..len,
     };
-    transient::check_pop(keyspace, count, || {
+    transient::charge_pop(keyspace, context.meter, count, || {
         let least_bytes = list.least_bytes(range.clone(), LEAST_BYTES);
         if !transient::fits(keyspace, least_bytes) {
             return least_bytes;
@@ -405,8 +405,10 @@ fn lrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
     if let Some(list) = list(keyspace, args, context)? {
         let range = range(start, stop, list.len());
         count_seek(range.start, list.len(), context.meter);
-        transient::check(keyspace, range.len(), 0)?;
-        transient::check_loaded(keyspace, || list.least_bytes(range.clone(), LEAST_BYTES))?;
+        transient::charge(keyspace, context.meter, range.len(), 0)?;
+        transient::charge_loaded(keyspace, context.meter, || {
+            list.least_bytes(range.clone(), LEAST_BYTES)
+        })?;
         // Most clients want only the first page.
         if start > 0 && range.len() > 1 {
             list.note_consumer(range.end);
@@ -581,7 +583,7 @@ fn lpos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
     // Of both, 0 stands for all.
     let all = |limit: usize| if limit == 0 { usize::MAX } else { limit };
     let wanted = count.map_or(1, all);
-    let mut found = transient::Elements::new(keyspace);
+    let mut found = transient::Elements::new(keyspace, context.meter);
     if let Some(list) = list(keyspace, args, context)? {
         let from = if rank < 0 { End::Tail } else { End::Head };
         let mut passed = rank.unsigned_abs() - 1;

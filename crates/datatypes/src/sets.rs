@@ -145,6 +145,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key cursor [MATCH pattern] [COUNT count]",
         tips: &["nondeterministic_output"],
         reach: Reach::Page,
+        unpredicted: command::glob::unpredicted,
         ..GIVING
     }
     .command(86, reads!(sscan)),
@@ -209,7 +210,7 @@ fn smismember<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) 
 fn smembers<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut members = Vec::new();
     if let Some(set) = set(keyspace, args, context)? {
-        transient::check(keyspace, set.len(), 0)?;
+        transient::charge(keyspace, context.meter, set.len(), 0)?;
         members.reserve(set.len());
         set.for_each(&mut |member| members.push(member.into()));
     }
@@ -237,14 +238,14 @@ fn spop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     };
     let mut chance = Rng::new(context.seed);
     let picks = Picks::Different(count.unwrap_or(1));
-    transient::check(keyspace, picks.count(set.len()), 0)?;
+    transient::charge(keyspace, context.meter, picks.count(set.len()), 0)?;
     let picked = picks.pick(set.len(), &mut chance);
     if picked.is_empty() {
         return Ok(nothing);
     }
     let members = set.each(&picked).into_iter();
     let bytes = || members.as_slice().iter().map(|member| member.len()).sum();
-    transient::check_pop(keyspace, picked.len(), bytes)?;
+    transient::charge_pop(keyspace, context.meter, picked.len(), bytes)?;
     let members: Vec<Vec<u8>> = members
         .map(|member| member.to_bytes().into_owned())
         .collect();
@@ -278,7 +279,7 @@ fn srandmember<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext)
     let Some(set) = set(keyspace, args, context)? else {
         return Ok(Reply::Array(Vec::new()));
     };
-    transient::check(keyspace, picks.count(set.len()), 0)?;
+    transient::charge(keyspace, context.meter, picks.count(set.len()), 0)?;
     let picked = picks.pick(set.len(), &mut chance);
     let members = set.each(&picked).into_iter();
     Ok(Reply::Array(members.map(Reply::from).collect()))
@@ -312,9 +313,9 @@ fn sscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         return Ok(scan::page(0, Vec::new()));
     };
     let options = Options::parse(&args[3..], Some(keyspace::Kind::Set), keyspace.format())?;
-    let mut found = transient::Elements::new(keyspace);
+    let mut found = transient::Elements::new(keyspace, context.meter);
     let next = set.scan(cursor, options.count, &mut |member| {
-        if member.with_bytes(|member| options.wants(member, context.meter)) {
+        if member.with_bytes(|member| options.wants(member, keyspace, context.meter)) {
             found.push(member.into());
         }
     });

@@ -4,7 +4,6 @@
 //! set without an order is sorted by its members.
 
 use std::cmp::Ordering;
-use std::convert::Infallible;
 use std::ops::Range;
 
 use base::{Db, Timestamp};
@@ -67,6 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                  [STORE destination]",
         traits: Traits::COMPOUNDS.with(Traits::UNRESERVED),
         growth: Growth::Selection(1),
+        unpredicted: |_, _, _, _| usize::MAX,
         ..SORT_RO
     }
     .command(200, writes!(sort)),
@@ -326,7 +326,9 @@ fn sorted<'k>(
     } = data;
     let mut elements = Vec::new();
     let mut push = |element| elements.push(element);
-    let check = |range: Range<usize>| transient::check(keyspace, range.len(), 0).map(|()| range);
+    let check = |range: Range<usize>| {
+        transient::charge(keyspace, data.meter, range.len(), 0).map(|()| range)
+    };
     let stretch = |len| {
         check(match sorting.as_it_stands {
             true if sorting.descending => {
@@ -343,7 +345,9 @@ fn sorted<'k>(
         Some(Kind::List) => {
             if let Some(list) = keyspace.list(db, key, now)? {
                 let range = stretch(list.len())?;
-                transient::check_loaded(keyspace, || list.least_bytes(range.clone(), LEAST_BYTES))?;
+                transient::charge_loaded(keyspace, data.meter, || {
+                    list.least_bytes(range.clone(), LEAST_BYTES)
+                })?;
                 list.range(range, &mut push);
             }
         }
@@ -389,7 +393,7 @@ fn sort_elements<'k>(
         };
         if let Some(text) = weight.text().filter(|_| by.is_some()) {
             text_bytes += text.len();
-            transient::check_loaded(data.keyspace, || text_bytes)?;
+            transient::charge_loaded(data.keyspace, data.meter, || text_bytes)?;
         }
         Ok((weight, element))
     };
@@ -432,7 +436,7 @@ fn results<'k>(
     if count > Reply::OWNED_BYTES_MAX / size_of::<Reply<'_>>() {
         return Err(TOO_LONG);
     }
-    transient::check(data.keyspace, count, 0)?;
+    transient::charge(data.keyspace, data.meter, count, 0)?;
     let mut results = Vec::with_capacity(count);
     let mut bytes = 0;
     for element in elements {
@@ -448,7 +452,7 @@ fn results<'k>(
             bytes += found.as_ref().map_or(0, |it| it.len());
             results.push(found.map_or(Reply::Null, Reply::Bulk));
         }
-        transient::check_loaded(data.keyspace, || bytes)?;
+        transient::charge_loaded(data.keyspace, data.meter, || bytes)?;
     }
     Ok(results)
 }
@@ -488,7 +492,7 @@ fn sort(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
         return Err(keyspace::WrongKind.into());
     }
     let found = results.iter().map(|it| Element::Bytes(stored(it)));
-    transient::check_copy(keyspace, found)?;
+    transient::charge_copy(keyspace, context.meter, found)?;
     let results = match Reply::Array(results).into_owned() {
         Reply::Array(results) => results,
         refusal => return Err(refusal),
@@ -506,7 +510,7 @@ fn sort(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     }
     let Ok(()) = keyspace.put_list(db, destination, None, |list| {
         list.push(End::Tail, &elements);
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     });
     keyspace.notify(Class::List, "sortstore", db, destination);
     Ok(elements.len().into())

@@ -6,8 +6,6 @@ pub(crate) mod combining;
 pub(crate) mod popping;
 pub(crate) mod ranges;
 
-use std::convert::Infallible;
-
 use base::{DoubleText, Feature, Rng};
 use command::argument::{Outcome, SYNTAX, is, owned, wrong_arity};
 use command::estimate::transient;
@@ -169,6 +167,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
         tips: &["nondeterministic_output"],
         reach: Reach::Page,
+        unpredicted: command::glob::unpredicted,
         ..SORTED_SET
     }
     .command(144, reads!(zscan)),
@@ -215,7 +214,7 @@ pub(crate) fn store(
             meter.element(Element::Bytes(member), 2 * Meter::INSERT);
             set.set(member, *score);
         }
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     });
     keyspace.notify(Class::SortedSet, event, db, key);
     members.len().into()
@@ -468,7 +467,7 @@ fn zrandmember<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext)
     let Some(set) = set(keyspace, args, context)? else {
         return Ok(Reply::Array(Vec::new()));
     };
-    transient::check(keyspace, 2 * picks.count(set.len()), 0)?;
+    transient::charge(keyspace, context.meter, 2 * picks.count(set.len()), 0)?;
     let mut members = Vec::new();
     match picks {
         Picks::Different(count) if count >= set.len() => {
@@ -499,9 +498,9 @@ fn zscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         true => owned(DoubleText::new(score).as_bytes()),
         false => owned(score::with_17_digits(score)),
     };
-    let mut found = transient::Elements::new(keyspace);
+    let mut found = transient::Elements::new(keyspace, context.meter);
     let next = set.scan(cursor, options.count, &mut |member, score| {
-        if member.with_bytes(|member| options.wants(member, context.meter)) {
+        if member.with_bytes(|member| options.wants(member, keyspace, context.meter)) {
             found.push(member.into());
             if !options.names_only {
                 found.push(text(score));

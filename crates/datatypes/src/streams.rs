@@ -251,6 +251,9 @@ fn add(
     let id = new_id.after(last_id, stamp).ok_or(Reply::refusal(
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
     ))?;
+    if let Some(rule) = trimming {
+        rule.charge(keyspace, stream, context.meter)?;
+    }
     let trimmed = keyspace.change_stream(db, key, absent, |stream| {
         stream.append(id, rest);
         match identity {
@@ -302,17 +305,24 @@ fn range<'k>(
     if count == 0 {
         return Ok(Reply::NullArray);
     }
-    cold::admit(keyspace, stream, [start, end], reversed, count, &mut 0)?;
+    cold::admit(
+        (keyspace, context.meter),
+        stream,
+        [start, end],
+        reversed,
+        count,
+        &mut 0,
+    )?;
     Ok(Reply::Array(if reversed {
         let entries = stream.range_reversed(start, end).take(count);
-        transient::Elements::collect(keyspace, entries.map(entry_reply))?
+        transient::Elements::collect(keyspace, context.meter, entries.map(entry_reply))?
     } else {
         // A client that pages begins after the last id that it has.
         if args[2].starts_with(b"(") && count != usize::MAX {
             stream.note_consumer(start);
         }
         let entries = stream.range(start, end).take(count);
-        transient::Elements::collect(keyspace, entries.map(entry_reply))?
+        transient::Elements::collect(keyspace, context.meter, entries.map(entry_reply))?
     }))
 }
 
@@ -348,6 +358,7 @@ fn trim(
         return Ok(Reply::ZERO);
     };
     let stream = keyspace.stream(context.db, args[1], context.stamp)?;
+    rule.charge(keyspace, stream, context.meter)?;
     let Some(cut) = stream.and_then(|stream| rule.plan(stream, context.meter)) else {
         return Ok(Reply::ZERO);
     };

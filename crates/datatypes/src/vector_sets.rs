@@ -8,15 +8,16 @@ use std::cell::Cell;
 use std::ops::Bound;
 
 use base::Rng;
-use command::argument::{NO_SUCH_KEY, Outcome, is, owned, parse_integer, wrong_arity};
+use command::argument::{NO_SUCH_KEY, Outcome, has_any, is, owned, parse_integer, wrong_arity};
 use command::estimate::{reach, transient};
+use command::meter::TOO_MUCH_WORK;
 use command::reply::NO_MEMORY;
 use command::{
     Categories, Command, Cost, Flags, Growth, KeyFlags, KeySpec, Meter, Reach, ReadContext, Reply,
     Spec, Traits, WriteContext, estimates, reads, writes,
 };
 use keyspace::{Class, Keyspace};
-use values::vector_set::filter::WORK_MAX;
+use values::vector_set::filter::Work;
 use values::vector_set::{ELEMENTS_MAX, Embedding, Quantization, VectorSet, WEIGHTS_MAX};
 
 use self::estimates::{STEP_COST, add_cost, charge, load_cost, remove_cost, search_cost};
@@ -94,6 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                  [COUNT count] [EPSILON delta] [EF search-exploration-factor] [FILTER expression] \
                  [FILTER-EF max-filtering-effort] [TRUTH] [NOTHREAD]",
         reach: Reach::Of(estimates!(search_cost)),
+        unpredicted: |args, _, _, _| usize::MAX * usize::from(has_any(&args[2..], &["filter"])),
         ..READ
     }
     .command(903, reads!(similar)),
@@ -179,6 +181,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         syntax: "key record [record ...]",
         cost: Cost::Of(estimates!(load_cost)),
         growth: Growth::Adds(estimates::load_growth),
+        unpredicted: |_, _, _, _| usize::MAX,
         traits: Traits::UNRESERVED,
         ..WRITE
     }
@@ -342,6 +345,10 @@ fn load_chunk(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
 }
 
 fn similar<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    /// The [`Work`] of a filter in one step of a request.
+    const STEP_WORK: usize = 2;
+    /// Its limit before format 5.
+    const FORMAT4_FILTER_WORK: usize = 1 << 32;
     let Some(set) = set_at(keyspace, args, context)? else {
         return Ok(Reply::Array(Vec::new()));
     };
@@ -362,7 +369,11 @@ fn similar<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
         context.meter.add(text.len(), 2);
         options::compile(text).map(|it| filter = Some(it))
     })?;
-    let filtering = Cell::new(0);
+    let left = context.meter.left(keyspace);
+    let limit = left.map_or(FORMAT4_FILTER_WORK, |left| {
+        (left as usize).saturating_mul(STEP_WORK)
+    });
+    let filtering = Cell::new(Work::within(limit));
     let accepted = |id| {
         filter.as_ref().is_none_or(|filter| {
             let mut work = filtering.get();
@@ -373,14 +384,19 @@ fn similar<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
             is_match
         })
     };
-    transient::check(keyspace, query.search.count.min(set.size()), 0)?;
+    transient::charge(
+        keyspace,
+        context.meter,
+        query.search.count.min(set.size()),
+        0,
+    )?;
     let (mut found, distances) = set.nearest(&vector, query.search, &accepted);
     charge(set.shape(), distances, context.meter);
-    context.meter.add(filtering.get() / STEP_COST, 1);
-    if filtering.get() > WORK_MAX {
-        return Err(Reply::refusal(
-            "ERR the FILTER expression needs too much work; shorten it, or lower FILTER-EF",
-        ));
+    let work = filtering.get();
+    context.meter.add(work.done / STEP_COST, 1);
+    (context.meter).settle(left.map_or(0, |_| (work.done / STEP_WORK) as u64));
+    if work.is_exceeded() {
+        return Err(TOO_MUCH_WORK);
     }
     found.retain(|&(_, distance)| distance / 2.0 <= query.epsilon);
     Ok(results(set, &found, &query))
@@ -544,7 +560,7 @@ fn random_members<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadConte
     let Some(picks) = picks else {
         return Ok(name(rng.index(set.size())));
     };
-    transient::check(keyspace, picks.count(set.size()), 0)?;
+    transient::charge(keyspace, context.meter, picks.count(set.size()), 0)?;
     let ranks = picks.pick(set.size(), &mut rng);
     Ok(Reply::Array(ranks.into_iter().map(name).collect()))
 }
@@ -580,7 +596,7 @@ fn range<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     };
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let count = count.min(set.rank(end).saturating_sub(first));
-    transient::check(keyspace, count, 0)?;
+    transient::charge(keyspace, context.meter, count, 0)?;
     Ok(Reply::Array(
         set.names_from(first).take(count).map(Reply::bulk).collect(),
     ))

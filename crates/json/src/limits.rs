@@ -38,6 +38,9 @@ pub enum Error {
     /// A path exceeds the named limit.
     #[error("the JSON path exceeds the limit on {0}; use a narrower path")]
     TooComplex(&'static str),
+    /// The [`Work`] is used up.
+    #[error("the JSON path exceeds the limit on work; use a narrower path")]
+    OutOfWork,
     /// An integer result does not fit 64 bits.
     #[error("numeric overflow")]
     Overflow,
@@ -50,13 +53,11 @@ pub enum Error {
 pub struct Work {
     steps: usize,
     limit: usize,
-}
-
-impl Default for Work {
-    /// The allowance of a command, before that of its documents.
-    fn default() -> Work {
-        Work::within(32_000_000)
-    }
+    /// What a step of a regular expression counts.
+    matching: usize,
+    /// The most memory that was held at once, and its limit.
+    held_bytes: usize,
+    limit_bytes: usize,
 }
 
 impl Work {
@@ -65,13 +66,56 @@ impl Work {
 
     /// Allows that many steps.
     pub fn within(limit: usize) -> Work {
-        Work { steps: 0, limit }
+        Work {
+            steps: 0,
+            limit,
+            matching: 1,
+            held_bytes: 0,
+            limit_bytes: usize::MAX,
+        }
     }
 
-    /// Adds the allowance for that much text, which covers several passes over it.
+    /// The same, and the steps of regular expressions count by their time, which is twice that of others.
+    pub fn by_time(limit: usize) -> Work {
+        Work {
+            matching: 2,
+            ..Work::within(limit)
+        }
+    }
+
+    /// The same with a limit on the memory of matches and other temporary data.
+    #[must_use]
+    pub fn holding(self, limit_bytes: usize) -> Work {
+        Work {
+            limit_bytes,
+            ..self
+        }
+    }
+
+    /// Notes that temporary data takes that much memory, and fails beyond the limit.
     #[inline]
-    pub fn allow_for(&mut self, text_bytes: usize) {
-        self.limit = self.limit.saturating_add(32 * text_bytes);
+    pub fn hold(&mut self, bytes: usize) -> Result<(), Error> {
+        if bytes > self.limit_bytes {
+            return Err(Error::NoMemory);
+        }
+        self.held_bytes = self.held_bytes.max(bytes);
+        Ok(())
+    }
+
+    /// The most that was [held](Work::hold).
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Allows that many more.
+    #[inline]
+    pub fn allow(&mut self, steps: usize) {
+        self.limit = self.limit.saturating_add(steps);
+    }
+
+    /// As [`Work::spend`], for a regular expression.
+    pub(crate) fn spend_matching(&mut self, steps: usize) -> Result<(), Error> {
+        self.spend(steps.saturating_mul(self.matching))
     }
 
     /// The steps so far.
@@ -85,7 +129,7 @@ impl Work {
         self.steps = self.steps.saturating_add(steps);
         match self.steps <= self.limit {
             true => Ok(()),
-            false => Err(Error::TooComplex("work")),
+            false => Err(Error::OutOfWork),
         }
     }
 }

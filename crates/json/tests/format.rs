@@ -73,7 +73,7 @@ fn patterns_follow_unicode_16() {
     let root = parse(r#"["a"]"#);
     let matches = |version| {
         let path = Path::parse(&format!(r#"$[?(@=~"\\p{{Age={version}.0}}")]"#)).unwrap();
-        path.select(root.view(), &mut Work::default())
+        path.select(root.view(), &mut Work::within(32_000_000))
             .unwrap()
             .len()
     };

@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicUsize;
 
 use base::defrag::{Cursor, Defrag, Pick};
+use base::spare::Spare;
 use base::{Db, DbSet, Feature, Format, PerDb, Rng, Slot, Timestamp};
 
 use crate::events::Events;
@@ -53,6 +54,8 @@ pub struct Keyspace {
     pub(crate) budget: Budget,
     /// Not part of the state. See [`Keyspace::set_free_memory`].
     pub(crate) free_memory: AtomicUsize,
+    /// Not part of the state. See [`Keyspace::share_spare`].
+    pub(crate) spare: std::sync::OnceLock<Spare>,
     /// Not part of the state. Data beyond this size is taken from `free_memory`.
     pub(crate) measured_data_bytes: AtomicUsize,
     /// Not part of the state: decided before each command.
@@ -144,6 +147,7 @@ impl Keyspace {
             full: false,
             budget: Budget::UNLIMITED,
             free_memory: AtomicUsize::new(usize::MAX),
+            spare: std::sync::OnceLock::new(),
             measured_data_bytes: AtomicUsize::new(usize::MAX),
             is_over_budget: false,
             scheduled_fields: 0,

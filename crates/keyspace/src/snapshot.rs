@@ -27,8 +27,8 @@ use crate::memory::size_class;
 use crate::moves::Record;
 use crate::scripts::Text;
 use crate::snapshot::encoding::{
-    COLD, END, GRAPH, HISTORY, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, REPLIES, SET_BACK, SETTINGS,
-    SHARE, SLICE_BYTES, STAGED, SliceHeader, StreamHeader, TEXT, VERSION, VERSIONS, WALK,
+    COLD, END, GRAPH, HISTORY, IMPORTS, KEPT, LOCKS, MESSAGES, PIECE, REPLIES, REWRITES, SET_BACK,
+    SETTINGS, SHARE, SLICE_BYTES, STAGED, SliceHeader, StreamHeader, TEXT, VERSION, VERSIONS, WALK,
     encode_entry, encode_head,
 };
 use crate::tables::database::Database;
@@ -469,6 +469,7 @@ impl ShardState {
             (IMPORTS, self.imports.encode(&self.versions.guards)),
             (MESSAGES, self.messages.encode()),
             (SET_BACK, self.encode_set_back()),
+            (REWRITES, self.rewrites.encode()),
         ];
         parts.retain(|(_, part)| !part.is_empty());
         if self.history != 0 {

@@ -13,6 +13,7 @@ use crate::indexes::Indexes;
 use crate::keyspace::CURSOR_HASH_BITS;
 use crate::moves::Frozen;
 use crate::tables::database::Database;
+use crate::tier::Rewrites;
 use crate::{
     Decision, Entry, Eviction, Holder, Import, Imports, Keyspace, Limits, Locks, MessageMarks,
     Metrics, Scripts, Settings, SettingsFull, SlotOwnership, Speculations, Staging, TransactionId,
@@ -45,6 +46,8 @@ pub struct ShardState {
     /// A running hash of the applied entries; 0 before format 4. Copies of a replica that have diverged differ in it, even at the same
     /// term and index. Snapshots have it, but digests do not.
     pub history: u64,
+    /// The values that writes have changed, with tiering.
+    pub rewrites: Rewrites,
     /// Large values of slots that are moving away. Not replicated. Pages are reads, so it has a lock of its own.
     pub(crate) frozen: Mutex<Frozen>,
     /// The encoded replies to transactions whose decisions are kept, for a coordinator that has lost them. Snapshots have them,
@@ -104,6 +107,7 @@ impl ShardState {
             staging: Staging::default(),
             set_back_ms: 0,
             history: 0,
+            rewrites: Rewrites::default(),
             frozen: Mutex::default(),
             metrics: Metrics::default(),
             speculations: Speculations::default(),

@@ -16,6 +16,7 @@ mod hot_keys;
 mod outside;
 mod parts;
 mod reading;
+mod rewrites;
 mod runs;
 mod segment;
 mod spill;
@@ -35,6 +36,7 @@ pub(crate) use parts::{Filling, Parted, STUB_BYTES, plain_pieces, spill_parts};
 pub use reading::{
     Miss, detached, has_missed, is_overloaded, keeps_no_copies, read_within, try_read,
 };
+pub use rewrites::Rewrites;
 pub(crate) use runs::{ColdRun, ColdRuns, Run, RunWriter, Spillable};
 pub(crate) use segment::Open;
 pub use segment::{Counters, Extent, Segment, SegmentFile, SegmentId, Segments};
@@ -78,6 +80,8 @@ pub struct Tier {
     hand: Cursor,
     /// The memory that was left when a whole pass last found nothing to spill.
     floor_bytes: usize,
+    /// See [`keep_in_memory`](crate::ShardState::keep_in_memory).
+    kept: Option<(base::Db, Box<[u8]>)>,
     pub(crate) stuck: crate::memory::tiers::Stuck,
     /// The segments that the last complete snapshot names, whether it was taken or loaded. Its owner takes them.
     pub snapshot_segments: Segments,

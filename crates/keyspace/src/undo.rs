@@ -56,6 +56,8 @@ pub(crate) struct Undo {
     allocated_bytes: usize,
     /// The size of the removed values and of the edits.
     removed_bytes: usize,
+    /// The size of the edited values that may be cold.
+    loaded_bytes: usize,
     /// What [`Keyspace::withhold_removed`] has taken from the headroom since the log was opened.
     pub(crate) withheld_bytes: usize,
     /// Set by [`Keyspace::pin_undo`].
@@ -259,7 +261,16 @@ impl Undo {
     /// The edits of some record have grown by this much.
     ///
     /// The first edit of a value that may be cold counts at least its size, `loaded_bytes`: the log pins it, or a rollback loads it.
-    pub(crate) fn count_edits(&mut self, bytes: usize, loaded_bytes: usize) {
+    /// That begins only once the earlier such values exceed `hot_bytes`, for which others can spill.
+    pub(crate) fn count_edits(
+        &mut self,
+        bytes: usize,
+        loaded_bytes: usize,
+        hot_bytes: Option<usize>,
+    ) {
+        let is_hot = hot_bytes.is_some_and(|hot| self.loaded_bytes <= hot);
+        self.loaded_bytes += loaded_bytes;
+        let loaded_bytes = if is_hot { 0 } else { loaded_bytes };
         self.allocated_bytes += loaded_bytes;
         self.removed_bytes += bytes.saturating_sub(loaded_bytes);
     }
@@ -297,7 +308,7 @@ impl Undo {
             self.index = HashMap::default();
         }
         (self.events, self.allocated_bytes, self.removed_bytes) = (None, 0, 0);
-        (self.withheld_bytes, self.guards) = (0, None);
+        (self.loaded_bytes, self.withheld_bytes, self.guards) = (0, 0, None);
         self.databases.take()
     }
 }

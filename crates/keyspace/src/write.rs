@@ -547,7 +547,10 @@ impl Keyspace {
                 edits.compact(item.occupied());
                 let added = edits.size_bytes() - before;
                 let loaded = spillable.filter(|_| edits.has_whole() || !edits.is_empty());
-                undo.count_edits(added, loaded.unwrap_or(0));
+                let tier = (self.budget.tier.as_ref())
+                    .filter(|_| self.format.has(base::Feature::RewriteLimits));
+                let hot_bytes = tier.map(|it| it.hot_bytes.min(it.rewrite_bytes));
+                undo.count_edits(added, loaded.unwrap_or(0), hot_bytes);
             }
             item.occupied().set_epoch(epoch);
             result

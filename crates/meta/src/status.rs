@@ -32,6 +32,8 @@ pub struct NodeStatus {
     pub set_aside: String,
     /// Present if it has tiering.
     pub tier: Option<TierStatus>,
+    /// The memory of its data; 0 before format 5.
+    pub used_memory_bytes: u64,
 }
 
 /// Where the data of a node with tiering is.
@@ -214,12 +216,13 @@ impl Versioned for NodeStatus {
 /// All fields of a [`NodeStatus`].
 struct Whole;
 
-/// An empty `set_aside` is left out if nothing follows it.
+/// An empty `tier` or `set_aside` is left out if nothing follows it.
 impl Layout<'_, NodeStatus> for Plain {
     fn put(status: &NodeStatus, out: &mut Vec<u8>) {
         Whole::put(status, out);
-        if status.set_aside.is_empty() && status.tier.is_none() {
-            out.truncate(out.len() - size_of::<u32>());
+        if status.tier.is_none() && status.used_memory_bytes == 0 {
+            let empty_fields = 1 + usize::from(status.set_aside.is_empty());
+            out.truncate(out.len() - empty_fields * size_of::<u32>());
         }
     }
 
@@ -233,7 +236,8 @@ layout!(NodeStatus as Whole {
     replicas: List,
     memory_limit_bytes: Appended,
     set_aside: Appended,
-    tier: Omitted<Record<Optional>>,
+    tier: Appended<Record<Optional>>,
+    used_memory_bytes: Omitted,
 }, where "order of replicas": |it| it.replicas.is_sorted_by(|a, b| (a.shard, a.replica) < (b.shard, b.replica)));
 layout!(TierStatus {
     disk,

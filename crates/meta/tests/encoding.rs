@@ -202,6 +202,7 @@ fn node_status() -> impl Strategy<Value = NodeStatus> {
             disk_total_bytes: numbers.3,
             memory_bytes: numbers.4,
             memory_limit_bytes: !numbers.4,
+            used_memory_bytes: numbers.4 | 1,
             refuses_writes: numbers.1 % 2 == 1,
             set_aside: "/".repeat(numbers.1 as usize % 3),
             // A later version writes it before its own fields.

@@ -202,6 +202,7 @@ fn statuses() {
         disk_total_bytes: 0x34,
         memory_bytes: 0x35,
         memory_limit_bytes: 0x36,
+        used_memory_bytes: 0,
         refuses_writes: true,
         set_aside: String::new(),
         tier: None,

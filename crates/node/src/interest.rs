@@ -54,7 +54,7 @@ impl SharedInterest {
             Some(new.version << VERSION_SHIFT | flags)
         };
         self.0
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, packed)
+            .try_update(Ordering::AcqRel, Ordering::Acquire, packed)
             .expect("the update always has a value");
     }
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
+use base::spare::Spare;
 use base::{Feature, Format, NodeId, lock};
 use meta::NodeStatus;
 
@@ -23,6 +24,8 @@ const CLUSTER_BYTES: usize = 512 << 20;
 /// See the module.
 #[derive(Debug)]
 pub struct NodeMemory {
+    /// The driver measures it.
+    pub spare: Spare,
     shards: AtomicUsize,
     used_bytes: AtomicUsize,
     retained_bytes: AtomicUsize,
@@ -57,6 +60,8 @@ pub(crate) struct Limits {
     pub(crate) string_bytes: usize,
     /// How far the resident memory of the fullest replica may still grow.
     pub(crate) spare_bytes: usize,
+    /// The part of it that no request gets for its replies and temporary data, because those are copied on their way.
+    pub(crate) kept_bytes: usize,
 }
 
 /// The memory that the replicas of one shard have.
@@ -74,6 +79,7 @@ impl NodeMemory {
     /// For a node of a cluster with that many shards.
     pub fn new(shards: usize) -> NodeMemory {
         NodeMemory {
+            spare: Spare::default(),
             shards: AtomicUsize::new(shards.max(1)),
             used_bytes: AtomicUsize::new(0),
             retained_bytes: AtomicUsize::new(0),
@@ -85,6 +91,14 @@ impl NodeMemory {
             process_bytes: AtomicUsize::new(0),
             resident_bytes: AtomicUsize::new(0),
             maxmemory: AtomicUsize::new(0),
+        }
+    }
+
+    /// The same with the spare memory that the node's front ends use.
+    pub fn with_spare(shards: usize, spare: &Spare) -> NodeMemory {
+        NodeMemory {
+            spare: spare.clone(),
+            ..NodeMemory::new(shards)
         }
     }
 
@@ -242,6 +256,11 @@ impl Limits {
         self.hard_bytes.saturating_sub(held).min(self.spare_bytes)
     }
 
+    /// The resident memory that a request may take for more than its known growth.
+    pub(crate) fn open_bytes(&self) -> usize {
+        self.spare_bytes.saturating_sub(self.kept_bytes)
+    }
+
     /// `None` if there is no limit. A `maxmemory` below the process limit overrides the guard.
     pub(crate) fn new(maxmemory: usize, capacity: Option<Capacity>) -> Option<Limits> {
         let Some(capacity) = capacity else {
@@ -251,6 +270,7 @@ impl Limits {
                 hard_bytes: usize::MAX,
                 string_bytes: usize::MAX,
                 spare_bytes: usize::MAX,
+                kept_bytes: 0,
             });
         };
         let Capacity {
@@ -271,6 +291,7 @@ impl Limits {
                 hard_bytes: hard_bytes.max(maxmemory.midpoint(process_bytes)),
                 string_bytes,
                 spare_bytes: usize::MAX,
+                kept_bytes: 0,
             });
         }
         // An older node that catches up by snapshot holds its old state until the new one is loaded.
@@ -289,6 +310,7 @@ impl Limits {
             hard_bytes,
             string_bytes,
             spare_bytes,
+            kept_bytes: base::spare::kept_bytes(process_bytes),
         })
     }
 }
@@ -350,6 +372,7 @@ mod tests {
                 disk_total_bytes: 0,
                 memory_bytes: 0,
                 memory_limit_bytes: 1 << 30,
+                used_memory_bytes: 0,
                 refuses_writes: false,
                 replicas: Vec::new(),
                 set_aside: String::new(),

@@ -704,7 +704,10 @@ impl Turn {
                 self.receive_outcome((from, id), outcome, now, out);
             }
             FromPeer::Piece { from, id, piece } => {
-                if let Some(outcome) = self.routes.join(from, id, piece, now) {
+                if let Some(outcome) =
+                    self.routes
+                        .join((from, id), piece, now, &self.memory.node.spare)
+                {
                     self.receive_outcome((from, id), outcome, now, out);
                 }
             }
@@ -955,8 +958,8 @@ impl Turn {
                     self.keep_replies(origin, confirmed, &replies, &traces);
                 }
                 // A read can be sent again, but only after a timeout.
-                let is_owed =
-                    response.commands.has_writes() || base::spare::covers(QUEUED_REPLY_BYTES);
+                let is_owed = response.commands.has_writes()
+                    || self.memory.node.spare.covers(QUEUED_REPLY_BYTES);
                 return (out.outbox).put_replies(origin, shard, replies, is_owed, format);
             }
             // What is known now may be more than what was known then.

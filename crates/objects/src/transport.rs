@@ -3,7 +3,6 @@
 //! `reqwest` handles proxies and redirects, but hides its sockets, in which the kernel queues megabytes. The progress of an upload
 //! would be invisible, so uploads without a proxy use sockets with a short queue.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -256,7 +255,7 @@ fn counted(mut content: Bytes, progress: Progress) -> Body {
     let chunks = std::iter::from_fn(move || {
         let chunk = content.split_to(content.len().min(CHUNK_BYTES));
         progress.add(chunk.len());
-        (!chunk.is_empty()).then_some(Ok::<_, Infallible>(chunk))
+        (!chunk.is_empty()).then_some(Ok::<_, !>(chunk))
     });
     Body::wrap_stream(futures_util::stream::iter(chunks))
 }

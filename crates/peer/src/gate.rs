@@ -153,7 +153,8 @@ impl Gate {
 
     /// The accepted key that one of the proofs is for.
     fn verify(&self, greeting: &[u8], proofs: &[u8]) -> Option<Secret> {
-        let proofs = || proofs.chunks_exact(PROOF_LEN).take(PROOFS_LIMIT);
+        let (proofs, _) = proofs.as_chunks::<PROOF_LEN>();
+        let proofs = || proofs.iter().take(PROOFS_LIMIT).map(|it| &it[..]);
         let passwords = self.keys.passwords.iter().flatten();
         let mut accepted = self.keys.cluster.iter().chain(passwords);
         let key = accepted.find(|key| key.is_proved_by(&self.nonce, greeting, proofs()));

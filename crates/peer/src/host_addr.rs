@@ -49,7 +49,7 @@ impl HostAddr {
         let mut texts: Vec<String> = hosts.iter().map(HostAddr::to_string).collect();
         texts.sort_unstable();
         texts.dedup();
-        base::fnv1a(texts.iter().flat_map(|text| text.bytes().chain([b'\n'])))
+        base::fnv1a(texts.iter().flat_map(|text| text.bytes().chain(*b"\n")))
     }
 }
 

@@ -4,7 +4,7 @@
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use mimalloc::MiMalloc;
 use runtime::small_address_space;
@@ -49,12 +49,9 @@ fn uses_system() -> bool {
 
 /// Smaller blocks are frequent enough that reusing their pages pays. Batching alone never makes a log entry this large.
 const LARGE_BYTES: usize = 32 << 20;
-/// Blocks of this size count as large too while the process has less than [`SHORT_BYTES`] to spare. Elements of a reply are freed by another
+/// Blocks of this size count as large too while [`runtime::RELEASES_MEDIUM`] is set. Elements of a reply are freed by another
 /// thread than their own, so the buffer that they are copied to cannot reuse their pages.
 const MEDIUM_BYTES: usize = 512 << 10;
-const SHORT_BYTES: usize = 320 << 20;
-/// Whether they always do. Nothing purges the heaps of a command's I/O threads, and each would keep dozens of the buffers that it has filled.
-pub(crate) static RELEASES_MEDIUM: AtomicBool = AtomicBool::new(false);
 /// A buffer that grows beyond this leaves no pages behind.
 const MOVED_BYTES: usize = 8 << 20;
 /// Pages are released in aligned units of this size, a multiple of all base page sizes.
@@ -121,10 +118,7 @@ unsafe impl GlobalAlloc for Allocator {
 unsafe fn free_large(block: *mut u8, layout: Layout) {
     // SAFETY: the caller owns the block and gives it up.
     unsafe {
-        if layout.size() >= LARGE_BYTES
-            || RELEASES_MEDIUM.load(Ordering::Relaxed)
-            || !base::spare::covers(SHORT_BYTES)
-        {
+        if layout.size() >= LARGE_BYTES || runtime::RELEASES_MEDIUM.load(Ordering::Relaxed) {
             release(block, layout.size());
         }
         MiMalloc.dealloc(block, layout);

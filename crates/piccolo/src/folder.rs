@@ -257,7 +257,9 @@ fn start_identity(folder: &DataDir) -> anyhow::Result<Identity> {
         }
         None => {
             let mut run = [0; 20];
-            run.chunks_exact_mut(4)
+            run.as_chunks_mut::<4>()
+                .0
+                .iter_mut()
                 .for_each(|part| part.copy_from_slice(&draw().to_le_bytes()[..4]));
             Identity {
                 node: NodeId(draw()),

@@ -76,7 +76,8 @@ fn main() -> ExitCode {
         Command::Export(_) | Command::Import(_) | Command::Backup(_) | Command::Restore(_),
     ) = arguments.command
     {
-        allocator::RELEASES_MEDIUM.store(true, std::sync::atomic::Ordering::Relaxed);
+        // Nothing purges the heaps of a command's I/O threads, and each would keep dozens of the buffers that it has filled.
+        runtime::RELEASES_MEDIUM.store(true, std::sync::atomic::Ordering::Relaxed);
         platform::temporary::configure(
             runtime::MemoryLimit::detect(1).map_or(u64::MAX, |it| it.bytes),
         );

@@ -14,6 +14,21 @@ pub fn monotonic() -> Duration {
     }
 }
 
+/// The time since the Unix epoch, or zero before it. It asks libc as `SystemTime` does, but saves that type's subtraction.
+#[inline]
+#[allow(unsafe_code)]
+pub fn unix_time() -> Duration {
+    let mut time = std::mem::MaybeUninit::<libc::timespec>::zeroed();
+    // SAFETY: the pointer is valid for one `timespec`, and zeros are a valid one if the call fails.
+    let time = unsafe {
+        libc::clock_gettime(libc::CLOCK_REALTIME, time.as_mut_ptr());
+        time.assume_init()
+    };
+    u64::try_from(time.tv_sec).map_or(Duration::ZERO, |seconds| {
+        Duration::new(seconds, time.tv_nsec as u32)
+    })
+}
+
 /// The time since the Unix epoch to within a few milliseconds, from the cheapest clock.
 #[inline]
 pub fn coarse_unix_time() -> Duration {

@@ -13,7 +13,7 @@ mod ring;
 mod socket;
 pub mod temporary;
 
-pub use clock::{Stopwatch, coarse_unix_time, monotonic};
+pub use clock::{Stopwatch, coarse_unix_time, monotonic, unix_time};
 pub use command_line::replace_command_line;
 pub use cpu::cpu_limit;
 pub use memory::{cgroup_limit_bytes, ram_bytes};

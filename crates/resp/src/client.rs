@@ -95,24 +95,33 @@ fn skip_frames(buffer: &[u8], mut frames: u64) -> Result<Option<usize>, ReplyErr
 }
 
 /// The head of a frame; with its content where that is a string.
-pub(crate) struct Frame<'a> {
-    pub(crate) first: u8,
-    pub(crate) kind: Kind,
+pub struct Frame<'a> {
+    /// The byte that tells its type.
+    pub first: u8,
+    /// How it is laid out.
+    pub kind: Kind,
     /// The rest of the line, or the content of the bulk string.
-    pub(crate) content: &'a [u8],
+    pub content: &'a [u8],
     /// How many bytes of the buffer it takes, without an aggregate's elements.
-    pub(crate) length: usize,
+    pub length: usize,
 }
 
-pub(crate) enum Kind {
+/// The layout of a frame.
+pub enum Kind {
+    /// One line.
     Line,
+    /// A length, and so many bytes.
     Bulk,
     /// `$-1` or `*-1`.
     Null,
+    /// An array, set, map or push.
     Aggregate {
+        /// The number of frames that follow.
         elements: u64,
     },
+    /// Extra data about the next frame.
     Attribute {
+        /// The number of frames that follow.
         elements: u64,
     },
 }
@@ -126,7 +135,11 @@ impl<'a> Frame<'a> {
         }
     }
 
-    pub(crate) fn read(buffer: &'a [u8]) -> Result<Option<Frame<'a>>, ReplyError> {
+    /// The frame at the start of `buffer`; `None` if it is incomplete.
+    ///
+    /// # Errors
+    /// The bytes are no frame.
+    pub fn read(buffer: &'a [u8]) -> Result<Option<Frame<'a>>, ReplyError> {
         let Some(&first) = buffer.first() else {
             return Ok(None);
         };

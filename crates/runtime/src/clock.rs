@@ -1,7 +1,7 @@
 //! The system's clocks.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use base::{Clock, Moment, Timestamp};
 use node::ClockLimits;
@@ -42,19 +42,13 @@ fn within(limits: ClockLimits, time: Duration) -> Duration {
     }
 }
 
-fn system_time() -> Duration {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or(Duration::ZERO)
-}
-
 fn timestamp(time: Duration) -> Timestamp {
     Timestamp::from_millis(time.as_millis() as u64)
 }
 
 pub(crate) fn uncorrected() -> Moment {
     Moment {
-        wall: timestamp(system_time()),
+        wall: timestamp(platform::unix_time()),
         monotonic: platform::monotonic(),
     }
 }
@@ -80,7 +74,7 @@ pub(crate) fn majority() -> i64 {
 
 impl Clock for SystemClock {
     fn now(&self) -> Timestamp {
-        timestamp(self.correct(system_time()))
+        timestamp(self.correct(platform::unix_time()))
     }
 
     fn monotonic(&self) -> Duration {

@@ -164,6 +164,10 @@ impl Host for Core {
         work(&*self.read(shard, Freshness::Stale)?, self.random())
     }
 
+    fn spare(&self) -> Option<&base::spare::Spare> {
+        Some(&self.store().spare)
+    }
+
     fn contenders(&self) -> Option<&coordinator::Contenders> {
         Some(&self.store().contenders)
     }

@@ -43,6 +43,7 @@ pub use host::archive::run_archiver;
 pub use host::capture::{CAPTURES_MAX, CapturedShard};
 pub use host::resize::run_resizes;
 pub use host::{recover_transactions, repair_libraries};
+pub use memory::RELEASES_MEDIUM;
 pub use memory::defrag::{DefragSettings, DefragStats, Defragmenter};
 pub use memory::huge_pages::suspend_huge_pages;
 pub use memory::limit::{MemoryLimit, small_address_space};

@@ -11,6 +11,7 @@ pub(crate) mod purge;
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base::lock;
@@ -26,6 +27,11 @@ const NEAR_BYTES: u64 = 640 << 20;
 /// A surge is this much more overhead than in one of the last [`SAMPLES`], while memory is short.
 const SURGE_BYTES: u64 = 48 << 20;
 const SAMPLES: usize = 5;
+/// See [`RELEASES_MEDIUM`].
+const RELEASING_BYTES: usize = 320 << 20;
+
+/// Tells the allocator to return the pages of medium blocks as they are freed. A node sets it while it has less than 320 MiB to spare.
+pub static RELEASES_MEDIUM: AtomicBool = AtomicBool::new(false);
 
 /// The memory of the process at one moment.
 #[derive(Clone, Copy, Default)]
@@ -80,7 +86,10 @@ impl Running {
     pub(crate) fn usage(&self) -> Usage {
         let usage = (self.monitor).usage(resident_bytes(), self.memory.used_bytes() as u64);
         if let Some(limit_bytes) = usage.limit_bytes {
-            base::spare::measured(usage.resident_bytes as usize, limit_bytes as usize);
+            let spare = &self.memory.spare;
+            spare.measured(usage.resident_bytes as usize, limit_bytes as usize);
+            let is_short = spare.bytes().is_some_and(|it| it < RELEASING_BYTES);
+            RELEASES_MEDIUM.store(is_short, Ordering::Relaxed);
         }
         usage
     }

@@ -182,7 +182,7 @@ impl Store {
         let config = self.config();
         let mut policy =
             SnapshotPolicy::new(config.snapshot_every_bytes, config.segment_size_bytes);
-        let memory = Arc::new(NodeMemory::new(map.shards as usize));
+        let memory = Arc::new(NodeMemory::with_spare(map.shards as usize, &self.spare));
         if let Some(limit) = crate::MemoryLimit::detect(self.cores()) {
             memory.note_limit(self.config().node, limit.bytes as usize);
         }

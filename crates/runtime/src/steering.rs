@@ -367,6 +367,10 @@ impl Steering {
             disk_total_bytes: usage.total_bytes,
             memory_bytes: crate::memory::resident_bytes(),
             memory_limit_bytes: limit_bytes.unwrap_or(0),
+            used_memory_bytes: self
+                .store
+                .running()
+                .map_or(0, |it| it.memory.used_bytes() as u64),
             refuses_writes: self.store.is_disk_full(),
             replicas: self.store.replica_statuses(),
             set_aside: usage.set_aside,

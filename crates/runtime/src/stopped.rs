@@ -264,6 +264,7 @@ impl StoppedCluster {
         for (shard, index, mut state) in open {
             state.tier.may_block = true;
             coordinator::settle_stopped(&mut state, self.map.format(), &decisions);
+            state.release_kept();
             state.tier.note_damage();
             state.check_replay()?;
             visit(shard, index, state)?;

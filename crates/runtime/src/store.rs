@@ -79,6 +79,8 @@ pub struct Store {
     pub(crate) traffic: Traffic,
     /// The calls to and from other nodes.
     pub calls: Arc<Endpoint>,
+    /// The memory that the process has left.
+    pub spare: base::spare::Spare,
     /// Background defragmentation.
     pub defrag: crate::Defragmenter,
     pub(crate) purged_threads:
@@ -139,6 +141,7 @@ impl Store {
             clock: SystemClock,
             running: OnceLock::new(),
             traffic: Traffic::default(),
+            spare: base::spare::Spare::default(),
             defrag: crate::Defragmenter::default(),
             purged_threads: std::sync::Mutex::default(),
             local_hits: OnceLock::new(),

@@ -14,6 +14,16 @@ use crate::table::{Change, Next, Table};
 use crate::thread::Thread;
 use crate::value::{CellRef, Closure, ClosureRef, StringRef, TableRef, ThreadRef, Value};
 
+// Logged scripts are charged these sizes, so neither a new field nor a new compiler may change them.
+#[cfg(target_pointer_width = "64")]
+const _: () = assert!(
+    size_of::<Value>() == 16
+        && size_of::<Closure>() == 32
+        && size_of::<Table>() == 80
+        && size_of::<Thread>() == 80
+        && size_of::<crate::program::Program>() == 168
+);
+
 /// What a string takes beside its bytes, with its place in the store.
 const STRING_BYTES: usize = 48;
 /// The first sweep comes with so much memory, later ones when it has doubled.

@@ -35,6 +35,8 @@ struct Node {
     hash: u32,
 }
 
+const _: () = assert!(size_of::<Node>() == 40, "logged scripts are charged it");
+
 const EMPTY: Node = Node {
     key: Value::Nil,
     value: Value::Nil,

@@ -10,7 +10,7 @@ use json::{Kind, View};
 
 use self::highlight::Marker;
 use crate::query::Query;
-use crate::schema::{FieldKind, Identifier, KeyType, Schema};
+use crate::schema::{FieldId, FieldKind, Identifier, KeyType, Schema};
 use crate::source::{self, Source};
 use crate::{Error, Value, Work};
 
@@ -36,6 +36,8 @@ pub struct Projection {
     pub has_all_matches: bool,
     /// For aggregations: the value of a `NUMERIC` attribute is a number, and not its text.
     pub has_numbers: bool,
+    /// The index has all that is wanted, as the sort keys of these fields, one for each of `named`. See [`Index::sort_keys`](crate::index::Index::sort_keys).
+    pub sortable: Option<Vec<FieldId>>,
     /// `HIGHLIGHT`.
     pub highlight: Option<Highlight>,
     /// `SUMMARIZE`.

@@ -41,7 +41,7 @@ use self::rank::Rank;
 use self::run::Run;
 use self::scoring::Basis;
 use self::store::{Change, SEEK_STEPS, Store};
-use crate::content::Fields;
+use crate::content::{Fields, Projection};
 use crate::query::{Query, Scorer};
 use crate::schema::{FieldId, FieldKind, Schema};
 use crate::source::Extracted;
@@ -198,7 +198,7 @@ pub struct Counts {
 }
 
 /// Reads the text by which a `TEXT` field that is not `SORTABLE` sorts, given the key.
-pub type ReadText<'r> = dyn FnMut(&[u8], FieldId) -> Option<Vec<u8>> + 'r;
+pub type ReadText<'r> = dyn FnMut(&[u8], FieldId, &mut Work) -> Result<Option<Vec<u8>>, Error> + 'r;
 
 /// A change that a search may have to be checked against.
 struct Remembered {
@@ -378,6 +378,35 @@ impl Index {
     ) -> Result<Found, Error> {
         let expired = self.store.bitmap(self.expired(selection.time, work)?);
         Run::new(&self.store, selection, statistics, work)?.search(&expired, read_text, work)
+    }
+
+    /// The sort keys that a document has for these `SORTABLE` fields, under the names in `projection`.
+    ///
+    /// # Errors
+    /// [`Error::OutOfWork`].
+    pub fn sort_keys(
+        &self,
+        key: &[u8],
+        (projection, fields): (&Projection, &[FieldId]),
+        work: &mut Work,
+    ) -> Result<Fields, Error> {
+        let (store, mut found) = (&self.store, Vec::with_capacity(fields.len()));
+        let Some(document) = store.keys.get(key).map(|id| &store.documents[*id]) else {
+            return Ok(found);
+        };
+        for ((_, name), id) in projection.named.iter().zip(fields) {
+            let value = match store.field(*id).map(|it| &it.kind) {
+                _ if document.lacks(*id) => None,
+                Some(FieldKind::Numeric) => {
+                    (document.numbers(*id).next()).map(|it| Value::Number(unordered(it)))
+                }
+                _ => (document.sort_text(*id, &store.lexicon)).map(|it| Value::Text(it.to_vec())),
+            };
+            let bytes = name.len() + value.as_ref().map_or(0, Value::memory_bytes);
+            work.spend(terms::CHECK_STEPS + bytes as u64 / 16)?;
+            found.extend(value.map(|it| (name.clone(), it)));
+        }
+        Ok(found)
     }
 
     /// False only if, with these statistics, no change since that [sequence](Index::sequence) has affected the merged result at any time:

@@ -133,6 +133,7 @@ impl Search {
             named,
             has_all_matches: dialect >= 3,
             has_numbers: false,
+            sortable: None,
             highlight: given.highlight,
             summary: given.summary,
         });

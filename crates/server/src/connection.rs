@@ -6,7 +6,6 @@ mod outbox;
 mod steps;
 mod waiting;
 
-use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
@@ -188,7 +187,7 @@ struct Serving<'k, 'c, 's> {
 
 impl Serving<'_, '_, '_> {
     /// Reads, takes commands, waits for their replies and sends them, until the connection ends.
-    async fn run(&mut self, session: &mut Session) -> Result<Infallible, End> {
+    async fn run(&mut self, session: &mut Session) -> Result<!, End> {
         let (server, output) = (self.server, &mut Vec::new());
         self.client.counters.thread.set(server.core.index());
         let (mut next, mut turn_bytes) = (Next::Read, 0);
@@ -275,7 +274,7 @@ impl Serving<'_, '_, '_> {
                 self.client.take_pushes(output);
                 match self.has_new_input {
                     true => self.try_flush(output).await?,
-                    false => self.flush(output).await?,
+                    false => self.flush_reading(output, 0).await?,
                 }
                 if output.capacity() > KEPT_BYTES {
                     // It goes back to where messages wait, and a burst is seldom followed by another.
@@ -329,18 +328,22 @@ impl Serving<'_, '_, '_> {
         self.input.len() - self.taken
     }
 
-    /// Sends the output, and clears it.
-    async fn flush(&mut self, output: &mut Vec<u8>) -> Result<(), End> {
-        if !output.is_empty() && !self.send(output).await? {
+    /// Sends the output before a wait, and clears it. The client may still be sending its pipeline.
+    async fn flush(&mut self, session: &Session, output: &mut Vec<u8>) -> Result<(), End> {
+        self.flush_reading(output, self.read_ahead(session)).await
+    }
+
+    async fn flush_reading(&mut self, output: &mut Vec<u8>, read_ahead: usize) -> Result<(), End> {
+        if !output.is_empty() && !self.send_reading(output, read_ahead).await? {
             return Err(End::Closed(KILLED));
         }
         output.clear();
         Ok(())
     }
 
-    /// The same before commands that run even if their client has closed without reading.
+    /// Sends the output before commands that run even if their client has closed without reading.
     async fn try_flush(&mut self, output: &mut Vec<u8>) -> Result<(), End> {
-        match self.flush(output).await {
+        match self.flush_reading(output, 0).await {
             Err(End::Lost(_)) => Ok(()),
             flushed => flushed,
         }

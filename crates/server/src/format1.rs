@@ -93,6 +93,9 @@ pub(crate) fn check_setting(name: &str, value: &str, format: Format) -> Result<(
         "client-output-buffer-limit" if format.lacks(Feature::OutputLimits) => {
             "redis.output_buffer_limit and redis.pubsub_buffer_limit hold until the cluster uses format 3"
         }
+        "request-max-steps" if format.lacks(Feature::WorkLimit) => {
+            "it is not available until the cluster uses format 5"
+        }
         _ if name.starts_with("search-") && format.lacks(Feature::Search) => {
             "search is not available until the cluster uses format 4"
         }

@@ -24,9 +24,10 @@ mod transaction;
 mod window;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base::Clock;
+use base::spare::Spare;
 use commands::Reply;
 use coordinator::message::Message;
 use coordinator::{Batch, EarlyReads, Hold, Round, Taken, refusals};
@@ -83,6 +84,13 @@ pub(crate) enum Step {
     Join(bool),
     /// Send the output, await [`Session::prepare_searches`], and come again.
     Prepare,
+    /// Send the output, and come again once the budget of clients has room for a reply, or at that time. Only for sockets.
+    AwaitRoom {
+        /// The size of the reply.
+        bytes: usize,
+        /// The command gets `TRYAGAIN` then.
+        until: Instant,
+    },
     /// Send the output and come again.
     Flush,
     /// Send the output and come again once a pause is over.
@@ -358,6 +366,7 @@ impl Session {
             None if let Some(with_events) = self.pending.joins.take() => Step::Join(with_events),
             None if std::mem::take(&mut self.pending.prepares) => Step::Prepare,
             None if taking.held => Step::Pause,
+            None if matches!(step, Step::Flush) => self.replies.take_wait().unwrap_or(step),
             None => step,
         }
     }
@@ -434,7 +443,7 @@ impl Session {
             if left_out > 0 {
                 left_out -= 1;
             } else if is_large && !is_closing && !reply.is_error() {
-                match self.replies.admit(output.len(), reply.size_bytes(), false) {
+                match self.replies.admit(output.len(), reply.size_bytes(), None) {
                     Ok(()) => render_freeing(
                         std::mem::replace(reply, Reply::Null),
                         self.replies.protocol,
@@ -446,7 +455,7 @@ impl Session {
                 self.reply(reply, output);
             }
         });
-        self.replies.are_kept = kept;
+        (self.replies.are_kept, self.replies.lacks_room) = (kept, false);
         if rest.is_some() && self.replies.closing.is_none() {
             self.replies.left_out = left_out;
             return rest;
@@ -497,6 +506,7 @@ impl Session {
         if !self.replies.silent {
             self.reply(reply, output);
         }
+        self.replies.lacks_room = false;
         output.append(&mut self.replies.pushes_after);
     }
 
@@ -514,21 +524,22 @@ impl Session {
 
     #[inline(always)]
     fn reply(&mut self, reply: &Reply<'_>, output: &mut Vec<u8>) {
-        self.reply_unless(reply, output, |_| false);
-    }
-
-    /// `lacks` returns whether the memory for a large reply is lacking. It must be one that can be asked for again.
-    #[inline(always)]
-    fn reply_unless(
-        &mut self,
-        reply: &Reply<'_>,
-        output: &mut Vec<u8>,
-        lacks: impl FnOnce(usize) -> bool,
-    ) {
         self.calls.note_if_error(reply);
-        if let Err(why) = self.replies.write(reply, output, lacks) {
+        if let Err(why) = self.replies.write(reply, output, None) {
             self.refuse_reply(why, output);
         }
+    }
+
+    /// The same for a read that can run again. Returns false if it must, because its large reply has no room yet.
+    #[inline(always)]
+    fn reply_to_read(&mut self, reply: &Reply<'_>, output: &mut Vec<u8>, spare: &Spare) -> bool {
+        self.calls.note_if_error(reply);
+        match self.replies.write(reply, output, Some(spare)) {
+            Ok(()) => {}
+            Err(Unwritten::NoRoom) => return false,
+            Err(why) => self.refuse_reply(why, output),
+        }
+        true
     }
 
     /// Appends the messages and the further replies that come before the reply of a command of the connection.
@@ -543,7 +554,7 @@ impl Session {
     fn refuse_reply(&mut self, why: Unwritten, output: &mut Vec<u8>) {
         self.state.fence.raise(match why {
             Unwritten::OverLimit => refusals::BEHIND_TOO_LARGE,
-            Unwritten::NoMemory => why.reply(),
+            Unwritten::NoMemory | Unwritten::NoRoom => why.reply(),
         });
         let refusal = why.reply();
         self.calls.note_if_error(&refusal);

@@ -156,7 +156,11 @@ impl Shared {
             metrics: Metrics::new(&store, &clients.memory, facts.started),
             slowlog: SlowLog::default(),
             latency: Latency::default(),
-            monitors: Monitors::new(Arc::clone(&events), config.output_limit_bytes),
+            monitors: Monitors::new(
+                Arc::clone(&events),
+                config.output_limit_bytes,
+                store.spare.clone(),
+            ),
             tracking: Tracking::new(
                 Arc::clone(&events),
                 Arc::clone(&clients),

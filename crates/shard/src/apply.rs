@@ -4,6 +4,8 @@
 //! between two commands or inside a script, and a worker finishes it ([`LongApply`](crate::LongApply)). The resulting state and
 //! replies do not depend on where it stopped.
 
+mod logged_read;
+
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -13,9 +15,10 @@ use commands::cross::{self, Guard, Halt};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
 use commands::transient::SHORT_OF_MEMORY;
+use commands::watch::Watch;
 use commands::{
-    Applied, Command, Flags, Handler, Meter, ReadContext, Reply, ScriptObserver, SuspendedScript,
-    Traits, WriteContext, apply, attempt_script, cold, cost, eviction, transient, watch,
+    Applied, Command, Flags, Handler, Meter, ReadContext, Reply, Scripting, SuspendedScript,
+    Traits, WriteContext, apply, attempt_script, cold, cost, eviction, transient,
 };
 use keyspace::indexes;
 use keyspace::{
@@ -42,6 +45,12 @@ const REFILL_BYTES: usize = 16 << 20;
 const WRITTEN_REPLY_BYTES: usize = 64 << 20;
 /// Shorter replies do not count towards that, so that the state does not depend on the wording of errors.
 const SHORT_REPLY_BYTES: usize = 512 + 64;
+
+/// They also halt once the earlier ones have taken this many steps, so that other requests get their turn. So do the reads of a request.
+pub(crate) const ENTRY_STEPS: u64 = 100_000_000;
+
+/// Calls of fewer steps are not added up. The size of an entry bounds their sum.
+const SHORT_STEPS: u64 = 256;
 
 /// The indexes follow one entry for at most so many steps, about 0.3 s. The rest is left to their upkeep, between other requests.
 const INDEX_STEPS: u64 = 30_000_000;
@@ -169,6 +178,7 @@ pub(crate) fn with_disk<R>(state: &mut ShardState, run: impl FnOnce(&mut ShardSt
     tier::take_damage();
     state.tier.may_block = true;
     let result = run(state);
+    state.release_kept();
     state.tier.may_block = false;
     state.tier.note_damage();
     result
@@ -196,12 +206,19 @@ pub(crate) struct Batch {
     /// See [`WRITTEN_REPLY_BYTES`].
     written_reply_bytes: usize,
     /// The writes of clients halt: the shard's time is wrong, or a script has halted for its trial or a call
-    /// [has exceeded a limit](transient::halts_entry), and they may be of its pipeline.
+    /// [has exceeded a limit](transient::halts_entry), and they may be of its pipeline, or the entry has become too long.
     is_halted: bool,
     /// The memory of the replies to the reads of earlier requests. They all exist at once.
     read_reply_bytes: usize,
+    /// See [`ENTRY_STEPS`]: those of the logged commands, and those of the reads that only this replica runs.
+    logged_steps: u64,
+    read_steps: u64,
     /// What is left of [`INDEX_STEPS`].
     index_steps: u64,
+    /// The request that is being answered does not touch the keys that it reads.
+    no_touch: bool,
+    /// That of the job that runs it.
+    pub(crate) watch: Option<Watch>,
 }
 
 /// The replies to a request so far.
@@ -270,9 +287,13 @@ impl Batch {
             flushed_to: None,
             guard: Guard::default(),
             written_reply_bytes: 0,
-            is_halted: keyspace.is_ahead(keyspace.stamp()),
+            is_halted: keyspace.is_ahead(keyspace.stamp()) || keyspace.has_rewritten_enough(),
             read_reply_bytes: 0,
+            logged_steps: 0,
+            read_steps: 0,
             index_steps: INDEX_STEPS,
+            no_touch: false,
+            watch: None,
         }
     }
 
@@ -328,10 +349,17 @@ impl Batch {
             next: 0,
             args: Vec::with_capacity(4 * DECODE_AT_ONCE),
         };
+        let watch = self.watch.clone();
+        let scripting = &Watch::scripting(watch.as_ref(), None);
         while let Some(request) = self.requests.pop_front() {
-            let Some(replies) =
-                self.answer(&request.commands, decoder, allowance, keyspace, effects)
-            else {
+            let Some(replies) = self.answer(
+                &request.commands,
+                decoder,
+                allowance,
+                keyspace,
+                scripting,
+                effects,
+            ) else {
                 self.requests.push_front(request);
                 return None;
             };
@@ -343,12 +371,13 @@ impl Batch {
         }
         for (before, origin, commands) in forwarded.skip(self.learnt) {
             while self.position < u64::from(before) {
-                self.apply_next(decoder, allowance, keyspace, None, effects)?;
+                self.apply_next(decoder, allowance, keyspace, scripting, None, effects)?;
             }
             if self.answer.is_none() {
                 keyspace.metrics.audited = Some(Vec::new());
             }
-            let replies = self.answer(commands, decoder, allowance, keyspace, effects)?;
+            let replies =
+                self.answer(commands, decoder, allowance, keyspace, scripting, effects)?;
             let trace = keyspace
                 .metrics
                 .audited
@@ -361,7 +390,7 @@ impl Batch {
             self.learnt += 1;
         }
         while self.left_bytes > 0 {
-            self.apply_next(decoder, allowance, keyspace, None, effects)?;
+            self.apply_next(decoder, allowance, keyspace, scripting, None, effects)?;
         }
         Some(())
     }
@@ -373,18 +402,23 @@ impl Batch {
         decoder: &mut Decoder<'_>,
         allowance: &mut usize,
         keyspace: &mut ShardState,
+        scripting: &Scripting<'_>,
         effects: &mut Effects,
     ) -> Option<Vec<Reply<'static>>> {
         let mut answer = self.answer.take().unwrap_or_else(|| Answer {
             replies: Vec::with_capacity(commands.len()),
             ..Answer::default()
         });
-        let _observing = commands.caller.scripts.as_ref().map(ScriptObserver::begin);
+        let scripting = &Scripting {
+            observer: commands.caller.scripts.as_ref(),
+            ..*scripting
+        };
         if let Some(client) = commands.caller.marks_writes {
             keyspace.events.mark_client(client);
         }
         let (mut args, keeps_replies) =
             (Vec::new(), self.header.format.has(Feature::ResultBudgets));
+        self.no_touch = commands.no_touch;
         let last_write = commands.order.iter().rposition(|it| *it == Access::Write);
         for (done, access) in commands.order.iter().enumerate().skip(answer.done) {
             let full = answer.reply_bytes > Response::LIMIT_BYTES;
@@ -394,12 +428,13 @@ impl Batch {
             let reply = match access {
                 Access::Write => {
                     let reads = Some(&mut answer.reads);
-                    self.apply_next(decoder, allowance, keyspace, reads, effects)
+                    self.apply_next(decoder, allowance, keyspace, scripting, reads, effects)
                 }
                 Access::Read if full && !keeps_replies => continue,
                 Access::Read
                     if !is_pinned
                         && (full
+                            || self.read_steps > ENTRY_STEPS
                             || !transient::fits(
                                 keyspace,
                                 self.read_reply_bytes + answer.reads.memory_bytes(),
@@ -410,22 +445,23 @@ impl Batch {
                 Access::Read => {
                     let mut reads = &commands.reads[answer.read_bytes..];
                     let (command, db) = decode_read(&mut reads, &mut args);
-                    charge(allowance, command, &args, keyspace, db).map(|()| {
-                        answer.read_bytes = commands.reads.len() - reads.len();
+                    let bytes = commands.reads.len() - answer.read_bytes - reads.len();
+                    charge(allowance, command, (&args, bytes), keyspace, db).map(|()| {
+                        answer.read_bytes += bytes;
                         if answer.reads.is_spent(keyspace) {
                             return NOT_RUN;
                         }
                         let (now, random) = (keyspace.stamp(), self.header.seed);
-                        let meter = Meter::default();
-                        let context = ReadContext::new(db, now, random, &meter);
+                        let meter = Meter::of_one_replica();
+                        let context = ReadContext::new(db, now, random, &meter).with(scripting);
                         let read = |keyspace: &mut ShardState| {
                             let (no_touch, can_wait) =
                                 (commands.no_touch, !is_pinned && keeps_replies);
-                            cold::run_read(keyspace, command, &args, |keyspace| {
+                            cold::run_read(keyspace, (command, db, &args), |keyspace| {
                                 run(command, &args, keyspace, context, no_touch, can_wait)
                             })
                         };
-                        match read(keyspace) {
+                        let reply = match read(keyspace) {
                             reply if is_pinned && transient::is_refusal(&reply) => {
                                 transient::read_again(keyspace, read)
                             }
@@ -433,7 +469,9 @@ impl Batch {
                                 Halt::Again.reply()
                             }
                             reply => reply,
-                        }
+                        };
+                        self.read_steps += meter.work() * u64::from(keeps_replies);
+                        reply
                     })
                 }
             };
@@ -480,9 +518,26 @@ impl Batch {
     fn halts_writes(&self) -> bool {
         self.is_halted
             || self.written_reply_bytes > 0
-                && self.written_reply_bytes
-                    > WRITTEN_REPLY_BYTES.min(self.header.budget.string_bytes / 8)
+                && self.written_reply_bytes > self.reply_limit()
                 && self.header.format.has(Feature::ResultBudgets)
+    }
+
+    /// See [`WRITTEN_REPLY_BYTES`].
+    fn reply_limit(&self) -> usize {
+        WRITTEN_REPLY_BYTES.min(self.header.budget.string_bytes / 8)
+    }
+
+    /// Adds the work of a logged call that has `spent` so many steps.
+    fn count_steps(&mut self, command: &Command, meter: &Meter, spent: u64) {
+        // Scripts pay for the counted steps, so all replicas count the same for what a script may call.
+        let is_agreed = self.header.format.has(Feature::WorkLimit)
+            && !command.spec.flags.contains(Flags::NOSCRIPT)
+            && commands::by_id(command.id).is_some();
+        let steps = spent.max(if is_agreed { meter.steps() } else { 0 });
+        if steps > SHORT_STEPS {
+            self.logged_steps = self.logged_steps.saturating_add(steps);
+            self.is_halted |= self.logged_steps > ENTRY_STEPS;
+        }
     }
 
     /// Runs the next command. `reads` is for [`transaction::run_sliced`].
@@ -491,6 +546,7 @@ impl Batch {
         decoder: &mut Decoder<'_>,
         allowance: &mut usize,
         keyspace: &mut ShardState,
+        scripting: &Scripting<'_>,
         reads: Option<&mut ReadBudget>,
         effects: &mut Effects,
     ) -> Option<Reply<'static>> {
@@ -511,7 +567,8 @@ impl Batch {
             keyspace.stamp(),
             self.header.seed_at(self.position),
             &meter,
-        );
+        )
+        .with(scripting);
         let args = &decoder.args[args.clone()];
         if self.script.is_none() {
             let again = || {
@@ -526,7 +583,20 @@ impl Batch {
                 (self.position, self.left_bytes) = (self.position + 1, left_bytes);
                 return Some(reply);
             }
-            charge(allowance, command, args, keyspace, db)?;
+            if !command.handler.is_write() {
+                let (call, context) = ((command, args), context.for_read());
+                let reply = self.run_read(call, context, allowance, keyspace, reads.is_some())?;
+                self.guard.note(command, args, &reply);
+                (self.position, self.left_bytes) = (self.position + 1, left_bytes);
+                return Some(reply);
+            }
+            charge(
+                allowance,
+                command,
+                (args, self.left_bytes - left_bytes),
+                keyspace,
+                db,
+            )?;
             eviction::admit(keyspace, command, args, context);
         }
         let (Applied { reply, discarded }, reply_bytes) = if command.id == EXEC.id {
@@ -537,8 +607,8 @@ impl Batch {
         } else {
             let has_reads = reads.is_some();
             let applied = match cost::is_script(command) {
-                true => self.run_script(allowance, || {
-                    run_logged(keyspace, command, args, context, has_reads)
+                true => self.run_script(allowance, scripting, |scripting| {
+                    run_logged(keyspace, command, args, context.with(scripting), has_reads)
                 })?,
                 false => run_logged(keyspace, command, args, context, has_reads),
             };
@@ -553,6 +623,10 @@ impl Batch {
                     && self.header.format.has(Feature::SharedCommits))
         {
             self.written_reply_bytes += reply_bytes;
+        }
+        self.is_halted |= keyspace.has_rewritten_enough();
+        if meter.work() > SHORT_STEPS {
+            self.count_steps(command, &meter, meter.spent());
         }
         self.guard.note(command, args, &reply);
         follow_indexes(allowance, &mut self.index_steps, keyspace);
@@ -577,14 +651,14 @@ impl Batch {
     fn run_script(
         &mut self,
         allowance: &mut usize,
-        run: impl FnOnce() -> Applied,
+        scripting: &Scripting<'_>,
+        run: impl FnOnce(&Scripting<'_>) -> Applied,
     ) -> Option<Applied> {
-        let slice = self.header.slice_steps;
-        let run = || watch::with_slice(slice, run);
+        let scripting = scripting.sliced(self.header.slice_steps);
         let applied = match self.script.take() {
-            Some(script) => script.resume(run),
-            None if *allowance == UNLIMITED => run(),
-            None => attempt_script(allowance, run)
+            Some(script) => script.resume(scripting, run),
+            None if *allowance == UNLIMITED => run(&scripting),
+            None => attempt_script(allowance, scripting, run)
                 .map_err(|script| self.script = Some(script))
                 .ok()?,
         };
@@ -622,12 +696,12 @@ fn follow_indexes(allowance: &mut usize, left: &mut u64, keyspace: &mut ShardSta
     }
 }
 
-/// Deducts the cost of a call from `allowance`; `None` if that is too small, or if the call needs the disk.
+/// Deducts the cost of a call, which has so many `bytes`, from `allowance`; `None` if that is too small, or if the call needs the disk.
 #[inline(always)]
 fn charge(
     allowance: &mut usize,
     command: &Command,
-    args: &[&[u8]],
+    (args, bytes): (&[&[u8]], usize),
     keyspace: &ShardState,
     db: Db,
 ) -> Option<()> {
@@ -635,7 +709,7 @@ fn charge(
         if keyspace.tier.is_on() && !cold::is_ready(command, args, keyspace, db) {
             return None;
         }
-        *allowance = allowance.checked_sub(cost::of(command, args, keyspace, db))?;
+        *allowance = allowance.checked_sub(cost::of_sized(command, (args, bytes), keyspace, db))?;
     }
     Some(())
 }
@@ -687,6 +761,14 @@ fn sought<'a, 'e>(command: &Command, db: Db, args: &'a [&'e [u8]]) -> Sought<'a,
     Sought { db, key, next }
 }
 
+/// Whether a request that only reads ends before this command, after so many steps. Its coordinator sends the rest again.
+#[inline]
+pub(crate) fn has_worked_enough(steps: u64, next: &Command, keyspace: &ShardState) -> bool {
+    steps > ENTRY_STEPS
+        && (commands::by_id(next.id).is_some() || cross::runs_script(&next.spec))
+        && keyspace.logged_format().has(Feature::ResultBudgets)
+}
+
 /// The replies to a request that only reads; none if all that it may look at is more than `short_bytes`, from which
 /// it is taken otherwise. With [`UNLIMITED`] there are always replies. Without spare memory, the only one is [`SHORT_OF_MEMORY`].
 pub(crate) fn read_all(
@@ -695,23 +777,28 @@ pub(crate) fn read_all(
     now: Timestamp,
     random: u64,
     short_bytes: &mut usize,
+    watch: Option<&Watch>,
 ) -> Option<Vec<Reply<'static>>> {
     let mut reads: &[u8] = &commands.reads;
     let mut args = Vec::new();
     let mut replies = Vec::with_capacity(commands.len());
-    let mut reply_bytes = 0;
-    let _observing = commands.caller.scripts.as_ref().map(ScriptObserver::begin);
+    let (mut reply_bytes, mut steps) = (0, 0);
+    let scripting = Watch::scripting(watch, commands.caller.scripts.as_ref());
     for _ in &commands.order {
         if !transient::fits(keyspace, reply_bytes) || reply_bytes > Response::LIMIT_BYTES {
             break;
         }
         let (command, db) = decode_read(&mut reads, &mut args);
+        if has_worked_enough(steps, command, keyspace) {
+            break;
+        }
         charge_read(short_bytes, command, &args, keyspace, db)?;
+        let meter = Meter::default();
         let reply = run(
             command,
             &args,
             keyspace,
-            ReadContext::new(db, now, random, &Meter::default()),
+            ReadContext::new(db, now, random, &meter).with(&scripting),
             commands.no_touch,
             true,
         );
@@ -719,6 +806,7 @@ pub(crate) fn read_all(
             return Some(vec![reply]);
         }
         reply_bytes += reply.memory_bytes();
+        steps += meter.work();
         replies.push(reply);
     }
     // Copying a reply is faster than looking at data, but the replies of a turn exist all at once.

@@ -79,8 +79,8 @@ struct Proposed {
 pub(crate) struct InFlight {
     proposed: VecDeque<Proposed>,
     bytes: usize,
-    /// Since when this replica does not lead, while anybody waits.
-    leaderless_since: Option<Duration>,
+    /// Since when this replica cannot commit, while anybody waits.
+    stuck_since: Option<Duration>,
 }
 
 impl InFlight {
@@ -152,20 +152,20 @@ impl InFlight {
         }
     }
 
-    /// Time has passed. Where this replica does not lead and has not learnt within `patience` what
+    /// Time has passed. Where this replica cannot commit and has not learnt within `patience` what
     /// became of its entries, those who wait are told that it is uncertain. A pop [waits longer](Commands::outlast_outage).
     pub(crate) fn tick(
         &mut self,
         now: Duration,
-        leads: bool,
+        can_commit: bool,
         patience: Duration,
         effects: &mut Effects,
     ) {
-        if leads || self.proposed.is_empty() {
-            self.leaderless_since = None;
+        if can_commit || self.proposed.is_empty() {
+            self.stuck_since = None;
             return;
         }
-        let since = *self.leaderless_since.get_or_insert(now);
+        let since = *self.stuck_since.get_or_insert(now);
         if now.saturating_sub(since) >= patience {
             let is_over = |proposed: &Proposed| match &proposed.waiting {
                 Waiting::Requests(all) if now < since + Commands::OUTAGE => {
@@ -177,7 +177,7 @@ impl InFlight {
             for proposed in &mut self.proposed {
                 proposed.waiting.give_up_impatient(effects);
             }
-            self.leaderless_since.take_if(|_| self.proposed.is_empty());
+            self.stuck_since.take_if(|_| self.proposed.is_empty());
         }
     }
 }

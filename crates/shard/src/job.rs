@@ -10,7 +10,7 @@ use crate::apply::{Batch, UNLIMITED, with_disk};
 use crate::applying::Applying;
 use crate::effects::Effects;
 use crate::origins::Forwarded;
-use crate::reads::{Attempted, attempt};
+use crate::reads::{Attempted, Runner, attempt};
 use crate::request::{Commands, Request};
 use crate::trial::Trial;
 
@@ -79,7 +79,6 @@ pub struct LongApply {
     pub(crate) effects: Effects,
     /// The data size when the job began.
     pub(crate) data_bytes: usize,
-    pub(crate) watch: Watch,
 }
 
 impl LongApply {
@@ -98,8 +97,9 @@ impl LongApply {
         let forwarded = forwarded.map(|(before, id, commands)| (*before, *id, commands));
         let (payload, mut allowance) = (&self.entry.data, UNLIMITED);
         let (batch, effects) = (&mut self.batch, &mut self.effects);
-        let run = || batch.run(payload, forwarded, &mut allowance, keyspace, effects);
-        self.watch.over(run).expect("the allowance is unlimited");
+        batch
+            .run(payload, forwarded, &mut allowance, keyspace, effects)
+            .expect("the allowance is unlimited");
         JobDone(Done::Apply(self))
     }
 }
@@ -140,10 +140,6 @@ impl LongReads {
 
     /// Runs them.
     pub fn run(self, keyspace: &ShardState) -> JobDone {
-        self.watch.clone().over(|| self.run_some(keyspace))
-    }
-
-    fn run_some(self, keyspace: &ShardState) -> JobDone {
         /// The replies of one job take no more than this and those of one request.
         const REPLY_BYTES: usize = 16 << 20;
         let (mut requests, mut answers, mut bytes) = (self.requests.into_iter(), Vec::new(), 0);
@@ -151,13 +147,18 @@ impl LongReads {
             && let Some((mut request, now)) = requests.next()
         {
             let now = now.max(keyspace.stamp());
-            let attempted = attempt(&mut request.commands, keyspace, (now, self.random), None);
+            let attempted = attempt(
+                &mut request.commands,
+                keyspace,
+                (now, self.random),
+                Runner::Job(&self.watch),
+            );
             bytes += match &attempted {
                 Attempted::Done(replies, _) | Attempted::Damaged(replies) => {
                     replies.iter().map(Reply::memory_bytes).sum()
                 }
                 Attempted::Cold(fetches) => fetches.iter().map(|it| it.size_bytes()).sum(),
-                Attempted::Blocks => 0,
+                Attempted::Blocks | Attempted::NoMemory => 0,
                 Attempted::Long => unreachable!("a job has no allowance"),
             };
             answers.push((request, attempted));

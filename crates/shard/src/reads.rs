@@ -14,7 +14,6 @@
 
 mod attempt;
 mod cold;
-mod pinned;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,7 +21,7 @@ use std::time::Duration;
 use base::Timestamp;
 use commands::Reply;
 
-pub(crate) use self::attempt::{Attempted, attempt};
+pub(crate) use self::attempt::{Attempted, Runner, attempt};
 pub(crate) use self::cold::Cold;
 use crate::config::Config;
 use crate::request::Request;

@@ -1,5 +1,7 @@
 //! What a session hands to a shard, and what it gets back.
 
+mod encoding;
+
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -10,14 +12,14 @@ use bytes::Bytes;
 use commands::blocking::{Wait, may_serve};
 use commands::cross::commit::{RUN, SEAL};
 use commands::cross::{EXPECT, GUARD, protocol};
-use commands::log::{LogError, decode};
+use commands::log::{decode, decode_logged};
 use commands::messages::{PUBLISH, QUEUED, RELAY};
 use commands::no_op::Reading;
 use commands::watch::{ASK, Question};
-use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth, returned};
+use commands::{Command, Flags, Reply, ScriptObserver, growth, pinned, returned};
 use keyspace::{Keyspace, Lookups, ShardState, tier};
-use thiserror::Error;
 
+pub use self::encoding::CommandsError;
 use crate::{Confirmation, Priority};
 
 /// Tells a request from others; the driver chooses it and finds the waiting session by it.
@@ -157,17 +159,6 @@ pub struct Caller {
     pub rediscovers: bool,
 }
 
-/// In encoded commands, this byte comes before the caller.
-const CALLER: u8 = 3;
-/// In encoded commands, this byte ends the order if a blocking command must not block.
-const AT_ONCE: u8 = 4;
-/// In encoded commands, this byte follows if they are for a trial.
-const TRIAL: u8 = 5;
-/// In encoded commands, this byte comes before [`Commands::confirmed`].
-const KEPT: u8 = 6;
-/// In encoded commands, this byte comes before a [`Confirmation`].
-const CONFIRMATION: u8 = 7;
-
 /// A run of commands.
 ///
 /// Where some of them write, reads that follow a write of the same session ride along: they run when the entry that holds the
@@ -178,9 +169,9 @@ pub struct Commands(Option<Box<Fields>>);
 /// The content of [`Commands`]. It is boxed, because a request is moved about twenty times on its way.
 #[derive(Debug)]
 pub struct Fields {
-    /// The writes as they stand in a log entry.
+    /// The writes as they stand in a log entry, with the [logged reads](Commands::log_reads).
     pub(crate) writes: Writes,
-    /// The reads, in the same encoding; they never reach the log.
+    /// The other reads, in the same encoding; they never reach the log.
     pub(crate) reads: Vec<u8>,
     /// Which of the two each command is.
     pub(crate) order: Vec<Access>,
@@ -198,6 +189,8 @@ pub struct Fields {
     may_serve: bool,
     /// Its last command may be a [no-op](commands::no_op).
     ends_with_no_op: bool,
+    /// Some of the `writes` are reads.
+    has_logged_reads: bool,
     /// See [`Commands::find_pops`].
     pops: Option<bool>,
     /// See [`Commands::set_no_touch`].
@@ -226,6 +219,7 @@ impl Fields {
         amplifies: false,
         may_serve: false,
         ends_with_no_op: false,
+        has_logged_reads: false,
         pops: None,
         no_touch: false,
         stale: false,
@@ -382,6 +376,46 @@ impl Commands {
         self.is_at_once |= std::mem::take(&mut self.waits);
     }
 
+    /// Moves the reads that a write follows into the log, so that every replica can halt the write if one fails. Needs format 5.
+    #[inline]
+    pub fn log_reads(&mut self) {
+        if !self.reads.is_empty() && self.has_writes() {
+            self.move_reads();
+        }
+    }
+
+    fn move_reads(&mut self) {
+        let it = &mut **self;
+        let last_write = it.order.iter().rposition(|it| *it == Access::Write);
+        let order = &mut it.order[..last_write.unwrap_or(0)];
+        if !order.contains(&Access::Read) {
+            return;
+        }
+        let (mut writes, mut reads, mut args) = (&it.writes[..], &it.reads[..], Vec::new());
+        let mut logged = Vec::with_capacity(writes.len() + reads.len());
+        let mut unlogged = Vec::new();
+        for access in order {
+            let bytes = match access {
+                Access::Write => &mut writes,
+                Access::Read => &mut reads,
+            };
+            let start = *bytes;
+            args.clear();
+            let (command, _) = decode_logged(bytes, &mut args).expect("it was encoded here");
+            if *access == Access::Read && pinned::is_logged(command, &args) {
+                (*access, it.has_logged_reads) = (Access::Write, true);
+            }
+            let out = match access {
+                Access::Write => &mut logged,
+                Access::Read => &mut unlogged,
+            };
+            out.extend_from_slice(&start[..start.len() - bytes.len()]);
+        }
+        logged.extend_from_slice(writes);
+        unlogged.extend_from_slice(reads);
+        (it.writes, it.reads) = (Writes::Own(logged), unlogged);
+    }
+
     /// Frees the encoded writes, and uses `same`, which are equal.
     pub fn share_writes(&mut self, same: Bytes) {
         self.writes.share(same);
@@ -472,7 +506,7 @@ impl Commands {
     /// Whether [`Commands::no_op_replies`] may return any.
     #[inline]
     pub fn may_be_no_ops(&self) -> bool {
-        self.ends_with_no_op && self.reads.is_empty()
+        self.ends_with_no_op && self.reads.is_empty() && !self.has_logged_reads
     }
 
     /// Their replies, if all are [no-ops](commands::no_op) in that state.
@@ -500,7 +534,9 @@ impl Commands {
         let (mut bytes, mut args): (&[u8], _) = (&self.writes, Vec::new());
         while !bytes.is_empty() {
             let (command, db) = decode(&mut bytes, &mut args).expect("it was encoded here");
-            visit(command, db, &args);
+            if command.handler.is_write() {
+                visit(command, db, &args);
+            }
         }
     }
 
@@ -679,151 +715,6 @@ impl Commands {
         (!self.has_writes()).then_some(&self.reads)
     }
 
-    /// Appends the form in which they travel to the node of the leader: the length of the writes and
-    /// they, the length of the reads and they (lengths of 8 bytes, little-endian), and a byte for each
-    /// command, 0 for a read, 1 for a write, 2 for a read after [`Commands::set_no_touch`].
-    ///
-    /// The caller's script observer is notified, because it will miss the calls on that node.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        if let Some(observer) = &self.caller.scripts {
-            observer.report(ScriptEvent::Forwarded);
-        }
-        self.encode_calls(out);
-    }
-
-    /// The same for format 2. A 4 follows if a blocking command must not block, a 5 for a trial, and a 6 with
-    /// [`Commands::confirmed`] as 8 bytes if there is one. A 7 precedes any [`Confirmation`] but the default. If the caller wants to learn anything, there follow a 3, [`Caller::tracks`] as a byte, and
-    /// [`Caller::marks_writes`] or 0 as 8 bytes.
-    pub fn encode_with_caller(&self, out: &mut Vec<u8>) {
-        let caller = &self.caller;
-        let observer = caller.scripts.as_ref().filter(|_| caller.tracks);
-        if let Some(observer) = observer {
-            observer.report(ScriptEvent::Delegated);
-        }
-        self.encode_calls(out);
-        if self.is_at_once {
-            out.push(AT_ONCE);
-        }
-        if self.is_trial {
-            out.push(TRIAL);
-        }
-        if let Some(confirmed) = self.confirmed {
-            out.push(KEPT);
-            out.extend(confirmed.to_le_bytes());
-        }
-        if let Some(bytes) = self.confirmation.encode() {
-            out.push(CONFIRMATION);
-            out.extend(bytes);
-        }
-        if observer.is_some() || caller.marks_writes.is_some() {
-            out.extend([CALLER, observer.is_some().into()]);
-            out.extend(caller.marks_writes.unwrap_or(0).to_le_bytes());
-        }
-    }
-
-    fn encode_calls(&self, out: &mut Vec<u8>) {
-        out.reserve(16 + self.size_bytes() + self.len());
-        for part in [&self.writes[..], &self.reads] {
-            out.extend_from_slice(&(part.len() as u64).to_le_bytes());
-            out.extend_from_slice(part);
-        }
-        let order = self.order.iter();
-        out.extend(order.map(|access| match access {
-            Access::Write => 1,
-            Access::Read if self.no_touch => 2,
-            Access::Read => 0,
-        }));
-    }
-
-    /// Reads what [`Commands::encode`] wrote. Each command is looked at, since one that cannot be run
-    /// must not reach a log.
-    ///
-    /// # Errors
-    /// [`CommandsError`].
-    pub fn decode(mut bytes: &[u8]) -> Result<Commands, CommandsError> {
-        let writes = take_part(&mut bytes)?;
-        let reads = take_part(&mut bytes)?;
-        let mut caller = Caller::default();
-        let at = bytes
-            .iter()
-            .position(|it| matches!(*it, KEPT | CONFIRMATION | CALLER));
-        let (mut bytes, mut tail) = bytes.split_at(at.unwrap_or(bytes.len()));
-        let mut confirmed = None;
-        if let [KEPT, rest @ ..] = tail {
-            let (id, rest) = rest.split_first_chunk().ok_or(CommandsError::Order)?;
-            (confirmed, tail) = (Some(u64::from_le_bytes(*id)), rest);
-        }
-        let mut confirmation = Confirmation::Own;
-        if let [CONFIRMATION, rest @ ..] = tail {
-            let (bytes, rest) = rest.split_first_chunk().ok_or(CommandsError::Order)?;
-            confirmation = Confirmation::decode(*bytes).ok_or(CommandsError::Order)?;
-            tail = rest;
-        }
-        if !tail.is_empty() {
-            let Ok([CALLER, tracks, id @ ..]) = <[u8; 10]>::try_from(tail) else {
-                return Err(CommandsError::Order);
-            };
-            caller.tracks = tracks != 0;
-            caller.marks_writes = Some(u64::from_le_bytes(id)).filter(|id| *id != 0);
-        }
-        let is_trial = bytes.ends_with(&[TRIAL]);
-        bytes = &bytes[..bytes.len() - usize::from(is_trial)];
-        let is_at_once = bytes.ends_with(&[AT_ONCE]);
-        bytes = &bytes[..bytes.len() - usize::from(is_at_once)];
-        let order: Vec<Access> = bytes
-            .iter()
-            .map(|&byte| match byte {
-                0 | 2 => Ok(Access::Read),
-                1 => Ok(Access::Write),
-                _ => Err(CommandsError::Order),
-            })
-            .collect::<Result<_, _>>()?;
-        let (mut waits, mut serves, mut grows) = (false, false, false);
-        let (mut amplifies, mut ends_with_no_op) = (false, false);
-        for (mut part, access) in [(writes, Access::Write), (reads, Access::Read)] {
-            let mut args = Vec::new();
-            let mut count = 0;
-            while !part.is_empty() {
-                args.clear();
-                let (command, _) = decode(&mut part, &mut args)?;
-                if command.handler.is_write() != (access == Access::Write) {
-                    return Err(CommandsError::Order);
-                }
-                waits |= may_wait(command, &args);
-                grows |= may_grow(command, &args);
-                amplifies |= may_amplify(command, &args);
-                serves |= may_serve(&command.spec);
-                ends_with_no_op = (command.spec.no_op)(&args).is_some();
-                caller.may_run_scripts |= commands::cross::runs_script(&command.spec)
-                    || command.id == commands::transaction::EXEC.id;
-                count += 1;
-            }
-            if count != order.iter().filter(|&&found| found == access).count() {
-                return Err(CommandsError::Order);
-            }
-        }
-        Ok(Commands::of(Fields {
-            writes: Writes::Own(writes.to_vec()),
-            reads: reads.to_vec(),
-            order,
-            waits: waits && !is_at_once,
-            is_at_once,
-            is_trial: is_trial && !writes.is_empty(),
-            pops: None,
-            grows,
-            amplifies,
-            may_serve: serves,
-            ends_with_no_op,
-            no_touch: bytes.contains(&2),
-            stale: false,
-            confirmed,
-            confirmation,
-            hang_up: None,
-            cold: None,
-            caller,
-        }))
-    }
-
     /// The number of commands.
     pub fn len(&self) -> usize {
         self.order.len()
@@ -872,7 +763,7 @@ impl Commands {
         copy
     }
 
-    /// How many of them write.
+    /// How many of them are in the log.
     pub(crate) fn count_writes(&self) -> u32 {
         let writes = self.order.iter().filter(|access| **access == Access::Write);
         writes.count() as u32
@@ -894,7 +785,7 @@ impl Commands {
         it.order.clear();
         it.order.shrink_to(KEPT_BYTES);
         (it.waits, it.is_at_once, it.is_trial) = (false, false, false);
-        (it.may_serve, it.ends_with_no_op) = (false, false);
+        (it.may_serve, it.ends_with_no_op, it.has_logged_reads) = (false, false, false);
         (it.pops, it.no_touch) = (None, false);
         it.stale = false;
         it.confirmed = None;
@@ -907,61 +798,4 @@ impl Commands {
 
 fn may_wait(command: &Command, args: &[&[u8]]) -> bool {
     command.spec.flags.contains(Flags::BLOCKING) && Wait::of(command, args).is_some()
-}
-
-/// Bytes are not the commands of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum CommandsError {
-    /// They end too early.
-    #[error("truncated request")]
-    Truncated,
-    /// A command cannot be read.
-    #[error("a command of the request cannot be read: {0}")]
-    Command(#[from] LogError),
-    /// What is said of the order of its commands is not so.
-    #[error("the request misclassifies reads and writes")]
-    Order,
-}
-
-fn take_part<'b>(bytes: &mut &'b [u8]) -> Result<&'b [u8], CommandsError> {
-    let (length, rest) = bytes.split_first_chunk().ok_or(CommandsError::Truncated)?;
-    let length = u64::from_le_bytes(*length);
-    let length = usize::try_from(length).map_err(|_| CommandsError::Truncated)?;
-    let (part, rest) = rest
-        .split_at_checked(length)
-        .ok_or(CommandsError::Truncated)?;
-    *bytes = rest;
-    Ok(part)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_forwarded_command_blocks_only_if_it_was_meant_to() {
-        let (blpop, args) = (
-            commands::by_name(b"blpop").unwrap(),
-            [&b"blpop"[..], b"queue", b"0"],
-        );
-        let mut blocking = Commands::default();
-        blocking.push(blpop, Db::default(), &args);
-        for (mut commands, waits) in [
-            (blocking, true),
-            (Commands::at_once(blpop, Db::default(), &args), false),
-        ] {
-            for marks_writes in [None, Some(4 << 56)] {
-                commands.caller.marks_writes = marks_writes;
-                commands.keep_replies(waits.then_some(0x0306));
-                commands.confirmation = marks_writes.map_or(Confirmation::Later, Confirmation::Of);
-                let mut bytes = Vec::new();
-                commands.encode_with_caller(&mut bytes);
-                let decoded = Commands::decode(&bytes).unwrap();
-                assert_eq!(decoded.waits(), waits);
-                assert_eq!(decoded.confirmed, commands.confirmed);
-                assert_eq!(decoded.confirmation, commands.confirmation);
-                assert_eq!(decoded.caller.marks_writes, marks_writes);
-            }
-        }
-    }
 }

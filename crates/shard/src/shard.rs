@@ -88,7 +88,7 @@ pub struct Shard {
     time: LogTime,
     /// The format of the entries that this replica proposes.
     format: Format,
-    /// Their [slice](commands::watch::with_slice).
+    /// Their [slice](commands::Scripting::slice_steps).
     slice_steps: u64,
     trial: trials::Stage,
     watch: Watch,
@@ -408,7 +408,8 @@ impl Shard {
         self.pacing.tick();
         self.record_standby_commit(effects);
         // Entries behind a long apply may well be committed.
-        let will_learn = self.is_leader() || self.is_applying() || self.awaits_values();
+        let can_commit = self.is_leader() && !self.awaits_space();
+        let will_learn = can_commit || self.is_applying() || self.awaits_values();
         self.in_flight
             .tick(now, will_learn, self.config.patience, effects);
     }
@@ -627,6 +628,7 @@ impl Shard {
                     let finished = batch.run(bytes, own(), &mut allowance, keyspace, effects);
                     if finished.is_none() {
                         let own = own().map(|(before, id, all)| (before, id, all.without_writes()));
+                        batch.watch = Some(self.watch.clone());
                         job = Some(Job::Apply(Box::new(LongApply {
                             forwarded: own.collect(),
                             entry,
@@ -637,7 +639,6 @@ impl Shard {
                                 ..Effects::default()
                             },
                             data_bytes: keyspace.data_bytes(),
-                            watch: self.watch.clone(),
                         })));
                         break;
                     }

@@ -54,11 +54,11 @@ impl Trial {
         let (data_bytes, checkpoint) = (keyspace.data_bytes(), keyspace.begin_trial());
         let bytes = crate::entry::batch_of(&self.payload).expect("it was encoded as a batch");
         let mut batch = Batch::begin(self.index, bytes, vec![request], keyspace);
-        let run = || {
-            let (none, effects) = (std::iter::empty(), &mut self.effects);
-            batch.run_commands(bytes, none, &mut { UNLIMITED }, keyspace, effects)
-        };
-        self.watch.over(run).expect("the allowance is unlimited");
+        batch.watch = Some(self.watch.clone());
+        let (none, effects) = (std::iter::empty(), &mut self.effects);
+        batch
+            .run_commands(bytes, none, &mut { UNLIMITED }, keyspace, effects)
+            .expect("the allowance is unlimited");
         if self.refuses_damage {
             keyspace.tier.note_damage();
             self.damage = keyspace.tier.damage.take();

@@ -23,7 +23,7 @@ use sim::run::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--outages] [--slow] [--memory] [--disasters] [--search] [--tiering] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--outages] [--slow] [--memory] [--disasters] [--search] [--tiering] [--scarce] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -43,6 +43,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --memory      writes several times as much as maxmemory or the memory guard allows
   --disasters   runs only the disasters: lost majorities, quarantines, and reverted disks beside an archive
   --search      runs only searches, and writes that move documents into and out of their results
+  --scarce      also varies the spare memory of each node, down to none
   --tiering     also keeps values on disk, with cold, hot and random replicas
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
@@ -73,6 +74,7 @@ struct Options {
     disasters: bool,
     search: bool,
     tiering: bool,
+    scarce: bool,
     planted: Option<Planted>,
     trace: bool,
     keep_going: bool,
@@ -97,6 +99,10 @@ impl Options {
             _ if self.resizes => Plan::with_resizes(seed),
             true => Plan::with_transactions(seed),
             false => Plan::of(seed),
+        };
+        let plan = Plan {
+            scarce_memory: self.scarce,
+            ..plan
         };
         if self.tiering {
             plan.with_tiering()
@@ -125,6 +131,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         disasters: false,
         search: false,
         tiering: false,
+        scarce: false,
         planted: None,
         trace: false,
         keep_going: false,
@@ -158,6 +165,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--resizes" => options.resizes = true,
             "--table" => options.table = true,
             "--calls" => options.calls = true,
+            "--scarce" => options.scarce = true,
             "--tiering" => options.tiering = true,
             "--slow" => options.slow = true,
             "--memory" => options.memory = true,

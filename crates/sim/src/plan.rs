@@ -86,6 +86,9 @@ pub struct Plan {
     /// If set, clients write only to exceed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryLimit>,
+    /// While the faults last, the spare memory of each node keeps changing, down to none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub scarce_memory: bool,
     /// With tiering, the first machine that is [cold](Temperature).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cold_machine: Option<Machine>,
@@ -281,6 +284,7 @@ impl Plan {
             spares_majority: false,
             progress: None,
             memory: None,
+            scarce_memory: false,
             cold_machine: None,
             pubsub: false,
             events: true,

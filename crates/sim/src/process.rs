@@ -90,6 +90,8 @@ pub struct Settings {
     pub demands_progress: bool,
     /// See [`Plan::memory`](crate::plan::Plan::memory).
     pub memory: Option<crate::plan::MemoryLimit>,
+    /// See [`Plan::scarce_memory`](crate::plan::Plan::scarce_memory).
+    pub has_scarce_memory: bool,
     /// See [`Plan::pubsub`](crate::plan::Plan::pubsub).
     pub has_pubsub: bool,
     /// See [`Plan::events`](crate::plan::Plan::events).
@@ -510,6 +512,7 @@ impl Process {
         if let Some((shard, out)) = self.halted.take() {
             self.hand_out(shard, out, scene);
         }
+        self.measure_memory(scene);
         self.pass_time(now);
         loop {
             self.peers.run(now, scene);

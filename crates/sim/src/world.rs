@@ -221,6 +221,7 @@ impl World {
             has_archive: plan.archive,
             spares_majority: plan.spares_majority,
             demands_progress: plan.progress.is_some(),
+            has_scarce_memory: plan.scarce_memory,
             memory: plan
                 .memory
                 .clone()

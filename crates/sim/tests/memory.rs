@@ -15,3 +15,25 @@ fn data_stays_within_its_limit_and_only_eviction_removes_keys() {
         );
     }
 }
+
+#[test]
+fn replicas_agree_and_restart_whatever_memory_their_nodes_have_to_spare() {
+    type Generate = fn(u64) -> Plan;
+    let kinds: [(&str, Generate); 4] = [
+        ("", Plan::of),
+        ("--transactions", Plan::with_transactions),
+        ("--search", Plan::with_search),
+        ("--tiering", |seed| Plan::of(seed).with_tiering()),
+    ];
+    for (kind, plan) in kinds {
+        for seed in 1..=if crate::is_full() { 100 } else { 3 } {
+            let plan = Plan {
+                scarce_memory: true,
+                ..plan(seed)
+            };
+            if let Err(violation) = run(&plan, None, false).result {
+                panic!("seed {seed} with --scarce {kind}: {violation}");
+            }
+        }
+    }
+}

@@ -16,6 +16,7 @@ const BEGIN: Duration = Duration::from_secs(3);
 /// Three nodes with three shards run only the multi-key workload.
 fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
     let mut plan = Plan {
+        scarce_memory: false,
         seed,
         founders: 3,
         machines: 3,

@@ -183,6 +183,11 @@ pub struct Node {
     pub disk_free_bytes: Option<u64>,
     pub disk_total_bytes: Option<u64>,
     pub memory_bytes: Option<u64>,
+    /// The memory that its process may take.
+    pub memory_limit_bytes: Option<u64>,
+    /// The memory of its data, and `maxmemory` or the default in its place.
+    pub used_memory_bytes: Option<u64>,
+    pub data_limit_bytes: Option<u64>,
     pub refuses_writes: Option<bool>,
     /// Whether it leads a shard that is at its memory limit and has nothing to evict.
     pub refuses_writes_for_memory: Option<bool>,

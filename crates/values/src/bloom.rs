@@ -79,12 +79,12 @@ impl Bloom {
         self.has(self.hashes(item), probes)
     }
 
-    /// What [`Bloom::add`] would return.
+    /// What [`Bloom::add`] would return. Adds the number of tested bits to `probes`.
     ///
     /// # Errors
     /// The item needs a layer that the filter cannot get.
-    pub fn would_add(&self, item: &[u8]) -> Result<bool, Refusal> {
-        let is_new = !self.contains(item);
+    pub fn would_add(&self, item: &[u8], probes: &mut usize) -> Result<bool, Refusal> {
+        let is_new = !self.probe(item, probes);
         if is_new && self.header.free_items() == 0 {
             self.header.next_layer()?;
         }

@@ -196,7 +196,7 @@ impl FromStr for RunId {
         if digits.len() != 2 * bytes.len() {
             return Err(RunIdError);
         }
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+        for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
             let digit = |d: u8| (d as char).to_digit(16).ok_or(RunIdError);
             *byte = (digit(pair[0])? << 4 | digit(pair[1])?) as u8;
         }

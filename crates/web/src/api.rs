@@ -1,6 +1,7 @@
 //! The data API, in the shape of Upstash's REST API. Each request is a new client that ends with its response.
 
 mod events;
+mod json;
 mod reply;
 mod request;
 
@@ -76,39 +77,27 @@ pub(crate) async fn serve(
         ..CALL_LIMITS
     };
     let replies = run(&mut client, resp, limits).await?;
-    let encode: fn(Vec<u8>, Encoding) -> Result<Response, Failure> = match kind {
+    let encode: fn(Bytes, Encoding) -> Result<Response, Failure> = match kind {
         Kind::Single => reply::single,
         Kind::Pipeline => reply::pipeline,
-        Kind::Transaction => |replies, encoding| reply::transaction(&replies, encoding),
+        Kind::Transaction => reply::transaction,
         Kind::Subscription => return events::stream(client, &replies, slot),
     };
     if replies.len() < LARGE_REPLY_BYTES {
-        return encode(replies, encoding);
+        return encode(replies.into(), encoding);
     }
-    let share = reserve_reply(&app, replies.len(), &client)?;
-    // On another thread, so that probes do not wait.
-    let encoded = tokio::task::spawn_blocking(move || {
-        let _share = share;
-        encode(replies, encoding)
+    let replies = Bytes::from_owner(Unsent {
+        _share: reserve_reply(&app, replies.len(), &client)?,
+        bytes: replies,
     });
-    let (head, body) = encoded
-        .await
-        .expect("a panic ends the process")?
-        .into_parts();
-    let bytes = body.collect().await.expect("it is in memory").to_bytes();
-    let unsent = Unsent {
-        _share: reserve_reply(&app, bytes.len(), &client)?,
-        bytes,
-    };
-    Ok(Response::from_parts(
-        head,
-        Body::from(Bytes::from_owner(unsent)),
-    ))
+    // On another thread, so that probes do not wait.
+    let encoded = tokio::task::spawn_blocking(move || encode(replies, encoding));
+    encoded.await.expect("a panic ends the process")
 }
 
-/// A response body that keeps its share of [`ALL_REPLIES_BYTES`] until it is written.
+/// Replies that keep their share of [`ALL_REPLIES_BYTES`] until their response is written.
 struct Unsent {
-    bytes: Bytes,
+    bytes: Vec<u8>,
     _share: Share,
 }
 

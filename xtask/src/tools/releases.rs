@@ -2,7 +2,6 @@
 //!
 //! A commit never changes, so its binary is kept in the user's cache directory, where it outlives `target/`.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
@@ -47,7 +46,7 @@ pub(crate) const RELEASES: [Release; 4] = [
 /// How a release is built.
 #[derive(Clone, Copy)]
 pub(crate) enum Build {
-    /// Its own crates are not optimized, and its dependencies come from the workspace's dev build.
+    /// Its own crates are not optimized.
     Quick,
     /// With its `release` profile.
     Optimized,
@@ -105,31 +104,24 @@ impl Release {
                 self.variable
             )
         })?;
-        output(program("tar").current_dir(source).arg("-xf").arg(&archive))?;
+        // The releases share a target directory for their dependencies. Cargo knows a release's own crates by relative path and
+        // modification time, so `-m` makes them newer than what it built of another release.
+        output(program("tar").current_dir(source).arg("-xmf").arg(&archive))?;
+        let target = workspace.target.join("releases");
 
         let mut command = Cargo::new(workspace).command(&[]);
         command.current_dir(source).env("CARGO_INCREMENTAL", "0");
-        command.args(["build", "--target-dir", "target"]);
+        // With its own lock file, so that the tests notice if a newer version of a dependency changes an encoding.
+        command
+            .args(["build", "--locked", "--bin=piccolo", "--target-dir"])
+            .arg(&target);
         let binary = match build {
             Build::Optimized => {
-                command.args(["--locked", "--release"]);
-                "target/release/piccolo"
+                command.arg("--release");
+                "release/piccolo"
             }
             Build::Quick => {
-                let members: Vec<&str> = workspace
-                    .members
-                    .iter()
-                    .map(|member| &*member.name)
-                    .collect();
-                copy_dependencies(
-                    &members,
-                    &workspace.target.join("debug"),
-                    &source.join("target/debug"),
-                )?;
                 copy_profiles(&workspace.root, source)?;
-                share_features(&workspace.root, source, &members)?;
-                // These flags resolve features as the workspace's build did, so that cargo accepts the copies.
-                command.args(["--workspace", "--bin", "piccolo", "--examples"]);
                 let mut unoptimized = names_in(&source.join("crates"))?;
                 // They depend on the patched `protobuf-build`, which is a crate of the release.
                 unoptimized.extend(["raft", "raft-proto"].map(String::from));
@@ -138,7 +130,7 @@ impl Release {
                         command.arg(format!("--config=profile.dev.package.{name}.{setting}"));
                     }
                 }
-                "target/debug/piccolo"
+                "debug/piccolo"
             }
         };
         ensure!(
@@ -146,11 +138,11 @@ impl Release {
             "commit {} does not build",
             self.commit
         );
-        Ok(source.join(binary))
+        Ok(target.join(binary))
     }
 }
 
-/// Gives a release the workspace's profiles, which end both manifests, so that the copied dependencies fit.
+/// Gives a release the workspace's profiles, which end both manifests, so that all releases build their dependencies alike.
 fn copy_profiles(from: &Path, to: &Path) -> Result<()> {
     let split = |root: &Path| {
         let mut head = fs::read_to_string(root.join("Cargo.toml"))?;
@@ -161,54 +153,6 @@ fn copy_profiles(from: &Path, to: &Path) -> Result<()> {
         to.join("Cargo.toml"),
         split(to)?.0 + &split(from)?.1,
     )?)
-}
-
-/// Gives a release's dependencies the features that they have today, by a member that is never built; unless their versions differ.
-fn share_features(from: &Path, to: &Path, members: &[&str]) -> Result<()> {
-    // A lock file cannot hold two crates of one name and version, as it would until the version is raised after a release.
-    if version_of(from)? == version_of(to)? {
-        return Ok(());
-    }
-    let packages = |root: &Path| {
-        let lock = fs::read_to_string(root.join("Cargo.lock"))?;
-        let foreign = lock
-            .split("[[package]]\n")
-            .filter_map(|it| it.split_once("source = "));
-        anyhow::Ok(BTreeSet::from_iter(foreign.map(|it| it.0.to_owned())))
-    };
-    // The tests must notice if a newer version of a dependency changes an encoding. `idna_adapter` has none.
-    let (own, today) = (packages(to)?, packages(from)?);
-    let is_kept = |old: &String| {
-        today
-            .iter()
-            .any(|it| it.lines().next() == old.lines().next())
-    };
-    if own
-        .difference(&today)
-        .any(|it| is_kept(it) && !it.contains("idna_adapter"))
-    {
-        return Ok(());
-    }
-    let mut manifest = "[package]\nname = 'today'\nedition = '2024'\n[dependencies]\n".to_owned();
-    for name in members.iter().filter(|name| **name != "protobuf-build") {
-        let path = from.join("crates").join(name);
-        if path.join("src/lib.rs").exists() {
-            manifest += &format!("{name}.path = {}\n", serde_json::to_string(&path)?);
-        }
-    }
-    let member = to.join("crates/today");
-    fs::create_dir_all(member.join("src"))?;
-    fs::write(member.join("src/lib.rs"), "")?;
-    fs::write(member.join("Cargo.toml"), manifest)?;
-    fs::copy(from.join("Cargo.lock"), to.join("Cargo.lock"))?;
-    Ok(())
-}
-
-/// The line of a workspace's manifest that has the version of its crates.
-fn version_of(root: &Path) -> Result<String> {
-    let manifest = fs::read_to_string(root.join("Cargo.toml"))?;
-    let line = manifest.lines().find(|it| it.starts_with("version = "));
-    Ok(line.context("the workspace has no version")?.to_owned())
 }
 
 fn path_in(variable: &str) -> Option<PathBuf> {
@@ -232,81 +176,4 @@ fn names_in(directory: &Path) -> Result<Vec<String>> {
     entries
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect()
-}
-
-/// Copies what cargo built of other people's crates from one profile directory to another. Cargo builds again whatever
-/// does not fit.
-///
-/// The workspace's own crates must stay behind. Cargo identifies them by relative path and modification time, so it
-/// could take today's code for the release's.
-fn copy_dependencies(members: &[&str], from: &Path, to: &Path) -> Result<()> {
-    let fingerprints = names_in(&from.join(".fingerprint"))?;
-    let units = foreign_units(members, &fingerprints);
-    for part in [".fingerprint", "build", "deps"] {
-        let mut names = names_in(&from.join(part))?;
-        names.retain(|name| unit_of(name).is_some_and(|(_, hash)| units.contains(hash)));
-        fs::create_dir_all(to.join(part))?;
-        // `-p` keeps the modification times, which cargo compares.
-        for names in names.chunks(1000) {
-            let mut copy = program("cp");
-            output(
-                copy.current_dir(from.join(part))
-                    .arg("-Rp")
-                    .args(names)
-                    .arg(to.join(part)),
-            )?;
-        }
-    }
-    Ok(())
-}
-
-/// The hashes of the units that belong to no member, given the names in `.fingerprint`.
-fn foreign_units<'n>(members: &[&str], fingerprints: &'n [String]) -> BTreeSet<&'n str> {
-    let units = fingerprints.iter().filter_map(|name| unit_of(name));
-    units
-        .filter(|(package, _)| !members.contains(package))
-        .map(|(_, hash)| hash)
-        .collect()
-}
-
-/// Splits `NAME-HASH` or `NAME-HASH.EXTENSION`, as cargo names its files.
-fn unit_of(file: &str) -> Option<(&str, &str)> {
-    file.split('.').next()?.rsplit_once('-')
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_crates_of_others_are_copied() {
-        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let files = [
-            (".fingerprint/base64-01/lib-base64", true),
-            (".fingerprint/base-02/lib-base", false),
-            (".fingerprint/protobuf-build-03/lib-protobuf_build", false),
-            (".fingerprint/sim-04/bin-check-history", false),
-            (".fingerprint/ring-05/run-build-script", true),
-            ("build/ring-05/out/libring.a", true),
-            ("deps/libbase64-01.rlib", true),
-            ("deps/libbase-02.rlib", false),
-            ("deps/base-02.base.5d-cgu.0.rcgu.o", false),
-            ("deps/libprotobuf_build-03.rlib", false),
-            ("deps/check_history-04", false),
-        ];
-        let long_ago = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1 << 30);
-        for (file, _) in files {
-            let path = from.path().join(file);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::File::create(path)
-                .unwrap()
-                .set_modified(long_ago)
-                .unwrap();
-        }
-        copy_dependencies(&["base", "protobuf-build", "sim"], from.path(), to.path()).unwrap();
-        for (file, is_copied) in files {
-            let modified = fs::metadata(to.path().join(file)).and_then(|file| file.modified());
-            assert_eq!(modified.ok(), is_copied.then_some(long_ago), "{file}");
-        }
-    }
 }

@@ -132,7 +132,8 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
             "rtt",
             "leads",
             "data",
-            "memory",
+            "used memory",
+            "resident",
             "disk free",
             "version",
             "peer address",
@@ -237,6 +238,11 @@ fn natural_order(name: &str) -> Vec<(usize, &[u8])> {
         .collect()
 }
 
+fn of_limit(bytes: Option<u64>, limit_bytes: Option<u64>) -> Option<String> {
+    let limit = limit_bytes.map(|it| format!(" of {}", size(it)));
+    Some(size(bytes?) + &limit.unwrap_or_default())
+}
+
 fn node_cells(node: &Node) -> Vec<String> {
     let alive = node.alive.map(|alive| match (alive, &node.slow) {
         (false, _) => "NO".to_owned(),
@@ -259,7 +265,8 @@ fn node_cells(node: &Node) -> Vec<String> {
         known(node.round_trip_us.map(Duration::from_micros).map(time)),
         known(node.shards_led),
         known(node.data_bytes.map(size)),
-        known(node.memory_bytes.map(size)),
+        known(of_limit(node.used_memory_bytes, node.data_limit_bytes)),
+        known(of_limit(node.memory_bytes, node.memory_limit_bytes)),
         known(disk),
         known(node.version.clone()),
         known(node.address.clone()),

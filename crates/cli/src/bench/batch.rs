@@ -252,7 +252,7 @@ fn write_digits(bytes: &mut [u8], number: u64) {
         number / 10_000 % 10_000,
         number % 10_000,
     ];
-    for (part, place) in parts.into_iter().zip(digits.chunks_exact_mut(4)) {
+    for (part, place) in parts.into_iter().zip(digits.as_chunks_mut::<4>().0) {
         let part = part as u32;
         place[0] = b'0' + (part / 1000) as u8;
         place[1] = b'0' + (part / 100 % 10) as u8;

@@ -20,10 +20,11 @@ const ONCE_IGNORED: [&[u8]; 3] = [
 ];
 
 /// These do not affect how keys are stored, and could stop the import or publish each of its keys.
-const AFTER_KEYS: [&[u8]; 5] = [
+const AFTER_KEYS: [&[u8]; 6] = [
     b"client-output-buffer-limit",
     b"maxmemory-clients",
     b"notify-keyspace-events",
+    b"request-max-steps",
     b"script-max-memory",
     b"script-max-steps",
 ];

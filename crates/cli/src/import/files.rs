@@ -326,7 +326,7 @@ fn listed(manifest: &Path) -> Result<Vec<PathBuf>> {
         read().with_context(|| format!("cannot read the manifest {}", manifest.display()))?;
     let directory = manifest
         .parent()
-        .filter(|parent| *parent != "")
+        .filter(|parent| !parent.is_empty())
         .unwrap_or(Path::new("."));
     Ok(names.iter().map(|name| directory.join(name)).collect())
 }

@@ -7,6 +7,35 @@ use keyspace::{Entry, Keyspace, ShardState};
 use crate::spec::{Command, KeyFlags, Loads, Shortcut, runs_script};
 use crate::split::Split;
 
+/// Whether a call reads no value. From format 4 on, that decides results.
+#[inline]
+pub fn is_blind(command: &Command, args: &[&[u8]]) -> bool {
+    match (command.spec.loads, command.spec.shortcut) {
+        (Loads::Keys, Shortcut::IgnoresValue(holds)) => holds(args),
+        (loads, _) => matches!(loads, Loads::Nothing),
+    }
+}
+
+/// Whether a call may change a part of a value. The calls of a script or transaction are asked one by one.
+#[inline]
+pub fn may_rewrite(command: &Command, args: &[&[u8]]) -> bool {
+    let spec = command.spec.called(args).unwrap_or(&command.spec);
+    command.handler.is_write()
+        && !is_blind(command, args)
+        && !runs_script(&command.spec)
+        && spec.keys.iter().any(|it| it.flags.contains(KeyFlags::RW))
+}
+
+/// Adds the values that a call may change to the [`Rewrites`](keyspace::tier::Rewrites).
+#[inline(never)]
+pub fn count_rewrites(state: &mut ShardState, command: &Command, db: Db, args: &[&[u8]]) {
+    if may_rewrite(command, args) {
+        for key in command.spec.key_positions(args) {
+            state.count_rewrite(db, args[key]);
+        }
+    }
+}
+
 /// Loads all that a call of valid arity and its estimates read, if it runs next. `args[0]` is the name.
 ///
 /// Returns false if that is unknown or too much; the call then needs a thread that may block. Misses and damage are reported as

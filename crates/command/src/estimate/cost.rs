@@ -38,7 +38,17 @@ pub fn is_script(command: &Command) -> bool {
 /// The cost of a call of valid arity on the keyspace as it is now, without the run of a script. `args[0]` is the name.
 #[inline]
 pub fn of(command: &Command, args: &[&[u8]], state: &ShardState, db: Db) -> usize {
-    let bytes = crate::codec::total_bytes(args);
+    of_sized(command, (args, crate::codec::total_bytes(args)), state, db)
+}
+
+/// The same for arguments whose total length is known.
+#[inline(always)]
+pub fn of_sized(
+    command: &Command,
+    (args, bytes): (&[&[u8]], usize),
+    state: &ShardState,
+    db: Db,
+) -> usize {
     let data = match command.spec.cost {
         Cost::Digesting
             if !args[3..]

@@ -69,23 +69,6 @@ pub fn is_bounded(reach: Reach, args: &[&[u8]], last_key: usize) -> bool {
     }
 }
 
-/// The number of elements that a read asks for by a range of indices or a count; `None` if it names no such limit.
-pub fn asked(reach: Reach, args: &[&[u8]], last_key: usize) -> Option<usize> {
-    // XREAD has its options before its keys.
-    let last_key = last_key * usize::from(!matches!(reach, Reach::SmallIf(_)));
-    let limit = value_of(args, last_key, "limit").map(|at| at + 1);
-    let count = match (reach, limit.or_else(|| value_of(args, last_key, "count"))) {
-        (Reach::Sample, _) => number(args, 2)?.unsigned_abs(),
-        (_, Some(at)) => u64::try_from(number(args, at)?).ok().filter(|it| *it > 0)?,
-        (Reach::Span, None) => {
-            let (first, last) = (number(args, 2)?, number(args, 3)?);
-            ((first < 0) == (last < 0)).then(|| first.abs_diff(last).saturating_add(1))?
-        }
-        _ => return None,
-    };
-    usize::try_from(count).ok()
-}
-
 fn number(args: &[&[u8]], at: usize) -> Option<i64> {
     std::str::from_utf8(args.get(at)?).ok()?.parse().ok()
 }

@@ -7,6 +7,7 @@ use base::{Db, Feature};
 use keyspace::{Budget, Element, Keyspace, ShardState};
 
 use crate::estimate::cold;
+use crate::meter::Meter;
 use crate::reply::{ELEMENT_BYTES, LEAST_BYTES, NO_MEMORY, Reply, TOO_LONG};
 use crate::spec::{Command, Traits};
 
@@ -25,7 +26,7 @@ pub fn limit(keyspace: &Keyspace) -> usize {
         _ => half.min(
             keyspace
                 .free_memory()
-                .max(base::spare::bytes().unwrap_or(0))
+                .max(keyspace.spare_bytes().unwrap_or(0))
                 / 3,
         ),
     })
@@ -68,7 +69,7 @@ pub fn read_again<R>(state: &mut ShardState, read: impl FnOnce(&mut ShardState) 
     within(state, limit_again(state, free_bytes), read)
 }
 
-/// The memory that the replies of a transaction may take, for its writes and for the reads before them.
+/// The memory that the replies of a transaction may take.
 pub fn transaction_limit(keyspace: &Keyspace) -> usize {
     keyspace.memory_headroom().saturating_add(LEAST_BYTES)
 }
@@ -98,29 +99,59 @@ pub fn is_refusal(reply: &Reply<'_>) -> bool {
     reply.is_error() && *reply == NO_MEMORY
 }
 
-/// Refuses a result of `count` elements that have `bytes` together.
+/// Charges a result of `count` elements that have `bytes` together, or refuses it.
 #[inline]
-pub fn check(keyspace: &Keyspace, count: usize, bytes: usize) -> Result<(), Reply<'static>> {
+pub fn charge(
+    keyspace: &Keyspace,
+    meter: &Meter,
+    count: usize,
+    bytes: usize,
+) -> Result<(), Reply<'static>> {
     let size = count.saturating_mul(ELEMENT_BYTES).saturating_add(bytes);
-    match fits(keyspace, size) {
-        true => Ok(()),
-        false => Err(NO_MEMORY),
+    if !fits(keyspace, size) {
+        return Err(NO_MEMORY);
+    }
+    meter.hold(size);
+    Ok(())
+}
+
+/// As [`charge`], for memory that the entries of older formats took without a limit.
+#[inline]
+pub fn charge_in_format5(
+    keyspace: &Keyspace,
+    meter: &Meter,
+    count: usize,
+    bytes: usize,
+) -> Result<(), Reply<'static>> {
+    match keyspace.format().has(Feature::MemoryCharges) {
+        true => charge(keyspace, meter, count, bytes),
+        false => Ok(()),
     }
 }
 
-/// Refuses a call that would borrow at least that many bytes from values which may be cold, before it loads them. In an entry,
-/// this does not depend on where they are.
+/// In an entry, this does not depend on where the values are.
 #[inline]
-pub fn check_loaded(
+fn may_be_cold(keyspace: &Keyspace) -> bool {
+    keyspace.budget().tier.is_some() || !keyspace.is_applying() && keyspace.tier.is_on()
+}
+
+/// Charges a call that borrows at least that many bytes from values which may be cold, before it loads them.
+#[inline]
+pub fn charge_loaded(
     keyspace: &Keyspace,
+    meter: &Meter,
     bytes: impl FnOnce() -> usize,
 ) -> Result<(), Reply<'static>> {
-    let may_be_cold =
-        keyspace.budget().tier.is_some() || !keyspace.is_applying() && keyspace.tier.is_on();
-    if !may_be_cold {
-        return Ok(());
+    match may_be_cold(keyspace) {
+        true => charge(keyspace, meter, 0, bytes()),
+        false => Ok(()),
     }
-    check(keyspace, 0, bytes())
+}
+
+/// Whether such a charge would succeed.
+#[inline]
+pub fn can_load(keyspace: &Keyspace, bytes: impl FnOnce() -> usize) -> bool {
+    !may_be_cold(keyspace) || fits(keyspace, bytes())
 }
 
 /// Whether a call in an entry must be refused, because it needs several values at once that may be cold and do not fit together.
@@ -140,53 +171,60 @@ fn has_large_sources(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u
     let sources = cold::sources(command, args, keyspace, db);
     let bytes = || sources.iter().filter_map(|it| it.spillable_bytes()).sum();
     // One value is loaded whatever its size.
-    sources.len() > 1 && check_loaded(keyspace, bytes).is_err()
+    sources.len() > 1 && !can_load(keyspace, bytes)
 }
 
-/// Refuses a copy of these elements.
-pub fn check_copy<'k>(
+/// Charges a copy of these elements.
+pub fn charge_copy<'k>(
     keyspace: &Keyspace,
+    meter: &Meter,
     elements: impl Iterator<Item = Element<'k>>,
 ) -> Result<(), Reply<'static>> {
     let sum = |(count, bytes), element: Element<'_>| (count + 1, bytes + element.len());
     let (count, bytes) = elements.fold((0, 0), sum);
-    check(keyspace, count, bytes)
+    charge(keyspace, meter, count, bytes)
 }
 
-/// Refuses to pop `count` elements for the memory of their reply. One element can always be popped.
-pub fn check_pop(
+/// Charges the reply to a pop of `count` elements. One element can always be popped.
+pub fn charge_pop(
     keyspace: &Keyspace,
+    meter: &Meter,
     count: usize,
     bytes: impl FnOnce() -> usize,
 ) -> Result<(), Reply<'static>> {
     if count > 1 {
-        check(keyspace, count, 0)?;
-        check(keyspace, count, bytes())?;
+        charge(keyspace, meter, count, 0)?;
+        charge(keyspace, meter, count, bytes())?;
     }
     Ok(())
 }
 
 /// Collects the elements of a reply whose length is not known beforehand.
-pub struct Elements<'k> {
+pub struct Elements<'k, 'm> {
     replies: Vec<Reply<'k>>,
-    left_bytes: usize,
+    bytes: usize,
+    limit_bytes: usize,
+    meter: &'m Meter,
 }
 
-impl<'k> Elements<'k> {
+impl<'k, 'm> Elements<'k, 'm> {
     /// None yet, with the [`limit`] of one command.
-    pub fn new(keyspace: &Keyspace) -> Elements<'k> {
+    pub fn new(keyspace: &Keyspace, meter: &'m Meter) -> Elements<'k, 'm> {
         Elements {
             replies: Vec::new(),
-            left_bytes: limit(keyspace),
+            bytes: 0,
+            limit_bytes: limit(keyspace),
+            meter,
         }
     }
 
     /// All of `replies`, or `OOM`.
     pub fn collect(
         keyspace: &Keyspace,
+        meter: &'m Meter,
         replies: impl Iterator<Item = Reply<'k>>,
     ) -> Result<Vec<Reply<'k>>, Reply<'static>> {
-        let mut all = Elements::new(keyspace);
+        let mut all = Elements::new(keyspace, meter);
         for reply in replies {
             if all.is_full() {
                 return Err(NO_MEMORY);
@@ -200,7 +238,8 @@ impl<'k> Elements<'k> {
     #[inline]
     pub fn push(&mut self, reply: Reply<'k>) {
         if !self.is_full() {
-            self.left_bytes = self.left_bytes.saturating_sub(reply.memory_bytes());
+            self.bytes += reply.memory_bytes();
+            self.meter.hold(self.bytes);
             self.replies.push(reply);
         }
     }
@@ -213,7 +252,7 @@ impl<'k> Elements<'k> {
 
     /// Whether the limit is reached.
     pub fn is_full(&self) -> bool {
-        self.left_bytes == 0
+        self.bytes >= self.limit_bytes
     }
 
     /// The elements, or `OOM`.

@@ -16,6 +16,13 @@ pub type ByCall<T> = fn(&[&[u8]]) -> T;
 /// A number for a call of valid arity, from the keyspace as it is. `args[0]` is the name.
 pub type Estimate<T = usize> = fn(&[&[u8]], &ShardState, Db) -> T;
 
+/// The memory that a call may add unforeseen, among commands of the given encoded length. It is `usize::MAX` if only running the
+/// call shows whether it stays within the limits on memory and work. Part of format 5.
+pub type Unpredicted = fn(&[&[u8]], &ShardState, Db, usize) -> usize;
+
+/// The most steps that a call may [spend](crate::Meter::spend), among commands of the given encoded length. Part of format 5.
+pub type MostSteps = fn(&[&[u8]], &ShardState, Db, usize) -> u64;
+
 /// What a blocking call waits for: the type of value, the positions of its keys, and the timeout if it has one.
 pub type Awaited = (Kind, Range<usize>, Option<Duration>);
 

@@ -180,7 +180,7 @@ bits! {
     Traits {
         /// In a transaction, its sources may be the results of earlier commands, which multiplies its cost.
         COMPOUNDS = 0 "compounds",
-        /// No prediction reserves its result, so its handler checks the entry's budget when a transaction across shards commits.
+        /// No prediction covers its result. Before format 5, its handler checks the entry's budget when a transaction across shards commits.
         UNRESERVED = 1 "unreserved",
         /// It returns less when its reply reaches the limit, so that commit must give it the limit that its first run had.
         TRUNCATES = 2 "truncates",

@@ -6,6 +6,7 @@ use keyspace::{Discarded, ShardState};
 use super::{Cost, Estimate, Flags, Loads, Spec};
 use crate::meter::Meter;
 use crate::reply::Reply;
+use crate::scripting::Scripting;
 
 /// A command's number in the log. It never changes and is never used again for another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -158,10 +159,12 @@ pub struct ReadContext<'m> {
     pub random: u64,
     /// That of the request.
     pub meter: &'m Meter,
+    /// How its scripts run.
+    pub scripting: &'m Scripting<'m>,
 }
 
 impl<'m> ReadContext<'m> {
-    /// From its fields.
+    /// For a request whose scripts nobody limits or sees.
     #[inline]
     pub fn new(db: Db, now: Timestamp, random: u64, meter: &'m Meter) -> ReadContext<'m> {
         ReadContext {
@@ -169,7 +172,15 @@ impl<'m> ReadContext<'m> {
             now,
             random,
             meter,
+            scripting: &Scripting::NONE,
         }
+    }
+
+    /// Sets how its scripts run.
+    #[inline]
+    #[must_use]
+    pub fn with(self, scripting: &'m Scripting<'m>) -> ReadContext<'m> {
+        ReadContext { scripting, ..self }
     }
 }
 
@@ -184,10 +195,12 @@ pub struct WriteContext<'m> {
     pub seed: u64,
     /// That of the request.
     pub meter: &'m Meter,
+    /// How its scripts run.
+    pub scripting: &'m Scripting<'m>,
 }
 
 impl<'m> WriteContext<'m> {
-    /// From its fields.
+    /// For a request whose scripts nobody limits or sees.
     #[inline]
     pub fn new(db: Db, stamp: Timestamp, seed: u64, meter: &'m Meter) -> WriteContext<'m> {
         WriteContext {
@@ -195,7 +208,15 @@ impl<'m> WriteContext<'m> {
             stamp,
             seed,
             meter,
+            scripting: &Scripting::NONE,
         }
+    }
+
+    /// Sets how its scripts run.
+    #[inline]
+    #[must_use]
+    pub fn with(self, scripting: &'m Scripting<'m>) -> WriteContext<'m> {
+        WriteContext { scripting, ..self }
     }
 
     /// For a read within an entry, which sees the stamp as the time.
@@ -205,6 +226,7 @@ impl<'m> WriteContext<'m> {
             now: self.stamp,
             random: self.seed,
             meter: self.meter,
+            scripting: self.scripting,
         }
     }
 }

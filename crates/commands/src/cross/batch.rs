@@ -8,6 +8,7 @@
 mod read;
 mod sizes;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::{Db, Feature, ShardId, Timestamp, varint};
@@ -15,16 +16,16 @@ use command::estimate::{growth, returned};
 use command::reply::OOM;
 use command::spec::{runs_script, spans_keyspace};
 use command::split::Split;
-use command::{Command, Growth, Handler, Loads, codec, internal};
+use command::{Command, Growth, Halt, Handler, Loads, codec, internal};
 use keyspace::{
     Claim, Holder, KeyMark, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Version, Vote,
 };
 
 use super::commit::Ballot;
 use super::protocol::{self, MALFORMED, number, time};
+use super::trial::UNPREDICTED_BYTES;
 use super::{Outcome, decode, receipts};
 use crate::cold::{Run, Sequence, is_blind};
-use crate::locks::Halt;
 use crate::transaction;
 
 pub use read::{READ, Reading, Token};
@@ -287,6 +288,12 @@ struct Staging<'s> {
     reply_limit: usize,
     /// The size of the values that may be cold, also of units that were refused later.
     loaded_bytes: usize,
+    /// The encoded length of all commands, and what those so far may take [unforeseen](command::spec::Unpredicted).
+    len_bytes: usize,
+    unpredicted_bytes: usize,
+    most_steps: u64,
+    /// The hashes of the keys that count in it.
+    unpredicted_keys: BTreeSet<u64>,
     /// Before the current unit.
     before: Totals,
     horizon: Timestamp,
@@ -362,6 +369,36 @@ impl Staging<'_> {
         }
     }
 
+    /// A batch has no trial. `first` is the position of the call's marks.
+    #[inline]
+    fn check_unpredicted(
+        &mut self,
+        (command, db, args): (&Command, Db, &[&[u8]]),
+        first: usize,
+    ) -> Result<(), Verdict> {
+        let steps = (command.spec.most_steps)(args, self.state, db, self.len_bytes);
+        if steps > 0 {
+            let limit = self.state.limits().request_max_steps;
+            if steps > limit {
+                return Err(Verdict::Alone);
+            } else if self.most_steps.saturating_add(steps) > limit {
+                return Err(Verdict::Unbatched);
+            }
+            self.most_steps += steps;
+        }
+        match (command.spec.unpredicted)(args, self.state, db, self.len_bytes) {
+            0 => return Ok(()),
+            bytes if bytes > UNPREDICTED_BYTES => return Err(Verdict::Alone),
+            _ if self.unpredicted_keys.contains(&self.marks[first].hash()) => return Ok(()),
+            bytes if self.unpredicted_bytes + bytes > UNPREDICTED_BYTES => {
+                return Err(Verdict::Unbatched);
+            }
+            bytes => self.unpredicted_bytes += bytes,
+        }
+        self.unpredicted_keys.insert(self.marks[first].hash());
+        Ok(())
+    }
+
     #[inline]
     fn add(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) -> Result<(), Verdict> {
         let (spec, is_write) = (&command.spec, command.handler.is_write());
@@ -383,6 +420,9 @@ impl Staging<'_> {
         }
         if self.loaded_bytes > LOADED_BYTES {
             return Err(Verdict::Unbatched);
+        }
+        if self.state.format().has(Feature::TriedVotes) {
+            self.check_unpredicted((command, db, args), first)?;
         }
         let mut extension = 0;
         if matches!(spec.growth, Growth::Extend(_)) {
@@ -448,6 +488,10 @@ fn stage(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
         reply_bytes: 0,
         reply_limit: SHARD_REPLY_BYTES.min(REPLY_BYTES / shards.len()),
         loaded_bytes: 0,
+        len_bytes: bytes.len(),
+        unpredicted_bytes: 0,
+        most_steps: 0,
+        unpredicted_keys: BTreeSet::new(),
         before: Totals::default(),
         horizon: Timestamp::from_millis(since.max(until).millis().saturating_add(EXPIRY_MARGIN_MS)),
         expires_at: state.time_limit(),

@@ -159,7 +159,7 @@ impl Run {
 /// How a transaction stands at a participant.
 #[derive(Debug, PartialEq)]
 pub enum Standing {
-    /// It has run, with these replies. A read that nobody awaited has [`NOT_KEPT`].
+    /// It has run, with these replies. A read that nobody awaited has [`not_kept`].
     Applied(Vec<Reply<'static>>),
     /// It has run like this.
     Decided(Run),
@@ -170,8 +170,10 @@ pub enum Standing {
     Absent(Option<u64>),
 }
 
-/// Stands for a reply that the replica did not compute.
-pub const NOT_KEPT: Reply<'static> = Reply::Push(Vec::new());
+/// Stands for a reply that the replica did not compute. No command of a committed transaction halts otherwise.
+pub fn not_kept() -> Reply<'static> {
+    command::Halt::Foreign.reply()
+}
 
 impl Standing {
     /// The reply that stands for it.
@@ -300,7 +302,7 @@ pub(super) fn keep_replies(state: &mut ShardState, id: TransactionId, replies: &
     }
 }
 
-/// Without `reads`, reads run only while their replies can be kept: a MULTI needs all of them after a failover. The others get [`NOT_KEPT`].
+/// Without `reads`, reads run only while their replies can be kept: a MULTI needs all of them after a failover. The others get [`not_kept`].
 pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Applied {
     let Some((run, is_decided)) = Run::decode(&mut bytes) else {
         return MALFORMED.into();
@@ -327,7 +329,7 @@ pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Appl
         false => 0,
     };
     // Each receipt has a limit of its own.
-    let unread = (!reads && receipts.is_empty()).then_some((skipped_from, NOT_KEPT));
+    let unread = (!reads && receipts.is_empty()).then(|| (skipped_from, not_kept()));
     if state.is_ahead(run.time) {
         protocol::remove_expiring(state, &ops, &holder.claim, run.time);
     }

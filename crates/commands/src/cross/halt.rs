@@ -3,14 +3,14 @@
 use base::{Db, DbSet, Feature};
 use command::spec::spans_keyspace;
 use command::split::Split;
-use command::{Command, Flags, Handler, Reply, Spec, Traits};
+use command::{Command, Flags, Halt, Handler, Reply, Spec, Traits};
 use keyspace::{Mode, ShardState, TransactionId};
 
 use super::{EXPECT, extra_dbs, logged, owner};
 use crate::blocking::{ENDS, TAKE};
 use crate::internal::eviction;
 use crate::internal::import::IMPORT;
-use crate::locks::{self, Halt};
+use crate::locks;
 use crate::table::{self, by_name};
 use crate::transaction::{self, EXEC, WATCH};
 
@@ -132,7 +132,7 @@ fn halt_of_reads(state: &ShardState, mut reads: &[u8]) -> Option<Reply<'static>>
 }
 
 /// Starts a request of several commands, none of which may run after one of them halts. Its arguments are the number of
-/// writes that follow (4 bytes, little-endian), and the reads between them, which are not in the log themselves.
+/// logged commands that follow (4 bytes, little-endian), and the reads between them that are not in the log themselves.
 pub static GUARD: Command = Spec {
     name: "guard",
     arity: 3,
@@ -183,6 +183,6 @@ impl Guard {
         } else {
             self.left = self.left.saturating_sub(1);
         }
-        self.is_halted |= matches!(reply, Reply::Push(_));
+        self.is_halted |= reply.is_halted();
     }
 }

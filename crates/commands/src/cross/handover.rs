@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 use base::{Db, Feature, KeyFilter, ShardId, Slot, SlotMap, SlotRange, varint};
 use command::argument::owned;
-use command::{Command, Flags, Handler, Loads, Reach, Reply, codec, internal};
+use command::{Command, Flags, Halt, Handler, Loads, Reach, Reply, codec, internal};
 use keyspace::{
     Claim, Decision, Departure, Digest, Holder, PageCursor, Pages, Phase, ShardState, TransactionId,
 };
@@ -28,7 +28,6 @@ use super::Outcome;
 use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, may_enter, number};
 use super::reconcile::{ASSIGN, CLAIM, SUSPEND};
 use crate::internal::resize::LIMIT;
-use crate::locks::Halt;
 
 /// These bits are set in the nonce of every move. They make its decision and commit wait for a sync in every `fsync` mode: a
 /// power failure must not leave a slot with two owners or none.

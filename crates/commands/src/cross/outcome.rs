@@ -2,11 +2,10 @@
 
 use base::Timestamp;
 use command::argument::owned;
-use command::{Command, Reply};
+use command::{Command, Halt, Reply};
 use keyspace::TransactionId;
 
 use super::protocol::{self, AWAIT, COMMIT, HOLDING, MALFORMED, RESOLVE};
-use crate::locks::Halt;
 
 /// The outcome of a step of [two-phase commit](protocol), or of a [handover](super::handover).
 #[derive(Debug, PartialEq)]
@@ -112,7 +111,6 @@ mod tests {
             epoch: 3,
         };
         let encoded = owned(protocol::ids_argument([id]));
-        let (halted, push) = (Outcome::Halted, Reply::Push);
         let yes = Reply::Array(vec![Reply::Ok, seven.clone()]);
         let forms = [
             (&PREPARE, Outcome::Yes(at, vec![Reply::Ok]), yes),
@@ -122,13 +120,7 @@ mod tests {
             (&PREPARE, Outcome::Expiring, Reply::Ok),
             (&PREPARE, Outcome::Watched, Reply::NullArray),
             (&PREPARE, Outcome::Refused(MALFORMED), MALFORMED),
-            (
-                &PREPARE,
-                halted(Halt::Locked(id)),
-                push(vec![encoded.clone()]),
-            ),
-            (&PREPARE, halted(Halt::Foreign), push(Vec::new())),
-            (&PREPARE, halted(Halt::Again), push(vec![Reply::Null])),
+            (&PREPARE, Outcome::Halted(Halt::Again), Halt::Again.reply()),
             (
                 &COMMIT,
                 Outcome::Applied(vec![seven.clone()]),

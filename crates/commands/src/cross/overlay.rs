@@ -107,8 +107,18 @@ impl<'k> Overlay<&'k ShardState> {
         })
     }
 
-    /// Runs a command of one shard.
+    /// Runs a command of one shard. As at the commit, it has the limit on work for itself.
     pub(super) fn run(
+        &mut self,
+        command: &'static Command,
+        args: &[&[u8]],
+        context: WriteContext,
+    ) -> Result<Reply<'static>, Stop> {
+        (context.meter)
+            .apart(|meter| self.run_metered(command, args, WriteContext { meter, ..context }))
+    }
+
+    fn run_metered(
         &mut self,
         command: &'static Command,
         args: &[&[u8]],
@@ -226,7 +236,9 @@ impl<'k> Overlay<&'k ShardState> {
         let base = self.base;
         self.scratch().copy_from(base, value.from, *db, key);
         for write in value.writes {
-            self.run_on_scratch(write.command, &write.args(), write.context(meter))?;
+            meter.apart(|meter| {
+                self.run_on_scratch(write.command, &write.args(), write.context(meter))
+            })?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@
 
 use base::{Feature, ShardId, Slot, SlotMap, SlotRange, varint};
 use command::split::Split;
-use command::{Command, Handler, Loads, Reply, internal};
+use command::{Command, Halt, Handler, Loads, Reply, internal};
 use datatypes::keys::scan::parse_cursor;
 use keyspace::{Keyspace, ShardState, TransactionId};
 
@@ -16,7 +16,6 @@ use super::scan::SCAN_PART;
 use crate::blocking::{FINDS, READY, READY_IN_GROUP, TAKE, Wait, taken};
 use crate::internal::eviction;
 use crate::internal::import::IMPORT;
-use crate::locks::Halt;
 use crate::table::{self};
 use crate::transaction::{self, EXEC};
 

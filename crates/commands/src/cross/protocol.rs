@@ -19,7 +19,7 @@ use base::{Db, DbSet, Feature, ShardId, Timestamp, varint};
 use command::estimate::growth;
 use command::reply::NO_MEMORY;
 use command::{
-    Applied, Command, Flags, Growth, Handler, Loads, ReadContext, Reply, apply, internal,
+    Applied, Command, Flags, Growth, Halt, Handler, Loads, ReadContext, Reply, apply, internal,
 };
 use keyspace::{
     Claim, Decision, Holder, Keyspace, Locks, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId,
@@ -34,7 +34,6 @@ use super::work::{self, Work};
 use super::{Outcome, batch, decode, keys_of, staged};
 use crate::cold::{Run, Sequence};
 use crate::internal::libraries::GENERATION;
-use crate::locks::Halt;
 use crate::messages::BARRIER;
 use crate::scripts::watch::ASK;
 use crate::transaction::WATCH;
@@ -337,22 +336,23 @@ impl Proposal {
             }
             super::atomic_import::vote(state, &self.work.ops).map_err(Outcome::Refused)?;
         }
-        match growth::of_staged(state, &self.work.ops, decode) {
-            _ if self.work.needs_room && state.is_full() => {
-                Err(Outcome::Refused(apply::refusal(state)))
-            }
-            bytes @ 1..
-                if bytes >= state.memory_headroom() || bytes as u64 > RESERVED_BYTES_MAX =>
-            {
+        if self.work.needs_room && state.is_full() {
+            return Err(Outcome::Refused(apply::refusal(state)));
+        }
+        let reserve = |state: &ShardState, bytes: usize| match bytes {
+            1.. if bytes >= state.memory_headroom() || bytes as u64 > RESERVED_BYTES_MAX => {
                 Err(Outcome::Refused(NO_MEMORY))
             }
-            bytes => {
-                let at = self.terms.time.unwrap_or(state.stamp());
-                super::replies::admit(state, &self.work.ops, (at, self.terms.id.nonce), bytes)
-                    .map_err(Outcome::Refused)?;
-                Ok((claim, bytes))
-            }
-        }
+            _ => Ok(bytes),
+        };
+        let predicted = reserve(state, growth::of_staged(state, &self.work.ops, decode))?;
+        let at = (
+            self.terms.time.unwrap_or(state.stamp()),
+            self.terms.id.nonce,
+        );
+        let tried =
+            super::replies::admit(state, &self.work, at, predicted).map_err(Outcome::Refused)?;
+        Ok((claim, reserve(state, predicted.max(tried))?))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Bounds the replies of a transaction that spans shards (format 3).
 //!
 //! A prepared transaction must run, and the reply of a command may be all that is left of what it removed. So a shard checks the size
-//! of the replies before it votes: by an estimate, or if that is too high by running the commands on an [`Overlay`].
+//! of the replies before it votes: by an estimate, or if that is too high by a [`trial`]. Before format 5, it runs the commands on an [`Overlay`] instead.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,20 @@ use command::estimate::{growth, returned, transient};
 use command::reply::{ELEMENT_BYTES, NO_MEMORY, OOM};
 use command::spec::spans_keyspace;
 use command::split::Split;
-use command::{Command, Growth, Handler, Loads, Meter, Reach, Reply, Role, internal};
+use command::{Command, Growth, Handler, Loads, Meter, Reach, Reply, Role, Traits, internal};
 use keyspace::{Keyspace, Kind, NoTouch, ShardState};
 
 use super::overlay::Overlay;
 use super::step::BYTES_MAX;
-use super::{decode, keys_of, work};
+use super::trial::{self, TOO_LARGE};
+use super::{Work, decode, keys_of, work};
 use crate::cold;
+use crate::pinned;
 
 /// The first command on each shard of a transaction that stands for a stretch of a pipeline. It has no effect. Its argument is the
 /// limit of the shard's replies, as a little-endian u64.
 pub static STRETCH: Command =
     internal(620, "stretch", 2, Handler::Read(|_, _, _| Reply::Ok)).loading(Loads::Nothing);
-
-const TOO_LARGE: Reply<'static> = Reply::refusal(
-    "ERR the replies of the transaction exceed 192 MiB on one shard; nothing was written; split it up",
-);
 
 /// The limit in the [`STRETCH`] with which these commands begin, if they do.
 fn stretch_limit(mut ops: &[u8]) -> Option<usize> {
@@ -40,21 +38,24 @@ pub(super) fn limit(ops: &[u8]) -> usize {
 }
 
 /// Refuses commands whose replies would exceed their [`limit`], and a stretch in which `maxmemory` may refuse a command.
+/// Returns the growth that a trial has found, or 0.
 pub(super) fn admit(
     state: &mut ShardState,
-    ops: &[u8],
+    work: &Work,
     (time, seed): (Timestamp, u64),
     growth_bytes: usize,
-) -> Result<(), Reply<'static>> {
+) -> Result<usize, Reply<'static>> {
     if state.format().lacks(Feature::ResultBudgets) {
-        return Ok(());
+        return Ok(0);
     }
+    let ops = &work.ops[..];
     let of_stretch = stretch_limit(ops);
     // The prediction leaves out the rounding of allocations.
     if of_stretch.is_some() && growth_bytes > 0 && state.is_full_after(2 * growth_bytes) {
         return Err(OOM);
     }
     let limit = of_stretch.unwrap_or(BYTES_MAX);
+    cold::check_rewrites(state, (ops, decode))?;
     // The estimates count the elements of collections.
     cold::check_together(state, (ops, decode), |command, args, entry| {
         entry.kind() != Kind::String && returned::may_hold_data(command, args)
@@ -68,16 +69,24 @@ pub(super) fn admit(
     if !all_fit {
         return Err(NO_MEMORY);
     }
-    if estimate(state, ops) <= limit.min(transient::limit(state)) {
-        return Ok(());
-    }
-    let memory_limit = transient::transaction_limit(state);
-    transient::within(state, memory_limit, |state| {
-        cold::check_together(state, (ops, decode), |command, args, _| {
-            !cold::is_blind(command, args)
+    let can_try = state.format().has(Feature::TriedVotes) && trial::can_try(ops);
+    let is_large = estimate(state, ops, can_try) > limit.min(transient::limit(state));
+    if is_large {
+        let memory_limit = transient::transaction_limit(state);
+        transient::within(state, memory_limit, |state| {
+            cold::check_together(state, (ops, decode), |command, args, _| {
+                !cold::is_blind(command, args)
+            })?;
+            match can_try {
+                true => Ok(()),
+                false => rehearse(state, ops, (time, seed), (limit, memory_limit)),
+            }
         })?;
-        rehearse(state, ops, (time, seed), (limit, memory_limit))
-    })
+    }
+    match can_try && (is_large || trial::is_needed(state, ops)) {
+        true => trial::run(state, work, (time, seed), limit),
+        false => Ok(0),
+    }
 }
 
 /// Runs all but the last command on an overlay, and checks the size and the memory of their replies against these limits.
@@ -125,11 +134,15 @@ fn rehearse(
     Ok(())
 }
 
-/// The most memory that the replies before the last one can take; `usize::MAX` if only running the commands shows that.
-fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
+/// The most memory that the replies can take; `usize::MAX` if only running the commands shows that. The last one counts only if
+/// they `can_try`, and its reply may exceed its keys.
+fn estimate(keyspace: &Keyspace, mut ops: &[u8], can_try: bool) -> usize {
+    let may_repeat = |command: &Command, args: &[&[u8]]| {
+        pinned::can_pin(command, args, keyspace.format()) || command.spec.has(Traits::UNRESERVED)
+    };
     let (mut args, mut added, mut total) = (Vec::new(), BTreeMap::new(), 0_usize);
     while let Some((command, db)) = decode(&mut ops, &mut args)
-        && !ops.is_empty()
+        && (!ops.is_empty() || can_try && may_repeat(command, &args))
     {
         let spec = &command.spec;
         let repeats = matches!(spec.reach, Reach::Sample);
@@ -206,17 +219,12 @@ mod tests {
             (each("hset # g 1;"), true),
             ("rpush q x;lrange q 0 -1;del q".into(), false),
         ] {
-            let mut ops = Vec::new();
+            let mut work = Work::default();
             for call in calls.split_terminator(';') {
                 let args = Vec::from_iter(call.split(' ').map(str::as_bytes));
-                crate::log::encode(
-                    &mut ops,
-                    crate::by_name(args[0]).unwrap().id,
-                    db,
-                    &args[1..],
-                );
+                work.push(crate::by_name(args[0]).unwrap(), db, &args);
             }
-            let admitted = admit(&mut state, &ops, (Timestamp::ZERO, 0), 0);
+            let admitted = admit(&mut state, &work, (Timestamp::ZERO, 0), 0);
             assert_eq!((admitted.is_ok(), store.reads()), (fits, 0), "{calls:.20}");
         }
     }
@@ -227,6 +235,6 @@ mod tests {
         let (command, state) = (crate::by_name(args[0]).unwrap(), ShardState::new(1));
         let mut op = Vec::new();
         crate::log::encode(&mut op, command.id, base::Db::default(), &args[1..]);
-        assert_eq!(estimate(&state, &op.repeat(3)), 2000 * ELEMENT_BYTES);
+        assert_eq!(estimate(&state, &op.repeat(3), false), 2000 * ELEMENT_BYTES);
     }
 }

@@ -6,7 +6,7 @@ use base::{Db, Feature, Timestamp};
 use command::apply::run_within;
 use command::estimate::transient;
 use command::reply::{LEAST_BYTES, NO_MEMORY};
-use command::{Applied, Command, Flags, Meter, Reply};
+use command::{Applied, Command, Flags, Meter, Reply, Traits};
 use keyspace::{Budget, Keyspace, Located, ShardState, Sought, TransactionId};
 
 use super::{ops, work};
@@ -67,7 +67,7 @@ pub(super) fn run(
 ) -> Applied {
     let (mut all, mut window) = (Collected::new(state.format()), Window::new(ops));
     let (budget, has_budgets) = (*state.budget(), state.format().has(Feature::ResultBudgets));
-    let mut ceiling = None;
+    let (is_tried, mut ceiling) = (state.format().has(Feature::TriedVotes), None);
     let mut run_one = |state: &mut ShardState, command: &'static Command, db, args: &[&[u8]]| {
         let is_write = command.handler.is_write();
         if !is_write
@@ -76,13 +76,9 @@ pub(super) fn run(
         {
             return all.push(reply.clone().into());
         }
-        // No prediction sees that, for example, many Bloom filters are about to add a layer. As on one shard, the ceiling that
+        // Without a trial, the vote does not see that, for example, many Bloom filters are about to add a layer. The ceiling that
         // keeps the process alive stops them, but only well beyond all that was reserved.
-        if command
-            .spec
-            .flags
-            .contains(Flags::MODULE.with(Flags::DENYOOM))
-        {
+        if !is_tried && (command.spec.flags).contains(Flags::MODULE.with(Flags::DENYOOM)) {
             let size = state.data_bytes();
             let ceiling = ceiling.get_or_insert(budget.hard_bytes.max(size + 16 * ops.len()));
             if size > ceiling.saturating_add(LEAST_BYTES) {
@@ -91,17 +87,23 @@ pub(super) fn run(
         }
         if has_budgets {
             state.set_budget(match is_write {
+                true if is_tried && !command.spec.has(Traits::TRUNCATES) => Budget::UNLIMITED,
                 true => transient::at_commit(command, budget).unwrap_or(Budget::UNLIMITED),
                 false => budget,
             });
         }
-        let meter = Meter::default();
+        let meter = match is_write {
+            true => Meter::default(),
+            false => Meter::of_one_replica(),
+        };
         let context = work::context(db, time, id.nonce, all.len(), &meter);
         let run =
             |state: &mut ShardState| run_within(state, command, args, context, transient::limit);
         let mut applied = run(state);
-        // The vote has admitted its reply, by an estimate or a rehearsal.
-        if !is_write && transient::is_refusal(&applied.reply) && work::writes_after(ops, all.len())
+        // The vote has admitted its reply, by an estimate or a trial.
+        if !is_write
+            && transient::is_refusal(&applied.reply)
+            && (is_tried || work::writes_after(ops, all.len()))
         {
             applied = transient::within(state, transient::admitted_limit(state), run);
         }

@@ -20,7 +20,8 @@ use command::estimate::transient;
 use command::spec::{runs_script, spans_keyspace};
 use command::split::{Gather, Split};
 use command::{
-    Command, Flags, Handler, Meter, Reach, ReadContext, Reply, Role, Spec, WriteContext,
+    Command, Flags, Halt, Handler, Meter, Reach, ReadContext, Reply, Role, Scripting, Spec,
+    WriteContext,
 };
 use datatypes::geo;
 use keyspace::{Keyspace, ShardState};
@@ -30,7 +31,6 @@ use super::overlay::Overlay;
 use super::protocol::{MALFORMED, number};
 use super::work::{self, READ_BYTES, Work};
 use super::{Scan, belief, decode, flows, keys_of, merge, owner, parts_of, route};
-use crate::locks::Halt;
 use crate::scripts;
 use crate::scripts::speculation::Manner;
 use crate::wire;
@@ -112,6 +112,7 @@ impl<'a> Step<'a> {
             now: context.now,
             random: context.random,
             meter: context.meter,
+            scripting: context.scripting,
         };
         if self.mode != Mode::Alone && state.speculations.is_killed(self.seed) {
             state.speculations.remove(self.seed);
@@ -153,6 +154,7 @@ struct Place<'k> {
     now: Timestamp,
     random: u64,
     meter: &'k Meter,
+    scripting: &'k Scripting<'k>,
 }
 
 /// The progress of a step, or the reply that takes its place.
@@ -235,6 +237,7 @@ pub(crate) struct Speculation<'k> {
     pub(crate) base: &'k ShardState,
     pub(crate) slots: &'k SlotMap,
     pub(crate) meter: &'k Meter,
+    scripting: &'k Scripting<'k>,
     /// A call has used slots that this shard does not own.
     is_misrouted: bool,
     pub(super) staged: Staged<&'k ShardState>,
@@ -297,6 +300,7 @@ impl<'k> Speculation<'k> {
             base: place.state,
             slots: place.slots,
             meter: place.meter,
+            scripting: place.scripting,
             is_misrouted: false,
             bytes: (staged.size_bytes, record.len()),
             staged,

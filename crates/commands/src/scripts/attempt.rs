@@ -10,7 +10,7 @@
 
 use std::cell::RefCell;
 
-use command::{Applied, Reply};
+use command::{Applied, Reply, Scripting};
 use script::{Error, Failure, Heap, Host, Interpreter, Interrupt, Limits, Value};
 
 use super::reply;
@@ -19,13 +19,7 @@ use super::running::{Progress, Running};
 /// The [`cost`](command::estimate::cost::of) of one step of the interpreter.
 const STEP_COST: usize = 4;
 
-thread_local! {
-    /// Passes the attempt through the command table, whose handlers have no parameter for it.
-    static ATTEMPT: RefCell<Attempt> = const {
-        RefCell::new(Attempt { allowance: None, calls: Vec::new(), suspended: None })
-    };
-}
-
+#[derive(Default)]
 struct Attempt {
     /// Set during a first attempt.
     allowance: Option<usize>,
@@ -49,22 +43,19 @@ pub struct SuspendedScript(Attempt);
 /// The allowance ran out.
 pub fn attempt_script(
     allowance: &mut usize,
-    apply: impl FnOnce() -> Applied,
+    scripting: Scripting<'_>,
+    apply: impl FnOnce(&Scripting<'_>) -> Applied,
 ) -> Result<Applied, SuspendedScript> {
-    ATTEMPT.with_borrow_mut(|attempt| attempt.allowance = Some(*allowance));
-    let applied = apply();
-    ATTEMPT.with_borrow_mut(|attempt| {
-        *allowance = attempt.allowance.take().unwrap_or(0);
-        if attempt.suspended.is_none() {
-            attempt.calls.clear();
-            return Ok(applied);
-        }
-        Err(SuspendedScript(Attempt {
-            allowance: None,
-            calls: std::mem::take(&mut attempt.calls),
-            suspended: attempt.suspended.take(),
-        }))
-    })
+    let first = Attempt {
+        allowance: Some(*allowance),
+        ..Attempt::default()
+    };
+    let (applied, mut attempt) = first.over(scripting, apply);
+    *allowance = attempt.allowance.take().unwrap_or(0);
+    match attempt.suspended {
+        Some(_) => Err(SuspendedScript(attempt)),
+        None => Ok(applied),
+    }
 }
 
 impl SuspendedScript {
@@ -72,53 +63,80 @@ impl SuspendedScript {
     ///
     /// # Panics
     /// If `apply` does not run the script: the replica would diverge.
-    pub fn resume(self, apply: impl FnOnce() -> Applied) -> Applied {
-        let idle = ATTEMPT.replace(self.0);
-        let applied = apply();
-        let left = ATTEMPT.replace(idle).suspended;
-        assert!(left.is_none(), "a suspended script was not resumed");
+    pub fn resume(
+        self,
+        scripting: Scripting<'_>,
+        apply: impl FnOnce(&Scripting<'_>) -> Applied,
+    ) -> Applied {
+        let (applied, left) = self.0.over(scripting, apply);
+        assert!(
+            left.suspended.is_none(),
+            "a suspended script was not resumed"
+        );
         applied
     }
 }
 
-/// Whether the script that is about to start has had a first attempt.
-pub(super) fn is_second() -> bool {
-    ATTEMPT.with_borrow(|attempt| attempt.suspended.is_some())
+impl Attempt {
+    /// Lends itself to the script that `apply` runs.
+    fn over(
+        self,
+        scripting: Scripting<'_>,
+        apply: impl FnOnce(&Scripting<'_>) -> Applied,
+    ) -> (Applied, Attempt) {
+        let attempt = RefCell::new(self);
+        let applied = apply(&Scripting {
+            attempt: Some(&attempt),
+            ..scripting
+        });
+        (applied, attempt.into_inner())
+    }
+
+    fn of<'s>(scripting: &Scripting<'s>) -> Option<&'s RefCell<Attempt>> {
+        scripting.attempt?.downcast_ref()
+    }
 }
 
-/// Runs a script as part of the current attempt, if any. Returns its result and its limits; `None` if it is suspended.
+/// Whether the script that is about to start has had a first attempt.
+pub(super) fn is_second(scripting: &Scripting<'_>) -> bool {
+    Attempt::of(scripting).is_some_and(|it| it.borrow().suspended.is_some())
+}
+
+/// Runs a script as part of the attempt in its context, if any. Returns its result and its limits; `None` if it is suspended.
 pub(super) fn run(
     interpreter: &mut Interpreter,
     running: &mut Running<'_>,
     start: impl FnOnce(&mut Interpreter, Limits, &mut dyn Host) -> Result<Value, Failure>,
 ) -> Option<(Result<Value, Failure>, Limits)> {
-    ATTEMPT.with_borrow_mut(|attempt| {
-        let limits = match attempt.suspended.take() {
-            Some(suspended) => {
-                running.restore(suspended.0);
-                suspended.1
-            }
-            None => super::limits(running),
-        };
-        running.allowance = attempt.allowance;
-        let mut host = Recorder {
-            running,
-            calls: &mut attempt.calls,
-            made: 0,
-        };
-        let Some(allowance) = attempt.allowance else {
-            return Some((start(interpreter, limits, &mut host), limits));
-        };
-        let steps = limits.steps.min((allowance / STEP_COST) as u64);
-        let result = start(interpreter, Limits { steps, ..limits }, &mut host);
-        if is_exhausted(interpreter, &result, running) {
-            attempt.suspended = Some(Box::new((running.suspend(), limits)));
-            return None;
+    let only = RefCell::default();
+    let attempt = &mut *Attempt::of(running.scripting())
+        .unwrap_or(&only)
+        .borrow_mut();
+    let limits = match attempt.suspended.take() {
+        Some(suspended) => {
+            running.restore(suspended.0);
+            suspended.1
         }
-        let cost = (steps - interpreter.steps_left()) as usize * STEP_COST;
-        attempt.allowance = running.allowance.map(|left| left.saturating_sub(cost));
-        Some((result, limits))
-    })
+        None => super::limits(running),
+    };
+    running.allowance = attempt.allowance;
+    let mut host = Recorder {
+        running,
+        calls: &mut attempt.calls,
+        made: 0,
+    };
+    let Some(allowance) = attempt.allowance else {
+        return Some((start(interpreter, limits, &mut host), limits));
+    };
+    let steps = limits.steps.min((allowance / STEP_COST) as u64);
+    let result = start(interpreter, Limits { steps, ..limits }, &mut host);
+    if is_exhausted(interpreter, &result, running) {
+        attempt.suspended = Some(Box::new((running.suspend(), limits)));
+        return None;
+    }
+    let cost = (steps - interpreter.steps_left()) as usize * STEP_COST;
+    attempt.allowance = running.allowance.map(|left| left.saturating_sub(cost));
+    Some((result, limits))
 }
 
 /// Whether the script that has just ended would have gone on with more steps.

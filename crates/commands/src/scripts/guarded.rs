@@ -37,7 +37,7 @@ static GUARDED_RO: Command = Spec {
 }
 .command(239, Handler::Read(read));
 
-/// Runs a call of a read-only variant as a write. It then has a [slice](super::watch::with_slice), and so can stand between the writes
+/// Runs a call of a read-only variant as a write. It then has a [slice](command::Scripting::slice_steps), and so can stand between the writes
 /// of a pipeline. Empty permissions allow everything.
 pub(crate) static LOGGED_RO: Command = Spec {
     name: "logged_ro",

@@ -56,7 +56,8 @@ pub(super) fn to_value(
         Reply::Status(status) => text(heap, "ok", status.as_bytes()),
         Reply::Error(refusal) => text(heap, "err", refusal.as_bytes()),
         Reply::Null | Reply::NullArray if resp3 => Ok(Value::Nil),
-        Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
+        // A halt ends the script before it sees a reply.
+        Reply::Null | Reply::NullArray | Reply::Halted(_) => Ok(Value::Boolean(false)),
         Reply::Integer(number) => Ok(Value::Number(*number as f64)),
         Reply::Decimal(number) if format.lacks(Feature::ScriptsAsRedis8) => {
             let text = format1::coordinate(*number);

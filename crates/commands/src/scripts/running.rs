@@ -4,12 +4,14 @@ use base::{Db, Feature, Format};
 use command::apply::{self, apply_if_full};
 use command::argument::{STRING_BYTES_MAX, is};
 use command::estimate::{cost, transient};
-use command::reply::NO_MEMORY;
+use command::meter::TOO_MUCH_WORK;
+use command::reply::{NO_MEMORY, TOO_LONG};
 use command::routing::has_fixed_tag;
 use command::spec::spans_keyspace;
 use command::split::Split;
 use command::{
-    Applied, Command, Flags, Handler, ReadContext, Reply, Role, Spec, Traits, WriteContext,
+    Applied, Command, Flags, Halt, Handler, Meter, ReadContext, Reply, Role, Scripting, Spec,
+    Traits, WriteContext,
 };
 use datatypes::streams::blocking::is_refused_in_script;
 use datatypes::{geo, sort};
@@ -28,7 +30,7 @@ use super::{INDEX, reply, server_commands};
 use crate::cold;
 use crate::cold_reads::read_nested;
 use crate::format1;
-use crate::locks::{self, Halt};
+use crate::locks;
 use crate::messages::Published;
 use crate::permission::{self, Denied, Permission};
 
@@ -90,6 +92,10 @@ pub(super) enum Limit {
     NodeMemory,
     /// The size of its messages.
     Messages,
+    /// The work of one call.
+    Work,
+    /// The size of the reply to one call.
+    Reply,
 }
 
 /// The fields of [`Running`] that executed calls change.
@@ -279,7 +285,7 @@ impl<'k> Running<'k> {
         caller: Caller<'k>,
     ) -> Running<'k> {
         let (db, stamp, seed) = (context.db, context.now, context.random);
-        let context = WriteContext::new(db, stamp, seed, context.meter);
+        let context = WriteContext::new(db, stamp, seed, context.meter).with(context.scripting);
         Running::new(Access::Read(state), context, flags, caller)
     }
 
@@ -294,7 +300,10 @@ impl<'k> Running<'k> {
 
     /// To be called when the script has ended. From format 2 on, rolls it back if it has halted or `is_over_budget`.
     pub(super) fn finish(&mut self, is_over_budget: bool) {
+        let has_halted_read = self.halt.is_some() && self.caller.only_reads;
         let discarded = match &mut self.access {
+            // Its transaction may go on.
+            Access::Write(state) if has_halted_read && state.is_undo_pinned() => None,
             Access::Write(state) if is_over_budget || self.halt.is_some() => state.roll_back(),
             Access::Write(state) => state.keep_changes(),
             _ => None,
@@ -319,7 +328,9 @@ impl<'k> Running<'k> {
         if (self.speculated).is_some_and(|it| matches!(it.manner, Manner::Sliced(_))) {
             return;
         }
-        self.watched = Watched::begin(self.changes_state(), || function(self.state()));
+        self.watched = Watched::begin(self.scripting(), self.changes_state(), || {
+            function(self.state())
+        });
         if let Some(watched) = self.watched.as_mut().filter(|_| self.has_written) {
             watched.note_write();
         }
@@ -331,6 +342,7 @@ impl<'k> Running<'k> {
         match limit {
             Limit::NodeMemory => OOM.into(),
             Limit::Messages => TOO_MANY_MESSAGES.into(),
+            Limit::Work | Limit::Reply => String::new(),
         }
     }
 
@@ -358,6 +370,15 @@ impl<'k> Running<'k> {
             popped: self.popped,
             discarded: self.discarded,
         } = progress;
+    }
+
+    pub(super) fn scripting(&self) -> &'k Scripting<'k> {
+        self.context.scripting
+    }
+
+    /// Charges memory that the script has taken within its limits.
+    pub(super) fn hold(&self, bytes: usize) {
+        self.context.meter.hold(bytes);
     }
 
     pub(super) fn take_reply(&mut self) -> Reply<'static> {
@@ -418,7 +439,7 @@ impl<'k> Running<'k> {
             || matches!(self.access, Access::Read(_))
             || self.state().metrics.answers_clients
         {
-            super::observer::finished(counts, reply, self.state());
+            super::observer::finished(self.scripting(), counts, reply, self.state());
         }
     }
 
@@ -519,12 +540,18 @@ impl<'k> Running<'k> {
         self.note_call(args);
         // Not all commands of a script draw the same chance.
         self.context.seed = self.context.seed.wrapping_add(0xd134_2543_de82_ef95);
-        let context = self.context;
+        // `script-max-steps` limits the sum of its calls.
+        let meter = &Meter::default();
+        let context = WriteContext {
+            meter,
+            ..self.context
+        };
         self.reply = match &mut self.access {
             Access::Write(state) => {
                 let Applied { reply, discarded } = apply_if_full(state, command, args, context);
-                if ends_script(self.has_written, &reply) || state.is_undo_full() {
-                    return Err(self.end_at(Limit::NodeMemory, steps));
+                let is_undo_full = state.is_undo_full().then_some(Limit::NodeMemory);
+                if let Some(limit) = ends_script(self.has_written, &reply, state).or(is_undo_full) {
+                    return Err(self.end_at(limit, steps));
                 }
                 self.has_written |= command.handler.is_write();
                 if state.tier.is_on() {
@@ -540,15 +567,21 @@ impl<'k> Running<'k> {
                 let Handler::Read(run) = command.handler else {
                     unreachable!("writes were refused");
                 };
-                read_nested(state, (command, context.db, args), |state| {
+                let reply = read_nested(state, (command, context.db, args), |state| {
                     if transient::loads_too_much(state, command, context.db, args) {
                         return NO_MEMORY;
                     }
                     run(state, args, context.for_read())
                         .into_owned_within(|| state.free_memory() / 3)
-                })
+                });
+                if let Some(limit) = ends_script(false, &reply, state) {
+                    return Err(self.end_at(limit, steps));
+                }
+                reply
             }
         };
+        self.context.meter.add(1, meter.steps());
+        self.hold(meter.held_bytes());
         *steps +=
             CALL_STEPS + charge.finish(&command.spec, args, &self.reply, self.state(), context);
         match &self.reply {
@@ -583,8 +616,8 @@ impl<'k> Running<'k> {
             (self.halt, *steps) = (Some(Halt::Foreign), u64::MAX);
             return Err(String::new());
         };
-        if ends_script(self.has_written, &reply) {
-            return Err(self.end_at(Limit::NodeMemory, steps));
+        if let Some(limit) = ends_script(self.has_written, &reply, self.state()) {
+            return Err(self.end_at(limit, steps));
         }
         // A call takes two hashes and a place in the record.
         *steps += 4 * CALL_STEPS + work + args.iter().map(|arg| arg.len() as u64 / 16).sum::<u64>();
@@ -721,7 +754,7 @@ impl<'k> Running<'k> {
         if let Some(speculated) = self.speculated {
             return speculated.trace.call(self.context.db, args, NOTED_BYTES);
         }
-        super::observer::called(args);
+        super::observer::called(self.scripting(), args);
         if let Access::Write(state) = &mut self.access
             && state.events.wants_calls()
         {
@@ -832,8 +865,15 @@ impl Host for Running<'_> {
     }
 }
 
-/// Redis never refuses a script for memory after its first write, so no script expects to go on.
+/// Redis has none of these refusals, so a script that catches errors does not expect them. Before format 5, it goes on unless it has written.
 #[inline]
-fn ends_script(has_written: bool, reply: &Reply<'_>) -> bool {
-    has_written && reply.is_error() && *reply == NO_MEMORY
+fn ends_script(has_written: bool, reply: &Reply<'_>, state: &ShardState) -> Option<Limit> {
+    let is_strict = || state.format().has(Feature::WorkLimit);
+    match reply {
+        _ if !reply.is_error() => None,
+        _ if *reply == NO_MEMORY && (has_written || is_strict()) => Some(Limit::NodeMemory),
+        _ if *reply == TOO_MUCH_WORK && is_strict() => Some(Limit::Work),
+        _ if *reply == TOO_LONG && is_strict() => Some(Limit::Reply),
+        _ => None,
+    }
 }

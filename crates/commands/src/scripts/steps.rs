@@ -4,7 +4,7 @@
 
 use base::Feature;
 use command::reply::{LEAST_BYTES, NO_MEMORY, TOO_LONG};
-use command::{Meter, Reply, Spec, Steps, WriteContext};
+use command::{Flags, Meter, Reply, Spec, Steps, WriteContext};
 use keyspace::{Keyspace, Kind, ShardState};
 
 use crate::format1;
@@ -18,8 +18,6 @@ pub(super) struct Charge {
     steps: u64,
     /// The size of a string that the command may pad with zeros.
     unpadded: Option<u64>,
-    /// The steps of the meter before the command.
-    before: u64,
 }
 
 impl Charge {
@@ -48,11 +46,10 @@ impl Charge {
         Charge {
             steps,
             unpadded: pads.then(|| value_steps(args[1], 1, state, context)),
-            before: context.meter.steps(),
         }
     }
 
-    /// The steps to pay, once the command has run.
+    /// The steps to pay, once the command has run with a meter of its own.
     pub(super) fn finish(
         self,
         spec: &Spec,
@@ -67,18 +64,21 @@ impl Charge {
         if keyspace.format().lacks(Feature::ScriptLimits) {
             return self.steps + padding;
         }
-        let built = match (spec.steps, reply) {
-            (Steps::Restoring, Reply::Ok) => value_steps(args[1], Meter::INSERT, keyspace, context),
-            (Steps::Restoring, _) => args[3].len() as u64,
-            (_, Reply::Error(_)) if *reply == TOO_LONG => Reply::OWNED_BYTES_MAX as u64 / 32,
-            (_, Reply::Error(_))
+        // Before format 5, RESTORE-ASKING paid only for its arguments.
+        let restores = matches!(spec.steps, Steps::Restoring)
+            && (keyspace.format().has(Feature::WorkLimit) || !spec.flags.contains(Flags::ASKING));
+        let built = match reply {
+            Reply::Ok if restores => value_steps(args[1], Meter::INSERT, keyspace, context),
+            _ if restores => args[3].len() as u64,
+            Reply::Error(_) if *reply == TOO_LONG => Reply::OWNED_BYTES_MAX as u64 / 32,
+            Reply::Error(_)
                 if *reply == NO_MEMORY && keyspace.format().has(Feature::ResultBudgets) =>
             {
                 LEAST_BYTES as u64 / 32
             }
             _ => 0,
         };
-        self.steps + padding + built + (context.meter.steps() - self.before)
+        self.steps + padding + built + context.meter.work()
     }
 }
 

@@ -64,7 +64,7 @@ impl Trace {
     }
 }
 
-/// A record of [`ScriptEvent::Committed`](super::observer::ScriptEvent::Committed).
+/// A record of [`ScriptEvent::Committed`](command::ScriptEvent::Committed).
 #[derive(Debug)]
 pub enum Traced<'t> {
     /// A call, for `MONITOR`.

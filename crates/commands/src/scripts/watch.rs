@@ -1,12 +1,11 @@
 //! Long scripts: the slice that bounds one in the log, and the watch through which a shard sees and ends one outside it. See ADR 38.
 
-use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use base::{Feature, Format, Timestamp, lock};
 use command::argument::is;
-use command::{Command, Handler, Loads, Reply, Role, Spec, internal};
+use command::{Command, Handler, Loads, Reply, Role, ScriptObserver, Scripting, Spec, internal};
 use keyspace::ShardState;
 use script::Interrupt;
 
@@ -28,25 +27,6 @@ const LEADER_LOST: Reply<'static> = Reply::refusal(
 );
 /// The reply to SCRIPT KILL and FUNCTION KILL if there is nothing to end.
 pub const NOTBUSY: Reply<'static> = Reply::refusal("NOTBUSY No scripts in execution right now.");
-
-thread_local! {
-    // They pass through the command table, whose handlers have no parameter for them.
-    static SLICE: Cell<u64> = const { Cell::new(0) };
-    static WATCH: RefCell<Option<Watch>> = const { RefCell::new(None) };
-}
-
-/// Runs `apply`. A script in it that may write and needs more than `steps` halts with [`Halt::Slow`](crate::locks::Halt::Slow). With 0, none does.
-#[inline]
-pub fn with_slice<R>(steps: u64, apply: impl FnOnce() -> R) -> R {
-    SLICE.set(steps);
-    let result = apply();
-    SLICE.set(0);
-    result
-}
-
-pub(super) fn slice() -> Option<u64> {
-    Some(SLICE.get()).filter(|steps| *steps > 0)
-}
 
 /// Whether it is the reply to a script that was ended from outside.
 pub(crate) fn is_interrupted(reply: &Reply<'_>) -> bool {
@@ -218,12 +198,16 @@ impl Watch {
         self.0.interrupt.set(false);
     }
 
-    /// Runs a job on this thread, and shows its scripts.
-    pub fn over<R>(&self, job: impl FnOnce() -> R) -> R {
-        WATCH.set(Some(self.clone()));
-        let result = job();
-        WATCH.set(None);
-        result
+    /// How the scripts of a client run: in a job, its watch shows them.
+    #[inline]
+    pub fn scripting<'s>(
+        watch: Option<&'s Watch>,
+        observer: Option<&'s ScriptObserver>,
+    ) -> Scripting<'s> {
+        Scripting {
+            watch: watch.map(|it| it as _),
+            ..Scripting::observed(observer)
+        }
     }
 
     /// Whether a script is running.
@@ -287,13 +271,14 @@ pub(super) struct Watched {
 impl Watched {
     /// `None` outside a job, and for a script that its slice bounds. One that `changes_state` does so on the shard's own keyspace.
     pub(super) fn begin(
+        scripting: &Scripting<'_>,
         changes_state: bool,
         function: impl FnOnce() -> Option<RunningFunction>,
     ) -> Option<Watched> {
-        if changes_state && slice().is_some() {
+        if changes_state && scripting.slice_steps > 0 {
             return None;
         }
-        let watch = WATCH.with_borrow(Clone::clone)?;
+        let watch = scripting.watch?.downcast_ref::<Watch>()?.clone();
         let function = function();
         let mut state = watch.state();
         let is_logged = changes_state && !state.is_trial;

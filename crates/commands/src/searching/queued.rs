@@ -5,7 +5,7 @@ use base::layout::{Layout, Plain};
 use base::{ShardId, Timestamp};
 use command::argument::owned;
 use command::split::{Gather, Split};
-use command::{Command, Cost, Flags, Handler, Loads, Reply, Spec};
+use command::{Command, Cost, Flags, Handler, Loads, Meter, Reply, Spec};
 use keyspace::{ShardState, indexes, tier};
 
 use super::{Answer, Request};
@@ -21,7 +21,10 @@ pub static SEARCH_HERE: Command = Spec {
     loads: Loads::Nothing,
     ..Spec::EMPTY
 }
-.command(889, Handler::Write(|state, args, _| run(state, args)));
+.command(
+    889,
+    Handler::Write(|state, args, context| run(state, args, context.meter)),
+);
 
 /// The reply to a search whose transaction has run without it.
 pub const NOT_SEARCHED: Reply<'static> = Reply::refusal(
@@ -33,13 +36,13 @@ fn queued(state: &ShardState, args: &[&[u8]]) -> Option<(u64, Vec<Vec<u8>>)> {
     Some((id, state.indexes.queued.args(id)?))
 }
 
-fn run(state: &mut ShardState, args: &[&[u8]]) -> Reply<'static> {
+fn run(state: &mut ShardState, args: &[&[u8]], meter: &Meter) -> Reply<'static> {
     if let Some((id, args)) = queued(state, args)
         && let Ok(request) = Plain::decode(&args[0], "request")
     {
         indexes::follow_in_transaction(state);
         let call = Vec::from_iter(args[1..].iter().map(Vec::as_slice));
-        let read = || super::answer(state, &request, &call, state.stamp());
+        let read = || super::answer(state, &request, &call, state.stamp(), meter.unlogged());
         let reply = match state.tier.may_block {
             true => tier::read_within(state, usize::MAX, read),
             false => tier::try_read(read),

@@ -26,6 +26,28 @@ fn a_reply_takes_little() {
     assert_eq!(encoded(&Reply::bulk(b"value")), b"\x0c\x05value");
 }
 
+/// Nodes of released formats send and expect these bytes, and their entries count these sizes.
+#[test]
+fn each_halt_has_its_released_form() {
+    let id = TransactionId {
+        nonce: 1,
+        home: base::ShardId(2),
+        epoch: 3,
+    };
+    for (halt, bytes, sizes) in [
+        (Halt::Locked(id), &[16, 1, 12, 3, 1, 2, 3][..], (35, 131)),
+        (Halt::Foreign, &[16, 0], (16, 64)),
+        (Halt::Slow, &[16, 1, 7, 0], (32, 128)),
+        (Halt::Again, &[16, 1, 3], (32, 128)),
+        (Halt::Divide(2), &[16, 2, 3, 7, 4], (48, 192)),
+    ] {
+        let reply = halt.reply();
+        assert_eq!((reply.logged_bytes(), reply.memory_bytes()), sizes);
+        assert_eq!(encoded(&halt.reply()), bytes);
+        assert_eq!(decoded(bytes), Ok(halt.reply()));
+    }
+}
+
 #[test]
 fn a_status_stays_one() {
     for status in ["none", "string", "zset"]
@@ -125,8 +147,7 @@ fn some_reply() -> impl Strategy<Value = Reply<'static>> {
         let pairs = proptest::collection::vec((inner.clone(), inner), 0..4);
         prop_oneof![
             some.clone().prop_map(Reply::Array),
-            some.clone().prop_map(Reply::Set),
-            some.prop_map(Reply::Push),
+            some.prop_map(Reply::Set),
             pairs.clone().prop_map(Reply::Map),
             pairs.clone().prop_map(Reply::Pairs),
             pairs.prop_map(Reply::ByKey),

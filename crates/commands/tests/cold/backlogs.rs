@@ -82,12 +82,7 @@ fn oversized_replies_are_refused_without_a_read() {
     pair.cold.keyspace.relieve().unwrap();
     pair.cold.keyspace.set_budget(keyspace::Budget {
         hard_bytes: 0,
-        tier: Some(keyspace::TierBudget {
-            refuse_bytes: usize::MAX,
-            evict_bytes: usize::MAX,
-            spillable_bytes: 0,
-            is_disk_limit: false,
-        }),
+        tier: Some(keyspace::TierBudget::UNLIMITED),
         ..keyspace::Budget::UNLIMITED
     });
     let mget = format!("mget{}", " s".repeat(70));

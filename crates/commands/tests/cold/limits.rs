@@ -57,6 +57,30 @@ fn a_script_pays_once_for_each_value_that_it_edits() {
 }
 
 #[test]
+fn small_commands_load_their_large_value_once() {
+    let mut pair = filled();
+    let script = "for key = 0, 2 do for i = 0, 19 do
+        redis.call('setbit', key, i, 1) redis.call('incr', 'n') redis.call('getbit', key, i) end end";
+    let call = ["eval", script, "0"];
+    assert_eq!(pair.cold.call(&call), pair.hot.call(&call));
+    let reads_of_n = 59;
+    assert_eq!(pair.store.reads() - reads_of_n, 3);
+    let used_mib = |pair: &Pair| pair.cold.keyspace.memory_used() >> 20;
+    assert_eq!(used_mib(&pair), 1);
+    pair.call(&["bitop", "and", "n", "none", "5"]);
+    assert!(
+        pair.cold
+            .keyspace
+            .entry(Db::default(), b"2")
+            .unwrap()
+            .extent()
+            .is_some()
+    );
+    pair.cold.keyspace.release_kept();
+    assert_eq!(used_mib(&pair), 0);
+}
+
+#[test]
 fn a_read_only_script_in_an_entry_keeps_few_copies() {
     let mut pair = filled();
     let script =

@@ -2,7 +2,7 @@
 //!
 //! Shared by the tests and by the fuzz target `vector_filter`.
 
-use values::vector_set::filter::{Filter, Refusal};
+use values::vector_set::filter::{Filter, Refusal, Work};
 
 /// Compiles the first line, and tests the rest as an attribute. Returns whether that line is an expression.
 ///
@@ -18,9 +18,11 @@ pub(crate) fn check(input: &[u8]) -> bool {
             return false;
         }
     };
-    let is_match = filter.matches(attribute, &mut 0);
+    let is_match = filter.matches(attribute, &mut Work::within(1 << 32));
     match Filter::parse(&[b"not (", text, b" )"].concat()) {
-        Ok(negation) => assert!(!(is_match && negation.matches(attribute, &mut 0))),
+        Ok(negation) => {
+            assert!(!(is_match && negation.matches(attribute, &mut Work::within(1 << 32))));
+        }
         Err(refusal) => assert_eq!(refusal, Refusal::TooLarge),
     }
     true

@@ -80,6 +80,14 @@ impl InProcess {
         reason = "not all who include this module have transactions"
     )]
     pub(crate) fn exec(&mut self, calls: &[Vec<Vec<u8>>]) -> Vec<Value> {
+        match self.exec_whole(calls) {
+            Value::Array(replies) => replies,
+            other => panic!("the transaction got {other}"),
+        }
+    }
+
+    /// The reply to its `EXEC`.
+    pub(crate) fn exec_whole(&mut self, calls: &[Vec<Vec<u8>>]) -> Value {
         self.calls += 1;
         let mut queued = Vec::new();
         for call in calls {
@@ -90,11 +98,7 @@ impl InProcess {
         let mut entry = Vec::new();
         BatchHeader::new(self.now.max(self.keyspace.stamp()), self.calls).encode(&mut entry);
         log::encode(&mut entry, EXEC.id, self.db, &[&[], &queued]);
-        let Reply::Array(replies) = self.apply(&entry) else {
-            panic!("nothing was watched");
-        };
-        let replies = replies.into_iter();
-        replies.map(|reply| value(reply, self.protocol)).collect()
+        value(self.apply(&entry), self.protocol)
     }
 
     /// Applies an entry of one command.
@@ -175,6 +179,7 @@ fn value(reply: Reply<'_>, protocol: u8) -> Value {
         Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
             Value::Array(all(replies))
         }
+        Reply::Halted(halt) => Value::Simple(format!("halted: {halt:?}")),
         Reply::ByProtocol(both) => value(both[usize::from(!old)].clone(), protocol),
         Reply::Pairs(pairs) if !old => nested(pairs),
         Reply::ByKey(pairs) if old => nested(pairs),

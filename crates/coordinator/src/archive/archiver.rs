@@ -12,7 +12,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -122,9 +121,9 @@ impl Track {
 }
 
 /// Never ends. It does nothing on a node without an archive.
-pub async fn run<H: ArchiveHost>(host: &H, seed: u64) -> Infallible {
+pub async fn run<H: ArchiveHost>(host: &H, seed: u64) -> ! {
     let Some(archive) = host.archive() else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await
     };
     let archiver = Archiver {
         host,
@@ -197,7 +196,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         outcome.ok()
     }
 
-    async fn take_cuts(&self) -> Infallible {
+    async fn take_cuts(&self) -> ! {
         let (host, interval) = (self.host, self.archive.schedule.interval);
         let (mut patience, mut series) = (PAUSE_MIN, CutSeries::default());
         loop {
@@ -273,7 +272,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         Ok(())
     }
 
-    async fn store_points(&self) -> Infallible {
+    async fn store_points(&self) -> ! {
         loop {
             let Some(cluster) = self.leads() else {
                 drop((self.chain.take(), self.cuts.take()));
@@ -328,7 +327,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
                     return Err(taken_by(&point.cluster.to_string()));
                 }
                 // Without the owner's object, others may be gone too.
-                Ok(point) => Some(point).filter(|_| !is_new),
+                Ok(point) => (!is_new).then_some(point),
                 Err(error @ ArchiveError::Unavailable(_)) => return Err(error),
                 Err(_) => None,
             },
@@ -616,7 +615,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         format!("{directory}/{}/{}", shard.0, format::digits(time))
     }
 
-    async fn keep_up(&self, of: Loop, mut work: impl AsyncFnMut() -> Result<()>) -> Infallible {
+    async fn keep_up(&self, of: Loop, mut work: impl AsyncFnMut() -> Result<()>) -> ! {
         loop {
             let pause = match self.is_sole_writer() && self.note(of, work().await).is_none() {
                 true => UPKEEP_RETRY * self.archive.schedule.pace(),
@@ -673,7 +672,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         Ok(())
     }
 
-    async fn report(&self) -> Infallible {
+    async fn report(&self) -> ! {
         let host = self.host;
         loop {
             if self.leads().is_some() {

@@ -49,7 +49,7 @@ impl Scope {
     }
 
     pub(super) fn all() -> Scope {
-        Scope::new([0..=Slot::COUNT as u16 - 1])
+        Scope::new(std::iter::once(0..=Slot::COUNT as u16 - 1))
     }
 
     pub(super) fn contains(&self, slot: Slot) -> bool {

@@ -298,7 +298,7 @@ fn at(slot: u16) -> u64 {
 /// A scope of one slot, under an assignment of its own.
 fn share(slot: u16) -> Share {
     Share {
-        scope: Scope::new([slot..=slot]),
+        scope: Scope::new(std::iter::once(slot..=slot)),
         assignment: slot.into(),
     }
 }

@@ -15,7 +15,6 @@ mod writes;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -92,7 +91,7 @@ impl Batcher {
     }
 
     /// Sends the batches of this host's [`Host::batcher`].
-    pub async fn run(host: &impl Host) -> Infallible {
+    pub async fn run(host: &impl Host) -> ! {
         let batcher = host.batcher();
         let run = async |job| match job {
             Job::Write(draft) => {

@@ -15,7 +15,6 @@ use std::sync::Mutex;
 use std::task::{Poll, Waker};
 
 use base::{Db, Feature, Format, ShardId, lock};
-use commands::cross::Halt;
 use commands::{Command, Reply, log};
 use shard::{Caller, HangUp, Refusal};
 
@@ -146,7 +145,7 @@ impl Contenders {
         });
         let (answer, written) = answered.await?;
         context.written.extend(written);
-        context.learn(&Halt::Again);
+        context.refresh_slots();
         Some(answer)
     }
 
@@ -309,7 +308,7 @@ impl Task {
             };
             let has_claims = transaction.has_claims();
             let outcome = transaction.attempt(&mut context, body).await;
-            let has_moved = context.learn(&Halt::Again);
+            let has_moved = context.refresh_slots();
             let tickets = taken.get().map_or(&[][..], |taken| &taken.tickets);
             let answers: Vec<Answer> = match outcome {
                 Ok(replies) => {

@@ -232,7 +232,7 @@ pub(super) async fn run_side_by_side<H: Host>(
     });
     let mut outcomes = join_all(each).await;
     outcomes.sort_by_key(|(position, _)| *position);
-    context.learn(&Halt::Again);
+    context.refresh_slots();
     let refusal = outcomes.iter().find_map(|it| it.1.as_ref().err().copied());
     (
         outcomes.into_iter().map_while(|it| it.1.ok()).collect(),

@@ -173,6 +173,8 @@ pub(crate) struct Pipeline {
     apart_until: usize,
     /// The next command has halted at that shard as a slow script, and goes back there for its trial.
     pub(crate) slow_at: Option<ShardId>,
+    /// That shard has asked for only this many of the next commands.
+    pub(crate) divided: Option<(ShardId, usize)>,
 }
 
 /// Why a pipeline ends early.
@@ -330,8 +332,7 @@ impl Pipeline {
             "the commands were checked and encoded here"
         );
         // Before a pause, the commands may have been routed by another map.
-        let mut epoch =
-            Some(context.slots.epoch()).filter(|_| !std::mem::take(&mut self.is_paused));
+        let mut epoch = (!std::mem::take(&mut self.is_paused)).then(|| context.slots.epoch());
         let (mut counted, mut reply_bytes) = (0, 0);
         let mut run = Run {
             bytes,
@@ -348,6 +349,7 @@ impl Pipeline {
             apart_until: &mut self.apart_until,
             is_disk_full: &mut self.is_disk_full,
             slow_at: &mut self.slow_at,
+            divided: self.divided.take(),
         };
         while run.replies.len() < calls.len() {
             let from = std::mem::replace(&mut counted, run.replies.len());
@@ -372,7 +374,7 @@ impl Pipeline {
                 Err(End::Refused(refusal, _))
                     if refusals::is_certain(refusal) && context.has_lost_shards() => {}
                 // The full shard may no longer own the keys.
-                Err(End::Refused(Refusal::DiskFull, _)) if context.learn(&Halt::Again) => {}
+                Err(End::Refused(Refusal::DiskFull, _)) if context.refresh_slots() => {}
                 Err(End::Refused(Refusal::DiskFull, _)) if !*run.is_disk_full => {
                     *run.is_disk_full = true;
                 }
@@ -405,6 +407,7 @@ struct Run<'r> {
     apart_until: &'r mut usize,
     is_disk_full: &'r mut bool,
     slow_at: &'r mut Option<ShardId>,
+    divided: Option<(ShardId, usize)>,
 }
 
 impl Run<'_> {
@@ -412,6 +415,12 @@ impl Run<'_> {
     async fn advance<H: Host>(&mut self, context: &mut Context<'_, H>) -> Result<(), End> {
         let next = self.replies.len();
         let (calls, mut scopes) = (&self.calls[next..], &self.scopes[next..]);
+        if let Some((shard, count)) = self.divided.take() {
+            // A READONLY connection must not read older data than its write removes.
+            context.needs_leader = true;
+            let first = &calls[..count.clamp(1, calls.len())];
+            return self.request(context, shard, first).await;
+        }
         if self.has_blocking {
             match self.plan_blocking()? {
                 Ahead::Request(shard, count) => {
@@ -423,7 +432,7 @@ impl Run<'_> {
         if *self.is_disk_full {
             let calls = &calls[..scopes.len()];
             scopes = &scopes[..calls.iter().take_while(|call| !is_write(call)).count()];
-            if scopes.is_empty() && is_logged_read(&calls[0]) && context.slots.shards() == 1 {
+            if scopes.is_empty() && is_logged_script(&calls[0]) && context.slots.shards() == 1 {
                 *self.slow_at = Some(ShardId(0));
             } else if scopes.is_empty() {
                 self.replies.push(refusals::reply(Refusal::DiskFull));
@@ -431,7 +440,7 @@ impl Run<'_> {
             }
         }
         if let Some(shard) = *self.slow_at {
-            if context.slots.shards() == 1 || !is_logged_read(&calls[0]) {
+            if context.slots.shards() == 1 || !is_logged_script(&calls[0]) {
                 return self.request(context, shard, &calls[..1]).await;
             }
             (*self.slow_at, self.halts) = (None, HALTS_MAX);
@@ -648,13 +657,13 @@ impl Run<'_> {
         }
         // A full disk may take deletes and reads by themselves. Before format 4, these commands ended a request.
         let divides = |call: &Call<'_>| {
-            speculated::publishes(call) || call.command.id == WATCH.id || is_logged_read(call)
+            speculated::publishes(call) || call.command.id == WATCH.id || is_logged_script(call)
         };
         if matches!(outcome, Err(Refusal::DiskFull))
             && calls.len() > 1
             && let Some(before) = calls.iter().position(divides)
         {
-            if is_logged_read(&calls[0]) {
+            if is_logged_script(&calls[0]) {
                 *self.slow_at = Some(shard);
                 return Ok(());
             }
@@ -666,19 +675,12 @@ impl Run<'_> {
         }
         let is_whole = replies.len() == guards + checks.len() + calls.len();
         let halt = Halt::split_off(&mut replies);
-        if let Some(Halt::Divide(count)) = halt
-            && calls.len() > 1
-        {
-            // A READONLY connection must not read older data than its write removes.
-            context.needs_leader = true;
-            let first = &calls[..count.clamp(1, calls.len() - 1)];
-            return Box::pin(self.request(context, shard, first)).await;
-        }
         let must_block = self.has_blocking && blocking::strip(&mut replies, guards, &checks, calls);
         if !checks.is_empty() && replies.is_empty() && halt == Some(Halt::Again) {
             self.pops_go_alone = true;
             return Ok(());
         }
+        let rest = &calls[replies.len().saturating_sub(guards).min(calls.len())..];
         if replies.len() > guards {
             (self.halts, context.waits) = (0, 0);
             self.replies.extend(replies.into_iter().skip(guards));
@@ -688,6 +690,10 @@ impl Run<'_> {
             Some(Halt::Again) if calls.iter().any(is_write) => Err(End::Paused),
             // It has met no lock, so a transaction would not help.
             Some(Halt::Again) => Ok(()),
+            Some(Halt::Divide(count)) if rest.len() > 1 => {
+                self.divided = Some((shard, count.min(rest.len() - 1)));
+                Ok(())
+            }
             Some(Halt::Foreign) => {
                 self.halts = HALTS_MAX;
                 Ok(())
@@ -732,7 +738,7 @@ fn stops_pipeline((reply, call): (&Reply<'_>, &Call<'_>)) -> bool {
 }
 
 /// Whether it is a read-only script in the form of a write.
-fn is_logged_read(call: &Call<'_>) -> bool {
+fn is_logged_script(call: &Call<'_>) -> bool {
     commands::unlogged_script(call.command, &call.args).is_some()
 }
 

@@ -437,28 +437,22 @@ fn failure_of_step(reply: Reply<'static>) -> Failure {
 }
 
 /// The error that ends the attempt, among the first calls, which have these replies: one that [stops](stops_pipeline) a later write, or
-/// that of a transaction's write.
+/// any such in a transaction.
 fn stopping_error<'r, H>(
     context: &Context<'_, H>,
     calls: &[Call<'_>],
     replies: &'r [Reply<'static>],
 ) -> Option<&'r Reply<'static>> {
-    let aborts = |call: &Call<'_>| {
-        context.is_exec
-            && call.command.handler.is_write()
-            && has(context, Feature::StoppedPipelines)
-    };
+    let aborts = context.is_exec && has(context, Feature::StoppedPipelines);
     let stops = |(call, reply): (&Call<'_>, _)| {
-        // As on one shard, a MULTI goes on after a read-only script, or a read such as KEYS or XINFO.
+        // Before format 5, a MULTI goes on after a read-only script, or a read such as KEYS or XINFO.
         let spec = &call.command.spec;
         stops_pipeline(call.command, reply)
-            && (context.is_stretch
-                || aborts(call)
-                || !spec.keys.is_empty() && !cross::runs_script(spec))
+            && (context.is_stretch || aborts || !spec.keys.is_empty() && !cross::runs_script(spec))
     };
     let at = calls.iter().zip(replies).position(stops)?;
     let mut later = calls[at + 1..].iter();
-    (aborts(&calls[at]) || later.any(|call| call.command.handler.is_write())).then(|| &replies[at])
+    (aborts || later.any(|call| call.command.handler.is_write())).then(|| &replies[at])
 }
 
 fn calls_function(call: &Call<'_>) -> bool {

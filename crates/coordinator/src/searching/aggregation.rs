@@ -5,12 +5,12 @@ use std::time::Duration;
 use base::layout::{Layout, Plain};
 use commands::Reply;
 use commands::argument::{is, parse_integer};
-use commands::searching::{ANSWER_BYTES, CURSOR, CursorCall, Page};
+use commands::searching::{ANSWER_BYTES, CURSOR, Call, CursorCall, Page};
 use search::Work;
 use search::aggregate::{Aggregation, Rows};
 use search::index::Found;
 
-use super::{Outcome, Searcher, Stop, Target, replies};
+use super::{Defaults, Outcome, Searcher, Stop, Target, replies};
 use crate::host::{META, call};
 use crate::{Host, refusals};
 
@@ -23,9 +23,10 @@ impl<H: Host> Searcher<'_, H> {
     pub(super) async fn aggregate(
         &mut self,
         target: &Target,
-        (aggregation, steps): (&Aggregation, u64),
+        (aggregation, whole): (&Aggregation, &Call),
         found: Found,
     ) -> Outcome {
+        let steps = whole.steps_max(Defaults::of(&self.known).request_steps);
         let failed = |error: search::Error| Stop::Reply(Reply::error(error));
         let (mut pipeline, mut work) = (aggregation.start(ANSWER_BYTES), Work::within(steps));
         pipeline.set_matches(found.total);
@@ -35,6 +36,9 @@ impl<H: Host> Searcher<'_, H> {
                 pipeline.push(hit, &mut work).map_err(failed)?;
             } else if let Some(rows) = pipeline.finish(&mut work).map_err(failed)? {
                 break rows;
+            }
+            if !self.memory.hold(self.host, pipeline.memory_bytes()) {
+                return Err(Stop::Reply(self.memory.refuse(self.host)));
             }
             if paused_at - work.left() >= SLICE_STEPS {
                 paused_at = work.left();
@@ -48,7 +52,7 @@ impl<H: Host> Searcher<'_, H> {
         if !rest.is_empty() {
             id = (self.rng.draw() >> (u64::BITS - CURSOR_BITS)).max(1);
             let open = CursorCall::Open(cursor.count as u64, cursor.idle_ms, rest);
-            self.call_cursor(id, target, &open).await?;
+            self.call_cursor(id, target, open).await?;
         }
         Ok(replies::page(replies::rows(total, rows, self.is_resp3), id))
     }
@@ -66,7 +70,7 @@ impl<H: Host> Searcher<'_, H> {
         let count = match args[4..] {
             [] if is(args[1], "del") => {
                 return self
-                    .call_cursor(id, &target, &CursorCall::Close(nonce))
+                    .call_cursor(id, &target, CursorCall::Close(nonce))
                     .await;
             }
             [] => 0,
@@ -76,7 +80,7 @@ impl<H: Host> Searcher<'_, H> {
             _ => return Err(Stop::Reply(refusals::text("ERR syntax error"))),
         };
         let page = match self
-            .call_cursor(id, &target, &CursorCall::Read(nonce, count))
+            .call_cursor(id, &target, CursorCall::Read(nonce, count))
             .await?
         {
             Reply::Bulk(page) => Plain::decode(&page, "page").ok(),
@@ -87,12 +91,10 @@ impl<H: Host> Searcher<'_, H> {
         Ok(replies::page(rows, if is_last { 0 } else { id }))
     }
 
-    async fn call_cursor(&self, id: u64, target: &Target, request: &CursorCall) -> Outcome {
-        let args = [
-            &id.to_le_bytes()[..],
-            target.name.as_bytes(),
-            &Plain::encode(request),
-        ];
+    async fn call_cursor(&self, id: u64, target: &Target, request: CursorCall) -> Outcome {
+        let encoded = Plain::encode(&request);
+        drop(request);
+        let args = [&id.to_le_bytes()[..], target.name.as_bytes(), &encoded];
         match call(self.host, META, &CURSOR, &args).await {
             error @ Reply::Error(_) => Err(Stop::Reply(error)),
             reply => Ok(reply),

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use commands::searching::{Call, DEFAULT_DIALECT, RESULTS_MAX};
-use keyspace::Settings;
+use keyspace::{Limits, Settings};
 use search::Error;
 use search::schema::Schema;
 
@@ -14,6 +14,8 @@ pub struct Defaults {
     /// In milliseconds.
     timeout: Vec<u8>,
     results_max: usize,
+    /// `request-max-steps`, which shards have too.
+    pub(super) request_steps: u64,
 }
 
 fn number<T: FromStr>(settings: &Settings, name: &str) -> Option<T> {
@@ -28,6 +30,8 @@ impl Defaults {
             dialect: (dialect.filter(|it| (1..=4).contains(it))).unwrap_or(DEFAULT_DIALECT),
             timeout: settings.get("search-timeout").unwrap_or(b"5000").to_vec(),
             results_max: number(settings, "search-max-search-results").unwrap_or(RESULTS_MAX),
+            request_steps: number(settings, "request-max-steps")
+                .unwrap_or(Limits::default().request_max_steps),
         }
     }
 

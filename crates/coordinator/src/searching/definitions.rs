@@ -49,6 +49,7 @@ pub async fn drop_all(host: &impl Host, known: Arc<Settings>) -> Reply<'static> 
         may_use: &|_, _| true,
         is_resp3: false,
         rng: Rng::new(0),
+        memory: super::Memory::default(),
     };
     for _ in 0..REDEFINITIONS_MAX {
         let indexes = stored::indexes(&searcher.known).map(|it| setting_of_index(it.0));

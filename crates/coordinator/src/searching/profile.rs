@@ -63,7 +63,7 @@ impl<H: Host> Searcher<'_, H> {
                 replies::search(it, found, self.is_resp3),
             ),
             Call::Aggregate(it) => {
-                let rows = self.aggregate(&target, (it, call.steps_max()), found);
+                let rows = self.aggregate(&target, (it, &call), found);
                 (&it.query, "Aggregation", rows.await?)
             }
             Call::Tags(_) => unreachable!("only searches and aggregations are profiled"),

@@ -24,7 +24,7 @@ use keyspace::TransactionId;
 use search::index::{Cutoff, Found, Statistics};
 use shard::{Commands, Refusal};
 
-use super::{Outcome, Searcher, Stop, Target, UNKNOWN_INDEX};
+use super::{Memory, Outcome, Searcher, Stop, Target, UNKNOWN_INDEX};
 use crate::cross::{owns_all_slots, shards_of_store, unlocked};
 use crate::host::{META, join_all};
 use crate::{Cut, Host, refusals};
@@ -48,6 +48,8 @@ enum Retry {
     Conflict,
     /// It is too early. This is the reply once the time is over.
     Wait(Reply<'static>),
+    /// The answers do not fit into memory now.
+    Memory,
     Stop(Stop),
 }
 
@@ -63,6 +65,7 @@ type Answered = (Mark, Answer);
 /// One attempt of a call.
 struct Attempt<'a, H> {
     host: &'a H,
+    memory: &'a Memory,
     definition: u64,
     args: &'a [&'a [u8]],
     shards: Vec<ShardId>,
@@ -73,8 +76,10 @@ struct Attempt<'a, H> {
 
 impl<H: Host> Searcher<'_, H> {
     fn attempt_of<'a>(&'a self, target: &Target, args: &'a [&'a [u8]]) -> Attempt<'a, H> {
+        self.memory.reset();
         Attempt {
             host: self.host,
+            memory: &self.memory,
             definition: digest(&target.name, &target.definition),
             args,
             shards: shards_of_store(self.host),
@@ -172,6 +177,7 @@ impl<H: Host> Searcher<'_, H> {
             }
             match outcome {
                 Ok(found) => return Ok(found),
+                Err(Retry::Memory) => self.memory.wait(host).await.map_err(Stop::Reply)?,
                 Err(Retry::Conflict) if host.monotonic() < began + LOCKS_MAX => conflicts += 1,
                 // Locks would expire before it ends.
                 Err(Retry::Conflict) => {
@@ -207,7 +213,7 @@ impl<'w, H: Host> Waits<'w, H> {
         let refusal = match retry {
             Retry::Stop(stop) => return Err(stop),
             Retry::Wait(refusal) => refusal,
-            Retry::Conflict => refusals::reply(Refusal::Busy),
+            Retry::Conflict | Retry::Memory => refusals::reply(Refusal::Busy),
         };
         if self.host.monotonic() >= self.until {
             return Err(Stop::Reply(refusal));
@@ -311,9 +317,10 @@ impl<H: Host> Attempt<'_, H> {
 
     async fn ask(&self, shard: ShardId, question: Question) -> Result<Answered, Retry> {
         let is_last = matches!(question, Question::Whole | Question::Check { .. });
+        // Such an answer may be large, and cannot be made again.
+        let is_collected = matches!(question, Question::Collect(_));
         let mut request = Request {
-            // Its answer may be large.
-            is_long: matches!(question, Question::Collect(_)),
+            is_long: is_collected,
             definition: self.definition,
             limit_bytes: ANSWER_BYTES.min(2 * ANSWER_BYTES / self.shards.len()) as u64,
             time: self.time,
@@ -366,6 +373,11 @@ impl<H: Host> Attempt<'_, H> {
                         lacks_memory,
                     },
                 ) => Err(not_ready(shard, permille, lacks_memory)),
+                (_, answer)
+                    if !self.memory.add(self.host, answer.memory_bytes()) && !is_collected =>
+                {
+                    Err(Retry::Memory)
+                }
                 answered => Ok(answered),
             };
         }

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use base::Db;
 use command::argument::{Outcome, SYNTAX, is};
 use command::estimate::transient::Elements;
+use command::meter::TOO_MUCH_WORK;
 use command::{Meter, ReadContext, Reply, glob};
 use keyspace::{Keyspace, ShardState};
 use memchr::memmem::Finder;
@@ -17,13 +18,10 @@ use super::regex::{self, Regex};
 
 /// As in Redis.
 const PREDICATES_MAX: usize = 250;
-/// A search may take this many steps, and more for each byte that it visits.
-const BASE_STEPS: u64 = 1 << 28;
-const BYTE_STEPS: u64 = 256;
-
-const TOO_SLOW: Reply<'static> = Reply::refusal(
-    "ERR the search exceeds its work limit; use simpler patterns or a shorter range",
-);
+/// Before format 5, a search may take so many steps, and so many more for each byte that it visits.
+const FORMAT4_STEPS: (u64, u64) = (1 << 28, 256);
+/// The steps of a request in one of a [simulation](Regex::simulate).
+const SIMULATION_WEIGHT: u64 = 4;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
@@ -102,6 +100,16 @@ impl<'a> Query<'a> {
             .into()
     }
 
+    /// The most effort for data that takes `scan` to read.
+    fn effort(&self, scan: usize) -> usize {
+        let efforts = self.patterns.iter().map(|(kind, pattern)| match kind {
+            Kind::Exact | Kind::Substring => scan + pattern.len(),
+            Kind::Glob => scan.saturating_mul(1 + pattern.len()),
+            Kind::Regex => regex::effort(pattern, scan),
+        });
+        efforts.fold(0, usize::saturating_add)
+    }
+
     /// The text in lower case, if case is ignored.
     fn fold<'t>(&self, text: &'t [u8]) -> Cow<'t, [u8]> {
         match self.ignores_case && text.iter().any(u8::is_ascii_uppercase) {
@@ -149,14 +157,30 @@ impl Predicate<'_> {
             }
     }
 
-    fn matches(&self, value: &[u8], folded: &[u8], meter: &Meter) -> Result<bool, Reply<'static>> {
+    /// Spends the steps of all passes over the value but the first one of the call.
+    fn matches(
+        &mut self,
+        (value, folded): (&[u8], &[u8]),
+        is_first: bool,
+        keyspace: &Keyspace,
+        meter: &Meter,
+    ) -> Result<bool, Reply<'static>> {
+        let (steps, pass) = (self.steps(value.len()), Meter::VISIT + value.len() as u64);
+        meter.spend(keyspace, steps.min(pass) * u64::from(!is_first))?;
         Ok(match self {
             Predicate::Exact(wanted) => **wanted == *folded,
             Predicate::Substring(finder) => finder.find(folded).is_some(),
             Predicate::Glob(pattern) => {
-                glob::matches_metered(pattern, folded, meter).ok_or(TOO_SLOW)?
+                glob::matches_metered(pattern, folded, keyspace, meter).ok_or(TOO_MUCH_WORK)?
             }
-            Predicate::Regex(regex) => regex.is_match(value),
+            Predicate::Regex(regex) => {
+                let found = regex.match_in_one_pass(value);
+                // Replicas must spend the same, whichever version of the library they have.
+                if found.is_none() || meter.is_logged(keyspace) {
+                    meter.spend(keyspace, steps * SIMULATION_WEIGHT)?;
+                }
+                found.unwrap_or_else(|| regex.simulate(value))
+            }
         })
     }
 }
@@ -167,23 +191,24 @@ pub(super) fn argrep<'k>(
     context: ReadContext,
 ) -> Outcome<'k> {
     let query = Query::parse(args)?;
-    let (predicates, array) = (
+    let (mut predicates, array) = (
         query.compile(context.meter)?,
         array(keyspace, args, context)?,
     );
-    let ((from, to), mut found) = (query.bounds(array), Elements::new(keyspace));
-    let mut budget = context.meter.steps() + BASE_STEPS;
+    let ((from, to), mut found) = (query.bounds(array), Elements::new(keyspace, context.meter));
+    let is_format4 = context.meter.left(keyspace).is_none();
+    let mut budget = context.meter.steps() + FORMAT4_STEPS.0;
     context.meter.add(2, SEEK);
     for (index, value) in array.scan(from, to) {
-        budget += BYTE_STEPS * (value.len() + ELEMENT_EFFORT) as u64;
+        budget += FORMAT4_STEPS.1 * (value.len() + ELEMENT_EFFORT) as u64;
         let (folded, mut is_match) = (query.fold(value), false);
-        for predicate in &predicates {
+        for (at, predicate) in predicates.iter_mut().enumerate() {
             let steps = predicate.steps(value.len());
-            if context.meter.steps() + steps > budget {
-                return Err(TOO_SLOW);
+            if is_format4 && context.meter.steps() + steps > budget {
+                return Err(TOO_MUCH_WORK);
             }
             context.meter.add(1, steps);
-            is_match = predicate.matches(value, &folded, context.meter)?;
+            is_match = predicate.matches((value, &folded), at == 0, keyspace, context.meter)?;
             if is_match != query.needs_all {
                 break;
             }
@@ -206,11 +231,12 @@ pub(super) fn reach(args: &[&[u8]], state: &ShardState, db: Db) -> usize {
     let (Ok(query), array) = (Query::parse(args), peek(state, args, db)) else {
         return 0;
     };
-    let scan = effort(array.measure(between(query.bounds(array))));
-    let efforts = query.patterns.iter().map(|(kind, pattern)| match kind {
-        Kind::Exact | Kind::Substring => scan + pattern.len(),
-        Kind::Glob => scan.saturating_mul(1 + pattern.len()),
-        Kind::Regex => regex::effort(pattern, scan),
-    });
-    efforts.fold(0, usize::saturating_add)
+    query.effort(effort(array.measure(between(query.bounds(array)))))
+}
+
+/// Each byte of the array, or of the commands that may add to it, counts as an element.
+pub(super) fn most_steps(args: &[&[u8]], state: &ShardState, db: Db, len: usize) -> u64 {
+    let bytes = len + state.entry(db, args[1]).map_or(0, |it| it.data_bytes());
+    let effort = Query::parse(args).map_or(0, |it| it.effort(bytes * (1 + ELEMENT_EFFORT)));
+    (effort as u64).saturating_mul(1 + SIMULATION_WEIGHT)
 }

@@ -75,7 +75,7 @@ fn values<'k>(
     let len = |&(from, to): &(u64, u64)| from.abs_diff(to) as usize + 1;
     let count = ranges.iter().map(len).sum();
     meter.add(2 * ranges.len(), SEEK);
-    transient::check(keyspace, count, 0)?;
+    transient::charge(keyspace, meter, count, 0)?;
     let (mut values, mut start) = (vec![Reply::Null; count], 0);
     for range @ &(from, to) in ranges {
         for (index, value) in array.scan(from, to) {
@@ -128,7 +128,7 @@ pub(super) fn arscan<'k>(
     let pairs = elements
         .map(pair_reply)
         .inspect(|_| context.meter.add(1, Meter::VISIT));
-    Elements::collect(keyspace, pairs).map(Reply::Array)
+    Elements::collect(keyspace, context.meter, pairs).map(Reply::Array)
 }
 
 pub(super) fn scan_reach(args: &[&[u8]], state: &ShardState, db: Db) -> usize {

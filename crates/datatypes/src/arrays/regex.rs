@@ -4,7 +4,10 @@
 //! count the pattern's own size, so they do not change with the version of either library.
 
 use command::{Meter, Reply};
-use regex_automata::meta;
+use regex_automata::Input;
+use regex_automata::hybrid::dfa::{self, DFA};
+use regex_automata::nfa::thompson::pikevm::{self, PikeVM};
+use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_syntax::hir::{Class, ClassBytes, ClassBytesRange, Hir, Look, Repetition};
 
 /// The longest pattern and the highest count of a repetition, as in Redis.
@@ -16,6 +19,8 @@ pub(super) const SIZE_MAX: u64 = 100_000;
 const DEPTH_MAX: usize = 64;
 /// The memory for the cached states of one pattern.
 const CACHE_BYTES: usize = 256 << 10;
+/// An automaton gives up once it has filled that so often.
+const CACHE_CLEARS: usize = 2;
 /// The steps of compiling a pattern, and each unit of its length and size.
 const COMPILE_STEPS: u64 = 5_000;
 const UNIT_STEPS: u64 = 200;
@@ -32,7 +37,9 @@ fn invalid<T>(reason: &str) -> Parsed<T> {
 }
 
 pub(super) struct Regex {
-    matcher: meta::Regex,
+    /// It takes one step per byte, as long as the states that it meets fit its cache.
+    automaton: Option<Box<(DFA, dfa::Cache)>>,
+    simulation: Box<(PikeVM, pikevm::Cache)>,
     /// The most steps for each byte that it searches.
     pub(super) size: u64,
 }
@@ -49,20 +56,42 @@ impl Regex {
         let Tree { hir, size, .. } = parse(pattern, ignores_case)?;
         *size_left = size_left.checked_sub(size).ok_or(TOO_COMPLEX)?;
         meter.add(1, COMPILE_STEPS + size * UNIT_STEPS);
-        let config = meta::Config::new()
-            .utf8_empty(false)
+        let config = thompson::Config::new()
+            .utf8(false)
             .nfa_size_limit(None)
-            .dfa(false)
-            .hybrid_cache_capacity(CACHE_BYTES);
-        let matcher = meta::Builder::new().configure(config).build_from_hir(&hir);
+            .which_captures(WhichCaptures::None);
+        let nfa = (thompson::Compiler::new().configure(config)).build_from_hir(&hir);
+        let nfa = nfa.map_err(|_| TOO_COMPLEX)?;
+        let config = DFA::config()
+            .cache_capacity(CACHE_BYTES)
+            .minimum_cache_clear_count(Some(CACHE_CLEARS));
+        let automaton = DFA::builder().configure(config).build_from_nfa(nfa.clone());
+        let machine = PikeVM::new_from_nfa(nfa).map_err(|_| TOO_COMPLEX)?;
+        let cache = machine.create_cache();
         Ok(Regex {
-            matcher: matcher.map_err(|_| TOO_COMPLEX)?,
+            automaton: automaton.ok().map(|it| {
+                let cache = it.create_cache();
+                Box::new((it, cache))
+            }),
+            simulation: Box::new((machine, cache)),
             size,
         })
     }
 
-    pub(super) fn is_match(&self, value: &[u8]) -> bool {
-        self.matcher.is_match(value)
+    /// The result, unless it takes more than one pass. That depends on the version of the library.
+    pub(super) fn match_in_one_pass(&mut self, value: &[u8]) -> Option<bool> {
+        let (automaton, cache) = self.automaton.as_deref_mut()?;
+        let found = automaton.try_search_fwd(cache, &Input::new(value).earliest(true));
+        if found.is_err() {
+            self.automaton = None;
+        }
+        found.ok().map(|it| it.is_some())
+    }
+
+    /// Takes up to [`Regex::size`] steps for each byte.
+    pub(super) fn simulate(&mut self, value: &[u8]) -> bool {
+        let (machine, cache) = &mut *self.simulation;
+        machine.is_match(cache, value)
     }
 }
 

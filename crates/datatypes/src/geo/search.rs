@@ -368,6 +368,13 @@ impl<'a> Search<'a> {
         Ok(rest)
     }
 
+    /// The elements of the reply for each member.
+    fn parts(&self) -> usize {
+        1 + usize::from(self.with_distance)
+            + usize::from(self.with_hash)
+            + 3 * usize::from(self.with_position)
+    }
+
     fn area(&self) -> Option<Area<'_>> {
         let (shape, unit) = self.shape.as_ref()?;
         Some(Area {
@@ -449,7 +456,7 @@ fn find<'a, 'k>(
         return Ok((search, Vec::new()));
     };
     let enough = if search.any { search.count } else { usize::MAX };
-    let mut found = Vec::new();
+    let (mut found, mut charged) = (Vec::new(), Ok(()));
     for cell in area.cells() {
         let (from, to) = cell.scores();
         meter.add(1, Meter::INSERT);
@@ -467,9 +474,11 @@ fn find<'a, 'k>(
                     position,
                     distance,
                 });
+                charged = transient::charge_in_format5(keyspace, meter, found.len(), 0);
             }
-            found.len() < enough
+            found.len() < enough && charged.is_ok()
         });
+        charged.clone()?;
         if found.len() >= enough {
             break;
         }
@@ -523,11 +532,7 @@ fn read<'k>(
     form: Form,
 ) -> Outcome<'k> {
     let (search, found) = find(keyspace, context, form, args)?;
-    let parts = 1
-        + usize::from(search.with_distance)
-        + usize::from(search.with_hash)
-        + 3 * usize::from(search.with_position);
-    transient::check(keyspace, found.len() * parts, 0)?;
+    transient::charge(keyspace, context.meter, found.len() * search.parts(), 0)?;
     Ok(answer(&search, found))
 }
 
@@ -539,8 +544,13 @@ fn write(
     event: &'static str,
 ) -> Outcome<'static> {
     let (search, found) = find(keyspace, context.for_read(), form, args)?;
-    transient::check_copy(keyspace, found.iter().map(|found| found.member))?;
+    transient::charge_copy(
+        keyspace,
+        context.meter,
+        found.iter().map(|found| found.member),
+    )?;
     let Some(destination) = search.destination else {
+        transient::charge_in_format5(keyspace, context.meter, found.len() * search.parts(), 0)?;
         return Ok(answer(&search, found).into_owned());
     };
     let unit = search.area().map_or(1.0, |area| area.unit);

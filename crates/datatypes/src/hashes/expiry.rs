@@ -293,8 +293,9 @@ fn value_of(found: Found<'_>) -> Reply<'static> {
 }
 
 /// Refuses a write whose reply would be too long, before anything changes. A field may be named many times.
-fn check_reply_size(
+fn charge_reply(
     keyspace: &Keyspace,
+    meter: &Meter,
     hash: Option<Hash<'_>>,
     fields: &[&[u8]],
 ) -> Result<(), Reply<'static>> {
@@ -302,14 +303,14 @@ fn check_reply_size(
     let bytes: usize = values.map(|(value, _)| value.len()).sum();
     match bytes > Reply::OWNED_BYTES_MAX {
         true => Err(TOO_LONG),
-        false => transient::check(keyspace, fields.len(), bytes),
+        false => transient::charge(keyspace, meter, fields.len(), bytes),
     }
 }
 
 fn hgetdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let hash = keyspace.hash(context.db, args[1], context.stamp)?;
     let fields = options::only_fields(&args[2..])?;
-    check_reply_size(keyspace, hash, fields)?;
+    charge_reply(keyspace, context.meter, hash, fields)?;
     let decide = |found: Found<'_>| (value_of(found), found.is_some());
     change_fields(keyspace, (args[1], fields), Change::Remove, context, decide)
 }
@@ -318,7 +319,7 @@ fn hgetex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     let key = args[1];
     let hash = keyspace.hash(context.db, key, context.stamp)?;
     let Options { fields, expiry, .. } = Options::parse(Verb::Get, &args[2..], context.stamp)?;
-    check_reply_size(keyspace, hash, fields)?;
+    charge_reply(keyspace, context.meter, hash, fields)?;
     let Some(expiry) = expiry else {
         let values = fields.iter().map(|field| value_of(find(hash, field)));
         return Ok(Reply::Array(values.collect()));

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use base::{Db, Timestamp};
+use base::{Db, Feature, Timestamp};
 use command::argument::parse_integer;
 use command::estimate::transient;
+use command::meter::TOO_MUCH_WORK;
 use command::reply::NO_MEMORY;
 use command::{Meter, ReadContext, Reply};
 use json::codec::{Parsed, text};
@@ -28,6 +29,7 @@ pub(super) const ROOT: &[u8] = b".";
 pub(super) fn refusal(error: Error) -> Reply<'static> {
     match error {
         Error::NoMemory => NO_MEMORY,
+        Error::OutOfWork => TOO_MUCH_WORK,
         Error::Malformed(text) => Reply::error(text),
         other => Reply::error(format_args!("ERR {other}")),
     }
@@ -69,26 +71,57 @@ fn document<'k>(
     Ok(found.map(|it| &it.root))
 }
 
-/// The work and the memory that a call has left. A script pays for the work when this is dropped.
+/// The steps of a request in one of [`Work`].
+const STEP_WEIGHT: u64 = 2;
+/// One pass over a document or value is free. It takes about so many steps for each byte.
+const PASS_STEPS: usize = 4;
+/// Before format 5, a command has so many steps, and so many more for each byte of its documents and values.
+const FORMAT4_STEPS: (usize, usize) = (32_000_000, 32);
+
+/// The work and the memory that a call has left. The meter gets the work when this is dropped.
 pub(super) struct Allowance<'m> {
     pub(super) work: Work,
     pub(super) left_bytes: usize,
+    taken_bytes: usize,
+    /// The steps that the request does not spend; `None` before format 5.
+    free_steps: Option<usize>,
     meter: &'m Meter,
 }
 
 impl Drop for Allowance<'_> {
     fn drop(&mut self) {
-        self.meter.add(self.work.steps(), 1);
+        let steps = self.work.steps();
+        let spent = self.free_steps.map_or(0, |free| steps.saturating_sub(free));
+        self.meter.hold(self.taken_bytes + self.work.held_bytes());
+        self.meter.add(steps, 1);
+        self.meter.settle(spent as u64 * STEP_WEIGHT);
     }
 }
 
 impl<'m> Allowance<'m> {
     pub(super) fn new(keyspace: &Keyspace, meter: &'m Meter) -> Allowance<'m> {
+        let (left, left_bytes) = (meter.left(keyspace), transient::reply_limit(keyspace));
+        let work = left.map_or(Work::within(FORMAT4_STEPS.0), |left| {
+            Work::by_time((left / STEP_WEIGHT) as usize)
+        });
         Allowance {
-            work: Work::default(),
-            left_bytes: transient::reply_limit(keyspace),
+            work: match keyspace.format().has(Feature::MemoryCharges) {
+                true => work.holding(left_bytes),
+                false => work,
+            },
+            left_bytes,
+            taken_bytes: 0,
+            free_steps: left.map(|_| 0),
             meter,
         }
+    }
+
+    fn allow_for(&mut self, text_bytes: usize) {
+        let Some(free) = &mut self.free_steps else {
+            return self.work.allow(FORMAT4_STEPS.1 * text_bytes);
+        };
+        *free += PASS_STEPS * text_bytes;
+        self.work.allow(PASS_STEPS * text_bytes);
     }
 
     pub(super) fn spend(&mut self, steps: usize) -> Checked<()> {
@@ -97,7 +130,13 @@ impl<'m> Allowance<'m> {
 
     pub(super) fn take(&mut self, bytes: usize) -> Checked<()> {
         self.left_bytes = self.left_bytes.checked_sub(bytes).ok_or(NO_MEMORY)?;
+        self.taken_bytes += bytes;
         Ok(())
+    }
+
+    /// Charges a copy that is freed when the command ends.
+    pub(super) fn hold(&mut self, bytes: usize) -> Checked<()> {
+        self.work.hold(bytes).map_err(refusal)
     }
 
     /// Counts an element of the reply.
@@ -113,8 +152,7 @@ impl<'m> Allowance<'m> {
         key: &[u8],
         now: Timestamp,
     ) -> Checked<Option<&'k Node>> {
-        Ok(document(keyspace, db, key, now)?
-            .inspect(|it| self.work.allow_for(it.size().text_bytes)))
+        Ok(document(keyspace, db, key, now)?.inspect(|it| self.allow_for(it.size().text_bytes)))
     }
 
     /// The same for a call with several keys, each of which counts once.
@@ -137,7 +175,7 @@ impl<'m> Allowance<'m> {
         arg: &[u8],
         read: impl FnOnce(usize) -> Result<Parsed, Error>,
     ) -> Checked<Parsed> {
-        self.work.allow_for(arg.len());
+        self.allow_for(arg.len());
         self.spend(arg.len())?;
         let parsed = read(self.left_bytes).map_err(refusal)?;
         self.take(parsed.node.size().data_bytes).map(|()| parsed)

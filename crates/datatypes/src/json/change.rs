@@ -82,6 +82,9 @@ impl Change<'_> {
     }
 }
 
+/// About what a change of one value copies of a shared document.
+const PIECE_BYTES: usize = 2 << 10;
+
 /// A checked change of a document.
 pub(super) struct Plan<'v>(pub(super) Location, pub(super) Change<'v>);
 
@@ -99,7 +102,7 @@ impl<'v> Plan<'v> {
         if targets.len() > REPEATS + size.text_bytes.min(size.data_bytes) {
             return Err(refusal(Error::TooComplex("matches")));
         }
-        let mut draft = None;
+        let (mut draft, mut copied_bytes) = (None, 0);
         let is_single = targets.len() == 1;
         for (number, (location, view)) in targets.iter_mut().enumerate() {
             let current = draft
@@ -114,6 +117,12 @@ impl<'v> Plan<'v> {
                 return Ok(Some(Plan(std::mem::take(location), change)));
             }
             if !matches!(change, Change::Keep) {
+                // The draft copies each piece of text that it changes, and shares the rest.
+                copied_bytes += PIECE_BYTES;
+                if current.kind() == Kind::String && !matches!(change, Change::Remove(_)) {
+                    copied_bytes += current.size().data_bytes;
+                }
+                allowance.hold(copied_bytes.min(size.data_bytes))?;
                 revise(
                     draft.get_or_insert_with(|| root.clone()),
                     location,

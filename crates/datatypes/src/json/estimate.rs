@@ -248,6 +248,16 @@ pub(super) fn padding_of_read(args: &[&[u8]]) -> usize {
         )
 }
 
+/// Filters, descents and unions can multiply the work of a read.
+pub(super) fn unpredicted_of_read(args: &[&[u8]]) -> usize {
+    let has_filter = args[2..].iter().any(|arg| arg.contains(&b'?'));
+    usize::MAX * usize::from(has_filter || padding_of_read(args) > 0)
+}
+
+pub(super) fn unpredicted_of_write<'a>(paths: impl IntoIterator<Item = &'a [u8]>) -> usize {
+    usize::MAX * usize::from(paths.into_iter().any(is_indefinite))
+}
+
 pub(super) fn padding_of_write(args: &[&[u8]]) -> usize {
     UNBOUNDED * usize::from(may_match_many(args))
 }

@@ -1,6 +1,8 @@
 //! Removes values, and changes booleans, numbers and strings.
 
+use base::Feature;
 use command::argument::{Outcome, owned, wrong_arity};
+use command::reply::NO_MEMORY;
 use command::{Reply, WriteContext};
 use json::{Kind, Location, Node, Number, Operator, Path, Step, View};
 use keyspace::{Class, Keyspace};
@@ -113,6 +115,12 @@ pub(super) fn calculate(
 ) -> Outcome<'static> {
     const NO_NUMBER: Reply<'static> =
         Reply::refusal("ERR Path does not exist or does not contains a number");
+    // As in Redis, the data limit does not refuse it. But a result may be longer than its operand.
+    if keyspace.format().has(Feature::MemoryCharges)
+        && keyspace.data_bytes() > keyspace.budget().hard_bytes
+    {
+        return Err(NO_MEMORY);
+    }
     let allowance = &mut Allowance::new(keyspace, context.meter);
     // A bad operand is an error only if the path has a number.
     let operand = allowance

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use base::{Feature, Format};
 use command::argument::{Outcome, SYNTAX, integer, is, owned};
 use command::estimate::transient;
+use command::meter::TOO_MUCH_WORK;
 use command::split::{Gather, Split};
 use command::{
     Categories, Command, Flags, Meter, Reach, ReadContext, Reply, Role, Spec, glob, reads,
@@ -106,11 +107,11 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    fn wants(&self, name: &[u8], meter: &Meter) -> bool {
+    fn wants(&self, name: &[u8], keyspace: &Keyspace, meter: &Meter) -> bool {
         // Only `*` matches the empty name.
         self.text == b"*"
             || !self.has_failed.get()
-                && glob::matches_metered(self.text, name, meter).unwrap_or_else(|| {
+                && glob::matches_metered(self.text, name, keyspace, meter).unwrap_or_else(|| {
                     self.has_failed.set(self.can_fail);
                     false
                 })
@@ -119,7 +120,7 @@ impl<'a> Pattern<'a> {
     /// Fails if the walk may have left out a name that matches.
     fn check(&self) -> Result<(), Reply<'static>> {
         match self.has_failed.get() {
-            true => Err(glob::TOO_SLOW),
+            true => Err(TOO_MUCH_WORK),
             false => Ok(()),
         }
     }
@@ -186,9 +187,9 @@ impl<'a> Options<'a> {
     }
 
     /// Whether a key or an element is wanted.
-    pub(crate) fn wants(&self, name: &[u8], meter: &Meter) -> bool {
+    pub(crate) fn wants(&self, name: &[u8], keyspace: &Keyspace, meter: &Meter) -> bool {
         meter.add(1, Meter::VISIT);
-        self.pattern.wants(name, meter)
+        self.pattern.wants(name, keyspace, meter)
     }
 
     /// The reply after a walk that has asked [`Options::wants`].
@@ -212,7 +213,7 @@ pub fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> 
     context
         .meter
         .add(options.count.min(state.len(context.db)), Meter::VISIT);
-    let mut found = transient::Elements::new(state);
+    let mut found = transient::Elements::new(state, context.meter);
     let next = state.scan(
         context.db,
         cursor,
@@ -220,7 +221,7 @@ pub fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> 
         context.now,
         &mut |entry| {
             let kind = options.kind;
-            if options.wants(entry.key(), context.meter)
+            if options.wants(entry.key(), state, context.meter)
                 && kind.is_none_or(|kind| is(kind, entry.type_name()))
             {
                 found.push(owned(entry.key()));
@@ -233,9 +234,9 @@ pub fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> 
 fn keys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let pattern = Pattern::new(args[1], keyspace.format());
     context.meter.add(keyspace.len(context.db), Meter::VISIT);
-    let mut found = transient::Elements::new(keyspace);
+    let mut found = transient::Elements::new(keyspace, context.meter);
     keyspace.for_each(context.db, context.now, &mut |entry| {
-        if pattern.wants(entry.key(), context.meter) {
+        if pattern.wants(entry.key(), keyspace, context.meter) {
             found.push(owned(entry.key()));
         }
     });

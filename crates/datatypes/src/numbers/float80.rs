@@ -269,7 +269,7 @@ fn take_exponent(text: &[u8], letters: [u8; 2]) -> Option<i64> {
 
 fn parse_decimal(negative: bool, mut text: &[u8]) -> Option<Extended> {
     let digits = take_digits(&mut text, 10)?;
-    let exponent = take_exponent(text, [b'e', b'E'])? - digits.after_point as i64;
+    let exponent = take_exponent(text, *b"eE")? - digits.after_point as i64;
     if digits.values.is_empty() {
         return Some(Extended::Finite {
             negative,
@@ -302,7 +302,7 @@ fn parse_decimal(negative: bool, mut text: &[u8]) -> Option<Extended> {
 
 fn parse_hexadecimal(negative: bool, mut text: &[u8]) -> Option<Extended> {
     let digits = take_digits(&mut text, 16)?;
-    let exponent = take_exponent(text, [b'p', b'P'])? - 4 * digits.after_point as i64;
+    let exponent = take_exponent(text, *b"pP")? - 4 * digits.after_point as i64;
     if digits.values.is_empty() {
         return Some(Extended::Finite {
             negative,

@@ -1,7 +1,6 @@
 //! What is in several sets: SINTER, SUNION, SDIFF, and what stores their results.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 use base::{Db, Feature, Timestamp};
 use command::argument::{Outcome, SYNTAX, is, non_negative, positive};
@@ -158,11 +157,16 @@ fn intersection<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>], meter: &Meter
         common.push(member);
         true
     });
-    transient::check(keyspace, common.len(), 0).map(|()| common)
+    transient::charge(keyspace, meter, common.len(), 0).map(|()| common)
 }
 
 fn union<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>], meter: &Meter) -> Combined<'k> {
-    transient::check(keyspace, sets.iter().flatten().map(Set::len).sum(), 0)?;
+    transient::charge(
+        keyspace,
+        meter,
+        sets.iter().flatten().map(Set::len).sum(),
+        0,
+    )?;
     let largest = sets.iter().flatten().map(Set::len).max().unwrap_or(0);
     let for_each = |visit: &mut dyn FnMut(Element<'k>)| {
         for set in sets.iter().flatten() {
@@ -215,7 +219,7 @@ fn difference<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>], meter: &Meter) 
             }
         });
     }
-    transient::check(keyspace, rest.len(), 0).map(|()| rest)
+    transient::charge(keyspace, meter, rest.len(), 0).map(|()| rest)
 }
 
 fn give<'k>(
@@ -242,7 +246,7 @@ fn store(
 ) -> Outcome<'static> {
     let sets = sets(keyspace, context.db, &args[2..], context.stamp)?;
     let members = combine(keyspace, &sets, context.meter)?.into_iter();
-    transient::check_copy(keyspace, members.as_slice().iter().copied())?;
+    transient::charge_copy(keyspace, context.meter, members.as_slice().iter().copied())?;
     // The destination may be one of the sets.
     let members: Vec<Vec<u8>> = members
         .map(|member| member.to_bytes().into_owned())
@@ -261,7 +265,7 @@ fn store(
             context.meter.element(Element::Bytes(member), Meter::INSERT);
             set.add(member);
         });
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     });
     keyspace.notify(Class::Set, event, context.db, args[1]);
     Ok(members.len().into())

@@ -68,7 +68,7 @@ fn pop_first(
     };
     timeout(wait)?;
     for key in keys {
-        if let Some((member, score)) = pop(keyspace, context.db, key, end, 1)?.pop() {
+        if let Some((member, score)) = pop(keyspace, context, key, end, 1)?.pop() {
             let reply = vec![owned(*key), owned(member), Reply::Double(score)];
             return Ok(Reply::Array(reply));
         }

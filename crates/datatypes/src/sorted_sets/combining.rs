@@ -303,7 +303,7 @@ impl<'k> Call<'k> {
         let mut members = match self.combination {
             Combination::Union => {
                 let sources = self.sources.iter().filter_map(|(source, _)| *source);
-                transient::check(keyspace, sources.map(|source| source.len()).sum(), 0)?;
+                transient::charge(keyspace, meter, sources.map(|source| source.len()).sum(), 0)?;
                 self.union(keyspace, meter)
             }
             Combination::Inter => {
@@ -316,7 +316,12 @@ impl<'k> Call<'k> {
             }
             Combination::Difference => self.difference(keyspace, meter),
         };
-        transient::check(keyspace, members.len() << u8::from(self.with_scores), 0)?;
+        transient::charge(
+            keyspace,
+            meter,
+            members.len() << u8::from(self.with_scores),
+            0,
+        )?;
         meter.add(members.len(), Meter::INSERT);
         members.sort_by(|(member, score), (other, other_score)| {
             let scores = score.partial_cmp(other_score).expect("no score is NaN");
@@ -442,7 +447,11 @@ fn keep(
         what,
     )?;
     let members = call.members(keyspace, context.meter)?;
-    transient::check_copy(keyspace, members.iter().map(|(member, _)| *member))?;
+    transient::charge_copy(
+        keyspace,
+        context.meter,
+        members.iter().map(|(member, _)| *member),
+    )?;
     let members = into_owned(members);
     Ok(store(keyspace, context, args[1], &members, name))
 }

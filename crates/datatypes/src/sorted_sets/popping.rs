@@ -1,6 +1,5 @@
 //! What removes the ends of sorted sets and returns them: ZPOPMIN, ZPOPMAX, ZMPOP.
 
-use base::Db;
 use command::argument::{Outcome, SYNTAX, is, length, owned};
 use command::estimate::transient;
 use command::{
@@ -72,7 +71,7 @@ pub(crate) enum End {
 /// Takes up to `count` members from an end of the set at a key, which is not empty if it is there.
 pub(crate) fn pop(
     keyspace: &mut Keyspace,
-    db: Db,
+    WriteContext { db, meter, .. }: WriteContext,
     key: &[u8],
     end: End,
     count: usize,
@@ -88,13 +87,13 @@ pub(crate) fn pop(
         End::Min => 0..count,
         End::Max => set.len() - count..set.len(),
     };
-    transient::check(keyspace, 2 * count, 0)?;
+    transient::charge(keyspace, meter, 2 * count, 0)?;
     let mut members = Vec::with_capacity(count);
     set.for_each(ranks.clone(), end == End::Max, &mut |member, score| {
         members.push((member, score));
     });
     let bytes = || members.iter().map(|(member, _)| member.len()).sum();
-    transient::check_pop(keyspace, count, bytes)?;
+    transient::charge_pop(keyspace, meter, count, bytes)?;
     let members = into_owned(members);
     keyspace.change_sorted_set(db, key, Absent::Leave, |set| set.remove_ranks(ranks))?;
     let event = match end {
@@ -120,7 +119,7 @@ fn pop_one(
         [count] => Some(length(count)?),
         _ => return Err(SYNTAX),
     };
-    let members = pop(keyspace, context.db, args[1], end, count.unwrap_or(1))?;
+    let members = pop(keyspace, context, args[1], end, count.unwrap_or(1))?;
     let pairs = members.into_iter().map(pair);
     Ok(if count.is_some() {
         Reply::Pairs(pairs.collect())
@@ -145,7 +144,7 @@ impl MultiPop<'_, End> {
         for key in self.keys {
             let set: Option<SortedSet<'_>> = keyspace.sorted_set(context.db, key, context.stamp)?;
             if set.is_some() {
-                let members = pop(keyspace, context.db, key, self.end, self.count)?;
+                let members = pop(keyspace, context, key, self.end, self.count)?;
                 let pairs = members.into_iter().map(pair);
                 let pairs = pairs.map(|(member, score)| Reply::Array(vec![member, score]));
                 let pairs = Reply::Array(pairs.collect());

@@ -6,8 +6,8 @@ use base::{Db, Feature, Format};
 use command::argument::{Outcome, SYNTAX, integer, is};
 use command::estimate::{reach, transient};
 use command::{
-    Command, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec, Traits,
-    WriteContext, estimates, reads, writes,
+    Command, Cost, Flags, Growth, KeyFlags, KeySpec, Meter, Reach, ReadContext, Reply, Spec,
+    Traits, WriteContext, estimates, reads, writes,
 };
 use keyspace::{Absent, Class, Element, Keyspace, SortedSet, View};
 
@@ -312,14 +312,19 @@ impl<'a> Query<'a> {
     fn members<'k, T>(
         &self,
         set: Option<SortedSet<'k>>,
-        keyspace: &Keyspace,
+        (keyspace, meter): (&Keyspace, &Meter),
         convert: impl Fn(Element<'k>, f64) -> T,
     ) -> Result<Vec<T>, Reply<'static>> {
         let Some(set) = set else {
             return Ok(Vec::new());
         };
         let ranks = self.ranks(set, keyspace.format());
-        transient::check(keyspace, ranks.len() << u8::from(self.with_scores), 0)?;
+        transient::charge(
+            keyspace,
+            meter,
+            ranks.len() << u8::from(self.with_scores),
+            0,
+        )?;
         let mut members = Vec::with_capacity(ranks.len());
         set.for_each(ranks, self.is_reversed, &mut |member, score| {
             members.push(convert(member, score));
@@ -339,9 +344,9 @@ fn range<'k>(
     let set = super::set(keyspace, args, context)?;
     Ok(if query.with_scores {
         let pair = |member, score| (Reply::from(member), Reply::Double(score));
-        Reply::Pairs(query.members(set, keyspace, pair)?)
+        Reply::Pairs(query.members(set, (keyspace, context.meter), pair)?)
     } else {
-        Reply::Array(query.members(set, keyspace, |member, _| member.into())?)
+        Reply::Array(query.members(set, (keyspace, context.meter), |member, _| member.into())?)
     })
 }
 
@@ -363,8 +368,14 @@ fn asked_for(
 fn zrangestore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let query = Query::parse(&args[3..], None, None, true)?;
     let source = keyspace.sorted_set(context.db, args[2], context.stamp)?;
-    let members = query.members(source, keyspace, |member, score| (member, score))?;
-    transient::check_copy(keyspace, members.iter().map(|(member, _)| *member))?;
+    let members = query.members(source, (keyspace, context.meter), |member, score| {
+        (member, score)
+    })?;
+    transient::charge_copy(
+        keyspace,
+        context.meter,
+        members.iter().map(|(member, _)| *member),
+    )?;
     let members = into_owned(members);
     Ok(store(keyspace, context, args[1], &members, "zrangestore"))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use base::{Db, Format};
 use command::estimate::{growth, reach, transient};
 use command::reply::LEAST_BYTES;
-use command::{Loads, Reply};
+use command::{Loads, Meter, Reply};
 use keyspace::{Group, Keyspace, ShardState, Stream, StreamId, View};
 
 use super::pending::{ATTEMPTS, USUAL_COUNT, is_idle};
@@ -37,14 +37,14 @@ fn stream<'k>(keyspace: &'k Keyspace, db: Db, key: &[u8]) -> Option<Stream<'k>> 
 /// Before a handler borrows up to `count` entries of a range: refuses them if they are too large, with the `bytes` of its earlier
 /// ranges, and otherwise asks for all their nodes at once.
 pub(super) fn admit(
-    keyspace: &Keyspace,
+    (keyspace, meter): (&Keyspace, &Meter),
     stream: Stream<'_>,
     range: [StreamId; 2],
     is_reversed: bool,
     count: usize,
     bytes: &mut usize,
 ) -> Result<(), Reply<'static>> {
-    transient::check_loaded(keyspace, || {
+    transient::charge_loaded(keyspace, meter, || {
         let bounds = (LEAST_BYTES / 64, transient::limit(keyspace));
         *bytes += stream.least_bytes(range, is_reversed, count, bounds);
         *bytes

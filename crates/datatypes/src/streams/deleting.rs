@@ -159,20 +159,23 @@ fn xackdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     }
     let ids = ids::parse_all(ids)?;
     let (mut replies, mut doomed) = (Vec::with_capacity(ids.len()), Vec::new());
+    let mut deletes = false;
     keyspace.change_stream_metadata(db, key, |stream| {
         for id in ids {
             if stream.change_group(group, |group| group.acknowledge(id)) != Some(true) {
                 replies.push(NOT_FOUND);
             } else if references.allow(stream, id, context.meter) {
                 references.clean_up(stream, id, context.meter);
-                doomed.extend(stream.contains(id).then_some(id));
+                doomed.push(id);
+                // Each lookup in a cold node reads it.
+                deletes = deletes || stream.contains(id);
                 replies.push(DELETED);
             } else {
                 replies.push(STILL_REFERENCED);
             }
         }
     })?;
-    if !doomed.is_empty() {
+    if deletes {
         keyspace.change_stream(db, key, Absent::Leave, |stream| {
             for id in doomed {
                 stream.delete(id);

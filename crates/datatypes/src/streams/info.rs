@@ -94,13 +94,14 @@ fn xinfo<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
             let pending = stream
                 .groups()
                 .map(|group| 2 * count.min(group.pending_len()));
-            transient::check(
+            transient::charge(
                 keyspace,
+                context.meter,
                 5 * (count.min(stream.len()) + pending.sum::<usize>()),
                 0,
             )?;
             let all = [StreamId::MIN, StreamId::MAX];
-            cold::admit(keyspace, stream, all, false, count, &mut 0)?;
+            cold::admit((keyspace, context.meter), stream, all, false, count, &mut 0)?;
             Ok(full_reply(stream, format, now, count, context.meter))
         }
         _ => Err(wrong_subcommand(args)),

@@ -197,7 +197,7 @@ impl<'a> PendingRange<'a> {
                 number(pending.deliveries),
             ])
         });
-        Elements::collect(keyspace, pending).map(Reply::Array)
+        Elements::collect(keyspace, context.meter, pending).map(Reply::Array)
     }
 }
 
@@ -317,6 +317,7 @@ fn xclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
             }
             if let Claimed::Yes(reply) = claim.claim(stream, id, now, &mut made) {
                 bytes += reply.size_bytes();
+                context.meter.hold(bytes);
                 claimed.push(reply);
             }
         }
@@ -417,7 +418,8 @@ fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
     if stream.and_then(|stream| stream.group(group)).is_none() {
         return Err(no_group(key, group));
     }
-    let (mut claimed, mut gone, mut made) = (Elements::new(keyspace), Vec::new(), false);
+    let (mut claimed, mut gone, mut made) =
+        (Elements::new(keyspace, context.meter), Vec::new(), false);
     let next = keyspace.change_stream_metadata(db, key, |stream| {
         made = claim.begin(stream, now);
         let pending_from = |stream: &StreamMut<'_>, from| {

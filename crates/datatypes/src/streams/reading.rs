@@ -11,6 +11,7 @@ use base::{Feature, Format};
 use command::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
 use command::estimate::reach;
 use command::estimate::transient::{self, Elements};
+use command::reply::NO_MEMORY;
 use command::spec::lossy;
 use command::{
     Begin, Command, Cost, Find, Flags, KeyFlags, KeySpec, Loads, Meter, Reach, ReadContext, Reply,
@@ -254,7 +255,10 @@ fn xread<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         // A stream may be named as often as somebody likes. Whoever names each once has all of them.
         let is_again = !seen.insert(key);
         if is_again && bytes > transient::reply_limit(keyspace) / 4 {
-            continue;
+            match keyspace.format().has(Feature::MemoryCharges) {
+                true => return Err(NO_MEMORY),
+                false => continue,
+            }
         }
         let stream = keyspace.stream(context.db, key, context.now)?;
         let last_seen = match id {
@@ -274,7 +278,7 @@ fn xread<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         if let (Some(stream), Some(from), false) = (stream, last_seen.next(), is_again) {
             let range = [from, StreamId::MAX];
             cold::admit(
-                keyspace,
+                (keyspace, context.meter),
                 stream,
                 range,
                 false,
@@ -285,7 +289,11 @@ fn xread<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         let entries = stream
             .into_iter()
             .flat_map(|stream| after(stream, last_seen));
-        let entries = Elements::collect(keyspace, entries.take(reading.count).map(entry_reply))?;
+        let entries = Elements::collect(
+            keyspace,
+            context.meter,
+            entries.take(reading.count).map(entry_reply),
+        )?;
         if !entries.is_empty() {
             let entries = Reply::Array(entries);
             if is_again {
@@ -404,7 +412,7 @@ impl Reader<'_> {
             return Ok(None);
         };
         let (mut claimed, mut delivered) = (Vec::new(), Vec::new());
-        let mut replies = Elements::new(keyspace);
+        let mut replies = Elements::new(keyspace, self.context.meter);
         if let Some(min_idle) = self.reading.min_idle {
             let due = claimable(stream, group, self.context.meter);
             let due = due.take_while(|(pending, _)| idle(pending, stamp) >= min_idle);
@@ -462,7 +470,8 @@ impl Reader<'_> {
         id: StreamId,
     ) -> Result<Vec<Reply<'static>>, Reply<'static>> {
         let WriteContext { db, stamp, .. } = self.context;
-        let (mut delivered, mut replies) = (Vec::new(), Elements::new(keyspace));
+        let (mut delivered, mut replies) =
+            (Vec::new(), Elements::new(keyspace, self.context.meter));
         if let Some(stream) = keyspace.stream(db, key, stamp)?
             && let Some(group) = stream.group(self.group)
             && let Some(consumer) = group.consumer(self.consumer)

@@ -2,6 +2,7 @@
 
 use base::{Db, Feature, Format};
 use command::argument::{integer, is};
+use command::estimate::transient;
 use command::{Meter, Reply};
 use keyspace::{Keyspace, Limits, NoTouch, Stream, StreamId, StreamMut, Trim, TrimWork};
 
@@ -114,6 +115,30 @@ pub(super) enum Cut {
 }
 
 impl Rule {
+    /// Charges the ids that [`Rule::plan`] collects with `DELREF` or `ACKED`.
+    #[inline]
+    pub(super) fn charge(
+        self,
+        keyspace: &Keyspace,
+        stream: Option<Stream<'_>>,
+        meter: &Meter,
+    ) -> Result<(), Reply<'static>> {
+        let Some(stream) = stream.filter(|_| self.references != References::Keep) else {
+            return Ok(());
+        };
+        let count = match (self.to, self.work) {
+            (_, TrimWork::WholeNodes(most @ 1..)) if most < 1 << 20 => {
+                stream.len().min(most as usize)
+            }
+            (Trim::MaxLen(most), _) => (stream.len() as u64).saturating_sub(most) as usize,
+            (Trim::MinId(least), _) => {
+                let nodes = stream.nodes().take_while(|it| it.first_id() < least);
+                nodes.count() * stream.len().div_ceil(stream.nodes_len().max(1))
+            }
+        };
+        transient::charge_in_format5(keyspace, meter, 0, count * size_of::<StreamId>())
+    }
+
     /// None if nothing is to be removed.
     pub(super) fn plan(self, stream: Stream<'_>, meter: &Meter) -> Option<Cut> {
         if self.references == References::Keep {

@@ -1,6 +1,7 @@
 //! LCS: the longest common subsequence of two strings.
 
 use command::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, owned, string_of};
+use command::estimate::transient;
 use command::{
     Categories, Command, Flags, KeyFlags, KeySpec, Reach, ReadContext, Reply, Spec, Traits, reads,
 };
@@ -79,6 +80,8 @@ fn lcs<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outc
         ));
     }
     context.meter.add((a.len() + 1) * (b.len() + 1) / 2, 1);
+    let bytes = a.len() * b.len() / 8 + 4 * a.len().min(b.len());
+    transient::charge_in_format5(keyspace, context.meter, 0, bytes)?;
     let table = Table::fill(a, b, !options.length_only);
     if options.length_only {
         return Ok(table.length.into());

@@ -93,7 +93,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// Keys that hold something else than a string count as absent.
 fn mget<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    transient::check_loaded(keyspace, || {
+    transient::charge_loaded(keyspace, context.meter, || {
         let entries = args[1..]
             .iter()
             .filter_map(|key| keyspace.entry(context.db, key));

@@ -47,7 +47,7 @@ impl Patterns {
         let Some(compiled) = compiled else {
             return Ok(false);
         };
-        work.spend((text.len() + 1).saturating_mul(Work::VISIT + compiled.threads))?;
+        work.spend_matching((text.len() + 1).saturating_mul(Work::VISIT + compiled.threads))?;
         Ok(compiled.machine.is_match(&mut compiled.cache, text))
     }
 }

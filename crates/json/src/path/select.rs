@@ -7,6 +7,9 @@ use super::{Comparison, Filter, Location, Operand, Segment};
 use crate::document::{Kind, Name, Step, View};
 use crate::limits::{Error, MATCHES_MAX, RECURSION_MAX, Work};
 
+/// What a match or a step of its location is charged.
+const MATCH_BYTES: usize = 32;
+
 type Done = Result<(), Error>;
 
 pub(super) struct Search<'a, 'w> {
@@ -71,6 +74,8 @@ impl<'a> Search<'a, '_> {
                 .sum::<usize>();
             self.locations.push(trail.clone());
         }
+        self.work
+            .hold(MATCH_BYTES * (self.values.len() + self.held))?;
         match self.values.len() + self.held <= MATCHES_MAX {
             true => Ok(()),
             false => Err(Error::TooComplex("matches")),

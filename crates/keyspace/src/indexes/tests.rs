@@ -59,7 +59,12 @@ fn found(state: &ShardState, tag: &str) -> String {
         time: state.stamp(),
     };
     let work = &mut Work::within(u64::MAX);
-    let found = (it.index).search(selection, &Statistics::default(), &mut |_, _| None, work);
+    let found = (it.index).search(
+        selection,
+        &Statistics::default(),
+        &mut |_, _, _| Ok(None),
+        work,
+    );
     let keys = found
         .unwrap()
         .hits

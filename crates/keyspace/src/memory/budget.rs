@@ -6,6 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use base::spare::Spare;
 use base::{Db, Feature, Timestamp};
 
 use crate::keyspace::{Keyspace, mixed};
@@ -44,6 +45,12 @@ pub struct TierBudget {
     pub spillable_bytes: usize,
     /// Whether [`Budget::refuse_bytes`] stands for a disk.
     pub is_disk_limit: bool,
+    /// The entry ends once the total of the [`Rewrites`](crate::tier::Rewrites) exceeds this. Its other writes are sent again.
+    pub rewrite_ceiling: usize,
+    /// A transaction cannot end early, so it is refused if it may change more values than this.
+    pub rewrite_bytes: usize,
+    /// So many of the values that have changed lately are taken to be in memory.
+    pub hot_bytes: usize,
 }
 
 impl TierBudget {
@@ -53,6 +60,9 @@ impl TierBudget {
         evict_bytes: usize::MAX,
         spillable_bytes: 0,
         is_disk_limit: false,
+        rewrite_ceiling: usize::MAX,
+        rewrite_bytes: usize::MAX,
+        hot_bytes: 0,
     };
 }
 
@@ -136,6 +146,22 @@ impl Keyspace {
         self.free_memory.load(Relaxed).saturating_sub(grown)
     }
 
+    /// Takes the spare memory of its node. Only reads may depend on it.
+    pub fn share_spare(&self, spare: &Spare) {
+        self.spare.get_or_init(|| spare.clone());
+    }
+
+    /// See [`Spare::bytes`].
+    pub fn spare_bytes(&self) -> Option<usize> {
+        self.spare.get()?.bytes()
+    }
+
+    /// See [`Spare::covers`].
+    #[inline]
+    pub fn has_spare(&self, bytes: usize) -> bool {
+        self.spare.get().is_none_or(|it| it.covers(bytes))
+    }
+
     /// The budget of the entry being applied.
     pub fn budget(&self) -> &Budget {
         &self.budget
@@ -210,6 +236,20 @@ impl Keyspace {
 
 // Eviction respects locks, and sweeps first.
 impl ShardState {
+    /// Adds the value of a key that a write may change to the [`Rewrites`](crate::tier::Rewrites).
+    pub fn count_rewrite(&mut self, db: Db, key: &[u8]) {
+        if let Some(bytes) = self.entry(db, key).and_then(|it| it.spillable_bytes()) {
+            let (hash, now) = (self.hasher.hash(key) ^ u64::from(db.number()), self.stamp);
+            self.rewrites.add(hash, bytes, now);
+        }
+    }
+
+    /// Whether the entry has passed its [`TierBudget::rewrite_ceiling`].
+    #[inline]
+    pub fn has_rewritten_enough(&self) -> bool {
+        (self.budget.tier.as_ref()).is_some_and(|it| self.rewrites.total_bytes > it.rewrite_ceiling)
+    }
+
     /// Runs a read with that much [headroom](Keyspace::memory_headroom). Later commands find the budget as it was.
     pub fn with_headroom<R>(&mut self, bytes: usize, read: impl FnOnce(&mut ShardState) -> R) -> R {
         let before = (self.budget.hard_bytes, self.budget.tier);

@@ -66,6 +66,8 @@ pub(crate) const SET_BACK: u8 = 25;
 pub(crate) const COLD: u8 = 26;
 /// A [`STAGED`] record on disk: its [`Extent`](crate::tier::Extent); format 4.
 pub(crate) const COLD_STAGED: u8 = 27;
+/// The [`Rewrites`](crate::tier::Rewrites), if there were any; format 5.
+pub(crate) const REWRITES: u8 = 28;
 /// The least kind of a slice that may be passed over by whoever does not know it.
 pub(crate) const OPTIONAL: u8 = 64;
 /// The id of a transaction and its [kept replies](crate::ShardState::kept_replies).

@@ -13,8 +13,9 @@ use crate::ownership::SlotOwnership;
 use crate::settings::Settings;
 use crate::snapshot::encoding::{
     COLD, COLD_STAGED, CRC_BYTES, END, GRAPH, HISTORY, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES,
-    MIN_ENTRY_BYTES, OPTIONAL, PIECE, REPLIES, SET_BACK, SETTINGS, SHARE, STAGED, SliceHeader,
-    StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry, decode_head,
+    MIN_ENTRY_BYTES, OPTIONAL, PIECE, REPLIES, REWRITES, SET_BACK, SETTINGS, SHARE, STAGED,
+    SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry,
+    decode_head,
 };
 use crate::tables::entry::{Head, Item};
 use crate::tables::places::Placed;
@@ -273,7 +274,7 @@ impl SnapshotLoader {
             COLD_STAGED => self.load_cold_page(body)?,
             PIECE => self.load_piece(header, body)?,
             VERSIONS | SETTINGS | SHARE | IMPORTS | MESSAGES | SET_BACK | LOCKS | REPLIES
-            | STAGED | TEXT | HISTORY => {
+            | STAGED | TEXT | HISTORY | REWRITES => {
                 let loaded = load_part(self.state(), header, body);
                 loaded.map_err(|what| self.malformed(what))?;
                 self.first += usize::from(is_first);
@@ -553,6 +554,9 @@ fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result
         }
         SET_BACK => {
             state.set_back_ms = u64::from_le_bytes(body.try_into().or(Err("malformed time"))?);
+        }
+        REWRITES => {
+            state.rewrites = crate::tier::Rewrites::decode(body).ok_or("malformed rewrites")?;
         }
         HISTORY => {
             state.history = u64::from_le_bytes(body.try_into().or(Err("malformed history"))?);

@@ -10,8 +10,8 @@ use base::{Db, Timestamp};
 use crate::memory::access::Access;
 use crate::scripts::{Scripts, Text};
 use crate::snapshot::encoding::{
-    CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES, OPTIONAL, PIECE, SET_BACK, SETTINGS,
-    SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK,
+    CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES, OPTIONAL, PIECE, REWRITES, SET_BACK,
+    SETTINGS, SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK,
     decode_entry, decode_head,
 };
 use crate::snapshot::loader::head_of;
@@ -74,7 +74,15 @@ pub fn scan_snapshot(input: impl Read + Seek, visit: &mut Visit<'_>) -> io::Resu
             }
             WALK | KEPT => scan.entries(header, &body, visit)?,
             PIECE => scan.large_entry(header, &body, visit)?,
-            VERSIONS | SHARE | IMPORTS | MESSAGES | SET_BACK | LOCKS | STAGED | OPTIONAL.. => {}
+            VERSIONS
+            | SHARE
+            | IMPORTS
+            | MESSAGES
+            | SET_BACK
+            | REWRITES
+            | LOCKS
+            | STAGED
+            | OPTIONAL.. => {}
             _ => return scan.valid(Err("unknown slice kind")),
         }
     }

@@ -56,7 +56,7 @@ proptest! {
                 .collect();
             let scanned = shown_by_scan(&keyspace, db, count, now);
             prop_assert_eq!(scanned.len(), live.len(), "each key is visited once");
-            prop_assert_eq!(scanned.into_iter().collect::<BTreeSet<_>>(), live.clone());
+            prop_assert_eq!(&scanned.into_iter().collect::<BTreeSet<_>>(), &live);
             let drawn = keyspace.random(db, random, now).map(|entry| entry.key().to_vec());
             prop_assert_eq!(drawn.is_some(), !live.is_empty());
             prop_assert!(drawn.is_none_or(|key| live.contains(&key)));

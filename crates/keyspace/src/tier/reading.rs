@@ -109,6 +109,7 @@ pub fn detached(keyspace: &Keyspace, db: Db, keys: &[&[u8]]) -> Option<Box<Shard
     state.format = keyspace.format;
     (state.limits, state.eviction) = (keyspace.limits, keyspace.eviction);
     state.set_free_memory(keyspace.free_memory());
+    state.spare = keyspace.spare.clone();
     // Before the stamp is set, so that expired keys are copied as they are.
     (keys.iter()).for_each(|key| state.copy_from(keyspace, db, db, key));
     state.stamp = keyspace.stamp;

@@ -201,6 +201,7 @@ impl Spill {
         hand.walk_parts(state, &mut spill, middle, wanted, |db, entry| {
             let parted = entry.object().and_then(Object::parted);
             let bytes = match entry.stub() {
+                _ if parted.is_none() && state.is_kept(db, entry.key()) => None,
                 None if parted.is_some() => parted.and_then(|value| {
                     let mut copies = value.cold().loaded_bytes();
                     if copies > PROTECTED_BYTES {
@@ -250,8 +251,11 @@ impl Spill {
         }
         // Unless it is urgent, it may have taken loaded copies in place of hot values.
         let has_found = spill.has_writes() || !is_urgent && total > 0 || part_bytes.is_none();
-        let hot = state.tier_sums().hot;
-        state.tier.stuck.note(hot, has_found, spill.ends_pass);
+        let (hot, may_find) = (state.tier_sums().hot, state.tier.kept.is_some());
+        state
+            .tier
+            .stuck
+            .note(hot, has_found || may_find, spill.ends_pass);
         state.tier.hand = hand;
         spill
     }
@@ -405,6 +409,37 @@ impl ShardState {
         }
     }
 
+    /// A command of a job or a replay is about to load these values. The first large one does not spill until another takes its
+    /// place or it is [released](ShardState::release_kept). Otherwise each of a series of small commands would load it and spill it again.
+    pub fn keep_in_memory<'a>(&mut self, db: Db, mut keys: impl Iterator<Item = &'a [u8]>) {
+        let bytes = |key| self.entry(db, key).and_then(|it| it.spillable_bytes());
+        if let Some(key) = keys.find(|key| bytes(key).is_some_and(|it| it >= PLAN_BYTES))
+            && !self.is_kept(db, key)
+        {
+            let had_one = self.tier.kept.replace((db, key.into())).is_some();
+            // The store reports a failure.
+            had_one.then(|| self.relieve().ok());
+        }
+    }
+
+    /// Lets the value of [`keep_in_memory`](ShardState::keep_in_memory) spill again.
+    pub fn release_kept(&mut self) {
+        if self.tier.kept.take().is_some() {
+            self.relieve().ok();
+        }
+    }
+
+    fn is_kept(&self, db: Db, key: &[u8]) -> bool {
+        (self.tier.kept.as_ref()).is_some_and(|it| it.0 == db && *it.1 == *key)
+    }
+
+    /// The used memory without the kept value, which would be in memory during its command in any case.
+    fn relievable_bytes(&self) -> usize {
+        let kept = (self.tier.kept.as_ref()).and_then(|(db, key)| self.entry(*db, key));
+        let whole = kept.filter(|it| it.spillable_bytes().is_some());
+        (self.memory_used()).saturating_sub(whole.map_or(0, |it| it.memory_bytes()))
+    }
+
     /// For a state outside a node, after each replayed entry.
     ///
     /// # Errors
@@ -421,7 +456,7 @@ impl ShardState {
 
     /// Also makes room for `more_bytes` that are not in the keyspace yet.
     pub(crate) fn relieve_to(&mut self, store: &dyn Store, more_bytes: usize) -> io::Result<()> {
-        let used = self.memory_used() + more_bytes;
+        let used = self.relievable_bytes() + more_bytes;
         let (mut excess, mut passes) = (store.excess_bytes(used), 0);
         let floor = self.tier.floor_bytes.min(used);
         self.tier.floor_bytes = floor;
@@ -436,7 +471,7 @@ impl ShardState {
             passes += usize::from(spill.ends_pass);
         }
         self.tier.floor_bytes = if excess > 0 {
-            self.memory_used() + more_bytes
+            self.relievable_bytes() + more_bytes
         } else {
             0
         };

@@ -300,7 +300,7 @@ impl Keyspace {
     ) {
         let Ok(()) = self.put_collection(db, key, Kind::Extension, expires_at, |mut new| {
             new.set_object(Encoding::Raw, Object::Extension(Extension(Some(value))));
-            Ok::<(), std::convert::Infallible>(())
+            Ok::<(), !>(())
         });
     }
 

@@ -1,4 +1,4 @@
-//! How large a collection may be and still be packed, the budgets of scripts, and the number of databases.
+//! How large a collection may be and still be packed, the budgets of requests and scripts, and the number of databases.
 
 use base::Db;
 
@@ -9,7 +9,7 @@ use crate::types::stream_log::Idmp;
 /// configuration. They decide what `OBJECT ENCODING` tells and in which order a collection is walked, so they
 /// are part of the state machine: all replicas of a shard have the same ones at the same entry of the log.
 ///
-/// The defaults are those of Redis 7.2. The default budgets of scripts belong to format 2: other values would change
+/// The defaults are those of Redis 7.2. The default budgets belong to the format: other values would change
 /// how a log replays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -37,6 +37,8 @@ pub struct Limits {
     pub stream_idmp: Idmp,
     /// `hll-sparse-max-bytes`: the string of a HyperLogLog.
     pub hll_sparse_max_bytes: usize,
+    /// `request-max-steps`.
+    pub request_max_steps: u64,
     /// `script-max-steps`.
     pub script_max_steps: u64,
     /// `script-max-memory`: bytes of Lua values.
@@ -85,6 +87,7 @@ impl Limits {
             "stream-idmp-duration" => self.stream_idmp.duration_secs = within(Idmp::DURATIONS_SECS),
             "stream-idmp-maxsize" => self.stream_idmp.max_size = within(Idmp::MAX_SIZES),
             "hll-sparse-max-bytes" => self.hll_sparse_max_bytes = size,
+            "request-max-steps" => self.request_max_steps = number.unsigned_abs(),
             "script-max-steps" => self.script_max_steps = number.unsigned_abs(),
             "script-max-memory" => self.script_max_memory = size,
             "databases" => self.databases = size.clamp(Db::COUNT_MIN, Db::COUNT_MAX),
@@ -111,6 +114,7 @@ impl Default for Limits {
             stream_node_max_entries: 100,
             stream_idmp: Idmp::default(),
             hll_sparse_max_bytes: 3000,
+            request_max_steps: 1_000_000_000,
             script_max_steps: 3_000_000_000,
             script_max_memory: 1 << 30,
             databases: Db::COUNT_MIN,

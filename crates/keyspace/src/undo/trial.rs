@@ -9,6 +9,7 @@ use crate::ShardState;
 use crate::keyspace::{Discarded, Keyspace};
 use crate::memory::budget::Budget;
 use crate::scripts::Scripts;
+use crate::tier::Rewrites;
 use crate::versions::Versions;
 
 /// The state beside the keys that a client's command can change, as it was before a trial.
@@ -17,6 +18,7 @@ pub struct Checkpoint {
     logged_format: Format,
     versions: Versions,
     scripts: Scripts,
+    rewrites: Rewrites,
 }
 
 impl ShardState {
@@ -29,6 +31,7 @@ impl ShardState {
         let ShardState {
             keyspace,
             scripts,
+            rewrites,
             // Only internal commands change these.
             locks: _,
             settings: _,
@@ -78,6 +81,7 @@ impl ShardState {
             discarded: _,
             discarded_bytes: _,
             free_memory: _,
+            spare: _,
             measured_data_bytes: _,
             loaded_at: _,
         } = keyspace;
@@ -86,6 +90,7 @@ impl ShardState {
             logged_format: *logged_format,
             versions: versions.clone(),
             scripts: scripts.clone(),
+            rewrites: rewrites.clone(),
         }
     }
 
@@ -100,6 +105,7 @@ impl ShardState {
             logged_format: self.logged_format,
             versions: self.versions,
             scripts: self.scripts,
+            rewrites: self.rewrites,
         } = checkpoint;
         discarded
     }

@@ -108,7 +108,7 @@ impl Control {
     }
 
     /// The memory that each live node has for data.
-    fn data_memory(
+    pub(super) fn data_memory(
         &self,
         map: &ClusterMap,
         replicas: usize,

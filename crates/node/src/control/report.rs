@@ -1,5 +1,7 @@
 //! Builds the reply to `PICCOLO STATUS`.
 
+use std::collections::BTreeMap;
+
 use base::{NodeId, ShardId};
 use meta::{ClusterMap, Member, Membership, NodeState, ReplicaStatus, Role};
 use status::{Cluster, Node, Replica, Shard, Status};
@@ -72,6 +74,8 @@ impl Control {
         let Some(map) = &self.map else {
             return self.report_met();
         };
+        let limits = self.data_memory(map, map.wanted_voters().min(map.nodes.len()));
+        let limits = BTreeMap::from_iter(limits.map(|(node, _, bytes)| (node, bytes as u64)));
         map.nodes
             .iter()
             .map(|(&node, entry)| {
@@ -106,6 +110,11 @@ impl Control {
                     disk_free_bytes: status.map(|status| status.disk_free_bytes),
                     disk_total_bytes: status.map(|status| status.disk_total_bytes),
                     memory_bytes: status.map(|status| status.memory_bytes),
+                    memory_limit_bytes: status.map(|it| it.memory_limit_bytes).filter(|it| *it > 0),
+                    used_memory_bytes: status
+                        .filter(|_| entry.formats > 4)
+                        .map(|it| it.used_memory_bytes),
+                    data_limit_bytes: limits.get(&node).copied(),
                     refuses_writes: status.map(|status| status.refuses_writes),
                     refuses_writes_for_memory: status.map(|_| health.refuses_for_memory),
                     slow: health.slowness.map(|it| it.resource.name().into()),

@@ -559,6 +559,8 @@ impl Control {
             status
                 .is_some_and(|it| it.has_full_disk() || has_forked(it) || !it.set_aside.is_empty())
                 || self.slow_nodes().get(&node).is_some_and(|it| it.is_sick)
+                // At a limit that the user has set, refusals are what was asked for.
+                || self.health_of(node).refuses_for_memory && super::placement::maxmemory(map) == 0
         };
         let has_conflict = !self.conflicts.is_empty();
         let mut state = match has_conflict || map.nodes.keys().any(|node| is_impaired(*node)) {

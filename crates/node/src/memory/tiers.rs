@@ -16,6 +16,8 @@ use super::{NodeMemory, data_limit_bytes};
 
 /// The marks and the memory limit are an eighth of it apart, and at most this.
 const GAP_BYTES: usize = 256 << 20;
+/// See [`yielded_bytes`].
+const ROOM_BYTES: usize = 384 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tiers {
@@ -149,6 +151,15 @@ pub fn spill_target_bytes(maxmemory: usize, process_bytes: usize) -> usize {
     data_limit_bytes(maxmemory, process_bytes).map_or(usize::MAX, |it| it - 2 * gap_bytes(it))
 }
 
+/// The part of a target that a process gives up: none while it has its room free, and all once a third of that is left.
+///
+/// The room is 15 % of its limit. A small one needs more, because the least allowances of a few requests fill that before it can spill.
+fn yielded_bytes(target: usize, resident_bytes: usize, process_bytes: usize) -> usize {
+    let room = (process_bytes / 20 * 3).max(ROOM_BYTES.min(process_bytes / 8 * 3));
+    let lacking = room.saturating_sub(process_bytes.saturating_sub(resident_bytes));
+    target / 10 * lacking.checked_div(room / 15).unwrap_or(0).min(10)
+}
+
 impl NodeMemory {
     /// Takes the state of this node's segments. A node with tiering must call it before its first turn.
     pub fn note_disk(&self, disk: TierDisk) {
@@ -160,12 +171,11 @@ impl NodeMemory {
         self.maxmemory.store(bytes, Relaxed);
     }
 
-    /// The memory that all shards here spill down to. It falls to 0 as the process grows from 85 % to 95 % of its limit.
+    /// The memory that all shards here spill down to. It yields to requests near the process limit.
     pub fn spill_target_bytes(&self) -> usize {
         let process = self.process_bytes.load(Relaxed);
         let target = spill_target_bytes(self.maxmemory.load(Relaxed), process);
-        let percent = (self.resident_bytes.load(Relaxed)).checked_div(process / 100);
-        target - target / 10 * (percent.unwrap_or(0).clamp(85, 95) - 85)
+        target - yielded_bytes(target, self.resident_bytes.load(Relaxed), process)
     }
 
     /// This node's part of its status; `None` without tiering.
@@ -201,5 +211,22 @@ impl NodeMemory {
 
     pub(crate) fn tiers(&self) -> MutexGuard<'_, Tiers> {
         lock(&self.tiers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_process_yields_its_target_earlier() {
+        let yielded =
+            |resident: usize, process: usize| yielded_bytes(100, resident << 20, process << 20);
+        assert_eq!([640, 770, 900].map(|it| yielded(it, 1024)), [0, 50, 100]);
+        assert_eq!(
+            [8500, 9010, 9510].map(|it| yielded(it, 10_000)),
+            [0, 50, 100]
+        );
+        assert_eq!(yielded(500, 0), 0);
     }
 }

@@ -134,7 +134,7 @@ fn declared_misses(commands: &Commands, state: &ShardState) -> Fetches {
         // A job would read these itself, and then holds them twice.
         let whole = entries((command, db, args), state).filter_map(|it| it.extent());
         for extent in whole.filter(|it| it.size_bytes() > WARM_BYTES) {
-            if base::spare::covers(3 * extent.size_bytes()) {
+            if state.has_spare(3 * extent.size_bytes()) {
                 all.extend_within(&[extent.fetch()], WINDOW_BYTES);
             }
         }

@@ -13,7 +13,6 @@
 //! If a replica has tiering, [`tiered`] decides the excess, the budget and the waits instead.
 
 mod ceilings;
-mod pinned_reads;
 mod tiered;
 
 use std::collections::BTreeMap;
@@ -404,11 +403,12 @@ impl Memory {
             return (Budget::UNLIMITED, false);
         };
         let evicts = keyspace.eviction().policy != Policy::NoEviction && !limits.is_guard;
-        let demand = self.demand(shard, keyspace, writes, evicts);
         let (size, used) = (
             keyspace.data_bytes(),
             keyspace.live_bytes() + self.elsewhere(),
         );
+        let is_short = limits.open_bytes() < limits.hard_bytes.saturating_sub(used);
+        let demand = self.demand(shard, keyspace, writes, evicts || is_short);
         let (soft, spare) = (limits.soft_bytes, limits.spare_bytes);
         let hard = limits.hard_bytes.saturating_sub(self.retained(keyspace));
         let of_others = self.share_of_others(keyspace, 0, used.saturating_sub(soft));
@@ -422,7 +422,8 @@ impl Memory {
         };
         let (refuse_bytes, evict_bytes) = demand.ceilings(size, &bound);
         // Even above the hard limit, a script that removes more than it adds must be able to finish.
-        let headroom = (hard.saturating_sub(used) / demand.leaders).min(spare);
+        let resident = limits.open_bytes().max(demand.growth_bytes()).min(spare);
+        let headroom = (hard.saturating_sub(used) / demand.leaders).min(resident);
         let budget = Budget {
             refuse_bytes,
             evict_bytes,
@@ -546,6 +547,7 @@ impl Turn {
             }
             memory.set_target(shard, outside);
             outside.read_keyspace(|keyspace| {
+                keyspace.share_spare(&memory.node.spare);
                 keyspace.measure_free_memory(match &memory.tiered {
                     Some(tiered) => tiered.free_here(keyspace, held),
                     None => (memory.limits(keyspace)).map_or(usize::MAX, |it| it.free_bytes(held)),

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use base::spare::Spare;
 use base::{NodeId, varint};
 use commands::Reply;
 use shard::{Origin, Refusal};
@@ -70,7 +71,7 @@ impl Outcomes {
         origin: Origin,
         confirmed: u64,
         (replies, trace): (&[Reply<'_>], &[u8]),
-        limit_bytes: usize,
+        (limit_bytes, spare): (usize, &Spare),
     ) {
         let kept = self.kept.entry(process_of(origin)).or_default();
         while let Some(old) = kept.pop_front_if(|it| it.id < confirmed.min(origin.id)) {
@@ -86,7 +87,7 @@ impl Outcomes {
             kept.remove(at);
         }
         let size = trace.len() + replies.iter().map(Reply::size_bytes).sum::<usize>();
-        if self.bytes + size > limit_bytes || !base::spare::covers(2 * size) {
+        if self.bytes + size > limit_bytes || !spare.covers(2 * size) {
             return self.dropped.raise(origin);
         }
         let mut bytes = Vec::new();
@@ -156,7 +157,10 @@ impl Turn {
             origin,
             confirmed,
             (replies, trace),
-            self.memory.buffer_bytes(KEPT_BYTES),
+            (
+                self.memory.buffer_bytes(KEPT_BYTES),
+                &self.memory.node.spare,
+            ),
         );
     }
 
@@ -225,13 +229,14 @@ mod tests {
         let ask = |outcomes: &mut Outcomes, id| {
             outcome::decode(&outcomes.conclude(of(id), true)[1..]).unwrap()
         };
-        let mut outcomes = Outcomes::default();
+        let (mut outcomes, spare) = (Outcomes::default(), Spare::default());
+        let limits = (1000, &spare);
         for id in 10..1000 {
-            outcomes.keep(of(id), id - 1, (&[Reply::ONE], &[]), 1000);
+            outcomes.keep(of(id), id - 1, (&[Reply::ONE], &[]), limits);
         }
         assert_eq!(outcomes.kept.values().flatten().count(), 2);
-        outcomes.keep(of(1001), 999, (&[Reply::bulk(&[0; 1000])], &[]), 1000);
-        outcomes.keep(of(1003), 999, (&[Reply::Ok], &[]), 1000);
+        outcomes.keep(of(1001), 999, (&[Reply::bulk(&[0; 1000])], &[]), limits);
+        outcomes.keep(of(1003), 999, (&[Reply::Ok], &[]), limits);
         assert_eq!(ask(&mut outcomes, 999), Ok(vec![Reply::ONE]));
         assert_eq!(ask(&mut outcomes, 1001), Err(Refusal::Uncertain));
         assert_eq!(

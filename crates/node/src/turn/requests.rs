@@ -218,9 +218,6 @@ impl Turn {
                 {
                     self.refuse_busy(refused.into_iter(), out);
                 }
-                if writes.iter().any(|it| it.commands.has_pinned_reads()) {
-                    self.divide_large_reads(&budget, &mut writes, outside);
-                }
                 if writes.iter().any(|it| it.commands.may_serve()) {
                     self.halt_pipelined_pops(&mut writes);
                 }

@@ -30,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
+use base::spare::Spare;
 use base::{Feature, Format, NodeId, ShardId};
 use commands::{Reply, ScriptObserver};
 use shard::{Commands, Confirmation, Refusal, Request, Response, Ticket};
@@ -414,7 +415,10 @@ impl Routes {
 
     /// From format 3 on, replies queue behind each other. Asking again while they arrive would only lengthen the queue.
     pub(super) fn note_answer(&mut self, from: NodeId, now: Duration) {
-        self.last_answer = Some((from, now)).filter(|_| self.format.has(Feature::LargeReplies));
+        self.last_answer = self
+            .format
+            .has(Feature::LargeReplies)
+            .then_some((from, now));
     }
 
     /// Later reads may be queued behind these replies, so they do not time out yet.
@@ -425,10 +429,10 @@ impl Routes {
     /// A piece of an answer has come. Returns the answer after the last one.
     pub(super) fn join(
         &mut self,
-        from: NodeId,
-        id: u64,
+        (from, id): (NodeId, u64),
         piece: Piece,
         now: Duration,
+        spare: &Spare,
     ) -> Option<Outcome> {
         self.note_answer(from, now);
         self.note_served(from, id);
@@ -443,7 +447,7 @@ impl Routes {
             outstanding.pieces = Pieces::default();
             return piece.is_last().then(|| Ok(std::mem::take(learnt)));
         }
-        if !base::spare::covers(piece.needed_bytes()) {
+        if !spare.covers(piece.needed_bytes()) {
             if !outstanding.waiting.request.commands.has_writes() {
                 return Some(Err(Refusal::Busy));
             }

@@ -32,6 +32,8 @@ const PURGE_POLLS: u32 = 200;
 const PURGE_POLL: Duration = Duration::from_millis(5);
 /// Writes can hide the gain of a pass. Only so many in a row without any show that moving does not help.
 const SETBACKS_MAX: u32 = 8;
+/// A pass that begins so soon after one that has moved data expects the same writes, and speeds up with them from its start.
+const RECENT: Duration = Duration::from_secs(5);
 /// Less waste is never worth a pass: the last page of each size class is sparse anyway.
 const THRESHOLD_BYTES_MIN: usize = 4 << 20;
 
@@ -101,7 +103,7 @@ fn serve(store: &Weak<Store>, purges: &Purges) {
     let (mut schedule, mut known, origin) = (Schedule::default(), None, Instant::now());
     // The memory before the first of several passes in a row.
     let mut series = None;
-    let mut setbacks = 0;
+    let (mut setbacks, mut moved_at) = (0, None);
     loop {
         let start: Option<Sample> = series.take();
         purges.serve_for(start.map_or(CHECK_EVERY, |_| Duration::ZERO));
@@ -130,7 +132,9 @@ fn serve(store: &Weak<Store>, purges: &Purges) {
         }
         let (started, cpu) = (Instant::now(), cpu_time());
         lock(&store.defrag.stats).running_since = Some(started);
-        let has_gained = pass.run(start, sample);
+        let is_recent = moved_at.is_some_and(|at| started < at + RECENT);
+        let has_gained = pass.run(start.or(is_recent.then_some(sample)), sample);
+        moved_at = has_gained.map(|_| Instant::now()).or(moved_at);
         setbacks = match has_gained {
             Some(false) => SETBACKS_MAX.min(setbacks + 1),
             _ => 0,

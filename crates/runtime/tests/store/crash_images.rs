@@ -43,7 +43,7 @@ fn writer() {
                 let (one, other) = (format!("one-{session}"), format!("other-{session}"));
                 let large = format!("large-{session}");
                 spawn_local(async move {
-                    for round in 0_u64.. {
+                    for round in 0..u64::MAX {
                         let value = format!("{round} ").repeat(300);
                         let calls: [&[&str]; 3] =
                             [&["incr", &one], &["set", &large, &value], &["incr", &other]];

@@ -129,6 +129,11 @@ impl<'a> Pipeline<'a> {
         Ok(None)
     }
 
+    /// About the memory of the rows that it holds.
+    pub fn memory_bytes(&self) -> usize {
+        self.memory.used_bytes
+    }
+
     fn total(&self) -> u64 {
         let counted = self.plan.counted_step();
         let counts_hits = (self.plan.leading_limit()).is_some_and(|(at, _)| at == counted);

@@ -15,7 +15,7 @@ use crate::Error;
 use crate::content::Projection;
 use crate::expression::{Expression, PROPERTIES_MAX, excerpt};
 use crate::query::Query;
-use crate::schema::{Field, FieldKind, KeyType, Schema};
+use crate::schema::{Field, FieldId, FieldKind, KeyType, Schema};
 
 /// The count of a `SORTBY` without `MAX` or `LIMIT`, as in Redis.
 const SORTED_ROWS: usize = 10;
@@ -91,16 +91,35 @@ impl Plan {
         }
         let Planner {
             mut plan,
-            projection,
+            mut projection,
             columns,
             ..
         } = planner;
+        projection.sortable = plan.sortable(&projection, schema);
         plan.shown = (columns
             .into_iter()
             .map(|(name, column)| (name, column.cell)))
         .collect();
         plan.shown.sort_by_key(|(_, cell)| *cell);
         Ok((plan, projection))
+    }
+
+    /// See [`Projection::sortable`]. A sort key of JSON has lost the type of its value.
+    fn sortable(&self, projection: &Projection, schema: &Schema) -> Option<Vec<FieldId>> {
+        let field = |(wanted, name): &(Vec<u8>, Vec<u8>)| {
+            let (id, field) = schema.field(wanted).filter(|it| it.1.is_sortable)?;
+            let is_same = match field.kind {
+                FieldKind::Numeric => true,
+                FieldKind::Text { .. } | FieldKind::Tag { .. } => {
+                    field.is_unnormalized
+                        || matches!(self.fields.get(name), Some(Target::LowerCase(_)))
+                }
+                _ => false,
+            };
+            is_same.then_some(id)
+        };
+        (schema.key_type == KeyType::Hash && !projection.has_all).then_some(())?;
+        projection.named.iter().map(field).collect()
     }
 
     /// A limit that every hit reaches in its order, with its position among the steps.

@@ -103,7 +103,7 @@ pub(super) fn search_steps(count: usize, key_bytes: usize) -> u64 {
 }
 
 pub(super) struct Memory {
-    used_bytes: usize,
+    pub(super) used_bytes: usize,
     limit_bytes: usize,
 }
 

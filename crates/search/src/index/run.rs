@@ -239,7 +239,7 @@ impl<'a> Run<'a> {
             }
             FieldKind::Text { .. } if !field.is_sortable => {
                 work.spend(READ_STEPS)?;
-                let text = read_text(&document.key, id);
+                let text = read_text(&document.key, id, work)?;
                 work.spend(text.as_ref().map_or(0, Vec::len) as u64 / 4)?;
                 text.map(|text| document::sort_text(field, &text).into())
             }
@@ -350,7 +350,7 @@ impl<'a> Run<'a> {
         }
         let is_counted = self.selection.count == 0
             || !self.reads_texts() && {
-                let rank = self.rank(document, yielding, &mut |_, _| None, work)?;
+                let rank = self.rank(document, yielding, &mut |_, _, _| Ok(None), work)?;
                 is_behind(rank, &cutoff.last, self.order)
             };
         Ok(match is_counted {

@@ -13,8 +13,8 @@ use crate::{Error, Work};
 
 /// The steps to reach a field of a document, which is seldom in a cache.
 pub(super) const CHECK_STEPS: u64 = 8;
-/// The steps to reach the text of a term.
-const TERM_STEPS: u64 = 3;
+/// The steps to reach the text of a term, which misses the cache.
+const TERM_STEPS: u64 = 18;
 
 pub(super) struct Terms<'a> {
     lexicon: &'a Lexicon,

@@ -130,9 +130,11 @@ fn search_with(
     model: &Model,
 ) -> Outcome {
     let mut work = unlimited();
-    let mut read_text = |key: &[u8], field| match &model.0[key].source.fields[usize::from(field)] {
-        Values::Texts(texts) => Some(texts[0].clone()),
-        _ => None,
+    let mut read_text = |key: &[u8], field, _: &mut Work| {
+        Ok(match &model.0[key].source.fields[usize::from(field)] {
+            Values::Texts(texts) => Some(texts[0].clone()),
+            _ => None,
+        })
     };
     let part = |shard: &Index| shard.search(selection, &statistics, &mut read_text, &mut work);
     let parts = shards.iter().map(part).map(|part| sent(&part.unwrap()));
@@ -506,7 +508,7 @@ fn selective_queries_cost_the_same_on_ten_times_the_documents() {
     let result = index.search(
         selection,
         &Statistics::default(),
-        &mut |_, _| None,
+        &mut |_, _, _| Ok(None),
         &mut work,
     );
     assert_eq!(result, Err(Error::OutOfWork));
@@ -524,7 +526,7 @@ fn the_places_of_a_phrase_are_bounded() {
         let found = index.search(
             first(1, Order::Any, &query),
             &Statistics::default(),
-            &mut |_, _| None,
+            &mut |_, _, _| Ok(None),
             work,
         );
         found.map(|it| it.total)

@@ -40,8 +40,9 @@ impl Word {
     /// About the most steps of [`Work`](crate::Work) that [`Word::matches`] takes for a term.
     pub fn steps(&self, term: &[u8]) -> u64 {
         let steps = match self {
-            Word::Infix(part) | Word::Pattern(part) => term.len().saturating_mul(part.len()) / 8,
-            Word::Fuzzy(word, distance) => usize::from(*distance) * (4 + word.len() / 2),
+            Word::Infix(part) => term.len().saturating_mul(4 + part.len()) / 8,
+            Word::Pattern(part) => term.len().saturating_mul(part.len()) / 2,
+            Word::Fuzzy(word, distance) => usize::from(*distance) * (20 + word.len()),
             Word::Sound(_) => 20 + term.len(),
             _ => 0,
         };

@@ -3,13 +3,15 @@
 //! Each client has an [`Account`] of its large buffers. When their sum exceeds the budget, the clients with the most are disconnected.
 //! A client whose write is in flight, or who is receiving the reply to one, is spared: the reply may be all that is left of what the
 //! write removed. So that such replies cannot pile up, further writes that return data wait while the node [is congested](Account::is_congested).
+//! A client is also spared while it reads any other large reply. So that those cannot pile up either, each [waits for room](Account::await_room).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use base::spare::GRANTED_BYTES;
 use base::{Clock, lock};
 use runtime::SystemClock;
 
@@ -23,6 +25,9 @@ const LEAST_BYTES: usize = 128 << 10;
 const CONGESTED_BYTES: usize = 64 << 20;
 /// A client that has not read from the reply to its write for this long is no longer spared.
 pub(crate) const STALL: Duration = Duration::from_secs(10);
+/// The same for the large reply to a read.
+const IDLE: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(20);
 
 /// The kinds of buffers that a client has.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +74,8 @@ pub(crate) struct Account {
     client: u64,
     bytes: [AtomicUsize; 4],
     awaits_write: AtomicBool,
+    /// Its output has a large reply.
+    has_reply: AtomicBool,
     is_evicted: AtomicBool,
 }
 
@@ -183,7 +190,13 @@ fn is_spared(client: &Client) -> bool {
         account.bytes[Buffer::Output as usize].load(Relaxed) > 0
             && SystemClock.now().since(client.active()) > STALL
     };
-    account.awaits_write.load(Relaxed) && !is_stalled() || client.described().no_evict
+    account.awaits_write.load(Relaxed) && !is_stalled()
+        || is_reading(client)
+        || client.described().no_evict
+}
+
+fn is_reading(client: &Client) -> bool {
+    client.account.has_reply.load(Relaxed) && SystemClock.now().since(client.active()) <= IDLE
 }
 
 impl Account {
@@ -193,6 +206,7 @@ impl Account {
             client,
             bytes: Default::default(),
             awaits_write: AtomicBool::new(false),
+            has_reply: AtomicBool::new(false),
             is_evicted: AtomicBool::new(false),
         }
     }
@@ -217,6 +231,7 @@ impl Account {
             self.memory.used_bytes.fetch_add(change, Relaxed);
             if let Buffer::Output = buffer {
                 self.memory.output_bytes.fetch_add(change, Relaxed);
+                self.has_reply.fetch_and(bytes > 0, Relaxed);
             }
         }
         bytes > before
@@ -243,6 +258,48 @@ impl Account {
     pub(crate) fn is_congested(&self) -> bool {
         let bytes = self.memory.output_bytes.load(Relaxed);
         bytes > CONGESTED_BYTES && (1..bytes).contains(&self.memory.limit_bytes())
+    }
+
+    /// Whether other clients have large unsent replies.
+    #[inline]
+    pub(crate) fn shares_output(&self) -> bool {
+        self.memory.output_bytes.load(Relaxed) > self.bytes[Buffer::Output as usize].load(Relaxed)
+    }
+
+    /// Counts output that ends with a large reply, and enforces the budget.
+    pub(crate) fn hold_reply(&self, output_bytes: usize) {
+        let is_more = self.record(Buffer::Output, output_bytes);
+        self.has_reply.store(output_bytes > GRANTED_BYTES, Relaxed);
+        if is_more {
+            self.enforce();
+        }
+    }
+
+    /// Whether a reply of that size fits into the budget beside those that other clients are reading. One reply always does.
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+        let (memory, limit) = (&self.memory, self.memory.limit_bytes());
+        if bytes <= GRANTED_BYTES || limit == 0 || memory.used_bytes() + bytes <= limit {
+            return true;
+        }
+        let clients: Vec<_> = memory
+            .clients()
+            .values()
+            .filter_map(Weak::upgrade)
+            .collect();
+        let readers = (clients.iter()).filter(|it| it.id != self.client && is_reading(it));
+        let read_bytes: usize = readers.map(|it| it.account.total_bytes()).sum();
+        read_bytes == 0 || read_bytes + bytes <= limit
+    }
+
+    /// Waits until it [has room](Account::has_room), or returns false at that time.
+    pub(crate) async fn await_room(&self, bytes: usize, until: Instant) -> bool {
+        while !self.has_room(bytes) {
+            if Instant::now() >= until {
+                return false;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        true
     }
 
     /// The output that the socket has not taken, unless it may hold the reply to a write.

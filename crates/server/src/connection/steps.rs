@@ -1,8 +1,9 @@
 //! Carries out the [`Step`]s of a session.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base::Clock;
+use base::spare::{Reservation, WAIT};
 use commands::Reply;
 use coordinator::{Batch, Refusal, refusals};
 use platform::Stopwatch;
@@ -65,13 +66,17 @@ impl Serving<'_, '_, '_> {
                         Box::pin(self.join(with_events, session, output)).await?;
                     }
                     Step::Prepare => {
-                        self.flush(output).await?;
+                        self.flush(session, output).await?;
                         if refusal.is_some() || !Box::pin(self.prepare_searches(session)).await {
                             session.state.abort();
                         }
                     }
+                    Step::AwaitRoom { bytes, until } => {
+                        self.flush(session, output).await?;
+                        Box::pin(self.client.account.await_room(bytes, until)).await;
+                    }
                     Step::Pause => {
-                        self.flush(output).await?;
+                        self.flush(session, output).await?;
                         self.pause()
                             .await?
                             .then_some(())
@@ -115,12 +120,18 @@ impl Serving<'_, '_, '_> {
     ) -> Result<Next, End> {
         let (server, (taken, from)) = (self.server, self.take_taken(consumed));
         let (request, mut must_submit) = (&taken[from..], refusal.is_none());
+        let mut reserved = Reservation::default();
         if let Some(refusal) = refusal {
             batch.refuse_all(refusal);
         } else if batch.may_write() {
             self.client.account.set_awaits_write(true);
-            if Serving::must_hold_back(self.client, &batch) {
-                must_submit = Box::pin(self.hold_back(&mut batch)).await;
+            if !Serving::admit(
+                self.client,
+                &batch,
+                &server.shared.store().spare,
+                &mut reserved,
+            ) {
+                must_submit = Box::pin(self.hold_back(&mut batch, &mut reserved)).await;
             }
         }
         if must_submit && let Some((shard, commands)) = batch.take_writes() {
@@ -133,6 +144,10 @@ impl Serving<'_, '_, '_> {
         }
         if must_submit {
             self.submit(&mut batch, session, request).await;
+        }
+        drop(reserved);
+        if self.client.account.shares_output() && !batch.may_write() {
+            session.replies.lacks_room = !Box::pin(self.await_room(batch.reply_bytes())).await;
         }
         while let Some(rest) = session.answer(batch, request, output, server) {
             batch = rest;
@@ -160,16 +175,13 @@ impl Serving<'_, '_, '_> {
         session: &Session,
         output: &mut Vec<u8>,
     ) -> Result<(), End> {
-        let read_ahead = self.server.shared.config.query_limit_bytes;
-        if !output.is_empty() && !self.send_reading(output, read_ahead).await? {
-            return Err(End::Closed(KILLED));
-        }
-        output.clear();
+        self.flush(session, output).await?;
         output.shrink_to(KEPT_BYTES);
         if self.client.flags.killed.get() {
             return Err(self.close_after(&[], KILLED).await);
         }
-        if !rest.may_write() || self.hold_back(rest).await {
+        let mut reserved = Reservation::default();
+        if !rest.may_write() || self.hold_back(rest, &mut reserved).await {
             self.submit(rest, session, request).await;
         }
         Ok(())
@@ -185,7 +197,7 @@ impl Serving<'_, '_, '_> {
     ) -> Result<(), End> {
         let (server, (taken, from)) = (self.server, self.take_taken(consumed));
         let is_alone = self.begins_pipeline && output.is_empty();
-        self.flush(output).await?;
+        self.flush(session, output).await?;
         // Thousands may wait for long: they hold no buffers meanwhile.
         server.buffers.give(std::mem::take(output));
         let request = taken[from..].to_vec();
@@ -246,7 +258,7 @@ impl Serving<'_, '_, '_> {
                 reply
             }
             Asked::Replicas(_) => {
-                self.flush(output).await?;
+                self.flush(session, output).await?;
                 let blocked_in = session.block_in_last_command();
                 let reply = self
                     .block_on(Box::pin(asked.carry_out(server)), session)
@@ -260,10 +272,22 @@ impl Serving<'_, '_, '_> {
                 let reply = Box::pin(asked.carry_out(server)).await;
                 (reply != Reply::Ok).then_some(reply).ok_or(UNANSWERED)?
             }
+            Asked::Search(ref search) => {
+                let can_repeat = search.can_repeat();
+                let reply = Box::pin(asked.carry_out(server)).await;
+                let has_room = Box::pin(self.await_room(reply.size_bytes())).await;
+                session.replies.lacks_room = can_repeat && !has_room;
+                reply
+            }
             _ => Box::pin(session.carry_out(asked, server)).await,
         };
         session.answer_asked(&reply, request, output);
         Ok(())
+    }
+
+    /// Lets other clients read their large replies before one that is in memory already. Returns whether it has room.
+    async fn await_room(&self, bytes: usize) -> bool {
+        (self.client.account.await_room(bytes, Instant::now() + WAIT)).await
     }
 
     /// [`Step::Join`].
@@ -273,7 +297,7 @@ impl Serving<'_, '_, '_> {
         session: &mut Session,
         output: &mut Vec<u8>,
     ) -> Result<(), End> {
-        self.flush(&mut std::mem::take(output)).await?;
+        self.flush(session, &mut std::mem::take(output)).await?;
         let joining = Box::pin(session.join(with_events, self.server));
         let joined = self.block_on(joining, session).await?;
         session.note_joined(joined.ok_or(UNANSWERED)?);

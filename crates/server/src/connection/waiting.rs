@@ -7,6 +7,7 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
+use base::spare::{Reservation, Spare, WAIT};
 use coordinator::{Batch, Refusal, refusals};
 
 use super::Serving;
@@ -23,7 +24,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// While a batch is in flight and further input waits, the socket is checked this often for a hang-up.
 const HANG_UP_POLL: Duration = Duration::from_millis(10);
 
-/// A write that is held back is refused after this time, by when clients that do not read are disconnected.
+/// A write that is held back by congestion is refused after this time, by when clients that do not read are disconnected.
 const HELD_BACK: Duration = STALL.saturating_add(Duration::from_secs(5));
 
 /// An invalidation for a blocked client waits this long for the reply, which it must follow if one entry caused both.
@@ -91,20 +92,34 @@ impl Serving<'_, '_, '_> {
         session.note_hang_up();
     }
 
-    /// Whether a batch with writes must wait: the process lacks the memory for its copies in the log and in the keyspace, or its replies
-    /// could add to those that congest the node.
+    /// Reserves the memory for the copies of a batch with writes, in the log and in the keyspace. False if it must wait for that, or
+    /// because its replies could add to those that congest the node.
     #[inline]
-    pub(super) fn must_hold_back(client: &Client, batch: &Batch) -> bool {
-        !base::spare::covers(2 * batch.size_bytes())
-            || client.account.is_congested() && batch.may_return_data()
+    pub(super) fn admit(
+        client: &Client,
+        batch: &Batch,
+        spare: &Spare,
+        reserved: &mut Reservation,
+    ) -> bool {
+        !(client.account.is_congested() && batch.may_return_data())
+            && spare.reserve(reserved, 2 * batch.size_bytes())
     }
 
-    /// Waits while [`Serving::must_hold_back`] says so. Returns false if it has refused the batch instead: the wait was too long, or
+    /// Waits until [`Serving::admit`] succeeds. Returns false if it has refused the batch instead: the wait was too long, or
     /// the client has hung up and may have sent its writes again.
-    pub(super) async fn hold_back(&mut self, batch: &mut Batch) -> bool {
-        let (client, held) = (self.client, &*batch);
-        let relieved = tokio::time::timeout(HELD_BACK, async {
-            while Serving::must_hold_back(client, held) {
+    pub(super) async fn hold_back(
+        &mut self,
+        batch: &mut Batch,
+        reserved: &mut Reservation,
+    ) -> bool {
+        let (client, held, spare) = (self.client, &*batch, &self.server.shared.store().spare);
+        let timeout = if client.account.is_congested() {
+            HELD_BACK
+        } else {
+            WAIT
+        };
+        let relieved = tokio::time::timeout(timeout, async {
+            while !Serving::admit(client, held, spare, reserved) {
                 tokio::time::sleep(HANG_UP_POLL).await;
             }
         });

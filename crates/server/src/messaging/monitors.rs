@@ -6,6 +6,7 @@ use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 
+use base::spare::Spare;
 use base::{Clock, Db, lock};
 use coordinator::message::Message;
 use keyspace::called_args;
@@ -32,6 +33,7 @@ pub(crate) struct Monitors {
     any: AtomicBool,
     /// For how many more seconds other nodes get the calls.
     remote: AtomicU8,
+    spare: Spare,
 }
 
 /// A client sees the calls as long as this is there.
@@ -41,13 +43,14 @@ pub(crate) struct Monitoring {
 }
 
 impl Monitors {
-    pub(crate) fn new(events: Arc<KeyEvents>, limit_bytes: usize) -> Arc<Monitors> {
+    pub(crate) fn new(events: Arc<KeyEvents>, limit_bytes: usize, spare: Spare) -> Arc<Monitors> {
         Arc::new(Monitors {
             events,
             limit_bytes,
             clients: Mutex::default(),
             any: AtomicBool::new(false),
             remote: AtomicU8::new(0),
+            spare,
         })
     }
 
@@ -100,7 +103,9 @@ impl Monitors {
         // Quoting may turn a byte into four, and each monitor gets a copy.
         let size_bytes: usize = args.iter().map(|arg| arg.len()).sum();
         let is_whole = size_bytes <= REMOTE_LINE_BYTES
-            || base::spare::covers(4 * size_bytes * (1 + lock(&self.clients).len()));
+            || self
+                .spare
+                .covers(4 * size_bytes * (1 + lock(&self.clients).len()));
         let (mut fits, mut is_cut) = (line.len(), false);
         for arg in redacted(args) {
             is_cut = !is_whole && line.len() + arg.len() > REMOTE_LINE_BYTES;

@@ -387,7 +387,7 @@ async fn run(
                 link.unless_closed(Box::pin(session.prepare_searches(core)))
                     .await?;
             }
-            Step::Flush => {}
+            Step::Flush | Step::AwaitRoom { .. } => {}
             Step::Confirm => unreachable!("early reads were not allowed"),
             Step::Pause => {
                 let shared = &core.shared;

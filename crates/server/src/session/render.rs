@@ -70,6 +70,7 @@ fn render_other(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
             protocol,
             out,
         ),
+        Reply::Halted(_) => encode::error(out, "TRYAGAIN the command has not run; send it again"),
         Reply::NullArray => encode::null_array(out, protocol),
         Reply::Simple(text) => encode::simple(out, text),
         Reply::Status(text) => encode::simple(out, text),

@@ -1,22 +1,25 @@
 //! How replies reach a connection's output: its protocol, `CLIENT REPLY`, the pushes around a reply, and the output limit.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use base::Clock;
+use base::spare::{GRANTED_BYTES, Spare, WAIT};
 use commands::Reply;
 use resp::Protocol;
 use runtime::SystemClock;
 
-use super::HELD_BYTES;
+use super::Step;
 use super::render::render;
 use crate::clients::Client;
-use crate::clients::memory::Buffer;
 
 /// Why the reply to a read was not written. The later writes of its pipeline must not run.
 #[derive(Clone, Copy)]
 pub(super) enum Unwritten {
     OverLimit,
     NoMemory,
+    /// The read runs again after [`Replies::take_wait`].
+    NoRoom,
 }
 
 impl Unwritten {
@@ -26,7 +29,7 @@ impl Unwritten {
             Unwritten::OverLimit => Reply::refusal(
                 "OOM the reply exceeds redis.output_buffer_limit or client-output-buffer-limit; ask for less at once",
             ),
-            Unwritten::NoMemory => commands::transient::SHORT_OF_MEMORY,
+            Unwritten::NoMemory | Unwritten::NoRoom => commands::transient::SHORT_OF_MEMORY,
         }
     }
 }
@@ -61,11 +64,17 @@ pub(crate) struct Replies {
     pub(super) left_out: usize,
     /// They may carry data that a write has removed, so the output limit must not drop them.
     pub(crate) are_kept: bool,
+    /// The next replies have waited in vain for those of other clients, so large ones are refused.
+    pub(crate) lacks_room: bool,
     /// Whether the output waits for a socket, and so counts towards the budget of all clients.
     pub(super) has_socket: bool,
     limit_bytes: usize,
     /// Output up to this size needs no [`Replies::admit`].
     small_bytes: usize,
+    /// The size of a reply that has found no room.
+    awaited_bytes: Option<usize>,
+    /// The end of the wait for that, which lasts over several attempts.
+    waits_until: Option<Instant>,
 }
 
 impl Replies {
@@ -81,15 +90,18 @@ impl Replies {
             silent: false,
             left_out: 0,
             are_kept: false,
+            lacks_room: false,
             has_socket: false,
             limit_bytes,
-            small_bytes: limit_bytes.min(HELD_BYTES),
+            small_bytes: limit_bytes.min(GRANTED_BYTES),
+            awaited_bytes: None,
+            waits_until: None,
         }
     }
 
     #[inline]
     pub(super) fn set_limit(&mut self, bytes: usize) {
-        (self.limit_bytes, self.small_bytes) = (bytes, bytes.min(HELD_BYTES));
+        (self.limit_bytes, self.small_bytes) = (bytes, bytes.min(GRANTED_BYTES));
     }
 
     /// `RESET`.
@@ -134,17 +146,18 @@ impl Replies {
         self.several.pop().unwrap_or(Reply::Null)
     }
 
-    /// Appends a reply, unless it exceeds the output limit, or it is large and `lacks` finds no memory for it.
+    /// Appends a reply, unless it exceeds the output limit, or it is large and there is no memory for it. That is checked only
+    /// with `spare`, for a reply that can be asked for again.
     #[inline(always)]
     pub(super) fn write(
         &mut self,
         reply: &Reply<'_>,
         output: &mut Vec<u8>,
-        lacks: impl FnOnce(usize) -> bool,
+        spare: Option<&Spare>,
     ) -> Result<(), Unwritten> {
         let bytes = reply.size_bytes();
         if output.len() + bytes > self.small_bytes {
-            self.admit(output.len(), bytes, lacks(bytes))?;
+            self.admit(output.len(), bytes, spare)?;
         }
         render(reply, self.protocol, output);
         Ok(())
@@ -157,23 +170,41 @@ impl Replies {
         &mut self,
         output_bytes: usize,
         bytes: usize,
-        lacks_memory: bool,
+        spare: Option<&Spare>,
     ) -> Result<(), Unwritten> {
         if bytes > self.limit_bytes && !self.are_kept {
             return Err(Unwritten::OverLimit);
         }
-        if lacks_memory {
+        let waits_until = self.waits_until.take();
+        if spare.is_some_and(|it| !it.covers(bytes)) || self.lacks_room && bytes > GRANTED_BYTES {
             return Err(Unwritten::NoMemory);
         }
         // Sending the output takes it off the account.
         if self.has_socket && !self.silent {
+            if spare.is_some() && !self.client.account.has_room(bytes) {
+                let now = Instant::now();
+                // An older one is of a read whose reply has become small.
+                let until = waits_until
+                    .filter(|it| now < *it + WAIT)
+                    .unwrap_or(now + WAIT);
+                if now >= until {
+                    return Err(Unwritten::NoMemory);
+                }
+                (self.awaited_bytes, self.waits_until) = (Some(bytes), Some(until));
+                return Err(Unwritten::NoRoom);
+            }
+            self.awaited_bytes = None;
             // The wait for the reply must not count as a stall.
             self.client.note_activity(SystemClock.now());
-            self.client
-                .account
-                .hold(Buffer::Output, output_bytes + bytes);
+            self.client.account.hold_reply(output_bytes + bytes);
         }
         Ok(())
+    }
+
+    /// The step after [`Unwritten::NoRoom`].
+    pub(super) fn take_wait(&mut self) -> Option<Step> {
+        let (bytes, until) = self.awaited_bytes.take().zip(self.waits_until)?;
+        Some(Step::AwaitRoom { bytes, until })
     }
 
     /// A shard of a format before 3 has dropped replies.

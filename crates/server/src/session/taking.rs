@@ -2,7 +2,7 @@
 //! left to others.
 
 use base::ShardId;
-use commands::{Categories, Command, Flags, Handler, Reply, Role, ScriptObserver, Spec, Traits};
+use commands::{Categories, Command, Flags, Handler, Reply, Role, Spec, Traits};
 use coordinator::{Round, Taken, refusals};
 use platform::Stopwatch;
 use resp::{Parser, ProtocolError};
@@ -239,16 +239,10 @@ impl Taking<'_> {
         let slots = || self.server.core.store().slot_map();
         (session.calls.stats.samplers).note_call(&command.spec, args, slots);
         let queued = session.state.queued();
-        let (mut _observing, mut drops_indexes) = (None, false);
+        let mut drops_indexes = false;
         if command.spec.categories.contains(Categories::SCRIPTING) {
             session.observe_scripts();
             session.state.caller.shows_calls = self.monitored;
-            _observing = session
-                .state
-                .caller
-                .scripts
-                .as_ref()
-                .map(ScriptObserver::begin);
         } else if matches!(command.handler, Handler::Flush(_)) && queued.is_none() {
             session.pending.awaits_freeing |=
                 matches!(command.spec.role, Role::FlushAll | Role::FlushDb)
@@ -272,23 +266,29 @@ impl Taking<'_> {
                 if commands::transient::stops_pipeline(command, &reply) {
                     session.state.fence.raise(refusals::BEHIND_TOO_LARGE);
                 }
-                session.reply_unless(&reply, self.output, |bytes| !base::spare::covers(bytes));
+                let spare = &self.server.shared.store().spare;
+                let is_replied = session.reply_to_read(&reply, self.output, spare);
                 reply.discard();
-                Outcome::Replied
-            }
-            Taken::Later => {
-                // Both hold for one command, which is taken again.
-                session.replies.silence = self.silence;
-                if let Some(tracked) = &mut session.tracked {
-                    tracked.options.caching = self.caching;
+                match is_replied {
+                    true => Outcome::Replied,
+                    false => self.take_again(session),
                 }
-                Outcome::Later
             }
+            Taken::Later => self.take_again(session),
             taken => {
                 session.pending.begins_with_flush |= drops_indexes;
                 session.taken(taken, self.output)
             }
         }
+    }
+
+    fn take_again(&self, session: &mut Session) -> Outcome {
+        // Both hold for one command.
+        session.replies.silence = self.silence;
+        if let Some(tracked) = &mut session.tracked {
+            tracked.options.caching = self.caching;
+        }
+        Outcome::Later
     }
 
     #[inline(never)]

@@ -182,7 +182,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("maxmemory", "0", SIZE)
         .says("Limit in bytes on each node's data, as reported by `used_memory` in `INFO`. With 0, the [memory guard](memory.md) applies."),
     setting("maxmemory-clients", "0", Form::MemoryOrPercent)
-        .says("Limit on the [buffers of all clients](memory.md#client-memory) of each node, in bytes or as a percentage of `maxmemory`. With 0, it follows from the node's memory."),
+        .says("Limit on the [buffers of all clients](limits.md#client-memory) of each node, in bytes or as a percentage of `maxmemory`. With 0, it follows from the node's memory."),
     setting("maxmemory-eviction-tenacity", "10", PERCENT)
         .idle("each log entry evicts a bounded number of keys"),
     setting("maxmemory-policy", "noeviction", POLICIES)
@@ -242,6 +242,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("replica-read-only", "yes", Form::YesNo).formerly("slave-read-only").idle(REPLICAS),
     setting("replica-serve-stale-data", "yes", Form::YesNo).formerly("slave-serve-stale-data")
         .says("With `no`, reads stay linearizable after `READONLY`. No other reads are ever stale."),
+    setting("request-max-steps", "1000000000", Form::Number(1_000_000, LONG))
+        .says("The [work](limits.md#work) that one command or transaction may do on a shard, at least 1,000,000 steps. The default takes 3 to 4 s."),
     setting("requirepass", "", Form::Password)
         .says("The password for `AUTH`. Only its hash is stored, so `CONFIG GET` shows only whether one is set. Overrides `redis.password`."),
     setting(
@@ -263,7 +265,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("search-on-timeout", "fail", Form::Word(&["fail"]))
         .says("Always `fail`, because no result is partial."),
     setting("search-timeout", "5000", SMALL)
-        .says("The `TIMEOUT` of a search that names none, in milliseconds of work per shard. 0 and values above 5,000 mean 5,000."),
+        .says("The `TIMEOUT` of a search that names none, in milliseconds of work per shard. `request-max-steps` limits it, and 0 means that limit."),
     setting("set-max-intset-entries", "512", COUNT)
         .says("Maximum number of members in a set encoded as an intset."),
     setting("set-max-listpack-entries", "128", COUNT)
@@ -313,9 +315,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_script_budgets_are_those_of_the_shards() {
+    fn default_budgets_are_those_of_the_shards() {
         let limits = keyspace::Limits::default();
         let default = |name: &str| by_name(name.as_bytes()).unwrap().default;
+        assert_eq!(
+            default("request-max-steps"),
+            limits.request_max_steps.to_string()
+        );
         assert_eq!(
             default("script-max-steps"),
             limits.script_max_steps.to_string()

@@ -86,7 +86,7 @@ impl Replicas {
             replies = std::mem::take(all);
         }
         let kind = |reply: &Reply<'_>| match reply {
-            Reply::Push(_) => "halt".to_owned(),
+            Reply::Halted(_) => "halt".to_owned(),
             Reply::Integer(number) => format!("={number}"),
             Reply::Error(text) => text.split([':', ',', '.']).next().unwrap().to_owned(),
             _ if reply.size_bytes() > MIB => "big".to_owned(),
@@ -122,11 +122,11 @@ fn large_reads_do_not_displace_the_reply_of_a_write() {
         "260 big, 1 ERR not executed, 1 big, 1 halt"
     );
     replicas.apply(pipeline("rpush l BIG"));
-    // In a transaction, the reads before a write have the limit of the entry instead.
+    // In a transaction, the reads have the limit of the entry instead.
     assert_eq!(replicas.apply(multi(&calls)), "263 big");
     replicas.apply(pipeline("rpush l BIG"));
     let calls = "lpop l;".to_owned() + &"get a;".repeat(261);
-    assert_eq!(replicas.apply(multi(&calls)), "260 big, 2 ERR not executed");
+    assert_eq!(replicas.apply(multi(&calls)), "262 big");
 }
 
 #[test]
@@ -221,11 +221,19 @@ fn a_small_value_is_read_after_large_ones_were_read_and_deleted() {
 
 #[test]
 fn a_transaction_returns_all_that_it_removes_and_repeats_only_so_much() {
-    let mut replicas = Replicas::new(Format::LATEST, &"rpush l BIG;".repeat(201));
-    assert_eq!(replicas.apply(multi(&"lpop l;".repeat(200))), "200 big");
-    let calls = "lmove l l left right;".repeat(200) + "lpop l";
-    assert_eq!(replicas.apply(multi(&calls)), "193 big, 8 ERR not executed");
-    assert_eq!(replicas.apply(multi("llen l")), "1 =1");
+    for (format, replies) in [
+        (Format::V4, "193 big, 8 ERR not executed"),
+        (
+            Format::LATEST,
+            "1 EXECABORT Transaction discarded because of",
+        ),
+    ] {
+        let mut replicas = Replicas::new(format, &"rpush l BIG;".repeat(201));
+        assert_eq!(replicas.apply(multi(&"lpop l;".repeat(200))), "200 big");
+        let calls = "lmove l l left right;".repeat(200) + "lpop l";
+        assert_eq!(replicas.apply(multi(&calls)), replies);
+        assert_eq!(replicas.apply(multi("llen l")), "1 =1");
+    }
 }
 
 #[test]
@@ -267,7 +275,14 @@ fn writes_halt_behind_a_read_only_script_whose_reply_is_too_large() {
 fn a_worker_runs_the_reads_behind_a_script() {
     let reads = pipeline("eval_ro return~1 0;exists key;eval_ro return~2 0;");
     let now = Timestamp::from_millis(1);
-    let replies = read_all(&reads, &ShardState::new(1), now, 0, &mut { UNLIMITED });
+    let replies = read_all(
+        &reads,
+        &ShardState::new(1),
+        now,
+        0,
+        &mut { UNLIMITED },
+        None,
+    );
     assert_eq!(replies, Some([1, 0, 2].map(Reply::Integer).into()));
 }
 
@@ -277,7 +292,15 @@ fn only_reads_of_values_join_the_slow_reads() {
         let args = [command.spec.name.as_bytes(), b""];
         let args = &args[..command.spec.arity as usize];
         let reads = Commands::at_once(command, Db::default(), args);
-        read_all(&reads, &ShardState::new(1), Timestamp::ZERO, 0, &mut 0).is_some()
+        read_all(
+            &reads,
+            &ShardState::new(1),
+            Timestamp::ZERO,
+            0,
+            &mut 0,
+            None,
+        )
+        .is_some()
     };
     assert!(!is_answered(commands::by_name(b"get").unwrap()));
     for command in [
@@ -302,7 +325,7 @@ fn only_reads_of_values_need_a_job_once_the_allowance_is_spent() {
     let jobs = reads.iter().filter(|read| {
         let args = [read.spec.name.as_bytes(), b"k"];
         let commands = Commands::at_once(read, Db::default(), &args);
-        read_all(&commands, &state, Timestamp::ZERO, 0, &mut 0).is_none()
+        read_all(&commands, &state, Timestamp::ZERO, 0, &mut 0, None).is_none()
     });
     assert_eq!(Vec::from_iter(jobs.map(|it| it.spec.name)), ["get"]);
 }

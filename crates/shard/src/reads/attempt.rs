@@ -8,12 +8,15 @@
 use base::{Db, Feature, Timestamp};
 use commands::cold_reads::{read_ahead, try_read, with_other_keys};
 use commands::transient::{self, NO_MEMORY, SHORT_OF_MEMORY};
-use commands::{Command, Meter, ReadContext, Reply, ScriptObserver, cross};
+use commands::watch::Watch;
+use commands::{Command, Meter, ReadContext, Reply, Scripting, cross};
 use keyspace::tier::{self, Fetch, Miss};
 use keyspace::{Lookups, ShardState};
 
 use super::cold::{Cold, charged_bytes};
-use crate::apply::{UNLIMITED, charge_read, decode_read, read_all, run_uncounted};
+use crate::apply::{
+    UNLIMITED, charge_read, decode_read, has_worked_enough, read_all, run_uncounted,
+};
 use crate::request::{Commands, Response};
 
 /// The later commands of a pipeline add fetches up to this size.
@@ -38,39 +41,63 @@ pub(crate) enum Attempted {
     Blocks,
     /// It takes too long for a turn.
     Long,
+    /// The node has no spare memory for its cold values.
+    NoMemory,
 }
 
-/// `short_bytes` is the allowance of the turn, as for [`read_all`]; a job has none.
+impl Attempted {
+    /// For a request that holds `held_bytes` of values already. Each is decoded into a copy.
+    fn cold(fetches: Vec<Fetch>, held_bytes: usize, state: &ShardState) -> Attempted {
+        match state.has_spare(2 * (held_bytes + charged_bytes(&fetches))) {
+            true => Attempted::Cold(fetches),
+            false => Attempted::NoMemory,
+        }
+    }
+}
+
+/// Where an attempt runs.
+pub(crate) enum Runner<'r> {
+    /// In a turn, with its allowance, as for [`read_all`].
+    Turn(&'r mut usize),
+    Job(&'r Watch),
+}
+
 #[inline]
 pub(crate) fn attempt(
     commands: &mut Commands,
     state: &ShardState,
     (now, random): (Timestamp, u64),
-    short_bytes: Option<&mut usize>,
+    runner: Runner<'_>,
 ) -> Attempted {
-    let (is_job, mut unlimited) = (short_bytes.is_none(), UNLIMITED);
-    let short_bytes = short_bytes.unwrap_or(&mut unlimited);
+    let (short_bytes, watch) = match runner {
+        Runner::Turn(short_bytes) => (short_bytes, None),
+        Runner::Job(watch) => (&mut { UNLIMITED }, Some(watch)),
+    };
     if !state.tier.is_on() {
-        let replies = read_all(commands, state, now, random, short_bytes);
+        let replies = read_all(commands, state, now, random, short_bytes, watch);
         return replies.map_or(Attempted::Long, |it| Attempted::Done(it, Vec::new()));
     }
     if commands.is_empty() {
         let cold = commands.cold.get_or_insert_default();
         return match cold.rounds == 0 && !cold.fetches.is_empty() {
-            true => Attempted::Cold(std::mem::take(&mut cold.fetches)),
+            true => Attempted::cold(std::mem::take(&mut cold.fetches), 0, state),
             false => Attempted::Done(Vec::new(), std::mem::take(&mut cold.ahead)),
         };
     }
-    let (db, first, meter) = (Db::default(), Cold::default(), Meter::default());
+    let first = Cold::default();
     let attempt = Attempt {
         commands,
         state,
         cold: commands.cold.as_deref().unwrap_or(&first),
-        context: ReadContext::new(db, now, random, &meter),
-        is_job,
+        db: Db::default(),
+        now,
+        random,
+        is_job: watch.is_some(),
+        scripting: Watch::scripting(watch, commands.caller.scripts.as_ref()),
         short_bytes,
         replies: Vec::with_capacity(commands.len()),
         reply_bytes: 0,
+        steps: 0,
         counted: Lookups::of_thread(),
         misses: Vec::new(),
         miss_bytes: 0,
@@ -87,12 +114,17 @@ struct Attempt<'a> {
     commands: &'a Commands,
     state: &'a ShardState,
     cold: &'a Cold,
-    context: ReadContext<'a>,
+    /// That of the current command.
+    db: Db,
+    now: Timestamp,
+    random: u64,
     is_job: bool,
+    scripting: Scripting<'a>,
     short_bytes: &'a mut usize,
     /// Up to the first miss.
     replies: Vec<Reply<'static>>,
     reply_bytes: usize,
+    steps: u64,
     /// The lookups of the thread after the last of those.
     counted: Lookups,
     misses: Vec<Fetch>,
@@ -126,7 +158,7 @@ impl Attempt<'_> {
             match self.may_end && wants_end {
                 true => {}
                 false if is_too_large || cold.rounds >= ROUNDS_MAX => return Attempted::Blocks,
-                false => return Attempted::Cold(self.misses),
+                false => return Attempted::cold(self.misses, cold.held_bytes(), state),
             }
         }
         *self.short_bytes = self.short_bytes.saturating_sub(self.reply_bytes / 4);
@@ -141,13 +173,15 @@ impl Attempt<'_> {
     fn run_commands(&mut self) -> Option<Attempted> {
         let (commands, state) = (self.commands, self.state);
         let (mut reads, mut args) = (&commands.reads[..], Vec::new());
-        let _observing = commands.caller.scripts.as_ref().map(ScriptObserver::begin);
         while !reads.is_empty()
             && transient::fits(state, self.reply_bytes)
             && self.reply_bytes <= Response::LIMIT_BYTES
         {
             let (command, db) = decode_read(&mut reads, &mut args);
-            self.context.db = db;
+            if has_worked_enough(self.steps, command, state) {
+                break;
+            }
+            self.db = db;
             let is_script = cross::runs_script(&command.spec);
             let is_of_client = is_script || commands::by_id(command.id).is_some();
             let blocks = self.cold.blocks || !cross::step::may_repeat(command, &args);
@@ -197,12 +231,15 @@ impl Attempt<'_> {
 
     /// `None` if the turn has no time for it.
     fn read(&mut self, command: &Command, args: &[&[u8]]) -> Option<Reply<'static>> {
-        let (state, context) = (self.state, self.context);
+        let (state, meter) = (self.state, Meter::default());
+        let context =
+            ReadContext::new(self.db, self.now, self.random, &meter).with(&self.scripting);
         charge_read(self.short_bytes, command, args, state, context.db)?;
         // The estimate is wrong then.
         (!tier::has_missed(state)).then_some(())?;
         let reply = run_uncounted(command, args, state, context, self.commands.no_touch, true);
         self.reply_bytes += reply.memory_bytes();
+        self.steps += meter.work();
         Some(reply)
     }
 
@@ -222,7 +259,7 @@ impl Attempt<'_> {
 
     /// Adds the misses of a command after the first one; of a script, those of its declared keys. Returns whether to go on.
     fn look_ahead(&mut self, command: &Command, args: &[&[u8]]) -> bool {
-        let (state, db) = (self.state, self.context.db);
+        let (state, db) = (self.state, self.db);
         let result = tier::try_read(|| {
             if !cross::runs_script(&command.spec) {
                 return self.read(command, args).is_some();

@@ -157,8 +157,7 @@ impl ColdReads {
             Some(granted) => bytes <= granted || self.fits(bytes, 2 * self.window_bytes),
             None => self.is_open() && self.fits(bytes, self.window_bytes),
         };
-        // Each value is decoded into a copy.
-        if !base::spare::covers(2 * bytes) || !is_admitted && request.commands.is_empty() {
+        if !is_admitted && request.commands.is_empty() {
             return Shard::refuse(vec![request], Refusal::Busy, effects);
         }
         if !is_admitted {

@@ -40,6 +40,8 @@ pub(super) struct Disks {
     others: BTreeMap<u64, u64>,
     /// Since when they report to it.
     since: Duration,
+    /// The commit index at the last tick.
+    committed: u64,
 }
 
 impl Disks {
@@ -79,6 +81,14 @@ impl Shard {
     /// Whether the entries that this leader sends are marked as needing the reserve.
     pub(super) fn needs_reserve(&self) -> bool {
         self.format.has(Feature::LogReserve) && !self.others_take(Priority::Freeing)
+    }
+
+    /// Whether this leader's entries wait for space on other disks. An entry that was in flight may be larger than their reserves.
+    /// To be called at each tick.
+    pub(super) fn awaits_space(&mut self) -> bool {
+        let committed = self.committed();
+        std::mem::replace(&mut self.disks.committed, committed) == committed
+            && !self.others_take(Priority::Data)
     }
 
     /// Whether enough others have space for entries of that priority to make a majority with this replica. Once any of them has

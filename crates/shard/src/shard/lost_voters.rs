@@ -131,7 +131,7 @@ impl Shard {
                 false
             }
         };
-        self.lost_voters = Some(lost).filter(|_| !is_done);
+        self.lost_voters = (!is_done).then_some(lost);
     }
 
     fn campaign_without(&mut self, lost: &LostVoters) {

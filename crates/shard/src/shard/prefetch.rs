@@ -89,13 +89,15 @@ impl Shard {
     pub fn prefetch(&mut self, state: &ShardState, effects: &mut Effects) {
         while let Some(entry) = self.next_to_scan() {
             let mut held = Fetches::default();
+            let mut answers = false;
+            for request in self.in_flight.requests(entry.term, entry.index) {
+                add_misses(&request.commands.reads, state, &mut held, true);
+                answers = true;
+            }
             if let Content::Batch(_, mut bytes) = entry::content(entry)
                 && BatchHeader::decode(&mut bytes).is_ok()
             {
-                add_misses(bytes, state, &mut held);
-            }
-            for request in self.in_flight.requests(entry.term, entry.index) {
-                add_misses(&request.commands.reads, state, &mut held);
+                add_misses(bytes, state, &mut held, answers);
             }
             let (index, bytes) = (entry.index, entry.data.len() + held.size_bytes());
             let it = &mut self.prefetch;
@@ -150,11 +152,16 @@ impl Shard {
     }
 }
 
-/// Adds the values that encoded commands would miss in this state.
-fn add_misses(mut bytes: &[u8], state: &ShardState, all: &mut Fetches) {
+/// Adds the values that encoded commands would miss in this state. A replica that `answers` no client skips some reads.
+fn add_misses(mut bytes: &[u8], state: &ShardState, all: &mut Fetches, answers: bool) {
     let mut args = Vec::new();
     while let Ok((command, db)) = decode_logged(&mut bytes, &mut args) {
-        all.extend_within(&cold::misses(command, &args, state, db), WINDOW_BYTES);
+        let is_skipped = !answers
+            && !command.handler.is_write()
+            && commands::pinned::known_bytes(state, command, db, &args).is_some();
+        if !is_skipped {
+            all.extend_within(&cold::misses(command, &args, state, db), WINDOW_BYTES);
+        }
         args.clear();
     }
     // The command itself will meet it.

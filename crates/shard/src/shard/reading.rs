@@ -12,7 +12,7 @@ use crate::Confirmation;
 use crate::apply::{effort, hang_on_clock, read_all};
 use crate::effects::Effects;
 use crate::job::{LongReads, LongReadsDone};
-use crate::reads::{Attempted, attempt};
+use crate::reads::{Attempted, Runner, attempt};
 use crate::request::{Commands, Refusal, Request, Response};
 
 /// How long a leader holds a wait for locks before it reports that the wait is not over.
@@ -156,7 +156,7 @@ impl Shard {
                 &mut request.commands,
                 keyspace,
                 (wall, random),
-                Some(&mut short_bytes),
+                Runner::Turn(&mut short_bytes),
             ) {
                 Attempted::Long => shard.reads.long.push((request, wall)),
                 Attempted::Done(..) | Attempted::Damaged(_) if hangs && !is_stopped => {
@@ -204,9 +204,14 @@ impl Shard {
                 continue;
             }
             let terms = (wall.max(keyspace.stamp()), random);
-            match (keyspace.tier.is_on())
-                .then(|| attempt(&mut request.commands, keyspace, terms, Some(short_bytes)))
-            {
+            match (keyspace.tier.is_on()).then(|| {
+                attempt(
+                    &mut request.commands,
+                    keyspace,
+                    terms,
+                    Runner::Turn(short_bytes),
+                )
+            }) {
                 None | Some(Attempted::Long) => self.reads.stale.push((request, wall)),
                 Some(attempted) => self.answer_attempt(request, attempted, effects),
             }
@@ -233,6 +238,10 @@ impl Shard {
                 return Some((request, replies));
             }
             Attempted::Cold(fetches) => self.reads.cold.fetch(request, fetches, effects),
+            Attempted::NoMemory => {
+                request.commands.cold = None;
+                Shard::refuse(vec![request], Refusal::Busy, effects);
+            }
             Attempted::Blocks => self.reads.cold.block(request),
             Attempted::Damaged(_) if !self.is_leader() => {
                 request.commands.stale = false;
@@ -265,7 +274,14 @@ impl Shard {
     /// Answers the waits for locks that are over. Their replies are only hints, so they need no lease.
     fn wake_parked(&mut self, keyspace: &ShardState, wall: Timestamp, effects: &mut Effects) {
         for (request, until) in std::mem::take(&mut self.reads.parked) {
-            let replies = read_all(&request.commands, keyspace, wall, 0, &mut { usize::MAX });
+            let replies = read_all(
+                &request.commands,
+                keyspace,
+                wall,
+                0,
+                &mut { usize::MAX },
+                None,
+            );
             match replies.filter(|replies| !Outcome::is_pending(replies) || self.now >= until) {
                 Some(replies) => effects.responses.push(answered(request, replies)),
                 None => self.reads.parked.push((request, until)),

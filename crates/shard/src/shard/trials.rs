@@ -213,7 +213,6 @@ impl Shard {
             forwarded: Vec::new(),
             effects: trial.effects,
             data_bytes: open.data_bytes,
-            watch: trial.watch,
         })))
     }
 

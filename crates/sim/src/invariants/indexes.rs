@@ -102,7 +102,7 @@ fn answer(index: &Index, schema: &Schema, probe: &str, time: Timestamp) -> Found
     let selection = call.selection(time).expect("a probe is a search");
     let work = &mut Work::within(u64::MAX);
     let found = (index.statistics(selection.query, work))
-        .and_then(|statistics| index.search(selection, &statistics, &mut |_, _| None, work));
+        .and_then(|statistics| index.search(selection, &statistics, &mut |_, _, _| Ok(None), work));
     selection.merge(vec![found.expect("work is unlimited")]).0
 }
 

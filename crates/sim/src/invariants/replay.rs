@@ -12,7 +12,6 @@ use commands::cross::protocol::{self, DECIDE};
 use commands::cross::{self, Guard, Halt, Outcome};
 use commands::log::{BatchHeader, decode};
 use commands::transaction::{EXEC, ReadBudget, run_sliced};
-use commands::watch::with_slice;
 use commands::{Meter, Reply, WriteContext, apply};
 use keyspace::{Class, Classes, ShardState, SlotOwnership, TransactionId};
 use node::startup::empty_keyspace;
@@ -186,6 +185,11 @@ fn apply_batch(
             guard.note(command, &args, &halt);
             continue;
         }
+        // No simulated read is large enough to halt the writes behind it.
+        if !command.handler.is_write() {
+            guard.note(command, &args, &Reply::Null);
+            continue;
+        }
         let is_step = protocol::runs_work(command);
         let id = is_step.then(|| protocol::ids(args[1]).next()).flatten();
         let run = (command.id == RUN.id)
@@ -207,7 +211,13 @@ fn apply_batch(
             is_halted |= ran.halts_entry(header.format);
             ran.applied.reply
         } else {
-            with_slice(slice, || apply(keyspace, command, &args, context)).reply
+            apply(
+                keyspace,
+                command,
+                &args,
+                context.with(&commands::Scripting::NONE.sliced(slice)),
+            )
+            .reply
         };
         is_halted |= Halt::of(&reply) == Some(Halt::Slow)
             || commands::transient::halts_entry(header.format, command, &args, &reply);
@@ -230,7 +240,7 @@ fn apply_batch(
             reply => {
                 let is_internal =
                     INTERNAL.contains(&command.spec.name) || command.id == READY_IN_GROUP.id;
-                if !is_step && !is_internal && Halt::of(&reply).is_none() {
+                if !is_step && !is_internal && !reply.is_halted() {
                     note(db, &args, reply, None, stamp);
                 }
                 continue;

@@ -10,7 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use base::{NodeId, ShardId, SlotMap, Timestamp};
-use commands::cross::{self, Halt};
+use commands::cross;
 use coordinator::calls::{Endpoint, Link};
 use coordinator::read_index::ReadIndexes;
 use coordinator::{Batcher, Host, Timers};
@@ -50,6 +50,7 @@ pub(super) struct Port {
     batcher: Rc<Batcher>,
     pub(super) known: Arc<KnownSettings>,
     contenders: Rc<coordinator::Contenders>,
+    pub(super) spare: base::spare::Spare,
     pub(super) archive: Option<Rc<coordinator::archive::Archive<super::archive::Client>>>,
     /// The ticket of its blocking command, if the process ends that by an event.
     pub(super) blocking: Option<u64>,
@@ -101,6 +102,8 @@ impl Port {
             // The workloads have short pipelines.
             batcher: Rc::new(Batcher::with_followers_from(2)),
             contenders: Rc::default(),
+            // The requests of the workloads are small.
+            spare: base::spare::Spare::granting(0),
             known: Arc::clone(known),
             archive: None,
             blocking: None,
@@ -188,7 +191,7 @@ impl Host for Port {
         std::mem::forget(waiting);
         self.queues.borrow_mut().waiting_at.remove(&ticket);
         let mut replies = response.outcome.iter().flatten();
-        if ended() == Some(true) && replies.any(|reply| Halt::of(reply).is_some()) {
+        if ended() == Some(true) && replies.any(|reply| reply.is_halted()) {
             // The server would have dropped this future.
             pending::<()>().await;
         }
@@ -230,6 +233,10 @@ impl Host for Port {
             Some(state.and_then(|state| work(state, now.as_nanos() as u64)))
         })
         .await
+    }
+
+    fn spare(&self) -> Option<&base::spare::Spare> {
+        Some(&self.spare)
     }
 
     fn contenders(&self) -> Option<&coordinator::Contenders> {

@@ -1,6 +1,14 @@
-//! Gives a process the plan's [`MemoryLimit`](crate::plan::MemoryLimit).
+//! Gives a process the plan's [`MemoryLimit`](crate::plan::MemoryLimit), and its spare memory.
+
+use base::Rng;
 
 use super::Process;
+use crate::scene::Scene;
+
+/// With scarce memory, a node has one of these amounts free for each period.
+const FREE_BYTES: [usize; 4] = [0, 300, 4 << 10, PLENTY_BYTES];
+const PLENTY_BYTES: usize = 1 << 40;
+const PERIOD_MS: u128 = 400;
 
 impl Process {
     /// The resident memory and the process limit, which is 0 unless the plan has the guard.
@@ -11,6 +19,18 @@ impl Process {
                 limit.bytes,
             ),
             _ => (1 << 20, 0),
+        }
+    }
+
+    /// Stands in for the measurement of the process.
+    pub(super) fn measure_memory(&self, scene: &Scene) {
+        if self.settings.has_scarce_memory {
+            let period = (scene.now().as_millis() / PERIOD_MS) as u64;
+            let free_bytes = match scene.now() < scene.faults_end {
+                true => *Rng::of(self.identity().node.0, period).pick(&FREE_BYTES),
+                false => PLENTY_BYTES,
+            };
+            self.front.port.spare.measured(0, free_bytes);
         }
     }
 

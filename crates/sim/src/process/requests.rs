@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -51,7 +50,7 @@ pub struct FrontEnd {
     pub(super) port: Port,
     pool: Pool,
     pub(super) listeners: super::pubsub::Listeners,
-    batcher: Task<Infallible>,
+    batcher: Task<!>,
     pub(super) changes: Vec<Task<Reply<'static>>>,
     repair: Option<Task<()>>,
     next_repair: Duration,

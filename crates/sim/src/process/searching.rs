@@ -86,6 +86,7 @@ fn task<T: 'static>(
             may_use: &|_, _| true,
             is_resp3: false,
             rng,
+            memory: coordinator::searching::Memory::default(),
         };
         let args = Vec::from_iter(words.iter().map(Vec::as_slice));
         run(searcher, &args).await

@@ -328,7 +328,10 @@ impl Process {
         scene.judge(judged);
         let every_bytes = Settings::LOG_BYTES - Settings::SEGMENT_BYTES;
         let mut policy = SnapshotPolicy::new(Some(every_bytes), Settings::SEGMENT_BYTES);
-        let memory = Arc::new(NodeMemory::new(map.shards as usize));
+        let memory = Arc::new(NodeMemory::with_spare(
+            map.shards as usize,
+            &self.front.port.spare,
+        ));
         if let (_, limit @ 1..) = self.memory_bytes() {
             memory.note_limit(self.identity().node, limit);
         }

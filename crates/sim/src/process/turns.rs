@@ -25,6 +25,10 @@ impl Process {
             disk_total_bytes: 1 << 31,
             memory_bytes: resident as u64,
             memory_limit_bytes: limit as u64,
+            used_memory_bytes: self
+                .started
+                .as_ref()
+                .map_or(0, |it| it.1.used_bytes() as u64),
             refuses_writes: self.log.as_ref().is_some_and(|log| log.is_full()),
             set_aside: String::new(),
             tier: self.started.as_ref().and_then(|it| it.1.tier_status()),

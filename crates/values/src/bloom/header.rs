@@ -195,8 +195,14 @@ impl Header {
 
     /// The same with the layers that so many new items would start. It does not count the items.
     pub fn grown(&self, items: usize) -> Cow<'_, Header> {
+        self.grown_within(items, usize::MAX)
+    }
+
+    /// The same, with at most so many new layers.
+    pub fn grown_within(&self, items: usize, layers: usize) -> Cow<'_, Header> {
         let (mut grown, mut free) = (Cow::Borrowed(self), self.free_items());
         while free < items as u64
+            && grown.layers.len() - self.layers.len() < layers
             && let Ok(layer) = grown.next_layer()
         {
             free += layer.capacity;
@@ -206,7 +212,7 @@ impl Header {
     }
 
     /// The items that fit without another layer.
-    pub(super) fn free_items(&self) -> u64 {
+    pub fn free_items(&self) -> u64 {
         self.layers
             .last()
             .map_or(0, |it| it.capacity.saturating_sub(it.items))

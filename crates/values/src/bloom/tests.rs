@@ -50,7 +50,7 @@ fn copies_keep_their_content_and_no_item_is_lost() {
             let (before, added_before) = (filter.header().clone(), added);
             for _ in 0..400 {
                 let item = rng.below(20_000).to_le_bytes();
-                let expected = filter.would_add(&item);
+                let expected = filter.would_add(&item, &mut 0);
                 assert_eq!(filter.add(&item), expected);
                 added += usize::from(expected.unwrap());
                 model.push(item);

@@ -15,10 +15,29 @@ use self::lexer::Token;
 pub const BYTES_MAX: usize = 1 << 20;
 /// The deepest nesting of parentheses and operators.
 pub const DEPTH_MAX: usize = 128;
-/// The most work of one query, in about nanoseconds.
-pub const WORK_MAX: usize = 1 << 32;
 /// The work of one instruction or comparison, beside the bytes that it reads.
 const STEP_WORK: usize = 16;
+
+/// The work of one query, in about nanoseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Work {
+    /// So far.
+    pub done: usize,
+    /// Beyond this, results are meaningless.
+    pub limit: usize,
+}
+
+impl Work {
+    /// None done yet.
+    pub fn within(limit: usize) -> Work {
+        Work { done: 0, limit }
+    }
+
+    /// Whether it is beyond its limit.
+    pub fn is_exceeded(&self) -> bool {
+        self.done > self.limit
+    }
+}
 
 /// Why an expression is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +82,7 @@ impl Operator {
         }
     }
 
-    fn apply(self, a: &Operand<'_>, b: &Operand<'_>, work: &mut usize) -> f64 {
+    fn apply(self, a: &Operand<'_>, b: &Operand<'_>, work: &mut Work) -> f64 {
         let numbers = || (a.number(), b.number());
         let order = || a.number().partial_cmp(&b.number());
         let truth = match self {
@@ -133,10 +152,10 @@ impl Operand<'_> {
         }
     }
 
-    fn contains(&self, wanted: &Operand<'_>, work: &mut usize) -> bool {
+    fn contains(&self, wanted: &Operand<'_>, work: &mut Work) -> bool {
         let mut ends = |item: &Operand<'_>| {
-            *work += STEP_WORK + wanted.text_bytes() + item.text_bytes();
-            *work > WORK_MAX || item.equals(wanted)
+            work.done += STEP_WORK + wanted.text_bytes() + item.text_bytes();
+            work.is_exceeded() || item.equals(wanted)
         };
         match (self, wanted) {
             (Operand::List(items), _) => items.iter().any(ends),
@@ -214,23 +233,23 @@ impl<'e> Filter<'e> {
         Ok(())
     }
 
-    /// Tests an attribute, and adds to `work`. The result is meaningless once that exceeds [`WORK_MAX`].
-    pub fn matches(&self, attribute: &[u8], work: &mut usize) -> bool {
+    /// Tests an attribute, and adds to `work`.
+    pub fn matches(&self, attribute: &[u8], work: &mut Work) -> bool {
         self.evaluate(attribute, work)
             .is_some_and(|it| it.is_true())
     }
 
-    fn evaluate<'a>(&'a self, attribute: &'a [u8], work: &mut usize) -> Option<Operand<'a>> {
+    fn evaluate<'a>(&'a self, attribute: &'a [u8], work: &mut Work) -> Option<Operand<'a>> {
         let mut stack: Vec<Operand<'a>> = Vec::new();
         for instruction in &self.0 {
-            (*work <= WORK_MAX).then_some(())?;
+            (!work.is_exceeded()).then_some(())?;
             let operand = match instruction {
                 Instruction::Null => Operand::Null,
                 Instruction::Number(number) => Operand::Number(*number),
                 Instruction::Text(text) => Operand::Text(Cow::Borrowed(text)),
                 Instruction::List(items) => Operand::List(items),
                 Instruction::Field(name) => {
-                    *work += attribute.len();
+                    work.done += attribute.len();
                     attribute::field(attribute, name)?
                 }
                 Instruction::Not => Operand::Number(f64::from(!stack.pop()?.is_true())),
@@ -239,7 +258,7 @@ impl<'e> Filter<'e> {
                     Operand::Number(operator.apply(&a, &b, work))
                 }
             };
-            *work += STEP_WORK + operand.text_bytes();
+            work.done += STEP_WORK + operand.text_bytes();
             stack.push(operand);
         }
         stack.pop()

@@ -2,7 +2,7 @@
 
 use base::{Rng, fnv1a};
 
-use super::filter::{BYTES_MAX, DEPTH_MAX, Filter, Refusal, WORK_MAX};
+use super::filter::{BYTES_MAX, DEPTH_MAX, Filter, Refusal, Work};
 use super::*;
 use crate::Value;
 
@@ -267,7 +267,8 @@ fn filters_decode_escapes_and_have_limits() {
     let attribute =
         r#"{"a":"\u00e9\ud83d\ude00\"", "skip":{"b":["}"]}, "b":[{},1e-3,"x"], "c":null}"#;
     let matches = |text: &str| {
-        Filter::parse(text.as_bytes()).map(|it| it.matches(attribute.as_bytes(), &mut 0))
+        Filter::parse(text.as_bytes())
+            .map(|it| it.matches(attribute.as_bytes(), &mut Work::within(1 << 32)))
     };
     for text in [
         r#".a == "é😀\"""#,
@@ -293,11 +294,11 @@ fn filters_decode_escapes_and_have_limits() {
     for text in too_large {
         assert_eq!(matches(&text), Err(Refusal::TooLarge));
     }
-    let mut work = WORK_MAX;
+    let mut work = Work::within(0);
     assert!(
         !Filter::parse(b".a or 1")
             .unwrap()
             .matches(attribute.as_bytes(), &mut work)
     );
-    assert!(work > WORK_MAX);
+    assert!(work.is_exceeded());
 }

@@ -37,7 +37,7 @@ fn check_damage(data: &[u8]) {
     };
     let (disk, written) = intact(usize::from(count) % LOGS.len());
     let disk = Arc::new(disk.duplicate());
-    for damage in damages.chunks_exact(4).take(64) {
+    for damage in damages.as_chunks::<4>().0.iter().take(64) {
         apply(&disk, damage);
     }
     let Some(first) = read(&disk) else { return };

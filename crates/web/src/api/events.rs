@@ -1,6 +1,5 @@
 //! Pub/sub and `MONITOR` as server-sent events, such as `data: message,CHANNEL,PAYLOAD`.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -32,7 +31,7 @@ pub(super) fn stream(
         Some((text, (client, slot)))
     });
     let all = stream::iter([events(replies)?]).chain(messages);
-    let body = Body::from_stream(all.map(Ok::<_, Infallible>));
+    let body = Body::from_stream(all.map(Ok::<_, !>));
     Ok(([(header::CONTENT_TYPE, "text/event-stream")], body).into_response())
 }
 

@@ -1,12 +1,16 @@
 //! Translates RESP2 replies to responses.
 
+use std::fmt::Display;
+
+use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use resp::Value;
-use serde::ser::{Serialize, Serializer};
+use resp::client::{Frame, Kind};
 
-use crate::failure::{Failure, json_response};
+use super::json::{Pieces, Unfit};
+use crate::failure::Failure;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Encoding {
@@ -36,30 +40,30 @@ impl Encoding {
     }
 }
 
-pub(super) fn single(reply: Vec<u8>, encoding: Encoding) -> Result<Response, Failure> {
-    if encoding == Encoding::Resp {
-        return Ok(raw(reply));
+pub(super) fn single(reply: Bytes, encoding: Encoding) -> Result<Response, Failure> {
+    if encoding != Encoding::Resp {
+        check(&reply)?;
     }
-    check(&reply)?;
-    Ok(json(&Outcome(&take(&mut &reply[..])?, encoding)))
+    respond(reply, false, encoding)
 }
 
-pub(super) fn pipeline(replies: Vec<u8>, encoding: Encoding) -> Result<Response, Failure> {
-    match encoding {
-        Encoding::Resp => Ok(raw(replies)),
-        _ => Ok(list(&decode(&replies)?, encoding)),
-    }
+pub(super) fn pipeline(replies: Bytes, encoding: Encoding) -> Result<Response, Failure> {
+    respond(replies, true, encoding)
 }
 
 /// `replies` are those of the queued commands and of `EXEC`. The first error among them is why nothing ran.
-pub(super) fn transaction(mut replies: &[u8], encoding: Encoding) -> Result<Response, Failure> {
+pub(super) fn transaction(mut replies: Bytes, encoding: Encoding) -> Result<Response, Failure> {
     loop {
-        let rest = replies;
-        match take(&mut replies)? {
-            Value::Error(text) => return Err(Failure::new(text)),
-            Value::Array(_) if encoding == Encoding::Resp => return Ok(raw(rest.to_vec())),
-            Value::Array(results) => return Ok(list(&results, encoding)),
-            _ => {}
+        check(&replies)?;
+        let frame = Frame::read(&replies).map_err(unconverted)?;
+        let frame = frame.ok_or_else(|| unconverted(INCOMPLETE))?;
+        let rest = replies.slice(frame.length..);
+        match frame.kind {
+            Kind::Aggregate { .. } if encoding == Encoding::Resp => {
+                return pipeline(replies, encoding);
+            }
+            Kind::Aggregate { .. } => return pipeline(rest, encoding),
+            _ => replies = rest,
         }
     }
 }
@@ -79,79 +83,66 @@ pub(super) fn decode(mut replies: &[u8]) -> Result<Vec<Value>, Failure> {
 }
 
 fn take(replies: &mut &[u8]) -> Result<Value, Failure> {
-    let problem = match Value::decode(replies) {
-        Ok(Some((value, length))) => {
-            *replies = &replies[length..];
-            return Ok(value);
-        }
-        Ok(None) => "it is incomplete".to_owned(),
-        Err(error) => error.to_string(),
-    };
-    Err(Failure::new(format!(
+    let decoded = Value::decode(replies).map_err(unconverted)?;
+    let (value, length) = decoded.ok_or_else(|| unconverted(INCOMPLETE))?;
+    *replies = &replies[length..];
+    Ok(value)
+}
+
+const INCOMPLETE: &str = "it is incomplete";
+
+fn unconverted(problem: impl Display) -> Failure {
+    Failure::new(format!(
         "UNCERTAIN the request ran, but its reply cannot be converted to JSON: {problem}"
-    )))
+    ))
 }
 
-fn raw(replies: Vec<u8>) -> Response {
-    (
-        [(header::CONTENT_TYPE, "application/octet-stream")],
-        replies,
-    )
-        .into_response()
+/// JSON of several pieces is made twice: for its length, and again as the client reads it.
+fn respond(replies: Bytes, is_list: bool, encoding: Encoding) -> Result<Response, Failure> {
+    if encoding == Encoding::Resp {
+        let head = [(header::CONTENT_TYPE, "application/octet-stream")];
+        return Ok((head, replies).into_response());
+    }
+    let pieces = Pieces::new(replies.clone(), is_list, encoding == Encoding::Base64);
+    let (mut length, mut last) = (0, Vec::new());
+    for piece in pieces.clone() {
+        last = piece.map_err(|unfit| match unfit {
+            Unfit::Incomplete => unconverted(INCOMPLETE),
+            Unfit::Invalid(error) => unconverted(error),
+        })?;
+        length += last.len();
+    }
+    let head = [(header::CONTENT_TYPE, "application/json")];
+    let unsent = move |text| {
+        Bytes::from_owner(Piece {
+            text,
+            _replies: replies.clone(),
+        })
+    };
+    if last.len() == length {
+        return Ok((head, unsent(last)).into_response());
+    }
+    let pieces = pieces
+        .flatten()
+        .map(unsent)
+        .map(Ok::<_, std::convert::Infallible>);
+    let body = Body::from_stream(futures_util::stream::iter(pieces));
+    Ok((head, [(header::CONTENT_LENGTH, length)], body).into_response())
 }
 
-fn list(values: &[Value], encoding: Encoding) -> Response {
-    json(
-        &values
-            .iter()
-            .map(|value| Outcome(value, encoding))
-            .collect::<Vec<_>>(),
-    )
+/// A piece of a response. Its replies count as unsent until it is written.
+struct Piece {
+    text: Vec<u8>,
+    _replies: Bytes,
 }
 
-fn json(value: &impl Serialize) -> Response {
-    json_response(serde_json::to_string(value).expect("all keys are strings"))
-}
-
-/// `{"result": ...}` or `{"error": ...}`.
-struct Outcome<'v>(&'v Value, Encoding);
-
-impl Serialize for Outcome<'_> {
-    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        match self.0 {
-            Value::Error(text) => out.collect_map([("error", text)]),
-            // Upstash's clients expect this one string unencoded.
-            Value::Simple(text) if text == "OK" => out.collect_map([("result", text)]),
-            value => out.collect_map([("result", Element(value, self.1))]),
-        }
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
     }
 }
 
 /// Stands for a string that is not UTF-8.
 pub(super) fn binary(bytes: &[u8]) -> serde_json::Value {
     serde_json::json!({ "base64": BASE64_STANDARD.encode(bytes) })
-}
-
-struct Element<'v>(&'v Value, Encoding);
-
-impl Serialize for Element<'_> {
-    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let bytes = match self.0 {
-            Value::Integer(number) => return out.serialize_i64(*number),
-            Value::Array(values) => {
-                return out.collect_seq(values.iter().map(|value| Element(value, self.1)));
-            }
-            Value::Bulk(bytes) => bytes,
-            Value::Simple(text) | Value::Error(text) => text.as_bytes(),
-            // RESP2 has only the two nulls besides.
-            _ => return out.serialize_none(),
-        };
-        if self.1 == Encoding::Base64 {
-            return out.serialize_str(&BASE64_STANDARD.encode(bytes));
-        }
-        match std::str::from_utf8(bytes) {
-            Ok(text) => out.serialize_str(text),
-            Err(_) => binary(bytes).serialize(out),
-        }
-    }
 }

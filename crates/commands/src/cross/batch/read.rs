@@ -6,14 +6,13 @@
 use base::{Db, Timestamp, varint};
 use command::argument::owned;
 use command::estimate::reach::SHORT_BYTES;
-use command::{Command, Handler, ReadContext, Reply, internal};
+use command::{Command, Halt, Handler, ReadContext, Reply, internal};
 use keyspace::{LogPosition, Mode, ShardState};
 
 use super::{Units, Verdict, admits, entries};
 use crate::cold_reads::{known_effort, try_read};
 use crate::cross::protocol::{MALFORMED, number, time};
 use crate::cross::staged::Window;
-use crate::locks::Halt;
 use crate::wire;
 
 /// Takes [`Units::read_argument`] and returns a [`Reading`].

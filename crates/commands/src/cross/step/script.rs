@@ -159,7 +159,7 @@ fn drive(
     interpret: impl FnOnce(Unflagged<'_>) -> Reply<'static>,
 ) -> Result<Reply<'static>, Stop> {
     let (base, first) = (run.base, script.first);
-    let context = WriteContext::new(script.db, run.time, run.seed, run.meter);
+    let context = WriteContext::new(script.db, run.time, run.seed, run.meter).with(run.scripting);
     let speculated = Speculated {
         manner: run.manner,
         format: Some(run.staged.overlay.format),
@@ -184,7 +184,7 @@ fn drive(
         };
         // Each call is reported once, by the step that completes it.
         if reply.is_ok() && run.calls() > calls && command.id != PUBLISH.id {
-            crate::scripts::observer::called(args);
+            crate::scripts::observer::called(context.scripting, args);
         }
         stop = reply.as_ref().err().copied();
         Some((reply.ok()?, run.steps - before))

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::{Feature, ShardId, varint};
 use commands::cross::batch::Verdict;
-use commands::cross::commit::NOT_KEPT;
+use commands::cross::commit::not_kept;
 use commands::wire;
 
 use super::member::{self, Progress};
@@ -166,7 +166,7 @@ pub(super) async fn serve(
     }
     for reply in progress.replies {
         let reply = reply.filter(|reply| out.len() + reply.size_bytes() <= ANSWER_BYTES);
-        wire::encode(&reply.unwrap_or(NOT_KEPT), &mut out);
+        wire::encode(&reply.unwrap_or_else(not_kept), &mut out);
     }
     out
 }

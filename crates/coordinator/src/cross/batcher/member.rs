@@ -36,7 +36,7 @@ pub(crate) struct Progress {
 /// `None` for a reply that a replica has not kept.
 #[inline]
 pub(super) fn unless_lost(reply: Reply<'static>) -> Option<Reply<'static>> {
-    (!matches!(reply, Reply::Push(_))).then_some(reply)
+    (!reply.is_halted()).then_some(reply)
 }
 
 /// How the replies to the parts of a command make its own.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use base::Feature;
 use commands::Reply;
-use commands::cross::Halt;
 use commands::cross::batch::Verdict;
 use commands::transaction::{EXEC, WATCH};
 use shard::Refusal;
@@ -238,7 +237,7 @@ impl Run<'_> {
             batching.window = WINDOW_MAX.min(2 * batching.window);
             return Ok(());
         };
-        context.learn(&Halt::Again);
+        context.refresh_slots();
         // The first batch of reads after a while takes all keys for changed.
         if verdict != Verdict::Changed || batching.window < WINDOW_MAX || next > 0 {
             batching.window = (2 * done).clamp(WINDOW_MIN, WINDOW_MAX);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use base::ShardId;
 use commands::Reply;
 use commands::cross::Outcome;
-use commands::cross::commit::{Ballot, DONE, NOT_KEPT, Run};
+use commands::cross::commit::{Ballot, DONE, Run};
 use commands::cross::protocol::{PREPARE, RELEASE};
 use keyspace::TransactionId;
 use shard::{Commands, Refusal};
@@ -74,7 +74,7 @@ impl Transaction<'_> {
             .get(&ShardId(0))
             .is_some_and(commands::cross::Work::publishes);
         let deliver = |shard, replies: Option<Vec<Reply<'static>>>| {
-            let whole = replies.filter(|replies| !replies.contains(&NOT_KEPT));
+            let whole = replies.filter(|replies| !replies.iter().any(Reply::is_halted));
             plan.replies.extend(whole.map(|replies| (shard, replies)));
         };
         let is_awaited = !client.hang_up.is_set() && !client.caller.rediscovers;

@@ -266,7 +266,7 @@ impl StreamChange {
                 StreamChange::RaiseLastId(by) => {
                     let id = next_id(stream.last_id(), by);
                     let added = (by % 2 == 0).then_some(1000);
-                    stream.set_last_id(id, added, Some(id).filter(|_| by % 3 == 0));
+                    stream.set_last_id(id, added, (by % 3 == 0).then_some(id));
                     0
                 }
                 StreamChange::MakeGroup(other, number) => {

@@ -30,6 +30,8 @@ use crate::memory::tiers::stored_limit_bytes;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Slots that a node receives are in its log, and then in a snapshot too.
 const DISK_COPIES: u64 = 2;
+/// A larger slot is a move of its own. With tiering, its pages and its new values are on the disk beside the old ones.
+const LARGE_SLOT_BYTES: u64 = 64 << 20;
 
 /// What a resize means for one node, if no replica moves meanwhile.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,6 +43,10 @@ struct Forecast {
     limit_allows: &'static str,
     disk_needed: u64,
     disk_free: Option<u64>,
+    /// The largest [large slot](LARGE_SLOT_BYTES) that it receives.
+    slot_bytes: u64,
+    /// With tiering, the most data that it takes if all can spill.
+    stored_limit: Option<u64>,
 }
 
 impl Control {
@@ -86,7 +92,7 @@ impl Control {
             ));
         }
         let plan = map.plan_layout(shards, &rules, &slot_bytes, &workload);
-        let forecasts = self.forecast(map, shards, &plan)?;
+        let forecasts = self.forecast(map, shards, &plan, &slot_bytes)?;
         let present = &map.resizing.rules;
         let accepted = goal.is_accepted(map, &rules);
         let done = map.resize().is_none()
@@ -157,6 +163,7 @@ impl Control {
         map: &ClusterMap,
         shards: u32,
         plan: &Layout,
+        slot_bytes: &[u64],
     ) -> Result<BTreeMap<NodeId, Forecast>, String> {
         let [before, after] = &plan.bytes;
         let config = PlanConfig::new(self.config.down_after);
@@ -168,6 +175,12 @@ impl Control {
         let mut all: BTreeMap<NodeId, Forecast> = BTreeMap::new();
         for (shard, nodes) in (0..).map(ShardId).zip(&holders) {
             let received = plan.moves.iter().filter(|it| it.to == shard);
+            let largest_slot = |it: &SlotMove| {
+                let sizes = slot_bytes.get(it.first.index()..=it.last.index())?;
+                Some(it.bytes.min(*sizes.iter().max()?))
+            };
+            let slot = received.clone().filter_map(largest_slot).max();
+            let slot = slot.filter(|it| *it > LARGE_SLOT_BYTES).unwrap_or(0);
             let received: u64 = received.map(|it| it.bytes).sum();
             let bytes = |sizes: &BTreeMap<ShardId, u64>| sizes.get(&shard).copied().unwrap_or(0);
             for node in nodes {
@@ -175,15 +188,21 @@ impl Control {
                 it.before = it.before.saturating_add(bytes(before));
                 it.after = it.after.saturating_add(bytes(after));
                 it.disk_needed = it.disk_needed.saturating_add(DISK_COPIES * received);
+                it.slot_bytes = it.slot_bytes.max(slot);
             }
         }
         let (maxmemory, with_disk) = (maxmemory(map), self.with_disk(stored_limit_bytes));
         for (node, it) in &mut all {
             let status = self.status_of(*node);
-            it.limits = [map.shards, shards].map(|shards| {
+            let memory = |shards: u32| {
                 let copies = holders[0].len();
-                let memory =
-                    replica_limit_bytes(maxmemory, status, shards as usize, copies, map.format())?;
+                replica_limit_bytes(maxmemory, status, shards as usize, copies, map.format())
+            };
+            let tier = status.and_then(|it| it.tier.as_ref());
+            it.stored_limit = (memory(shards).zip(tier))
+                .map(|(memory, tier)| stored_limit_bytes(memory, tier.disk.limit_bytes) as u64);
+            it.limits = [map.shards, shards].map(|shards| {
+                let memory = memory(shards)?;
                 Some(status.map_or(memory as u64, |status| with_disk(status, memory)))
             });
             it.limit_allows = limit_allows(status);
@@ -205,6 +224,21 @@ impl Forecast {
                  add memory or nodes",
                 mib(self.after),
                 mib(self.before),
+                self.limit_allows,
+                mib(limit)
+            ));
+        }
+        let kept = self.before.max(self.after.saturating_sub(self.slot_bytes));
+        let peak = kept.saturating_add(DISK_COPIES * self.slot_bytes);
+        if let Some(limit) = self
+            .stored_limit
+            .filter(|limit| self.slot_bytes > 0 && peak > *limit)
+        {
+            return Some(format!(
+                "node {name} would hold {} of data while it receives a slot of {}, and its {} {}; raise \
+                 tiering.disk_limit, or spread that slot's keys over more hash tags",
+                mib(peak),
+                mib(self.slot_bytes),
                 self.limit_allows,
                 mib(limit)
             ));

@@ -127,6 +127,7 @@ fn all() -> Vec<Message> {
             disk_total_bytes: 4,
             memory_bytes: 5,
             memory_limit_bytes: 6,
+            used_memory_bytes: 0,
             refuses_writes: false,
             set_aside: String::new(),
             tier: None,

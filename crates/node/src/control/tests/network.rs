@@ -299,6 +299,7 @@ impl Network {
             disk_total_bytes: 20,
             memory_bytes: 5,
             memory_limit_bytes: 0,
+            used_memory_bytes: 0,
             refuses_writes: false,
             set_aside: String::new(),
             tier: None,

@@ -35,6 +35,7 @@ pub(super) fn status(replicas: &[(u32, u64)]) -> NodeStatus {
         disk_total_bytes: 0,
         memory_bytes: 0,
         memory_limit_bytes: 0,
+        used_memory_bytes: 0,
         refuses_writes: false,
         set_aside: String::new(),
         tier: None,
@@ -748,8 +749,8 @@ fn turns_are_told_who_leads() {
     let mut network = Network::started(4, 3, 1);
     let leader = network.leader(0).unwrap();
     let node = network.node(leader);
-    for at in 0..4 {
-        assert_eq!(network.machines[at].hints[&META], Some(node));
+    for machine in &network.machines[..4] {
+        assert_eq!(machine.hints[&META], Some(node));
     }
     network.crash(leader);
     network.run(3);

@@ -65,6 +65,11 @@ impl Demand {
         4 * self.logged
     }
 
+    /// The same with the prediction.
+    pub(super) fn growth_bytes(&self) -> usize {
+        self.predicted.saturating_add(self.plain_bytes())
+    }
+
     /// The sizes at which replicas refuse and evict, for a shard that has `size` now.
     #[inline]
     pub(super) fn ceilings(&self, size: usize, bound: &Bound) -> (usize, usize) {

@@ -3,7 +3,7 @@
 //! Each member's node has its own bounds: on all its data, and with tiering also on the pinned data. The leader evicts for the
 //! largest excess, and the tightest bound of each kind goes into the budget. So it does not matter who leads.
 //!
-//! Budgets do not bound the values that can spill but have not. Instead, a leader's writes wait for its own spilling. A follower
+//! Budgets bound the values that can spill but have not only within the entries in flight. Between entries, a leader's writes wait for its own spilling. A follower
 //! stops applying, and then stops taking entries, so a lagging majority stops commits and thereby the leader. A leader whose disk is
 //! full cannot wait, because deletes must get through. It refuses the changes of cold values that would not fit into its memory.
 
@@ -23,6 +23,9 @@ use crate::memory::{Capacity, Limits, NodeMemory};
 
 /// A leader has heard of a full disk after this long.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
+
+/// The entries in flight may always change values of this size.
+const LEAST_REWRITE_BYTES: usize = 8 << 20;
 
 /// The nodes of the shard, as of the last tick.
 pub(super) struct Tiered {
@@ -54,6 +57,12 @@ pub(super) struct Room {
     free_bytes: usize,
     /// The least memory below a limit on resident memory, and the same for the nodes that cannot spill.
     spare_bytes: (usize, usize),
+    /// The least of [`Limits::open_bytes`].
+    open_bytes: usize,
+    /// The least memory for changed values that cannot spill, and the least of memory and disk space together.
+    rewrite_bytes: (usize, usize),
+    /// The least memory that a node with tiering spills down to.
+    target_bytes: usize,
     string_bytes: usize,
     /// Whether moves, transactions and scripts must stop for a disk.
     is_disk_exhausted: bool,
@@ -117,6 +126,9 @@ impl Tiered {
             excess: (0, Measure::Whole),
             free_bytes: usize::MAX,
             spare_bytes: (usize::MAX, usize::MAX),
+            open_bytes: usize::MAX,
+            rewrite_bytes: (usize::MAX, usize::MAX),
+            target_bytes: usize::MAX,
             string_bytes: usize::MAX,
             is_disk_exhausted: self.is_disk_full,
             is_disk_full: self.is_disk_full,
@@ -166,6 +178,14 @@ impl Tiered {
             );
             let mut in_memory = held.bytes(Measure::Whole) + retained + staged;
             let data = if let Some(disk) = host.disk {
+                room.target_bytes = room.target_bytes.min(soft - 2 * gap_bytes(soft));
+                let memory = hard.saturating_sub(held.memory);
+                let free = disk.limit_bytes.saturating_sub(disk.used_bytes) as usize;
+                let least = room.rewrite_bytes;
+                room.rewrite_bytes = (
+                    least.0.min(memory),
+                    least.1.min(memory.saturating_add(free)),
+                );
                 let pinned = bound(Measure::Pinned, soft, hard, !limits.is_guard);
                 room.pinned = room.pinned.into_iter().chain([pinned]).min_by_key(left);
                 in_memory = in_memory.min((pinned.used + retained).max(soft - gap_bytes(soft)));
@@ -189,6 +209,7 @@ impl Tiered {
             room.free_bytes = (room.free_bytes).min(limits.hard_bytes.saturating_sub(in_memory));
             let (least, firm) = room.spare_bytes;
             room.spare_bytes = (least.min(limits.spare_bytes), firm.min(spare));
+            room.open_bytes = room.open_bytes.min(limits.open_bytes());
             room.string_bytes = room.string_bytes.min(limits.string_bytes);
         }
         room
@@ -263,11 +284,15 @@ impl Room {
         let pinned = ceilings(size - spillable_bytes, self.pinned);
         // Plain writes have waited for the resident memory of a node that spills, and are not refused for it.
         let (least, firm) = self.spare_bytes;
-        let spare = least.max(demand.plain_bytes()).min(firm);
+        let resident = self.open_bytes.max(demand.growth_bytes()).min(least);
+        let spare = resident.max(demand.plain_bytes()).min(firm);
         let headroom = match self.is_disk_exhausted {
             true => 0,
             false => (self.free_bytes / demand.leaders).min(spare),
         };
+        // The command that passes the ceiling still runs. Reports on disks are too old for entries that follow each other.
+        let (in_flight, at_once) = self.rewrite_bytes;
+        let in_flight = (in_flight / 2 / demand.shards).max(LEAST_REWRITE_BYTES);
         let budget = Budget {
             refuse_bytes,
             evict_bytes,
@@ -278,6 +303,9 @@ impl Room {
                 evict_bytes: pinned.1,
                 spillable_bytes,
                 is_disk_limit: self.is_disk_full || self.data.is_some_and(|it| it.1),
+                rewrite_ceiling: state.rewrites.total_bytes.saturating_add(in_flight),
+                rewrite_bytes: at_once / 2 / demand.shards,
+                hot_bytes: state.tier_sums().hot.min(self.target_bytes) + LEAST_REWRITE_BYTES,
             }),
         };
         let free = data
@@ -294,7 +322,7 @@ impl Room {
     /// Whether the writes would get a larger budget later, and may need it. `is_held` says whether entries in flight or snapshots
     /// take memory, and `has_shrunk` whether some was just freed.
     pub(super) fn will_grow(&self, demand: &Demand, is_held: bool, has_shrunk: bool) -> bool {
-        let growth = demand.predicted.saturating_add(demand.plain_bytes());
+        let growth = demand.growth_bytes();
         let (least, firm) = self.spare_bytes;
         !self.is_disk_full
             && (is_held && growth > (self.free_bytes / demand.leaders).max(SMALL_BYTES)

@@ -6,7 +6,7 @@ use commands::{Command, Reply};
 use keyspace::{Claim, TransactionId};
 use shard::{Commands, Priority, Refusal};
 
-use super::world::{At, ELECTION, HEARTBEAT, World, replica_id};
+use super::world::{At, ELECTION, HEARTBEAT, PATIENCE, World, replica_id};
 use crate::Order;
 
 #[test]
@@ -113,6 +113,27 @@ fn an_entry_is_taken_whatever_its_size_as_long_as_there_is_room_at_all() {
     world.settle();
     let last = |at: usize| world.nodes[at].turn.shard().unwrap().last_index();
     assert_eq!(last(follower), last(leader));
+}
+
+#[test]
+fn a_write_that_only_its_leader_had_room_for_is_uncertain_in_time() {
+    let (mut world, leader) = World::led(3, 3);
+    for follower in others(leader) {
+        world.nodes[follower].outside.has_no_room = true;
+        world.nodes[follower].outside.refuses_appends = true;
+    }
+    let write = world.ask(leader, &[&["incr", "n"]]);
+    world.pass(PATIENCE + ELECTION);
+    assert_eq!(world.leaders(), [leader]);
+    assert_eq!(world.refusal(write), Refusal::Uncertain);
+    for follower in others(leader) {
+        world.nodes[follower].outside.has_no_room = false;
+        world.nodes[follower].outside.refuses_appends = false;
+    }
+    world.pass(ELECTION);
+    let write = world.ask(leader, &[&["incr", "n"]]);
+    world.settle();
+    assert_eq!(world.replies(write), [Reply::Integer(2)]);
 }
 
 /// The disk of that node has only the space left that is reserved for recovery.

@@ -88,6 +88,7 @@ impl Cluster {
                 disk_total_bytes: 0,
                 memory_bytes: 0,
                 memory_limit_bytes: PROCESS as u64,
+                used_memory_bytes: 0,
                 refuses_writes: false,
                 replicas: Vec::from_iter(node.turn.status()),
                 set_aside: String::new(),

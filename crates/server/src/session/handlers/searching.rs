@@ -312,6 +312,12 @@ fn ask(session: &mut Session, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
 }
 
 impl Searching {
+    /// Whether a client can ask for its reply again. A cursor gives its rows once, and has held their memory before.
+    pub(crate) fn can_repeat(&self) -> bool {
+        let opens_cursor = |arg: &Vec<u8>| arg.eq_ignore_ascii_case(b"withcursor");
+        self.verb != Verb::Cursor && !self.args.iter().any(opens_cursor)
+    }
+
     pub(crate) async fn carry_out(mut self, server: &CoreServer) -> Reply<'static> {
         let queued = self.queued.take();
         let run = async |searcher: Searcher<'_, _>, args: &[&[u8]]| match queued {
@@ -348,6 +354,7 @@ impl Searching {
             },
             is_resp3: self.is_resp3,
             rng: Rng::new(core.random()),
+            memory: coordinator::searching::Memory::default(),
         };
         Ok(run(searcher, &args).await)
     }

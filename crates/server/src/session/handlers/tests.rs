@@ -165,7 +165,7 @@ impl Talk {
             input = rest;
             match step {
                 Step::NeedsInput => break,
-                Step::Flush => {}
+                Step::Flush | Step::AwaitRoom { .. } => {}
                 Step::Confirm => unreachable!("early reads were not allowed"),
                 // Whoever paused the clients has to end that first.
                 Step::Pause => break,

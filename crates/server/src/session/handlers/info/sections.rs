@@ -128,7 +128,7 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
         fields.put("process_memory_limit", limit.bytes);
         fields.put("process_memory_limit_source", limit.source);
     }
-    if let Some(bytes) = base::spare::bytes() {
+    if let Some(bytes) = shared.store().spare.bytes() {
         fields.put("process_memory_spare", bytes);
     }
     fields.put("mem_not_counted_for_evict", 0);

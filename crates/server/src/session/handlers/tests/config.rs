@@ -114,7 +114,7 @@ fn what_is_in_force_may_be_set_again() {
     );
     let all = node.say(&mut talk, "CONFIG GET *");
     let values: Vec<&str> = all.split("\r\n").skip(2).step_by(2).collect();
-    for pair in values.chunks_exact(2) {
+    for pair in values.as_chunks::<2>().0 {
         let line = format!("CONFIG SET {} \"{}\"", pair[0], pair[1]);
         assert_eq!(node.say(&mut talk, &line), "+OK\r\n", "{line}");
     }

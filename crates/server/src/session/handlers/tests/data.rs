@@ -120,7 +120,7 @@ impl DataNode {
                         talk.session.note_joined(joined);
                     }
                     Step::Prepare => talk.session.prepare_searches(&talk.core).await,
-                    Step::Flush => {}
+                    Step::Flush | Step::AwaitRoom { .. } => {}
                     Step::Confirm => unreachable!("early reads were not allowed"),
                     Step::Pause => {
                         let shared = &talk.core.shared;
