@@ -133,6 +133,12 @@ def test_other_clients_go_on_while_a_document_enters_many_slow_indexes(node):
     wait_until(lambda: has_failed("j99"), "the last index has met the document", 60, 0.1)
 
 
+def has_filled_its_disk(node):
+    return wait_until(
+        lambda: any(event["message"].startswith("no space for more values") for event in node.log()), "it is logged"
+    )
+
+
 @pytest.mark.parametrize("shards", [1, 4])
 def test_small_writes_to_many_cold_values_end_no_node(make_node, shards):
     node = small(make_node(cluster__shards=shards, tiering__disk_limit="1200MiB")).start("--threads", "2")
@@ -143,7 +149,9 @@ def test_small_writes_to_many_cold_values_end_no_node(make_node, shards):
         # The snapshot keeps the old copies on the disk.
         connection.call("SAVE")
         replies = codes(connection, [("SETBIT", key, 1, 1) for key in keys])
-        assert codes(connection, [("MULTI",), *(("SETBIT", key, 0, 1) for key in keys), ("EXEC",)])[-1] == "EXECABORT"
+        refusal = codes(connection, [("MULTI",), *(("SETBIT", key, 0, 1) for key in keys), ("EXEC",)])[-1]
+    # While the disk is full, a shard does not vote on cold values that could not spill again.
+    assert refusal == "EXECABORT" or refusal == "TRYAGAIN" and shards > 1 and has_filled_its_disk(node)
     assert set(replies) <= {0, "TRYAGAIN", "OOM"} and replies[0] == 0
     for _ in range(2):
         with node.connect(timeout=120) as connection:

@@ -36,9 +36,9 @@ pub fn misses(command: &Command, args: &[&[u8]], state: &ShardState, db: Db) -> 
     }
 }
 
-/// About the cold data that a write may bring into memory and change, so that it stays there until it spills again. It may record damage.
+/// About the cold data that a write may bring into memory and change while the disk is full. It may record damage.
 pub fn thawed_bytes(command: &Command, args: &[&[u8]], state: &ShardState, db: Db) -> usize {
-    if is_blind(command, args) {
+    if is_blind(command, args) || is_refused_if_full(command, args) {
         return 0;
     }
     let mut is_bounded = true;
@@ -49,6 +49,16 @@ pub fn thawed_bytes(command: &Command, args: &[&[u8]], state: &ShardState, db: D
     let whole = entries(command, args, state, db)
         .filter(|it| it.extent().is_some() || takes_all_parts && it.has_cold_parts());
     whole.map(|it| it.data_bytes()).sum::<usize>().max(missed)
+}
+
+/// Whether a full shard refuses the call before it loads anything.
+fn is_refused_if_full(command: &Command, args: &[&[u8]]) -> bool {
+    let grows = |command: &Command| command.spec.flags.contains(Flags::DENYOOM);
+    let Some(decode) = command.spec.queued else {
+        return grows(command);
+    };
+    let (mut queued, mut call) = (args[2], Vec::new());
+    std::iter::from_fn(|| decode(&mut queued, &mut call)).any(|(command, _)| grows(command))
 }
 
 /// As [`warm`], but it also loads what is known of a script.

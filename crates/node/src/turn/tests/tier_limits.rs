@@ -334,6 +334,8 @@ fn changes_of_cold_values_that_cannot_spill_again_stop_at_the_hard_limit() {
     }
     assert!(cluster.state(0).memory_used() < 6 * MIB);
     assert!((100..180).contains(&refused.len()), "{}", refused.len());
+    let growing = cluster.call(&[&["hset", refused[0], "short", "2"]]);
+    assert!(growing.contains("disk is full"), "{growing}");
     assert_eq!(cluster.call(&[&["del", refused[0]]]), "Integer(1)");
     cluster.spills[0] = true;
     cluster.memory[0].note_disk(disk(1 << 40, false));
