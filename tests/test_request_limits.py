@@ -316,8 +316,9 @@ def test_the_commands_of_a_transaction_across_shards_share_the_limit_on_work(mak
         ("GET", ("SORT_RO", "list", "LIMIT", 0, 1), "INCR"),
         ("INCR", ("SORT_RO", "list", "LIMIT", 0, 1), "GET"),
         ("INCR", ("SORT", "list", "LIMIT", 0, 1, "STORE", "first"), "GET"),
+        ("GET", ("SORT", "list", "LIMIT", 0, 1, "STORE", "first"), "INCR"),
     ],
-    ids=["reads", "logged reads", "writes"],
+    ids=["reads", "logged reads", "writes", "writes beside writes"],
 )
 def test_a_pipeline_of_slow_commands_runs_in_parts(node, own, slow, other):
     client, rounds, others = node.client(), 60, []

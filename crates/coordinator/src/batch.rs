@@ -20,7 +20,7 @@ use commands::watch::Question;
 use commands::{Command, Reply, transient};
 use shard::{Commands, Refusal, Response};
 
-use crate::cross::{Client, Context, Pipeline, Shared, blocking};
+use crate::cross::{Client, Context, Pipeline, Shared, YIELD, blocking};
 use crate::format1::Scatter;
 use crate::host::{META, join_all};
 use crate::idle_time::IdleTime;
@@ -600,9 +600,11 @@ impl Batch {
             position += 1;
         });
         self.pipeline.replies = part.outcome.unwrap_or_default();
-        match self.pipeline.has_writes && *halt == Halt::Again {
-            true => self.pipeline.is_paused = true,
-            false => self.pipeline.run(&mut context).await,
+        self.pipeline.is_paused = self.pipeline.has_writes && *halt == Halt::Again;
+        if !self.pipeline.is_paused {
+            self.pipeline.run(&mut context).await;
+        } else if !self.pipeline.replies.is_empty() {
+            host.sleep(YIELD).await;
         }
         self.shared.written.push(META);
     }

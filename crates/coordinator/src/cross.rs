@@ -38,7 +38,7 @@ pub use batcher::Batcher;
 pub use contenders::Contenders;
 pub use cut::Cut;
 pub(crate) use cut::{CutSeries, owns_all_slots, shards_of_store};
-pub(crate) use pipeline::Pipeline;
+pub(crate) use pipeline::{Pipeline, YIELD};
 pub use recovery::{Recovery, settle_stopped};
 
 use crate::host::{META, join_all};

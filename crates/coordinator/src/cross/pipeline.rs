@@ -15,6 +15,7 @@ mod unknown_scripts;
 
 use std::ops::RangeInclusive;
 use std::rc::Rc;
+use std::time::Duration;
 
 use base::{Db, Feature, ShardId, SlotMap};
 use bytes::Bytes;
@@ -40,6 +41,8 @@ const QUEUED: RangeInclusive<usize> = 32..=4096;
 const REQUESTS_MAX: usize = 3;
 /// With replies of this size, the pipeline pauses.
 const PAUSE_BYTES: usize = 64 << 20;
+/// A pipeline that has ended its entry early waits this long. The requests that were halted behind it then come first in the next entry.
+pub(crate) const YIELD: Duration = Duration::from_millis(1);
 /// The request for a longer write shares its bytes with the pipeline.
 const SHARED_BYTES: usize = 1 << 20;
 
@@ -681,13 +684,19 @@ impl Run<'_> {
             return Ok(());
         }
         let rest = &calls[replies.len().saturating_sub(guards).min(calls.len())..];
-        if replies.len() > guards {
+        let has_advanced = replies.len() > guards;
+        if has_advanced {
             (self.halts, context.waits) = (0, 0);
             self.replies.extend(replies.into_iter().skip(guards));
         }
         match halt {
             _ if must_block => Err(End::MustBlock),
-            Some(Halt::Again) if calls.iter().any(is_write) => Err(End::Paused),
+            Some(Halt::Again) if calls.iter().any(is_write) => {
+                if has_advanced && !self.has_blocking {
+                    context.host.sleep(YIELD).await;
+                }
+                Err(End::Paused)
+            }
             // It has met no lock, so a transaction would not help.
             Some(Halt::Again) => Ok(()),
             Some(Halt::Divide(count)) if rest.len() > 1 => {
