@@ -129,7 +129,7 @@ struct Move {
 }
 
 enum Source {
-    /// A copy of a hot entry, and the address of the original.
+    /// A copy of a hot entry, and the address of the original. Writing it may take the value out of the copy.
     Hot(Item, usize),
     Cold(Extent),
 }
@@ -142,6 +142,14 @@ impl Move {
             source,
             target: None,
         }
+    }
+
+    fn is_large(&self) -> bool {
+        let bytes = match &self.source {
+            Source::Hot(copy, _) => copy.occupied().data_bytes(),
+            Source::Cold(extent) => extent.size_bytes(),
+        };
+        bytes > PLAN_BYTES
     }
 }
 
@@ -303,7 +311,7 @@ impl Spill {
         !self.moves.is_empty() || !self.parts.is_empty()
     }
 
-    /// Writes the values. It blocks. A damaged value stays where it is.
+    /// Writes the values, once. It blocks. A damaged value stays where it is.
     pub fn write(&mut self, store: &dyn Store) -> io::Result<()> {
         self.write_with(|bytes| store.append(bytes))
     }
@@ -314,12 +322,25 @@ impl Spill {
         append: impl FnOnce(&[u8]) -> io::Result<(Arc<super::Segment>, u32)>,
     ) -> io::Result<()> {
         let (mut bytes, mut ranges) = (Vec::new(), Vec::<Range<usize>>::new());
-        self.moves.retain(|it| {
+        // The bytes of the first value become the buffer, so that a large one is not copied again.
+        if let Some(at) = self.moves.iter().position(Move::is_large) {
+            self.moves[..=at].rotate_right(1);
+        }
+        let add = |bytes: &mut Vec<u8>, more: Vec<u8>| match bytes.is_empty() {
+            true => *bytes = more,
+            false => bytes.extend(more),
+        };
+        self.moves.retain_mut(|it| {
             let start = bytes.len();
-            match &it.source {
-                Source::Hot(copy, _) => copy.occupied().write_cold(&mut bytes),
+            match &mut it.source {
+                Source::Hot(copy, _) => match copy.object_mut() {
+                    Some(Object::String(run) | Object::Packed(run)) => {
+                        add(&mut bytes, std::mem::take(run));
+                    }
+                    _ => copy.occupied().write_cold(&mut bytes),
+                },
                 Source::Cold(extent) => match extent.read() {
-                    Ok(read) => bytes.extend(read),
+                    Ok(read) => add(&mut bytes, read),
                     Err(error) => {
                         let key = it.key[..it.key.len().min(128)].escape_ascii();
                         *base::lock(&extent.segment.counters.last_damage) =
