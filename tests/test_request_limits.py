@@ -160,6 +160,38 @@ def test_small_writes_to_many_cold_values_end_no_node(make_node, shards):
         node.spawn("--threads", "2").wait_until_ready(120)
 
 
+def test_copies_between_shards_are_refused_until_they_fit(make_node):
+    node = small(make_node(cluster__shards=4)).start("--threads", "2")
+    moves = [(f"{{{source}}}large", f"{{{target}}}copy") for source, target in ("ab", "bc", "cd", "da")]
+    client = node.client(socket_timeout=60)
+    for source, _ in moves:
+        client.setrange(source, 30 * MIB, "x")
+
+    def copy(move):
+        with node.connect(timeout=60) as connection:
+            return codes(connection, [("COPY", *move)])[0]
+
+    with ThreadPoolExecutor(len(moves)) as pool:
+        replies = list(pool.map(copy, moves))
+    assert set(replies) <= {1, "TRYAGAIN", "OOM"}
+    assert peak(node) < client.info("memory")["process_memory_limit"]
+    assert [client.delete(target) for _, target in moves] == [int(it == 1) for it in replies]
+    assert client.delete(*(source for source, _ in moves[1:])) == 3
+    wait_until(lambda: copy(moves[0]) == 1, "the copy fits", 60)
+    assert client.strlen(moves[0][1]) == 30 * MIB + 1
+
+
+def test_the_keys_that_a_sort_reaches_across_shards_stay_within_the_spare_memory(make_node):
+    node = small(make_node(cluster__shards=4)).start("--threads", "2")
+    client = node.client(socket_timeout=60)
+    client.config_set("maxmemory", client.info("memory")["process_memory_limit"] - MIB)
+    client.rpush("list", *range(400_000))
+    with node.connect(timeout=60) as connection:
+        replies = codes(connection, [("SORT", "list", "BY", "nosort", "GET", "x" * 5000 + "*")])
+    assert replies in (["OOM"], ["TRYAGAIN"])
+    assert peak(node) < client.info("memory")["process_memory_limit"]
+
+
 def test_writes_to_large_values_in_memory_share_their_commits(make_node):
     node = small(make_node(cluster__shards=4, tiering__disk_limit="4GiB")).start("--threads", "2")
     keys = ["{a}one", "{a}other"]

@@ -28,7 +28,11 @@ pub struct Spare(Arc<Shared>);
 struct Shared {
     granted_bytes: usize,
     measured_bytes: AtomicUsize,
+    /// The resident memory at which none is spare.
+    ceiling_bytes: AtomicUsize,
     reserved_bytes: AtomicUsize,
+    /// Returns the resident memory now.
+    probe: Option<fn() -> usize>,
 }
 
 /// Memory that other requests leave to its holder, until it is dropped.
@@ -53,19 +57,31 @@ impl Default for Spare {
 impl Spare {
     /// With another amount that is always granted.
     pub fn granting(granted_bytes: usize) -> Spare {
+        Spare::new(granted_bytes, None)
+    }
+
+    /// With a function that returns the resident memory, so that each large reservation is judged by a new measurement.
+    pub fn probing(probe: fn() -> usize) -> Spare {
+        Spare::new(GRANTED_BYTES, Some(probe))
+    }
+
+    fn new(granted_bytes: usize, probe: Option<fn() -> usize>) -> Spare {
         Spare(Arc::new(Shared {
             granted_bytes,
             measured_bytes: AtomicUsize::new(usize::MAX),
+            ceiling_bytes: AtomicUsize::new(usize::MAX),
             reserved_bytes: AtomicUsize::new(0),
+            probe,
         }))
     }
 
-    /// Records a measurement.
-    pub fn measured(&self, resident_bytes: usize, limit_bytes: usize) {
-        let free = limit_bytes.saturating_sub(resident_bytes);
-        // With a `maxmemory` near the limit, a node never has more.
-        let spare = free - kept_bytes(limit_bytes).min(free / 3 * 2);
-        self.0.measured_bytes.store(spare, Relaxed);
+    /// Records a measurement. `lasting_bytes` is the part of the resident memory that does not belong to current requests.
+    pub fn measured(&self, resident_bytes: usize, lasting_bytes: usize, limit_bytes: usize) {
+        // With a `maxmemory` near the limit, a node never has all of the kept memory free.
+        let most = limit_bytes.saturating_sub(lasting_bytes) / 3 * 2;
+        let ceiling = limit_bytes - kept_bytes(limit_bytes).min(most);
+        self.0.ceiling_bytes.store(ceiling, Relaxed);
+        (self.0.measured_bytes).store(ceiling.saturating_sub(resident_bytes), Relaxed);
     }
 
     /// `None` if it is not measured.
@@ -90,7 +106,20 @@ impl Spare {
         bytes <= self.0.granted_bytes || self.reserve_large(reservation, bytes)
     }
 
+    /// Replaces a reservation whose memory its holder has allocated by now, or no longer needs.
+    #[inline]
+    pub fn reserve_next(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        bytes <= self.0.granted_bytes || {
+            *reservation = Reservation::default();
+            self.reserve_large(reservation, bytes)
+        }
+    }
+
     fn reserve_large(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        let ceiling = self.0.ceiling_bytes.load(Relaxed);
+        if let Some(probe) = self.0.probe.filter(|_| ceiling < usize::MAX) {
+            (self.0.measured_bytes).store(ceiling.saturating_sub(probe()), Relaxed);
+        }
         let (_, held) = reservation.0.get_or_insert_with(|| (self.clone(), 0));
         let (more, spare) = (
             bytes.saturating_sub(*held),
@@ -113,17 +142,37 @@ mod tests {
     #[test]
     fn reservations_share_what_was_measured() {
         let spare = Spare::granting(10);
-        spare.measured(0, 1080);
+        spare.measured(0, 0, 1080);
         let [mut one, mut other] = [Reservation::default(), Reservation::default()];
         assert!(spare.reserve(&mut one, 500) && spare.reserve(&mut one, 800));
         assert!(!spare.reserve(&mut other, 101) && spare.reserve(&mut other, 100));
-        spare.measured(1000, 1000);
+        spare.measured(1000, 1000, 1000);
         assert!(spare.reserve(&mut one, 800), "it keeps what it has");
         assert!(spare.reserve(&mut Reservation::default(), 10));
-        spare.measured(0, 1080);
+        spare.measured(0, 0, 1080);
         drop(one);
         assert!(spare.reserve(&mut other, 900));
         drop(other);
         assert!(!spare.is_reserved());
+    }
+
+    #[test]
+    fn only_lasting_memory_shrinks_the_kept_part() {
+        let spare = Spare::granting(0);
+        spare.measured(1050, 600, 1200);
+        assert_eq!(spare.bytes(), Some(0));
+        spare.measured(1050, 1050, 1200);
+        assert_eq!(spare.bytes(), Some(50));
+    }
+
+    #[test]
+    fn a_large_reservation_sees_what_was_allocated_since_the_measurement() {
+        const MIB: usize = 1 << 20;
+        let (spare, mut reserved) = (Spare::probing(|| 400 * MIB), Reservation::default());
+        spare.measured(0, 0, 600 * MIB);
+        assert!(!spare.reserve(&mut reserved, 101 * MIB));
+        assert!(spare.reserve(&mut reserved, 100 * MIB));
+        assert!(spare.reserve_next(&mut reserved, 60 * MIB));
+        assert!(spare.reserve(&mut Reservation::default(), 40 * MIB));
     }
 }

@@ -20,6 +20,8 @@ use tiers::Tiers;
 const BUFFER_BYTES: usize = 512 << 20;
 /// With replicas, half of a process's memory, and at most this, lies above the hard limit.
 const CLUSTER_BYTES: usize = 512 << 20;
+/// Data stops growing when 5 % of a process's memory is free. A small one keeps an eighth, up to this, for the requests that are under way.
+const MARGIN_BYTES: usize = 128 << 20;
 
 /// See the module.
 #[derive(Debug)]
@@ -191,7 +193,9 @@ impl NodeMemory {
         let processes = lock(&self.processes);
         let known = nodes.clone().filter_map(|node| processes.get(&node));
         let spare = |process: &Process| {
-            (process.limit_bytes / 20 * 19).saturating_sub(process.resident_bytes)
+            let limit = process.limit_bytes;
+            let margin = (limit / 20).max(MARGIN_BYTES.min(limit / 8));
+            (limit - margin).saturating_sub(process.resident_bytes)
         };
         Some(Capacity {
             process_bytes: known.clone().map(|process| process.limit_bytes).min()?,
@@ -343,7 +347,7 @@ mod tests {
 
     #[test]
     fn the_guard_follows_the_smallest_and_the_fullest_replica() {
-        assert_eq!(limits(0, 1, &[(1024, 0)]), [604, 672, 972]);
+        assert_eq!(limits(0, 1, &[(1024, 0)]), [604, 672, 896]);
         let three = [(4096, 3800), (1024, 0), (8192, 0)];
         assert_eq!(limits(0, 1, &three), [460, 512, 91]);
         assert_eq!(limits_in(Format::V3, 0, 1, &three), [345, 384, 91]);

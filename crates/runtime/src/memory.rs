@@ -40,12 +40,17 @@ pub(crate) struct Usage {
     resident_bytes: u64,
     /// The resident memory that is not data.
     overhead_bytes: u64,
-    has_surge: bool,
+    /// The most by which that exceeds one of the last [`SAMPLES`].
+    rise_bytes: u64,
 }
 
 impl Usage {
     fn has_free(self, bytes: u64) -> bool {
         (self.limit_bytes).is_none_or(|limit| self.resident_bytes + bytes <= limit)
+    }
+
+    fn has_surge(self) -> bool {
+        !self.has_free(SHORT_BYTES) && self.rise_bytes > SURGE_BYTES
     }
 }
 
@@ -54,8 +59,8 @@ impl Usage {
 pub(crate) struct Monitor(Mutex<VecDeque<Usage>>);
 
 impl Monitor {
-    /// Records a measurement and the current limit. Call it once a second.
-    pub(crate) fn sample(&self, limit_bytes: Option<u64>, mut usage: Usage) {
+    /// Records a measurement and the current limit.
+    fn sample(&self, limit_bytes: Option<u64>, mut usage: Usage) {
         usage.limit_bytes = limit_bytes;
         let mut samples = lock(&self.0);
         samples.push_front(usage);
@@ -70,8 +75,8 @@ impl Monitor {
         let mut usage = self.latest();
         usage.resident_bytes = resident_bytes;
         usage.overhead_bytes = resident_bytes.saturating_sub(data_bytes);
-        let is_lower = |it: &Usage| it.overhead_bytes + SURGE_BYTES < usage.overhead_bytes;
-        usage.has_surge = !usage.has_free(SHORT_BYTES) && lock(&self.0).iter().any(is_lower);
+        let least = lock(&self.0).iter().map(|it| it.overhead_bytes).min();
+        usage.rise_bytes = least.map_or(0, |it| usage.overhead_bytes.saturating_sub(it));
         usage
     }
 }
@@ -82,12 +87,20 @@ pub(crate) fn resident_bytes() -> u64 {
 }
 
 impl Running {
+    /// Takes a sample with the current limit. Call it before the first request, and then once a second.
+    pub(crate) fn sample_memory(&self, limit_bytes: Option<u64>) {
+        self.monitor.sample(limit_bytes, self.usage());
+        self.usage();
+    }
+
     /// Measures the process, and updates [`base::spare`].
     pub(crate) fn usage(&self) -> Usage {
         let usage = (self.monitor).usage(resident_bytes(), self.memory.used_bytes() as u64);
         if let Some(limit_bytes) = usage.limit_bytes {
             let spare = &self.memory.spare;
-            spare.measured(usage.resident_bytes as usize, limit_bytes as usize);
+            let resident = usage.resident_bytes as usize;
+            let lasting = resident - usage.rise_bytes as usize;
+            spare.measured(resident, lasting, limit_bytes as usize);
             let is_short = spare.bytes().is_some_and(|it| it < RELEASING_BYTES);
             RELEASES_MEDIUM.store(is_short, Ordering::Relaxed);
         }
@@ -113,7 +126,7 @@ impl Store {
     pub async fn watch_memory(&self, limit_bytes: usize, report: impl Fn(usize)) {
         loop {
             let usage = self.running().map(Running::usage).unwrap_or_default();
-            if usage.has_surge {
+            if usage.has_surge() {
                 self.begin_memory_purge();
             }
             report(usage.resident_bytes as usize);

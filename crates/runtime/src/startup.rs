@@ -183,8 +183,9 @@ impl Store {
         let mut policy =
             SnapshotPolicy::new(config.snapshot_every_bytes, config.segment_size_bytes);
         let memory = Arc::new(NodeMemory::with_spare(map.shards as usize, &self.spare));
-        if let Some(limit) = crate::MemoryLimit::detect(self.cores()) {
-            memory.note_limit(self.config().node, limit.bytes as usize);
+        let limit_bytes = crate::MemoryLimit::detect(self.cores()).map(|it| it.bytes);
+        if let Some(bytes) = limit_bytes {
+            memory.note_limit(self.config().node, bytes as usize);
         }
         let turn_config = |shard| TurnConfig {
             format: self.format().max(map.format()),
@@ -223,6 +224,7 @@ impl Store {
             monitor: crate::memory::Monitor::default(),
             jobs: crate::memory::job_gate::JobGate::default(),
         });
+        running.sample_memory(limit_bytes);
         let threads =
             SnapshotThreads::start(Arc::clone(self), Arc::new(recovered.snapshots), policy)
                 .map_err(OpenError::Thread)?;

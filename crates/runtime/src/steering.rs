@@ -358,7 +358,7 @@ impl Steering {
         let usage = self.files.usage();
         let limit_bytes = MemoryLimit::detect(self.store.cores()).map(|limit| limit.bytes);
         if let Some(running) = self.store.running() {
-            running.monitor.sample(limit_bytes, running.usage());
+            running.sample_memory(limit_bytes);
         }
         NodeStatus {
             epoch: 0,

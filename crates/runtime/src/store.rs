@@ -141,7 +141,7 @@ impl Store {
             clock: SystemClock,
             running: OnceLock::new(),
             traffic: Traffic::default(),
-            spare: base::spare::Spare::default(),
+            spare: base::spare::Spare::probing(|| crate::memory::resident_bytes() as usize),
             defrag: crate::Defragmenter::default(),
             purged_threads: std::sync::Mutex::default(),
             local_hits: OnceLock::new(),

@@ -128,7 +128,7 @@ impl Call<'_, '_> {
         run_handler(&mut self.scratch, command, args, context).reply
     }
 
-    fn check_memory(&self, more_bytes: usize) -> Result<(), Stop> {
+    fn check_memory(&mut self, more_bytes: usize) -> Result<(), Stop> {
         let bytes = self.scratch.data_bytes().saturating_add(more_bytes);
         self.run.staged.overlay.check_memory(bytes)
     }
@@ -270,15 +270,18 @@ impl Call<'_, '_> {
             .collect();
         let predicted = growth::predict(&self.scratch, self.command, self.db, args);
         self.check_memory(predicted)?;
+        // For the result and its payload. The staged copies of that take the place of the scratch keyspace.
+        let payload_bytes = predicted.max(self.scratch.data_bytes());
+        (self.run.staged.overlay).reserve(predicted + payload_bytes)?;
         transient::grant(&mut self.scratch, super::step::memory_limit(self.run.base));
         self.scratch.events.want(Classes::ALL);
         let reply = self.dry_run();
-        let notices = self.scratch.events.take();
+        let (notices, mut puts) = (self.scratch.events.take(), Vec::new());
         for ((shard, db, key), version) in keys.keys().zip(versions) {
             let events = notices.iter().filter(|notice| {
                 (notice.db, &notice.key) == (*db, key) && notice.class != Class::New
             });
-            let mut events: Vec<&[u8]> = events.map(|notice| notice.event.as_bytes()).collect();
+            let mut events = Vec::from_iter(events.map(|notice| notice.event.as_bytes().to_vec()));
             let is_unchanged = match (version, self.scratch.version(*db, key, time)) {
                 (keyspace::Version::Absent(_), keyspace::Version::Absent(_)) => true,
                 (before, after) => before == after,
@@ -289,26 +292,24 @@ impl Call<'_, '_> {
             let extra = self.beside_payload(key, |call, command, args| {
                 Ok(call.on_scratch(command, *db, args))
             })?;
-            events.extend(extra.as_deref());
+            events.extend(extra);
             let expires_at =
                 match self.on_scratch(named(b"pexpiretime"), *db, &[b"pexpiretime", key]) {
                     Reply::Integer(millis) => millis.to_string(),
                     _ => unreachable!("PEXPIRETIME returns an integer"),
                 };
             let payload = match checked!(self.on_scratch(named(b"dump"), *db, &[b"dump", key])) {
-                Reply::Bulk(payload) => payload,
-                _ => Vec::new().into(),
+                Reply::Bulk(payload) => payload.into_owned(),
+                _ => Vec::new(),
             };
-            self.run.stage(
-                *shard,
-                &PUT,
-                *db,
-                &[
-                    &[b"put", &key[..], expires_at.as_bytes(), &payload],
-                    &events[..],
-                ]
-                .concat(),
-            )?;
+            let mut put = vec![b"put".to_vec(), key.clone(), expires_at.into(), payload];
+            put.extend(events);
+            puts.push((*shard, *db, put));
+        }
+        self.scratch = self.run.base.scratch(time);
+        for (shard, db, put) in puts {
+            let args = Vec::from_iter(put.iter().map(Vec::as_slice));
+            self.run.stage(shard, &PUT, db, &args)?;
         }
         Ok(reply)
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::spare::{GRANTED_BYTES, Reservation};
 use base::{Db, DbSet, Format, SlotRange, Swaps, Timestamp};
 use command::apply::run_within;
 use command::argument::parse_integer;
@@ -36,6 +37,10 @@ pub(super) struct Overlay<B> {
     /// The memory of the copied strings, and what the writes have added.
     bytes: usize,
     limit_bytes: usize,
+    /// For the copies that a step is about to make. A vote has none: it must not depend on the memory of one replica.
+    pub(super) reserved: Option<Reservation>,
+    /// The size up to which the spare memory has covered its growth.
+    covered_bytes: usize,
     swaps: Swaps,
     /// The databases of the base that a flush hides.
     flushed: DbSet,
@@ -54,6 +59,8 @@ impl<B> Overlay<B> {
             deferred: self.deferred,
             bytes: self.bytes,
             limit_bytes: self.limit_bytes,
+            reserved: None,
+            covered_bytes: self.covered_bytes,
             swaps: self.swaps,
             flushed: self.flushed,
         }
@@ -77,6 +84,8 @@ impl<'k> Overlay<&'k ShardState> {
             deferred: BTreeMap::new(),
             bytes: 0,
             limit_bytes,
+            reserved: None,
+            covered_bytes: GRANTED_BYTES,
             swaps: Swaps::default(),
             flushed: DbSet::default(),
         }
@@ -91,11 +100,27 @@ impl<'k> Overlay<&'k ShardState> {
         self.copied.contains(&(db, key.to_vec()))
     }
 
-    /// Checks that the speculation may take this much more memory.
-    pub(super) fn check_memory(&self, bytes: usize) -> Result<(), Stop> {
-        match self.bytes.saturating_add(bytes) <= self.limit_bytes {
+    /// Checks that the speculation may take this much more memory, and that the node has it to spare.
+    pub(super) fn check_memory(&mut self, bytes: usize) -> Result<(), Stop> {
+        let total = self.bytes.saturating_add(bytes);
+        if total > self.limit_bytes {
+            return Err(Stop::NoMemory);
+        }
+        if total > self.covered_bytes {
+            // It reserves ahead, because small amounts are always granted.
+            let growth = (total - self.covered_bytes).max(2 * GRANTED_BYTES);
+            self.reserve(growth)?;
+            self.covered_bytes += growth;
+        }
+        Ok(())
+    }
+
+    /// Reserves the node's spare memory for the next copies.
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Stop> {
+        let reserve = |reserved| self.base.reserve_spare(reserved, bytes);
+        match self.reserved.as_mut().is_none_or(reserve) {
             true => Ok(()),
-            false => Err(Stop::NoMemory),
+            false => Err(Stop::NoSpare),
         }
     }
 

@@ -15,6 +15,7 @@ mod script;
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 
+use base::spare::Reservation;
 use base::{Db, Feature, Rng, ShardId, SlotMap, Timestamp, varint};
 use command::estimate::transient;
 use command::spec::{runs_script, spans_keyspace};
@@ -293,6 +294,7 @@ impl<'k> Speculation<'k> {
     ) -> Option<Speculation<'k>> {
         staged.size_bytes += step.ops.len();
         staged.overlay.now = place.now;
+        staged.overlay.reserved = Some(Reservation::default());
         if !step.has_extensions {
             staged.overlay.format = Feature::LinearSpeculation.first_format();
         }
@@ -355,6 +357,7 @@ impl<'k> Speculation<'k> {
         let outcome = match outcome {
             // The transaction ends here, so that no conflict has the script run again.
             Ok(reply) if self.is_interrupted(&reply) => return Err(reply),
+            Err(Stop::NoSpare) => return Err(transient::SHORT_OF_MEMORY),
             outcome => outcome,
         };
         if matches!(outcome, Err(Stop::TooLarge | Stop::NoMemory)) {
@@ -591,6 +594,8 @@ impl<'k> Speculation<'k> {
                 if reply_limit.is_some() {
                     bytes += reply.size_bytes();
                     memory_bytes += reply.memory_bytes();
+                    // Each is copied on its way to the client.
+                    self.staged.overlay.reserve(bytes)?;
                     replies.push(reply);
                 }
             }
@@ -652,8 +657,11 @@ impl<'k> Speculation<'k> {
     ) -> Result<(), Stop> {
         let limit = carried_limit(self.base);
         // Before it is copied.
-        if (limit..BYTES_MAX).contains(&reply.size_bytes()) {
-            return Err(Stop::NoMemory);
+        match reply.size_bytes() {
+            BYTES_MAX.. => return Err(Stop::TooLarge),
+            bytes if bytes >= limit => return Err(Stop::NoMemory),
+            // One copy goes to the record, and one to the caller.
+            bytes => self.staged.overlay.reserve(2 * bytes)?,
         }
         varint::put(&mut self.record, hash_of(command, args));
         varint::put(&mut self.record, steps);

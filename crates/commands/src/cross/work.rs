@@ -87,7 +87,10 @@ impl Work {
 
     /// Adds what a step of speculation did on this shard. Returns the memory of the keys that had not been read before.
     pub fn extend(&mut self, other: Work) -> usize {
-        self.ops.extend(other.ops);
+        match self.ops.is_empty() {
+            true => self.ops = other.ops,
+            false => self.ops.extend(other.ops),
+        }
         self.len += other.len;
         self.has_writes |= other.has_writes;
         self.needs_room |= other.needs_room;

@@ -9,6 +9,7 @@ mod terms;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use base::spare::Reservation;
 use base::{Db, Feature, ShardId, SlotMap, Timestamp};
 use commands::cross::step::{BYTES_MAX, Mode, Progress, STEP, Step, Stop};
 use commands::cross::{self, Halt, SOURCE, STRETCH, Work};
@@ -33,7 +34,7 @@ const STRETCH_REPLY_BYTES: u64 = 256 << 20;
 
 const TOO_LARGE: Reply<'static> = cross::step::MOVES_TOO_MUCH;
 const NO_MEMORY: Reply<'static> = text(
-    "OOM the command needs more than 1 GiB, or than a node has free, to run across shards; nothing was written; split it up, or give its keys one {tag}",
+    "OOM the command copies more between shards than a node has memory for; nothing was written; split it up, or give its keys one {tag}",
 );
 const CALL_AFTER_CHANGE: Reply<'static> = text(
     "ERR with several shards, a transaction cannot call a function after it has changed the libraries; nothing was written; send the change by itself",
@@ -106,6 +107,8 @@ pub(super) struct Plan {
     has_flushed_scripts: bool,
     /// The memory of the keys that speculation has read.
     read_bytes: usize,
+    /// The size of the commands that it has added.
+    staged_bytes: usize,
     chain: Chain,
     /// No command before this position is tried in bulk.
     bulk_from: usize,
@@ -158,6 +161,20 @@ impl Plan {
 
     fn size_bytes(&self) -> usize {
         self.work.values().map(Work::size_bytes).sum()
+    }
+
+    /// Reserves the memory for a request that carries what speculation has added and `more_bytes`. The request has one copy, and
+    /// the log or a link another. The front end has reserved those of the client's own commands.
+    pub(super) fn reserve(
+        &self,
+        host: &impl Host,
+        more_bytes: usize,
+    ) -> Result<Reservation, Refusal> {
+        let (mut reserved, bytes) = (Reservation::default(), 2 * (self.staged_bytes + more_bytes));
+        match bytes == 0 || (host.spare()).is_none_or(|it| it.reserve(&mut reserved, bytes)) {
+            true => Ok(reserved),
+            false => Err(Refusal::Busy),
+        }
     }
 
     /// Whether a single step has read all that the transaction needs, at one moment.
@@ -328,6 +345,7 @@ impl Plan {
             self.chain.roll_back();
         }
         for (shard, work) in std::mem::take(&mut progress.work) {
+            self.staged_bytes += work.size_bytes();
             self.read_bytes += self.work_mut(shard).extend(work);
         }
         self.trace.append(&mut progress.trace);

@@ -11,6 +11,7 @@ mod votes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base::spare::WAIT;
 use base::{Feature, ShardId, SlotMap, Timestamp};
 use commands::cross::protocol::{self, LOCK, PREPARE, Proposal, RELEASE, RENEW, Terms, VALIDATE};
 use commands::cross::{self, Halt, Outcome, Work};
@@ -36,6 +37,8 @@ pub(super) const SLOW: Duration = Duration::from_millis(100);
 const LOCKED_READS_MAX: Duration = Duration::from_secs(30);
 /// The longest pause between the attempts of a read that can take no locks. All of them outlast [`TIMEOUT_MS`].
 const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The pause between the attempts of a transaction whose copies do not fit into the spare memory.
+const MEMORY_PAUSE: Duration = Duration::from_millis(250);
 /// How many of a command's [waits](super::WAITS_MAX) a transaction of several clients may take.
 pub(super) const SHARED_WAITS: u32 = 2;
 /// So many shards are asked for their locks at once.
@@ -97,6 +100,16 @@ pub(super) async fn run<H: Host>(
             Err(Failure::Error(error)) => Ok(error),
             Err(Failure::Refused(Refusal::DiskFull)) if only_reads && pause.is_none() => {
                 pause = Some(Duration::from_millis(1));
+                continue;
+            }
+            Err(Failure::Refused(Refusal::Busy))
+                if std::mem::take(&mut transaction.lacks_memory) && took + MEMORY_PAUSE < WAIT =>
+            {
+                host.sleep(MEMORY_PAUSE).await;
+                // A client that has hung up may have sent its writes again.
+                if context.client().hang_up.is_set() {
+                    break;
+                }
                 continue;
             }
             Err(Failure::Refused(refusal)) => Err(refusal),
@@ -178,6 +191,8 @@ pub(super) struct Transaction<'t> {
     timeout_ms: u64,
     /// A shard has reported that the current attempt lost its locks. Several may do so.
     has_expired: bool,
+    /// A node had no spare memory for the copies of the last attempt.
+    lacks_memory: bool,
     /// How later attempts lock the keys that are only read; see [`Terms::expires_at`].
     read_mode: Mode,
     /// The shards on which the current attempt may hold locks.
@@ -198,6 +213,7 @@ impl<'t> Transaction<'t> {
             routed_at: 0,
             timeout_ms: TIMEOUT_MS,
             has_expired: false,
+            lacks_memory: false,
             read_mode: Mode::Shared,
             holding: Vec::new(),
             has_older_shard: false,
@@ -314,6 +330,7 @@ impl<'t> Transaction<'t> {
             return Err(Failure::Again);
         }
         let built = plan.build(context, body.calls).await;
+        self.lacks_memory = is_busy(&built);
         // A read of all keys needs these locks anyway. Without them, each batch of a move would send it back to its start.
         let mut claims = plan.work.values().map(|it| it.claim_with(Mode::Shared));
         if matches!(built, Err(Failure::Halted(_))) && claims.any(|it| has_all(&it)) {
@@ -334,8 +351,11 @@ impl<'t> Transaction<'t> {
         // Speculation has fixed the time, so all commands need their keys validated for it.
         if only_reads || plan.time.is_some() {
             let evaluated = plan.evaluate(context).await;
+            self.lacks_memory = is_busy(&evaluated);
             plan.confirm_failure(context, evaluated).await?;
         }
+        let _reserved =
+            (plan.reserve(context.host, 0)).inspect_err(|_| self.lacks_memory = true)?;
         for shard in self.claims.keys() {
             plan.work.entry(*shard).or_default();
         }
@@ -581,6 +601,10 @@ impl<'t> Transaction<'t> {
         }
         result
     }
+}
+
+fn is_busy(outcome: &Result<(), Failure>) -> bool {
+    matches!(outcome, Err(Failure::Refused(Refusal::Busy)))
 }
 
 /// Adds the failure of another participant. The first one that rules out a further attempt counts.

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use base::spare::Spare;
+use base::spare::{Reservation, Spare};
 use base::{Db, Feature, Timestamp};
 
 use crate::keyspace::{Keyspace, mixed};
@@ -160,6 +160,12 @@ impl Keyspace {
     #[inline]
     pub fn has_spare(&self, bytes: usize) -> bool {
         self.spare.get().is_none_or(|it| it.covers(bytes))
+    }
+
+    /// See [`Spare::reserve_next`].
+    #[inline]
+    pub fn reserve_spare(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        (self.spare.get()).is_none_or(|it| it.reserve_next(reservation, bytes))
     }
 
     /// The budget of the entry being applied.

@@ -44,7 +44,7 @@ impl State {
         self.waiting.front().is_none_or(|first| *first == since)
             && (new == 0 || usage.has_free(JOB_BYTES * (new + 1)))
             && (usage.has_free(JOB_BYTES) || !self.running.iter().any(holds_back))
-            && (now >= since + SURGE_WAIT || !usage.has_surge)
+            && (now >= since + SURGE_WAIT || !usage.has_surge())
     }
 }
 

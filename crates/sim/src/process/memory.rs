@@ -30,7 +30,7 @@ impl Process {
                 true => *Rng::of(self.identity().node.0, period).pick(&FREE_BYTES),
                 false => PLENTY_BYTES,
             };
-            self.front.port.spare.measured(0, free_bytes);
+            self.front.port.spare.measured(0, 0, free_bytes);
         }
     }
 

@@ -146,6 +146,8 @@ pub enum Stop {
     TooLarge,
     /// The copies and new values take too much memory.
     NoMemory,
+    /// They do not fit beside the node's other requests now. The step is refused, so no [`Progress`] has it.
+    NoSpare,
 }
 
 impl<'a> Step<'a> {
@@ -207,7 +209,7 @@ impl Progress {
             Err(Stop::NoScript) => 1,
             Err(Stop::Diverged) => 2,
             Err(Stop::TooLarge) => 3,
-            Err(Stop::NoMemory) => 4,
+            Err(Stop::NoMemory | Stop::NoSpare) => 4,
             Err(Stop::Next(shard)) => 5 + u64::from(shard.0),
         };
         let flags = u64::from(self.is_valid) | u64::from(self.is_rolled_back) << 1;

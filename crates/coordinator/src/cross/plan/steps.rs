@@ -186,7 +186,10 @@ impl Plan {
                 cursor.record.clear();
                 replies.append(&mut progress.replies);
             }
-            cursor.record.append(&mut progress.record);
+            match cursor.record.is_empty() {
+                true => cursor.record = progress.record,
+                false => cursor.record.extend(progress.record),
+            }
             cursor.script.append(&mut progress.script);
             if is_linear && (self.chain.steps > KEEP_AFTER || burst.is_some()) {
                 self.keep_alive(context).await?;
@@ -196,11 +199,15 @@ impl Plan {
                     replies.push(reply);
                     return Ok(replies);
                 }
-                Err(Stop::TooLarge | Stop::NoMemory) => unreachable!("`note` has refused these"),
+                Err(Stop::TooLarge | Stop::NoMemory | Stop::NoSpare) => {
+                    unreachable!("`note` has refused these")
+                }
                 Err(_) if self.size_bytes().max(self.read_bytes) > BYTES_MAX => {
                     return Err(Failure::Error(TOO_LARGE));
                 }
                 Err(Stop::Next(next)) => {
+                    // The next step may need the memory of this node too, so nothing stays reserved.
+                    self.reserve(context.host, cursor.record.len())?;
                     if let Some(last) = burst.take() {
                         burst = self.forecast(context, last, &progress.guesses).await?;
                     }
