@@ -111,7 +111,7 @@ fn serve(store: &Weak<Store>, purges: &Purges) {
             return;
         };
         if let Some(running) = store.running() {
-            super::huge_pages::follow(running.memory.used_bytes());
+            super::huge_pages::follow(running.usage(), running.memory.used_bytes());
         }
         let settings = store.defrag.settings();
         if std::mem::replace(&mut known, settings) != settings {

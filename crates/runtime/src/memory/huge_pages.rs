@@ -1,9 +1,11 @@
-//! Allows transparent huge pages unless the process is small or fragmented.
+//! Allows transparent huge pages unless the process is small, fragmented or near its limit.
 //!
 //! They speed up lookups and large values. But each thread's first allocation would take 2 MiB, and the kernel would refill the holes that a
-//! [purge](super::purge) has left.
+//! [purge](super::purge) has left. The allocator takes those for returned, so no later purge frees them.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use super::{NEAR_BYTES, Usage};
 
 /// A smaller process gains little from them.
 const RESIDENT_BYTES_MIN: usize = 48 << 20;
@@ -41,10 +43,14 @@ pub(super) fn note_fragmented() {
     allow(false);
 }
 
-/// Measures the process, whose data has that size.
-pub(super) fn follow(data_bytes: usize) {
+/// Takes a measurement of the process, whose data has that size.
+pub(super) fn follow(usage: Usage, data_bytes: usize) {
     let dense_bytes = data_bytes + data_bytes / 4 + SLACK_BYTES;
-    let resident = super::resident_bytes() as usize;
+    let resident = usage.resident_bytes as usize;
     IS_FRAGMENTED.fetch_and(resident > dense_bytes, Relaxed);
-    allow(resident >= RESIDENT_BYTES_MIN && !IS_FRAGMENTED.load(Relaxed));
+    allow(
+        resident >= RESIDENT_BYTES_MIN
+            && usage.has_free(NEAR_BYTES)
+            && !IS_FRAGMENTED.load(Relaxed),
+    );
 }
