@@ -17,7 +17,7 @@ pub const WAIT: Duration = Duration::from_secs(4);
 
 /// The part of a process's limit that is kept for work that cannot be refused, such as the copies of a committed entry and its replies.
 pub fn kept_bytes(limit_bytes: usize) -> usize {
-    (limit_bytes / 6).min(192 << 20)
+    (limit_bytes / 5).min(208 << 20)
 }
 
 /// The spare memory of one node, shared by its clones. It is unlimited until it is measured.
@@ -142,14 +142,14 @@ mod tests {
     #[test]
     fn reservations_share_what_was_measured() {
         let spare = Spare::granting(10);
-        spare.measured(0, 0, 1080);
+        spare.measured(0, 0, 1125);
         let [mut one, mut other] = [Reservation::default(), Reservation::default()];
         assert!(spare.reserve(&mut one, 500) && spare.reserve(&mut one, 800));
         assert!(!spare.reserve(&mut other, 101) && spare.reserve(&mut other, 100));
         spare.measured(1000, 1000, 1000);
         assert!(spare.reserve(&mut one, 800), "it keeps what it has");
         assert!(spare.reserve(&mut Reservation::default(), 10));
-        spare.measured(0, 0, 1080);
+        spare.measured(0, 0, 1125);
         drop(one);
         assert!(spare.reserve(&mut other, 900));
         drop(other);
@@ -169,7 +169,7 @@ mod tests {
     fn a_large_reservation_sees_what_was_allocated_since_the_measurement() {
         const MIB: usize = 1 << 20;
         let (spare, mut reserved) = (Spare::probing(|| 400 * MIB), Reservation::default());
-        spare.measured(0, 0, 600 * MIB);
+        spare.measured(0, 0, 625 * MIB);
         assert!(!spare.reserve(&mut reserved, 101 * MIB));
         assert!(spare.reserve(&mut reserved, 100 * MIB));
         assert!(spare.reserve_next(&mut reserved, 60 * MIB));
