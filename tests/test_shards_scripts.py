@@ -68,7 +68,7 @@ def test_speculation_neither_copies_a_large_string_nor_exhausts_the_memory(make_
     transaction = client.pipeline().eval("return redis.call('incr', 'b')", 0)
     for number in range(200):
         transaction.setbit(f"{{a}}{number}", OFFSET, 1)
-    with pytest.raises(redis.ResponseError, match="than a node has memory for; nothing was written"):
+    with pytest.raises(redis.ResponseError, match="for copies between shards; nothing was written"):
         transaction.execute()
     transaction = client.pipeline().incr("b").setbit("a", OFFSET, 1)
     for number in range(200):

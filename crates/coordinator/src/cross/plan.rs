@@ -34,7 +34,7 @@ const STRETCH_REPLY_BYTES: u64 = 256 << 20;
 
 const TOO_LARGE: Reply<'static> = cross::step::MOVES_TOO_MUCH;
 const NO_MEMORY: Reply<'static> = text(
-    "OOM the command copies more between shards than a node has memory for; nothing was written; split it up, or give its keys one {tag}",
+    "OOM the command needs more memory than a node has for copies between shards; nothing was written; split it up, or give its keys one {tag}",
 );
 const CALL_AFTER_CHANGE: Reply<'static> = text(
     "ERR with several shards, a transaction cannot call a function after it has changed the libraries; nothing was written; send the change by itself",
@@ -494,5 +494,16 @@ impl Source {
             Source::Parts(_, parts) => parts,
         };
         parts.iter().map(|(shard, _, _)| *shard)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_that_is_too_large_stops_its_pipeline() {
+        let copy = by_name(b"copy").unwrap();
+        assert!(stops_pipeline(copy, &NO_MEMORY) && stops_pipeline(copy, &TOO_LARGE));
     }
 }
