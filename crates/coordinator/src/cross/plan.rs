@@ -41,6 +41,9 @@ const CALL_AFTER_CHANGE: Reply<'static> = text(
 );
 pub(super) const NOSCRIPT: Reply<'static> = text("NOSCRIPT No matching script. Please use EVAL.");
 
+/// Speculation that adds commands of this size is [large](Plan::is_large).
+const LARGE_BYTES: usize = 1 << 20;
+
 /// Why an attempt has no replies. It had no effect, unless they were lost or the refusal is `Uncertain`.
 pub(super) enum Failure {
     /// Another attempt may succeed.
@@ -175,6 +178,11 @@ impl Plan {
             true => Ok(reserved),
             false => Err(Refusal::Busy),
         }
+    }
+
+    /// Whether speculation has added so much that the trial of a vote takes about as long again.
+    pub(super) fn is_large(&self) -> bool {
+        self.staged_bytes >= LARGE_BYTES
     }
 
     /// Whether a single step has read all that the transaction needs, at one moment.

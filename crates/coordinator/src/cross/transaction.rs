@@ -342,7 +342,7 @@ impl<'t> Transaction<'t> {
         }
         plan.confirm_failure(context, built).await?;
         // Its votes take long too, and waiting for them is cheaper than speculating again.
-        if plan.is_long() {
+        if plan.is_long() || plan.is_large() {
             let allowance = ALLOWANCE_MAX.min(context.host.monotonic().saturating_sub(start));
             self.vote_timeout = self.vote_timeout.max(allowance);
             self.timeout_ms = (self.timeout_ms).max(TIMEOUT_MS + allowance.as_millis() as u64);
