@@ -54,6 +54,8 @@ pub struct Keyspace {
     pub(crate) budget: Budget,
     /// Not part of the state. See [`Keyspace::set_free_memory`].
     pub(crate) free_memory: AtomicUsize,
+    /// Not part of the state. See [`Keyspace::set_busy_memory`].
+    pub(crate) busy_memory: AtomicUsize,
     /// Not part of the state. See [`Keyspace::share_spare`].
     pub(crate) spare: std::sync::OnceLock<Spare>,
     /// Not part of the state. Data beyond this size is taken from `free_memory`.
@@ -147,6 +149,7 @@ impl Keyspace {
             full: false,
             budget: Budget::UNLIMITED,
             free_memory: AtomicUsize::new(usize::MAX),
+            busy_memory: AtomicUsize::new(0),
             spare: std::sync::OnceLock::new(),
             measured_data_bytes: AtomicUsize::new(usize::MAX),
             is_over_budget: false,

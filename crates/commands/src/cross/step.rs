@@ -42,19 +42,28 @@ pub use self::messages::{Mode, OWN_SLOTS, Progress, Step, Stop};
 /// The limit of a transaction's commands, and of the replies that one command's speculation records.
 pub const BYTES_MAX: usize = 192 << 20;
 
+/// Steps may pass on this much even on a full node.
+const CARRIED_BYTES: usize = 32 << 20;
+
 /// The error for a command that exceeds [`BYTES_MAX`].
 pub const MOVES_TOO_MUCH: Reply<'static> = Reply::refusal(
     "ERR the command moves more than 192 MiB between shards; nothing was written; split it up, or give its keys one {tag}",
 );
 
-/// The memory that a step may use for copies and new values: what the node has free, within these bounds.
+/// The memory that a step may use for copies and new values: what the idle node has free, within these bounds.
 pub(crate) fn memory_limit(keyspace: &Keyspace) -> usize {
-    keyspace.free_memory().clamp(64 << 20, 1 << 30)
+    keyspace.idle_free_memory().clamp(64 << 20, 1 << 30)
 }
 
-/// The size of the commands and replies that steps may pass on. A node holds several copies of them.
-fn carried_limit(keyspace: &Keyspace) -> usize {
-    (keyspace.free_memory() / 4).max(32 << 20)
+/// Checks the size of the commands or replies that steps pass on. A node holds several copies of them.
+fn check_carried(keyspace: &Keyspace, bytes: usize) -> Result<(), Stop> {
+    match bytes {
+        ..=CARRIED_BYTES => Ok(()),
+        _ if bytes > BYTES_MAX => Err(Stop::TooLarge),
+        _ if bytes > keyspace.idle_free_memory() / 4 => Err(Stop::NoMemory),
+        _ if bytes > keyspace.free_memory() / 4 => Err(Stop::NoSpare),
+        _ => Ok(()),
+    }
 }
 
 /// Takes a [`Step`] and returns its [`Progress`].
@@ -655,28 +664,44 @@ impl<'k> Speculation<'k> {
         steps: u64,
         reply: &Reply<'_>,
     ) -> Result<(), Stop> {
-        let limit = carried_limit(self.base);
-        // Before it is copied.
-        match reply.size_bytes() {
-            BYTES_MAX.. => return Err(Stop::TooLarge),
-            bytes if bytes >= limit => return Err(Stop::NoMemory),
-            // One copy goes to the record, and one to the caller.
-            bytes => self.staged.overlay.reserve(2 * bytes)?,
-        }
+        let reply_bytes = reply.size_bytes();
+        check_carried(self.base, reply_bytes)?;
+        // One copy goes to the record, and one to the caller.
+        self.staged.overlay.reserve(2 * reply_bytes)?;
         varint::put(&mut self.record, hash_of(command, args));
         varint::put(&mut self.record, steps);
         wire::encode(reply, &mut self.record);
         self.steps += steps;
         self.calls += u64::from(!self.ahead.as_ref().is_some_and(Ahead::is_guessing));
-        match self.bytes.0.max(self.bytes.1 + self.record.len()) {
-            bytes if bytes > BYTES_MAX => Err(Stop::TooLarge),
-            bytes if bytes > limit => Err(Stop::NoMemory),
-            _ => Ok(()),
-        }
+        check_carried(
+            self.base,
+            self.bytes.0.max(self.bytes.1 + self.record.len()),
+        )
     }
 }
 
 fn hash_of(command: &Command, args: &[&[u8]]) -> u64 {
     let hash = |seed, arg: &&[u8]| xxhash_rust::xxh3::xxh3_64_with_seed(arg, seed);
     args[1..].iter().fold(command.id.0.into(), hash) >> 36
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_may_be_retried_if_only_other_requests_keep_it_from_fitting() {
+        let state = ShardState::new(1);
+        state.set_free_memory(200 << 20);
+        state.set_busy_memory(200 << 20);
+        assert_eq!(
+            [50, 51, 101, 193].map(|mib| check_carried(&state, mib << 20).err()),
+            [
+                None,
+                Some(Stop::NoSpare),
+                Some(Stop::NoMemory),
+                Some(Stop::TooLarge)
+            ]
+        );
+    }
 }

@@ -146,6 +146,16 @@ impl Keyspace {
         self.free_memory.load(Relaxed).saturating_sub(grown)
     }
 
+    /// Records by how much snapshots and recent requests have lowered the free memory.
+    pub fn set_busy_memory(&self, bytes: usize) {
+        self.busy_memory.store(bytes, Relaxed);
+    }
+
+    /// The [free memory](Keyspace::free_memory) that the node will have once it is idle.
+    pub fn idle_free_memory(&self) -> usize {
+        (self.free_memory()).saturating_add(self.busy_memory.load(Relaxed))
+    }
+
     /// Takes the spare memory of its node. Only reads may depend on it.
     pub fn share_spare(&self, spare: &Spare) {
         self.spare.get_or_init(|| spare.clone());

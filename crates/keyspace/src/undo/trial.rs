@@ -81,6 +81,7 @@ impl ShardState {
             discarded: _,
             discarded_bytes: _,
             free_memory: _,
+            busy_memory: _,
             spare: _,
             measured_data_bytes: _,
             loaded_at: _,

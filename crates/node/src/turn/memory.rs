@@ -548,10 +548,16 @@ impl Turn {
             memory.set_target(shard, outside);
             outside.read_keyspace(|keyspace| {
                 keyspace.share_spare(&memory.node.spare);
-                keyspace.measure_free_memory(match &memory.tiered {
-                    Some(tiered) => tiered.free_here(keyspace, held),
-                    None => (memory.limits(keyspace)).map_or(usize::MAX, |it| it.free_bytes(held)),
+                let limits = match &memory.tiered {
+                    Some(tiered) => tiered.limits_here(keyspace),
+                    None => memory.limits(keyspace),
+                };
+                let free = limits.map_or(usize::MAX, |it| it.free_bytes(held));
+                let idle = limits.map_or(0, |it| {
+                    it.hard_bytes.saturating_sub(memory.node.used_bytes())
                 });
+                keyspace.measure_free_memory(free);
+                keyspace.set_busy_memory(idle.saturating_sub(free));
                 keyspace.indexes.note_measurement(memory.node.shards());
                 memory.refuses = shard.filter(|it| it.is_leader()).is_some_and(|shard| {
                     keyspace.refuses_under(&memory.plan(shard, keyspace, &[]).0, 0)

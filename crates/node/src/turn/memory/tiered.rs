@@ -215,15 +215,15 @@ impl Tiered {
         room
     }
 
-    /// The memory that this node has left for reads, if its data and snapshots take `held` bytes.
-    pub(super) fn free_here(&self, state: &ShardState, held: usize) -> usize {
-        let limits = Limits::new(state.eviction().limit_bytes, self.hosts[0].capacity);
-        limits.map_or(usize::MAX, |it| it.free_bytes(held))
+    /// The limits of this node.
+    pub(super) fn limits_here(&self, state: &ShardState) -> Option<Limits> {
+        Limits::new(state.eviction().limit_bytes, self.hosts[0].capacity)
     }
 
     /// The memory for changed cold values, if they could not spill again here.
     pub(super) fn thaw_room(&self, state: &ShardState, held: usize) -> Option<usize> {
-        self.full.map(|_| self.free_here(state, held))
+        let free = || (self.limits_here(state)).map_or(usize::MAX, |it| it.free_bytes(held));
+        self.full.map(|_| free())
     }
 
     /// Whether the stage must wait until values of this replica have spilled. The node's data and snapshots take `held` bytes.
