@@ -220,6 +220,8 @@ impl Timers for Cluster {
     async fn sleep(&self, time: Duration) {
         match self.silence.get() {
             Some(_) => self.monotonic.update(|it| it + time),
+            // A pipeline yields for so long. No timeout is as short.
+            None if time <= Duration::from_millis(1) => {}
             None => pending().await,
         }
     }
