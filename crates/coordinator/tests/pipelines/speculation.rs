@@ -683,6 +683,17 @@ fn pipelined_scripts_that_span_shards_commit_together() {
 }
 
 #[test]
+fn a_stretch_that_is_refused_once_goes_on_as_a_stretch() {
+    let (mut cluster, has_refused) = (Cluster::new(), Cell::new(false));
+    cluster.fault =
+        Box::new(move |_, _, _, _| (!has_refused.replace(true)).then_some(Refusal::Busy));
+    let replies = cluster.send(&each(2000, |at| format!("json.set {} $ 1;", key(at))));
+    assert_eq!(replies, ["Ok"; 2000]);
+    let requests = cluster.requests.borrow().len();
+    assert!(requests < 100, "{requests}");
+}
+
+#[test]
 fn such_scripts_keep_their_own_random_numbers_from_step_to_step() {
     let cluster = Cluster::new();
     let script =

@@ -33,6 +33,8 @@ const SPANNING_CALLS_MAX: usize = 2048;
 const LEADING_MAX: usize = 16;
 /// So many commands in a row that carry none are left to a batch.
 const GAP_MAX: usize = 64;
+/// So many commands run by themselves after a shard has first refused a stretch.
+const REFUSED_PAUSE: usize = 64;
 /// So long after a stretch has lost, scripts queue together.
 const QUEUE_AFTER: Duration = Duration::from_secs(1);
 /// Each attempt at that waits twice as long as the last, up to so many waits. A fixed time would never outlast a longer queue.
@@ -251,8 +253,11 @@ impl Run<'_> {
                 stretches.queue_pause *= 2;
             }
             Ok(_) => (stretches.window, stretches.pause) = (CALLS_MAX.min(2 * count), 1),
-            // A shorter one would wait for that shard again.
-            Err(Failure::Refused(_)) => stretches.from = next + count,
+            // A shorter one would wait for that shard again. If the next commands succeed by themselves, the refusal was brief.
+            Err(Failure::Refused(_)) => {
+                stretches.from = next + count.min(REFUSED_PAUSE.saturating_mul(stretches.pause));
+                stretches.pause = stretches.pause.saturating_mul(2);
+            }
             // No script is killed in a stretch: each has only a slice there.
             Err(_) if count / 2 > REQUESTS_MIN => stretches.window = count / 2,
             Err(_) => {
