@@ -12,6 +12,9 @@ use std::time::Duration;
 /// Smaller amounts are always granted, so that ordinary requests go on.
 pub const GRANTED_BYTES: usize = 4 << 20;
 
+/// A copy of up to this size, as of a cold value, may use a third of the memory that is kept.
+const MODEST_BYTES: usize = 16 << 20;
+
 /// A request waits this long for a [`Reservation`]. Clients commonly time out after 5 s, and then send it again.
 pub const WAIT: Duration = Duration::from_secs(4);
 
@@ -30,6 +33,8 @@ struct Shared {
     measured_bytes: AtomicUsize,
     /// The resident memory at which none is spare.
     ceiling_bytes: AtomicUsize,
+    /// See [`MODEST_BYTES`].
+    modest_bytes: AtomicUsize,
     reserved_bytes: AtomicUsize,
     /// Returns the resident memory now.
     probe: Option<fn() -> usize>,
@@ -70,6 +75,7 @@ impl Spare {
             granted_bytes,
             measured_bytes: AtomicUsize::new(usize::MAX),
             ceiling_bytes: AtomicUsize::new(usize::MAX),
+            modest_bytes: AtomicUsize::new(0),
             reserved_bytes: AtomicUsize::new(0),
             probe,
         }))
@@ -81,6 +87,8 @@ impl Spare {
         let most = limit_bytes.saturating_sub(lasting_bytes) / 3 * 2;
         let ceiling = limit_bytes - kept_bytes(limit_bytes).min(most);
         self.0.ceiling_bytes.store(ceiling, Relaxed);
+        let free = limit_bytes.saturating_sub(resident_bytes);
+        (self.0.modest_bytes).store(MODEST_BYTES.min(free / 3), Relaxed);
         (self.0.measured_bytes).store(ceiling.saturating_sub(resident_bytes), Relaxed);
     }
 
@@ -97,7 +105,9 @@ impl Spare {
     /// Whether the node can take this much more now. Reservations do not count: the caller cannot wait for them, and frees it soon.
     #[inline]
     pub fn covers(&self, bytes: usize) -> bool {
-        bytes <= self.0.granted_bytes || self.bytes().is_none_or(|spare| bytes <= spare)
+        bytes <= self.0.granted_bytes
+            || self.bytes().is_none_or(|spare| bytes <= spare)
+            || bytes <= self.0.modest_bytes.load(Relaxed)
     }
 
     /// Raises a reservation to `bytes`. False if that does not fit beside the others.
@@ -161,6 +171,8 @@ mod tests {
         let spare = Spare::granting(0);
         spare.measured(1050, 600, 1200);
         assert_eq!(spare.bytes(), Some(0));
+        assert!(spare.covers(50) && !spare.covers(51));
+        assert!(!spare.reserve(&mut Reservation::default(), 1));
         spare.measured(1050, 1050, 1200);
         assert_eq!(spare.bytes(), Some(50));
     }
