@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Smaller amounts are always granted, so that ordinary requests go on.
 pub const GRANTED_BYTES: usize = 4 << 20;
 
-/// A copy of up to this size, as of a cold value, may use a third of the memory that is kept.
+/// A copy of up to this size, as of a cold value, may use a third of the free memory, including the kept part.
 const MODEST_BYTES: usize = 16 << 20;
 
 /// A request waits this long for a [`Reservation`]. Clients commonly time out after 5 s, and then send it again.
